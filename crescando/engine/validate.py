@@ -16,11 +16,9 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from crescando.engine import kernels
 from crescando.engine.base import TransferChunk
 from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.expressions.constants import is_float32
-from crescando.engine.kernels.string_codes import NO_MASK, codes_in_range
+from crescando.engine.expressions.constants import is_float32, validate_column
 from crescando.engine.statement.functions import CAST, LOOKUP, aggregate_type, is_assignable, result_type
 from crescando.engine.statement.load_steps import Begin, LoadWrite
 from crescando.engine.statement.partition import carries_positions
@@ -202,7 +200,7 @@ def validate_rows(column_ids: tuple[int, ...], schema: TableSchema, parameters: 
         parameters, positions = parameters[:-1], parameters[-1]
         if not isinstance(positions, Column) or positions.type is not DataType.INT64:
             raise StatementError(f"rows of table {schema.name!r} must end with their ring positions")
-        _validate_column("ring position", positions)
+        validate_column("ring position", positions)
         length = len(positions)
     if len(parameters) != len(column_ids):
         raise StatementError(f"expected values for {len(column_ids)} columns, got {len(parameters)}")
@@ -212,7 +210,7 @@ def validate_rows(column_ids: tuple[int, ...], schema: TableSchema, parameters: 
             raise StaleShape(f"column {column_id} does not exist")
         if not isinstance(values, Column) or values.type is not definition.type:
             raise TypeMismatchError(f"column {definition.name!r} takes {definition.type.value} values")
-        _validate_column(definition.name, values)
+        validate_column(definition.name, values)
         if length is not None and len(values) != length:
             raise StatementError("columns of one insert have different lengths")
         length = len(values)
@@ -252,28 +250,9 @@ def _validate_chunk_columns(what: str, chunk: TransferChunk, kinds: list[tuple[s
         if column.type is not kind or len(column) != len(positions):
             raise InvariantError(f"{what} has a column {name!r} of the wrong type or length")
         try:
-            _validate_column(name, column)
+            validate_column(name, column)
         except TypeMismatchError as error:
             raise InvariantError(f"{what} is malformed: {error}") from error
-
-
-def _validate_column(name: str, column: Column) -> None:
-    values, valid = column.values, column.valid
-    if values.dtype != PHYSICAL[column.type] or values.ndim != 1:
-        raise TypeMismatchError(f"column {name!r} holds {values.dtype}, not {PHYSICAL[column.type]}")
-    if valid is not None and (valid.dtype != np.bool_ or valid.shape != values.shape):
-        raise TypeMismatchError(f"column {name!r} has a validity mask of the wrong type or shape")
-    if not column.type.is_textual:
-        return
-    try:
-        column.strings.check()
-    except TypeMismatchError as error:
-        raise TypeMismatchError(f"column {name!r}: {error}") from error
-    if len(column.strings) and column.strings.binary is not (column.type.descriptor.stored is bytes):
-        raise TypeMismatchError(f"column {name!r} has dictionary values that are not {column.type.value}")
-    mask = NO_MASK if valid is None else np.ascontiguousarray(valid)
-    if not kernels.selected(codes_in_range)(np.ascontiguousarray(values), mask, len(column.dictionary)):
-        raise TypeMismatchError(f"column {name!r} has codes outside its dictionary")
 
 
 def validate_load(begin: Begin, schema: TableSchema) -> None:

@@ -16,14 +16,12 @@ from typing import Any
 import numpy as np
 
 from crescando.client.binder.bind import Binder
+from crescando.client.data.column_rows import ColumnRows
 from crescando.client.data.columns import take
 from crescando.client.expressions.expression import ColumnName, Expr, Ordering
 from crescando.client.expressions.parameters import NOW, Rebind, Slot, fill
-from crescando.engine.expressions.constants import Constants
-from crescando.engine.expressions.evaluate import evaluate, matches
-from crescando.engine.expressions.frame import Frame
-from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.values import Value, from_column, sort_keys, to_column
+from crescando.engine.expressions.evaluate import matches
+from crescando.engine.expressions.values import from_column, sort_keys, to_column
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import read_failed
 from crescando.engine.statement.shape import Column, Term
@@ -134,8 +132,10 @@ BoundTerms = dict[Hashable, tuple[Term, Sequence[Slot]]]
 """A plan's bound expressions. The keys hold their identities, so the plan must keep the expressions alive."""
 
 
-class RowEvaluator:
+class RowEvaluator(ColumnRows):
     """Evaluates expressions on the rows of a result; a `ReadFailedError` names `clause`."""
+
+    columns: Sequence[Column]
 
     def __init__(
         self,
@@ -145,17 +145,9 @@ class RowEvaluator:
         values: Mapping[int | str, Any],
         bound: BoundTerms | None = None,
     ) -> None:
+        super().__init__(columns, len(columns[0]))
         self._bound = bound
-        self.n_rows = len(columns[0])
-        self.columns = columns
         self._names, self._clause, self._parameters = names, clause, values
-        self._values: dict[int, Value] = {}
-
-    def column(self, column_id: int) -> Value:
-        """Return a column for the evaluator; see `engine.expressions.frame`."""
-        if column_id not in self._values:
-            self._values[column_id] = from_column(self.columns[column_id])
-        return self._values[column_id]
 
     def where(self, predicate: Expr | None) -> RowEvaluator:
         """Return the rows on which a predicate is true."""
@@ -167,7 +159,7 @@ class RowEvaluator:
 
     def matching(self, predicate: Expr) -> np.ndarray:
         """Return the numbers of the rows on which a predicate is true."""
-        mask, error = matches(self._value(predicate, is_predicate=True), self.n_rows)
+        mask, error = matches(self.evaluated(*self._term(predicate, is_predicate=True)), self.n_rows)
         self._raise_if_failed(error)
         return mask.nonzero()[0]
 
@@ -175,15 +167,9 @@ class RowEvaluator:
         """Return an expression's value on every row."""
         if isinstance(expression, ColumnName) and expression.name in self._names:
             return self.columns[self._names.index(expression.name)]
-        value = self._value(expression, is_predicate=False)
+        value = self.evaluated(*self._term(expression, is_predicate=False))
         self._raise_if_failed(value.error)
         return to_column(value)
-
-    def _value(self, expression: Expr, *, is_predicate: bool) -> Value:
-        term, stored = self._term(expression, is_predicate)
-        with np.errstate(all="ignore"):
-            value = evaluate(term, Frame(self, Constants([[stored]]), None, 0, Evaluator()))
-        return value.broadcast(self.n_rows)
 
     def _term(self, expression: Expr, is_predicate: bool) -> tuple[Term, tuple[Any, ...]]:
         """Return a bound expression and its parameters."""

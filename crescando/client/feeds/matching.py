@@ -13,6 +13,7 @@ from itertools import chain
 
 import numpy as np
 
+from crescando.client.data.column_rows import ColumnRows
 from crescando.client.data.columns import take
 from crescando.client.feeds.subscription import Delta, Subscription
 from crescando.engine.changes import HAS_AFTER, HAS_BEFORE, Events
@@ -22,7 +23,6 @@ from crescando.engine.expressions.distinct import factorise
 from crescando.engine.expressions.evaluate import evaluate, matches
 from crescando.engine.expressions.frame import Frame
 from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.values import Value, from_column
 from crescando.engine.plan import make_plan
 from crescando.protocol.requests import ResultBlock, ResultPage
 from crescando.schema import TableSchema
@@ -36,18 +36,14 @@ _Pairs = tuple[I64, I64]
 _NONE: I64 = np.zeros(0, np.int64)
 
 
-class _EventRows:
+class _EventRows(ColumnRows):
     """The old or the new rows of a set of events, as input for the expression evaluator."""
 
     def __init__(self, events: Events, side: int, schema: TableSchema) -> None:
-        self.n_rows, self.exists = len(events), events.has(side)
-        self.columns = {each.id: x for each, x in zip(schema.columns, events.image(side), strict=True)}
-        self._values: dict[int, Value] = {}
-
-    def column(self, column_id: int) -> Value:
-        if column_id not in self._values:
-            self._values[column_id] = from_column(self.columns[column_id])
-        return self._values[column_id]
+        super().__init__(
+            {each.id: x for each, x in zip(schema.columns, events.image(side), strict=True)}, len(events)
+        )
+        self.exists = events.has(side)
 
 
 class TableChanges:

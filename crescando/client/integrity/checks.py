@@ -6,19 +6,14 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
-import numpy as np
-
 from crescando.client.binder.bind import Binder
+from crescando.client.data.column_rows import ColumnRows
 from crescando.client.expressions.expression import Call, ColumnName, Expr, Identifier, InList, resolve
 from crescando.client.expressions.parameters import NOW, placeholders
 from crescando.client.expressions.parser import ExpressionLexer, parse_where
 from crescando.client.integrity.violations import unsatisfied
 from crescando.constraints import Check, quoted
-from crescando.engine.expressions.constants import Constants
-from crescando.engine.expressions.evaluate import evaluate, matches
-from crescando.engine.expressions.frame import Frame
-from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.values import Value, from_column
+from crescando.engine.expressions.evaluate import matches
 from crescando.engine.scalar.terms import compile_term
 from crescando.engine.statement.shape import Apply, Column, Term
 from crescando.errors import ConstraintError, PredicateError, SpecError, StatementError
@@ -100,9 +95,9 @@ class BoundCheck:
 
     def verify_columns(self, columns: dict[int, Column], n_rows: int) -> None:
         """Like `verify_row` for many rows. `columns` has at least those of the constraint, by id."""
-        with np.errstate(all="ignore"):
-            frame = Frame(ColumnRows(columns, n_rows), Constants([[self.parameters]]), None, 0, Evaluator())
-            mask, error = matches(evaluate(self.is_violated, frame).broadcast(n_rows), n_rows)
+        mask, error = matches(
+            ColumnRows(columns, n_rows).evaluated(self.is_violated, self.parameters), n_rows
+        )
         for at in (mask if error is None else mask | (error > 0)).nonzero()[0][:1].tolist():
             cells = {key: column.slice(at, at + 1).to_list()[0] for key, column in columns.items()}
             row = [cells.get(column.id) for column in self._schema.columns]
@@ -110,18 +105,3 @@ class BoundCheck:
 
     def _error(self, row: Sequence[Any], outcome: object) -> ConstraintError:
         return unsatisfied(self._schema, self.check, [row[index] for index in self.indices], outcome)
-
-
-class ColumnRows:
-    """Columns by id, as the evaluator reads them."""
-
-    def __init__(self, columns: dict[int, Column], n_rows: int) -> None:
-        self._columns, self.n_rows = columns, n_rows
-
-    def column(self, column_id: int) -> Value:
-        """Return the values of a column."""
-        return from_column(self._columns[column_id])
-
-    def row(self, at: int) -> ColumnRows:
-        """Return one of the rows."""
-        return ColumnRows({key: column.slice(at, at + 1) for key, column in self._columns.items()}, 1)

@@ -14,11 +14,13 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.engine import kernels
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.columns.string_heap import StringArray
 from crescando.engine.expressions.decimals import exceeds_precision
 from crescando.engine.expressions.values import Value, concatenate, from_column, interned
+from crescando.engine.kernels.string_codes import NO_MASK, codes_in_range
 from crescando.engine.statement.operations import Operations
 from crescando.engine.statement.shape import Column, Parameter
 from crescando.errors import TypeMismatchError
@@ -190,20 +192,30 @@ def _scalar(batches: list[ParameterBatch], parameter: Parameter) -> Value:
     return from_column(Column.join(columns)) if columns else as_value(rows, parameter.type)
 
 
+def validate_column(name: str, column: Column) -> None:
+    """Raise `TypeMismatchError` unless the arrays of a received column are consistent with its type."""
+    values, valid = column.values, column.valid
+    if values.dtype != PHYSICAL[column.type] or values.ndim != 1:
+        raise TypeMismatchError(f"column {name!r} holds {values.dtype}, not {PHYSICAL[column.type]}")
+    if valid is not None and (valid.dtype != np.bool_ or valid.shape != values.shape):
+        raise TypeMismatchError(f"column {name!r} has a validity mask of the wrong type or shape")
+    if not column.type.is_textual:
+        return
+    try:
+        column.strings.check()
+    except TypeMismatchError as error:
+        raise TypeMismatchError(f"column {name!r}: {error}") from error
+    if len(column.strings) and column.strings.binary is not (column.type.descriptor.stored is bytes):
+        raise TypeMismatchError(f"column {name!r} has dictionary values that are not {column.type.value}")
+    mask = NO_MASK if valid is None else np.ascontiguousarray(valid)
+    if not kernels.selected(codes_in_range)(np.ascontiguousarray(values), mask, len(column.dictionary)):
+        raise TypeMismatchError(f"column {name!r} has codes outside its dictionary")
+
+
 def _check_column(column: Column, kind: DataType) -> None:
     if column.type is not kind:
         raise TypeMismatchError(f"expected a column of type {kind.value}, not {column.type.value}")
-    if column.values.dtype != PHYSICAL[kind]:
-        raise TypeMismatchError(
-            f"a column of type {kind.value} must hold {PHYSICAL[kind]}, not {column.values.dtype}"
-        )
-    if kind.is_textual and len(column):
-        column.strings.check()
-        if len(column.strings) and column.strings.binary is not (kind.descriptor.stored is bytes):
-            raise TypeMismatchError(f"dictionary contains values that are not of type {kind.value}")
-        codes = column.values if column.valid is None else column.values[column.valid]
-        if len(codes) and not (int(codes.min()) >= 0 and int(codes.max()) < len(column.dictionary)):
-            raise TypeMismatchError("string column has codes outside its dictionary")
+    validate_column("parameter", column)
     if kind.is_decimal and exceeds_precision(column.values, kind).any():
         raise TypeMismatchError(f"a constant does not fit {kind.value}")
 

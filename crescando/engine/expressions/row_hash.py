@@ -16,19 +16,13 @@ import numpy as np
 
 from crescando.engine.expressions.values import Value, distinct_codes, merge_errors
 from crescando.engine.kernels.strings import mix
-from crescando.engine.statement.partition import canonical_words
+from crescando.engine.statement.partition import canonical_words, mix_word
 from crescando.schema import DataType
 
 WORD = (1 << 64) - 1
 
 _STEP, _NULL_STEP = 0x9E37_79B9_7F4A_7C15, 0xA409_3822_299F_31D0
 _FLOAT, _TWO_WORDS = struct.Struct("<d"), struct.Struct("<QQ")
-
-
-def _mixed(word: int) -> int:
-    word = ((word ^ (word >> 30)) * 0xBF58_476D_1CE4_E5B9) & WORD
-    word = ((word ^ (word >> 27)) * 0x94D0_49BB_1331_11EB) & WORD
-    return word ^ (word >> 31)
 
 
 def _string_digest(value: str | bytes) -> bytes:
@@ -41,14 +35,14 @@ def hash_row(*values: Any) -> int:
     for value in values:
         kind = type(value)
         if value is None:
-            state = _mixed((state + _NULL_STEP) & WORD)
+            state = mix_word(state + _NULL_STEP)
             continue
         if kind is float:
             value = int.from_bytes(_FLOAT.pack(value + 0.0 if value == value else np.nan), "little")
         elif kind is str or kind is bytes:
             first, value = _TWO_WORDS.unpack(_string_digest(value))
-            state = _mixed(((state ^ first) + _STEP) & WORD)
-        state = _mixed(((state ^ value) + _STEP) & WORD)
+            state = mix_word((state ^ first) + _STEP)
+        state = mix_word((state ^ value) + _STEP)
     return state - (state >> 63 << 64)
 
 

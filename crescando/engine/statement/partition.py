@@ -122,7 +122,7 @@ def position_function(schema: TableSchema) -> Callable[[Any], int]:
     return lambda value: int(positions_of(schema, [value])[0])
 
 
-def _mix(word: int) -> int:
+def mix_word(word: int) -> int:
     """Scalar form of the `mix` kernel."""
     word &= RING_MAX
     word = (word ^ word >> 30) * 0xBF58_476D_1CE4_E5B9 & RING_MAX
@@ -131,15 +131,15 @@ def _mix(word: int) -> int:
 
 
 def _hash_integer(seed: int, value: int) -> int:
-    return _mix(_mix(value ^ seed) + _GOLDEN)
+    return mix_word(mix_word(value ^ seed) + _GOLDEN)
 
 
 def _hash_string(seed: int, value: str | bytes) -> int:
     data = value.encode() if isinstance(value, str) else value
-    state = _mix((len(data) + _GOLDEN) ^ seed)
+    state = mix_word((len(data) + _GOLDEN) ^ seed)
     for (word,) in struct.iter_unpack("<Q", data + bytes(-len(data) % 8)):
-        state = _mix((state ^ word) + _GOLDEN)
-    return _mix(state)
+        state = mix_word((state ^ word) + _GOLDEN)
+    return mix_word(state)
 
 
 def positions_of(schema: TableSchema, values: Sequence[Scalar]) -> U64:
@@ -183,7 +183,7 @@ def canonical_words(kind: DataType, values: NDArray[Any]) -> U64:
 
 @lru_cache(maxsize=64)
 def _seed(salt: int) -> np.uint64:
-    return np.uint64(_mix(salt + _GOLDEN))
+    return np.uint64(mix_word(salt + _GOLDEN))
 
 
 def _hash_words(words: U64, salt: int) -> U64:

@@ -16,17 +16,12 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-import numpy as np
-
 from crescando.client.data.answer import Answer
 from crescando.client.data.arrow import arrow_table, column_from_arrow
+from crescando.client.data.column_rows import ColumnRows
 from crescando.client.data.columns import null_column
 from crescando.client.futures.promise import fork_safe_lock
-from crescando.engine.expressions.constants import Constants
-from crescando.engine.expressions.evaluate import evaluate
-from crescando.engine.expressions.frame import Frame
-from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.values import Value, from_column, to_column
+from crescando.engine.expressions.values import to_column
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import read_failed
 from crescando.engine.statement.shape import Apply, Column, ColumnRef
@@ -206,25 +201,10 @@ def _from_arrow(chunks: Any, kind: DataType) -> Column:
     return column_from_arrow(array, ColumnDef("result", kind))
 
 
-class _Arguments:
-    """The arguments of a callback, as a source of columns for the evaluator."""
-
-    def __init__(self, columns: Sequence[Column]) -> None:
-        self.n_rows = len(columns[0])
-        self._columns = columns
-
-    def column(self, column_id: int) -> Value:
-        return from_column(self._columns[column_id])
-
-
 def _evaluate(callback: Callback, arrays: Sequence[Any]) -> Any:
     op, kinds, result = callback
-    source = _Arguments(list(map(_from_arrow, arrays, kinds)))
     term = Apply(op, tuple(map(ColumnRef, range(len(kinds)), kinds)), result)
-    with np.errstate(all="ignore"):
-        value = evaluate(term, Frame(source, Constants([[()]]), None, 0, Evaluator())).broadcast(
-            source.n_rows
-        )
+    value = ColumnRows(list(map(_from_arrow, arrays, kinds)), len(arrays[0])).evaluated(term)
     if value.error is not None and value.error.any():
         raise ReadFailedError(f"{Cause(int(value.error[value.error > 0].min())).message} in {op}")
     return _to_arrow(["result"], [to_column(value)])

@@ -1,0 +1,36 @@
+"""Evaluates bound expressions on columns that the client holds."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import numpy as np
+
+from crescando.engine.expressions.constants import Constants
+from crescando.engine.expressions.evaluate import evaluate
+from crescando.engine.expressions.frame import Frame
+from crescando.engine.expressions.fused import Evaluator
+from crescando.engine.expressions.values import Value, from_column
+from crescando.engine.statement.shape import Column, Term
+
+
+class ColumnRows:
+    """A `RowSource` of columns by id or by position."""
+
+    def __init__(self, columns: Mapping[int, Column] | Sequence[Column], n_rows: int) -> None:
+        self.columns: Any = columns
+        self.n_rows = n_rows
+        self._values: dict[int, Value] = {}
+
+    def column(self, column_id: int) -> Value:
+        """Return the values of a column."""
+        if column_id not in self._values:
+            self._values[column_id] = from_column(self.columns[column_id])
+        return self._values[column_id]
+
+    def evaluated(self, term: Term, parameters: tuple[Any, ...] = ()) -> Value:
+        """Return a term's value or error on every row."""
+        with np.errstate(all="ignore"):
+            value = evaluate(term, Frame(self, Constants([[parameters]]), None, 0, Evaluator()))
+        return value.broadcast(self.n_rows)
