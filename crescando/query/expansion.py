@@ -32,6 +32,12 @@ class ViewError(StatementError):
     """A view cannot be expanded. The message names it."""
 
 
+class AnonymousView(TableSchema, frozen=True):
+    """A WITH query or a subquery of FROM. It is part of a statement, and sees the statement's tables."""
+
+    parsed: Parsed | None = None
+
+
 class ViewCatalog(dict[str, TableSchema]):
     """The tables that one use of a view can see, given the catalog in which the view was found.
 
@@ -75,11 +81,14 @@ def visible_names(schema: TableSchema, catalog: Catalog) -> tuple[str, ...]:
 
 
 @contextmanager
-def opened(view: TableSchema, catalog: Catalog) -> Iterator[tuple[Parsed, ViewCatalog]]:
+def opened(view: TableSchema, catalog: Catalog) -> Iterator[tuple[Parsed, Catalog]]:
     """Yield a view's query, whose tree is shared and must not be changed, and the catalog for its names.
 
     A `StatementError` in the block becomes one that names the view.
     """
+    if isinstance(view, AnonymousView) and view.parsed:
+        yield view.parsed, catalog
+        return
     inner = ViewCatalog(view, catalog)
     try:
         yield _parse(view.view), inner

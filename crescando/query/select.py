@@ -2,8 +2,8 @@
 
 Storage processes filter, project, group and aggregate. HAVING, expressions over aggregates and the final
 order are evaluated in the client, where the groups are complete, as is a SELECT without FROM. Joins,
-subqueries, windows and set operations are planned for DuckDB (`analytic`). Where possible, a view is
-*merged*: its expressions replace its columns, and the query takes over its clauses.
+subqueries, windows and set operations are planned for DuckDB (`analytic`). Where possible, a view, a WITH
+query or a subquery of FROM is *merged*: its expressions replace its columns, and the query takes its clauses.
 """
 
 from __future__ import annotations
@@ -46,6 +46,7 @@ from crescando.protocol.requests import ReadOutcome, Request
 from crescando.query import analytic
 from crescando.query.expansion import opened
 from crescando.query.information_schema import is_system_table, system_columns
+from crescando.query.merging import UnmergeableError, with_anonymous_views
 from crescando.query.plans import (
     ONE_ROW,
     ParamValues,
@@ -75,22 +76,19 @@ S = TypeVar("S", bound="Select")
 _ANALYTIC = frozenset(
     {"cube", "groupingsets", "join", "lateral", "qualify", "rollup", "window", "with", *QUERIES}
 )
-
-
-class UnmergeableError(Exception):  # A signal, not an error.
-    """The query reads a view or system table in a way that needs DuckDB."""
+_MERGEABLE = ("select", "subquery", "with", "tablealias")
 
 
 def plan_query(context: PlanContext, node: Node) -> SqlPlan:
-    """Plan a query. Only its syntax and that of its views select the path; a mistake causes no fallback."""
-    if node.key != "select" or any(is_analytic(each) for each in node.walk() if each is not node):
-        return _AnalyticPlan(context, node)
-    if not node.args.get("from_"):
+    """Plan a query. Only its syntax and that of its views select the path."""
+    if node.key != "select" or any(is_analytic(x) for x in node.walk() if x.key not in _MERGEABLE):
+        return AnalyticPlan(context, node)
+    if not node.args.get("from_") and _is_single(node):
         return _ConstantQuery(context, node)
     with suppress(UnmergeableError):
-        select = Select(context, node)
+        select = _single_table(context, with_anonymous_views(context.parsed, context.catalog, node))
         return (_SystemQuery if is_system_table(select.schema) else _TableQuery)(context, node, select)
-    return _AnalyticPlan(context, node)
+    return AnalyticPlan(context, node)
 
 
 def is_analytic(node: Node) -> bool:
@@ -106,7 +104,13 @@ def is_analytic(node: Node) -> bool:
     return node.key in _ANALYTIC or (node.key == "tablealias" and bool(node.columns))
 
 
-class _AnalyticPlan(SqlPlan):
+def _is_single(select: Node) -> bool:
+    return not any(is_analytic(each) for each in select.walk() if each is not select)
+
+
+class AnalyticPlan(SqlPlan):
+    """A query that DuckDB executes."""
+
     needs_duckdb = True
 
     def __init__(self, context: PlanContext, node: Node) -> None:
@@ -178,10 +182,11 @@ class Select(TableScope):
         with opened(view, self._context.catalog) as (parsed, catalog):
             if parsed.tree.key != "select" or not parsed.tree.args.get("from_"):
                 raise UnmergeableError
-            query = translate(PlanContext(self._context.dispatcher, parsed, catalog), parsed.tree)
+            tree = with_anonymous_views(parsed, catalog, parsed.tree)
+            query = translate(PlanContext(self._context.dispatcher, parsed, catalog), tree)
         if query.is_distinct and not query.is_grouped:
             query.group_by, query.is_grouped, query.is_distinct = [x for _, x in query.items], True, False
-        is_alone = not any(is_analytic(each) for each in node.walk() if each is not node)
+        is_alone = _is_single(node)
         is_plain = is_alone and _keeps_rows(node)
         is_projection = is_plain and not any(map(node.args.get, ("where", "order", "limit", "offset")))
         if (
@@ -299,7 +304,7 @@ class Select(TableScope):
 
 
 def _single_table(context: PlanContext, node: Node) -> Select:
-    if any(is_analytic(each) for each in node.walk() if each is not node):
+    if not _is_single(node):
         raise UnmergeableError
     return Select(context, node)
 
@@ -479,7 +484,7 @@ class _TableQuery(RequestPlan):
 
     def __init__(self, context: PlanContext, node: Node, select: Select | None = None) -> None:
         super().__init__(context, node)
-        select = select or Select(context, node)
+        select = select or _single_table(context, with_anonymous_views(context.parsed, context.catalog, node))
         self.schema, self._bounds = select.schema, select.bounds
         self._groups = groups = GroupClauses(select) if select.is_grouped or select.is_distinct else None
         is_fixed = all(isinstance(term, Literal) for term in select.bounds)

@@ -122,7 +122,7 @@ class TableScope(StatementTranslator):
             check_args(parsed, table, "this", "db", "alias")
             if table.args.get("alias"):
                 check_args(parsed, table.args["alias"], "this")
-            self.schema = named_table(parsed, table, catalog)
+            self.schema = table.value or named_table(parsed, table, catalog)
             self.label = table.alias or label_of(self.schema)
             is_stored = not (self.schema.view or information_schema.is_system_table(self.schema))
             if not is_stored and _is_written(table):

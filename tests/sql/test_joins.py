@@ -110,7 +110,7 @@ def test_statements_with_literals_form_one_batch_of_one_shape(store, duckdb, mon
         return await asyncio.gather(*(store.sql_nowait(sql.format(n)) for n in numbers))
 
     asyncio.run(gather([-1, -2]))
-    monkeypatch.setattr(executor, "parse", parse := Mock(wraps=executor.parse))
+    monkeypatch.setattr(executor, "parsed_from", parse := Mock(wraps=executor.parsed_from))
     monkeypatch.setattr(backend, "submit_batch", submit := Mock(wraps=backend.submit_batch))
     monkeypatch.setattr(backend, "call_later", Mock())  # A slow machine must not end the collection early.
     answers = asyncio.run(gather(range(64)))

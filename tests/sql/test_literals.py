@@ -42,7 +42,7 @@ def test_lifting_changes_no_result_or_error(monkeypatch):
 
 
 def test_new_constants_are_not_parsed(monkeypatch):
-    monkeypatch.setattr(executor, "parse", parse := Mock(wraps=executor.parse))
+    monkeypatch.setattr(executor, "parsed_from", parse := Mock(wraps=executor.parsed_from))
     with crescando.open(storages=1) as store:
         store.sql("CREATE TABLE t (a INT)")
         store.sql("INSERT INTO t VALUES (7)")

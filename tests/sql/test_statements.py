@@ -217,7 +217,7 @@ def test_statements_are_parsed_once_and_share_the_shapes_of_the_table_api(store,
     store.table("t").select("s", "a > 3")
     store.sql("select x.s from t x where a > 4")
     store.sql(text, (1,))
-    monkeypatch.setattr(executor, "parse", None)
+    monkeypatch.setattr(executor, "parsed_from", None)
     assert store.sql(text, (2,)).rows() == [("x",)]
     assert shapes == shapes[:1] * 4
 

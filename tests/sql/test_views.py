@@ -60,6 +60,9 @@ def store(shared):
     shared.sql("DROP TABLE IF EXISTS t CASCADE")
 
 
+DEFINITIONS = {x: (y, z) for x, y, z in re.findall(r"CREATE VIEW (\w+) (\(.*?\))? ?AS\s+([^;]*);", SCRIPT)}
+
+
 @pytest.mark.parametrize(
     ("query", "path"),
     [
@@ -116,6 +119,71 @@ def test_results_equal_those_of_sqlite(shared, query, path):
     assert [x.type for x in describe(parse(query), shared._dispatcher.catalog())] == list(answer.types)
     with shared.begin() as transaction:
         assert sorted(transaction.sql(query).rows(), key=repr) == expected
+    if not query.startswith("WITH"):
+        restated = f"WITH {with_queries(DEFINITIONS, query)} {query}"
+        assert sorted(shared.sql(restated).rows(), key=repr) == expected
+        assert path in shared.sql(f"EXPLAIN {restated}").rows()[0][0]
+
+
+def with_queries(definitions, query):
+    """Return the views that a query needs, as the list of a WITH clause."""
+    needed = []
+    for name, (columns, body) in reversed(definitions.items()):
+        if re.search(rf"\b{name}\b", " ".join([query, *needed])):
+            needed.append(f"{name} {columns} AS ({body})")
+    return ", ".join(reversed(needed))
+
+
+@pytest.mark.parametrize(
+    ("query", "path"),
+    [
+        ("SELECT n FROM (SELECT age + 1 AS n FROM users WHERE id < ?) WHERE n > 20", SCAN),
+        ("SELECT * FROM (SELECT * FROM (SELECT id, cents FROM large WHERE id < ?) a) b WHERE b.id > 1", SCAN),
+        ("SELECT * FROM (SELECT user_id, sum(cents) AS s FROM orders GROUP BY 1) WHERE s > ?", SCAN),
+        ("WITH users AS (SELECT id FROM users WHERE id < ?) SELECT * FROM users", SCAN),
+        (
+            "WITH u AS (SELECT * FROM users WHERE id < ?) SELECT a.id, b.age FROM u a JOIN u b USING (id)",
+            JOIN,
+        ),
+        (
+            "SELECT name FROM (SELECT * FROM users) u JOIN (SELECT * FROM orders) o ON u.id = user_id + ?",
+            JOIN,
+        ),
+        ("SELECT id FROM orders WHERE id IN (SELECT n FROM (SELECT id AS n FROM users WHERE id < ?))", JOIN),
+        ("SELECT * FROM (SELECT id + ? AS n FROM users)", DUCKDB),
+        ("SELECT * FROM (SELECT id, id FROM users WHERE id < ?)", DUCKDB),
+        ("WITH u AS MATERIALIZED (SELECT id FROM users WHERE id < ?) SELECT * FROM u", DUCKDB),
+        ("WITH u AS (SELECT id FROM users) SELECT id FROM users WHERE id < ?", DUCKDB),
+        (
+            "SELECT id FROM users u WHERE id IN (SELECT * FROM (SELECT id FROM top WHERE id < age + ?))",
+            DUCKDB,
+        ),
+    ],
+)
+def test_subqueries_are_merged_like_views(shared, query, path):
+    oracle = sqlite3.connect(":memory:")
+    oracle.executescript(SCRIPT)
+    # In SQLite, a WITH query can read itself without RECURSIVE.
+    expected = oracle.execute(
+        query.replace("AS (SELECT id FROM users", "AS (SELECT id FROM main.users"), (3,)
+    )
+    assert sorted(shared.sql(query, (3,)).rows(), key=repr) == sorted(expected, key=repr)
+    oracle.close()
+    assert path in shared.sql(f"EXPLAIN {query}", (3,)).rows()[0][0]
+
+
+def test_a_merged_subquery_follows_its_table(store):
+    query = "SELECT * FROM (SELECT * FROM t WHERE k = 1) q"
+    width = len(store.sql(query).names)
+    with store.session("other") as other:
+        other.sql("ALTER TABLE t ADD COLUMN added INT")
+    assert len(store.sql(query).names) == width + 1
+
+
+def test_nested_with_queries_do_not_expand_without_limit(store):
+    steps = (f"q{n + 1} AS (SELECT a.k FROM q{n} a JOIN q{n} b USING (k))" for n in range(30))
+    plan = store.sql(f"EXPLAIN WITH q0 AS (SELECT k FROM t), {', '.join(steps)} SELECT * FROM q30")
+    assert DUCKDB in plan.rows()[0][0]
 
 
 def test_filters_reach_the_table_of_a_view_in_duckdb(shared):
@@ -345,8 +413,8 @@ GENERATED = {
 }
 
 
-def test_generated_queries_equal_those_with_subqueries():
-    definitions = ", ".join(f"{name} AS ({query})" for name, query in GENERATED.items())
+def test_merged_views_and_with_queries_equal_duckdb():
+    definitions = {name: ("", query) for name, query in GENERATED.items()}
     with crescando.open(storages=scaled(1, 3)) as store, joins.duckdb_runs() as duckdb:
         for table, (columns, _) in joins.TABLES.items():
             store.sql(f"CREATE TABLE {table} ({columns})")
@@ -358,7 +426,7 @@ def test_generated_queries_equal_those_with_subqueries():
                 joins.load(store, random.Random(seed))
             sql, is_ordered = joins.statement(seed)
             sql = re.sub(r"(FROM|JOIN|,) ([fab])\b(?!\.)", r"\1 v\2 \2", sql)
-            written = sql
+            views = definitions
             if (
                 seed % 2
                 and not is_ordered
@@ -369,12 +437,14 @@ def test_generated_queries_equal_those_with_subqueries():
                 )
                 store.sql("DROP VIEW IF EXISTS whole")
                 store.sql(f"CREATE VIEW whole ({names}) AS {sql}")
-                outer = "SELECT * FROM whole WHERE c0 = c0"
-                sql, written = outer, f", whole ({names}) AS ({sql}) {outer}"
-            duckdb.reset_mock()
-            found = joins.outcome(lambda sql=sql: store.sql(sql), is_ordered)
-            n_merged += not duckdb.called
-            expected = joins.outcome(lambda x=written: store.sql(f"WITH {definitions} {x}"), is_ordered)
-            # Which rows a failing expression meets depends on the plan.
-            assert found == expected or "division by zero" in (found[1], expected[1]), written
-        assert n_merged > n_seeds / 4
+                views, sql = views | {"whole": (f"({names})", sql)}, "SELECT * FROM whole WHERE c0 = c0"
+            written = f"{with_queries(views, sql)} {sql}"
+            forced = f"WITH unused AS (SELECT 1), {written}"
+            expected = joins.outcome(lambda x=forced: store.sql(x), is_ordered)
+            for each in (sql, f"WITH {written}"):
+                duckdb.reset_mock()
+                found = joins.outcome(lambda x=each: store.sql(x), is_ordered)
+                n_merged += not duckdb.called
+                # Which rows a failing expression meets depends on the plan.
+                assert found == expected or "division by zero" in (found[1], expected[1]), each
+        assert n_merged > n_seeds / 2

@@ -22,9 +22,10 @@ from crescando.errors import ReadFailedError, ReadLostError, RefusedError, State
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.query.joins.layout import DIMENSION_ROWS_MAX, JoinLayout, binding, count_template
 from crescando.query.joins.query import JoinQuery, JoinTable, UnshareableError, tables_of
+from crescando.query.merging import UnmergeableError, with_anonymous_views
 from crescando.query.plans import ParamValues, PlanContext, SqlPlan, indented
 from crescando.query.running import StatementRun
-from crescando.query.select import UnmergeableError, plan_query
+from crescando.query.select import AnalyticPlan
 from crescando.query.translate import TableScope
 from crescando.sql.bound import Source, parsed_from
 from crescando.sql.tree import Node
@@ -52,7 +53,8 @@ def plan_join(context: PlanContext, node: Node) -> SharedJoin | None:
     if is_simple and not _reads_view(context, node):
         return None
     try:
-        return SharedJoin(context, LayoutChooser(context.dispatcher, JoinQuery(context, node)))
+        query = JoinQuery(context, with_anonymous_views(context.parsed, context.catalog, node))
+        return SharedJoin(context, LayoutChooser(context.dispatcher, query))
     except (UnshareableError, UnmergeableError, StatementError):
         return None
 
@@ -134,7 +136,7 @@ class SharedJoin(SqlPlan):
         self.layouts = layouts
         self._home, self._source = context.dispatcher, context.parsed.source or context.parsed.text
         self._literals: tuple[Any, ...] | None = None
-        self._analytic: SqlPlan | None = plan_query(context, context.parsed.tree)
+        self._analytic: SqlPlan | None = AnalyticPlan(context, context.parsed.tree)
 
     def with_literals(self, source: Source, literals: tuple[Any, ...]) -> SharedJoin:
         """Return the plan of the statement `source`, whose lifted literals are this plan's parameters."""
@@ -151,7 +153,7 @@ class SharedJoin(SqlPlan):
     def _as_written(self) -> SqlPlan:
         if self._analytic is None:
             parsed = parsed_from(self._source)
-            self._analytic = plan_query(PlanContext(self._home, parsed, self.catalog), parsed.tree)
+            self._analytic = AnalyticPlan(PlanContext(self._home, parsed, self.catalog), parsed.tree)
         return self._analytic
 
     def run(self, run: StatementRun, params: Params) -> Any:
