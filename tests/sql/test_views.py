@@ -146,7 +146,7 @@ def with_queries(definitions, query):
             JOIN,
         ),
         (
-            "SELECT name FROM (SELECT * FROM users) u JOIN (SELECT * FROM orders) o ON u.id = user_id + ?",
+            "SELECT name FROM (SELECT * FROM users) u, (SELECT * FROM paid) o WHERE u.id = o.id AND age > ?",
             JOIN,
         ),
         ("SELECT id FROM orders WHERE id IN (SELECT n FROM (SELECT id AS n FROM users WHERE id < ?))", JOIN),
