@@ -11,14 +11,14 @@ from decimal import Decimal
 from typing import Any
 
 from crescando.client.expressions.expression import ColumnName, Identifier, resolve
-from crescando.constraints import Identity, quoted
+from crescando.constraints import Identity
 from crescando.engine.expressions.python_values import python_values
 from crescando.errors import CrescandoError
 from crescando.query.ddl.sequences import NEXTVAL
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.sql.lexer import Scanner
 from crescando.sql.lexicon import STRING
-from crescando.sql.parser.stored import string_literal
+from crescando.sql.printer import quoted, quoted_name
 from crescando.sql.tokens import Token, unquoted
 from crescando.sql.type_names import type_name
 
@@ -78,7 +78,7 @@ def converted_default(column: ColumnDef, kind: DataType) -> str:
     stays_fractional = column.type.is_number and (kind.is_float or kind.scale)
     if kind is column.type or stays_fractional or (old := value(column.default, column.type)) is None:
         return column.default
-    literal = string_literal(f"\\x{old.hex()}" if isinstance(old, bytes) else _plain(old))
+    literal = quoted(f"\\x{old.hex()}" if isinstance(old, bytes) else _plain(old))
     sql = f"CAST(CAST({literal} AS {type_name(column.type)}) AS {type_name(kind)})"
     new = value(sql, kind)
     return column.default if new is None or new == value(column.default, kind) else sql
@@ -97,6 +97,6 @@ def with_names_quoted(sql: str, schema: TableSchema) -> str:
             continue
         name = (Identifier if token.kind == "word" else ColumnName)(unquoted(token))
         if (found := resolve(name, schema.column_names)) in schema.column_names or token.kind == "quoted":
-            parts += sql[copied : token.start], quoted(schema.column(found).name)
+            parts += sql[copied : token.start], quoted_name(schema.column(found).name)
             copied = token.start + len(token.text)
     return "".join([*parts, sql[copied:]])

@@ -13,7 +13,7 @@ from crescando.query.ddl.sequences import NEXTVAL
 from crescando.schema import ColumnDef, CustomPartition, DataType, RangePartition, TableSchema
 from crescando.sql.lexicon import STRING
 from crescando.sql.parser import quote_name
-from crescando.sql.parser.stored import string_literal
+from crescando.sql.printer import quoted
 from crescando.sql.type_names import type_name
 
 
@@ -101,4 +101,4 @@ def _bound(kind: DataType, value: Any) -> str:
     if type(value) is int and not kind.is_number:
         with suppress(OverflowError, ValueError):
             value = str(python_value(kind, value))
-    return string_literal(value) if isinstance(value, str) else repr(value)
+    return quoted(value) if isinstance(value, str) else repr(value)

@@ -27,7 +27,8 @@ _ACTIONS = "ADD, DROP, ALTER, RENAME or VALIDATE"
 # fmt: off
 _OTHER_ACTIONS = (
     "attach", "depends", "detach", "disable", "enable", "force", "inherit", "no", "not", "of", "options",
-    "replica", "reset", "set",
+    "replica", "reset", "set (", "set access", "set logged", "set schema", "set tablespace", "set unlogged",
+    "set without",
 )
 _OTHER_COLUMN_ACTIONS = (
     "drop expression", "options", "reset", "set (", "set as", "set cache", "set cycle", "set maxvalue",
@@ -48,7 +49,7 @@ class Alterations(Elements):
         args = node.args
         args["may_be_missing"] = bool(self.accept("if exists"))
         args["this"] = self.relation() if node.key == "alter index" else self.only_relation()
-        if node.key != "alter table":
+        if node.key == "alter index" or (node.key == "alter view" and self.key() != "owner"):
             args["expressions"] = [self._renaming(node.key.upper())]
             return
         start = self.at
@@ -58,7 +59,7 @@ class Alterations(Elements):
             if error.sqlstate == "42601" or not args["may_be_missing"]:
                 raise
             node.value, self.at = error, start
-            self.skip()
+            self.source(";")
             return
         if len(actions) > COLUMNS_MAX:
             raise self.unsupported(f"ALTER TABLE with more than {COLUMNS_MAX:,} actions", "split it")
@@ -102,12 +103,14 @@ class Alterations(Elements):
             name, node = self.plain_name(), self._column_action()
             node.args["this"] = name
             return node
-        if self.accept("owner to", "cluster on", "set tablespace"):
+        if phrase := self.accept("owner to", "cluster on", "set tablespace"):
             if self.is_postgres and self.peek().kind not in ("word", "quoted"):
                 raise self.error()
             self.take()
-            return Node("ignored")
-        if self.key() in _OTHER_ACTIONS or (self.peek().kind == "word" and not self.is_postgres):
+            return Node("ignored", -1, phrase)
+        start, is_known = self.at, self.accept(*_OTHER_ACTIONS)
+        self.at = start
+        if is_known or (self.peek().kind == "word" and not self.is_postgres):
             raise self.unsupported(f"ALTER TABLE ... {self.key().upper():.80}", f"use {_ACTIONS}")
         raise self.error(f"expected {_ACTIONS}")
 
@@ -154,7 +157,7 @@ class Alterations(Elements):
             has_value = self.accept("with") or self.key() not in (",", ";", "")
             return Node("restart", -1, self.signed_integer() if has_value else None)
         if self.accept("set statistics", "set storage", "set compression"):
-            self.skip(",")
+            self.source(",", ";")
             return Node("ignored")
         self.refuse(*_OTHER_COLUMN_ACTIONS)
         raise self.error("expected TYPE, SET or DROP NOT NULL, SET or DROP DEFAULT, or an identity option")

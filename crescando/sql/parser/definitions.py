@@ -53,7 +53,7 @@ class Parser(Alterations):
         }
         start = self.peek().start
         if self._is_owner_change():
-            self.skip()
+            self.source(";")
             return Node("owner", start)
         if not (phrase := self.accept(*readers)):
             raise self._refusal()
@@ -228,7 +228,7 @@ class Parser(Alterations):
             self.at += self.find(";")
             return
         self.expect("column", "materialized", *_OBJECTS)
-        self.skip("is")
+        self.source("is", ";")
         self.expect("is")
         if self.key() != "null" and self.peek().kind != "string":
             raise self.error()
@@ -242,7 +242,7 @@ class Parser(Alterations):
             self.at += self.find(";")
             return
         if self.key() == "(":
-            self.enclosed(self.skip)
+            self.enclosed(self.source)
         while self.accept("full", "freeze", "verbose", "analyze", "analyse"):
             pass
         node.args["expressions"] = self.listed(self._analyzed) if self.is_name() else []

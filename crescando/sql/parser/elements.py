@@ -95,19 +95,13 @@ class Elements(Stored):
             raise self.error("expected a 64-bit integer")
         return int(sign + self.take().text)
 
-    def skip(self, *stops: str) -> None:
-        """Consume at least one token, up to one of `stops` or the end of the parentheses or statement."""
-        if not (n_tokens := self.find(";", *stops)):
-            raise self.error("expected an expression")
-        self.at += n_tokens
-
     def accept_storage_option(self) -> bool:
         """Consume an option that only affects how another database lays out a table or an index."""
         start = self.at
         if self.accept("tablespace", "using index tablespace"):
             self.plain_name()
         elif self.key(1) == "(" and self.accept("with"):
-            self.enclosed(self.skip)
+            self.enclosed(self.source)
         return self.at > start
 
     def accept_collation(self) -> bool:

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import pairwise
 
-from crescando.constraints import quoted
 from crescando.sql.dialects import Level
 from crescando.sql.parser.writes import Writes
+from crescando.sql.printer import quoted, quoted_name
 from crescando.sql.tokens import Token
 from crescando.sql.tree import Node
 
@@ -88,14 +88,9 @@ class Stored(Writes):
             )
             has_gap = is_new or before.end < token.start
             parts.append(" " * (has_gap and before.text != "(" and token.text != ")"))
-            quote = {"string": string_literal, "quoted": quoted}.get(token.kind)
+            quote = {"string": quoted, "quoted": quoted_name}.get(token.kind)
             parts.append(quote(token.value) if quote else token.text)
         return "".join(parts).lstrip()
-
-
-def string_literal(value: str) -> str:
-    """Return a string as SQL."""
-    return "'" + value.replace("'", "''") + "'"
 
 
 def _without_parentheses(tokens: list[Token]) -> list[Token]:

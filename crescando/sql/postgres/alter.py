@@ -14,7 +14,7 @@ from crescando.schema import TableSchema, dependent_views
 from crescando.sql.parser.alterations import PASSES, is_rename
 from crescando.sql.postgres import literals
 from crescando.sql.postgres.defaults import default_of, parse_stored, written_default
-from crescando.sql.postgres.elements import bind_element, bound_default, stored
+from crescando.sql.postgres.elements import bind_element, bound_default, row_expression, stored
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.scope import Scope, position_of
 from crescando.sql.postgres.types import Type, type_of
@@ -160,7 +160,7 @@ class _Table:
         value = assigned(self._see(before).expression(using) if using else column, kind, name)
         if value.literal and kind.is_integer:  # A constant must fit even if the table is empty.
             value = converted(value, kind)
-        action.args["using"] = None if value.node.equals(column.node) else value.node
+        action.args["using"] = None if value.node.equals(column.node) else row_expression(value.node)
         if name in self.defaults and kind != column.type:
             default = default_of(written_default(self.defaults[name], self.binder.inputs), kind, name)
             self.actions.append(Node("set default", this=action.this, default=stored(default)))

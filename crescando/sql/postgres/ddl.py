@@ -38,6 +38,10 @@ def bind_definition(node: Node, binder: Binder) -> None:
             _bind_index(node, binder)
         case "create view":
             _bind_view(node, binder)
+        case "alter table" | "alter view" if [each.value for each in node.expressions] == ["owner to"]:
+            if not node.args["may_be_missing"]:
+                binder.schema_of(node.name, position_of(node.this))
+            node.key = "owner"  # pg_dump also writes ALTER TABLE for a view.
         case "alter table":
             bind_alteration(node, binder)
         case "analyze" | "vacuum":

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from crescando.sql.postgres.defaults import default_of
-from crescando.sql.postgres.scope import Scope, position_of, stored_sql
+from crescando.sql.postgres.literals import unsupported
+from crescando.sql.postgres.scope import Scope, position_of
 from crescando.sql.postgres.types import Type, type_of
+from crescando.sql.postgres.values import resolved
 from crescando.sql.postgres.writes import Binder
-from crescando.sql.tree import Node
+from crescando.sql.printer import printed
+from crescando.sql.tree import QUERIES, Node
 
 
 def bind_element(node: Node, table: str, binder: Binder) -> None:
@@ -33,6 +36,17 @@ def bound_default(node: Node, kind: Type, column: str, binder: Binder) -> Node:
     return stored(default_of(value, kind, column))
 
 
+def row_expression(node: Node) -> Node:
+    """Return a bound expression on the columns of one row, whose table needs no name."""
+    node = resolved(node.unnest())
+    for each in node.walk():
+        if each.key in QUERIES:
+            raise unsupported("a subquery in the definition of a table or index")
+        if each.key == "column":
+            each.args["table"] = None
+    return node
+
+
 def stored(node: Node, template: str = "{}") -> Node:
     """Return a bound expression as the catalog stores it."""
-    return Node("stored", -1, template.format(stored_sql(node.unnest())))
+    return Node("stored", -1, template.format(printed(row_expression(node))))

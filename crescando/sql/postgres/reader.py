@@ -5,8 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
+from crescando.datatypes.strings import StringType
 from crescando.errors import PostgresError
-from crescando.schema import DIGITS_MAX, ColumnDef, StringType
+from crescando.schema import DIGITS_MAX, ColumnDef
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import TEMPLATE_LENGTH_MAX, Scanner
 from crescando.sql.lexicon import POSTGRES_ROW

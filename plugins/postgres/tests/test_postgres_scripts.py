@@ -42,6 +42,11 @@ COMMENT ON COLUMN new.a IS 'x'; ANALYZE new; ALTER TABLE IF EXISTS gone ADD b po
 CREATE TABLE u (a int CONSTRAINT d DEFAULT 1 UNIQUE WITH (fillfactor = 90) REFERENCES u (a) MATCH FULL)
 ANALYZE (VERBOSE) pg_class, public.new (a) | ANALYZE VERBOSE new (a), gone | ANALYZE new (b)
 CREATE VIEW v AS TABLE new; ALTER VIEW v RENAME a TO b; SELECT b FROM v; DROP VIEW v
+CREATE VIEW v AS TABLE new; ALTER TABLE v OWNER TO current_user; DROP VIEW v
+CREATE VIEW v AS TABLE new; ALTER VIEW v OWNER TO current_user; DROP VIEW v
+ALTER TABLE gone OWNER TO current_user | ALTER TABLE new ADD CHECK (a IN (SELECT 1))
+INSERT INTO new VALUES (1); COMMIT; ALTER TABLE new ALTER a TYPE int USING new.a + 1; TABLE new
+ALTER TABLE new ADD CHECK (new.a > 1); INSERT INTO new VALUES (1)
 PREPARE p (int) AS SELECT a + $1 FROM new; EXECUTE p(1 + 1); DEALLOCATE p
 SELECT relname::text FROM pg_class WHERE relname OPERATOR(pg_catalog.~) '^new$' AND oid = 'new'::regclass
 """
