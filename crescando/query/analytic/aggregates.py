@@ -39,6 +39,8 @@ def corrected(name: str, args: Sequence[str], kind: DataType, is_distinct: bool,
     if name in _VARIANCES:
         is_undefined = " OR ".join(f"{call(each, *args)} = 0" for each in _VARIANCES[name])
         return f"CASE WHEN {is_undefined} THEN NULL ELSE {call(name, *args)} END"
+    if name in ("var_pop", "stddev_pop"):  # DuckDB returns 0 for a single value, even infinity or NaN.
+        return f"({call(name, *args)} + 0 * {call('max', *args)})"
     if name == "avg" and kind.is_exact:
         return _exact_mean(call("sum", *args), call("count", *args), kind.scale)
     if name in ("sum", "avg") and kind.is_float and not is_distinct:

@@ -95,6 +95,7 @@ sum(i) OVER (ORDER BY i ROWS BETWEEN 1 PRECEDING AND CURRENT ROW) | first_value(
 EQUAL_STATEMENTS = r"""
 SELECT count(*), count(i), count(DISTINCT b), sum(h), sum(i), sum(n), sum(m), sum(r), sum(f), sum(n) / 2 FROM item
 SELECT avg(i), avg(m), avg(r), round(avg(m), 2), min(h), max(m), min(v), max(c), max(d), stddev(i), variance(f) FROM item
+SELECT var_pop('inf'::float8), stddev_pop('nan'::float4), var_samp('inf'::float8), var_pop(-1.5::float8)
 SELECT count(DISTINCT (i, s)), count(DISTINCT (b, d, ts, m, c, u)), count((i, s)) FROM item | SELECT round(mean, 2), trunc(mean, 1) FROM means ORDER BY i
 SELECT count(DISTINCT (a, b)) FROM (VALUES ('a,', 'b'), ('a', ',b'), ('', NULL), (NULL, ''), (NULL, NULL), (NULL, NULL), (',-', ''), ('', ',-'), ('a,+', ''), ('a', ',+')) v (a, b)
 SELECT to_char(d, 'YYYY-MM'), count(DISTINCT (i, b)) FROM item GROUP BY to_char(d, 'YYYY-MM') ORDER BY 1
