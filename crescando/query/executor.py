@@ -47,7 +47,7 @@ from crescando.query.description import Description
 from crescando.query.inference import infer
 from crescando.query.insert import InsertPlan
 from crescando.query.joined_writes import plan_update_or_delete
-from crescando.query.joins import JoinScheduler, SharedJoin, plan_join
+from crescando.query.joins import JoinScheduler, SharedJoin, plan_select
 from crescando.query.literals import lift
 from crescando.query.one_position import run_at_one_position
 from crescando.query.plans import PlanContext, RequestPlan, SqlPlan
@@ -89,7 +89,7 @@ def plan_statement(context: PlanContext) -> SqlPlan:
         return (InsertPlan if tree.key == "insert" else plan_update_or_delete)(context, tree)
     if tree.key not in ("select", "union", "intersect", "except", "subquery", "values"):
         raise context.parsed.error(tree, "syntax error: expected SELECT, INSERT, UPDATE or DELETE")
-    return plan_join(context, tree) or plan_query(context, tree)
+    return plan_select(context)
 
 
 class _LockingQuery(SqlPlan):

@@ -81,14 +81,19 @@ _MERGEABLE = ("select", "subquery", "with", "tablealias")
 
 def plan_query(context: PlanContext, node: Node) -> SqlPlan:
     """Plan a query. Only its syntax and that of its views select the path."""
-    if node.key != "select" or any(is_analytic(x) for x in node.walk() if x.key not in _MERGEABLE):
+    kinds = {each.key for each in node.walk() if each is not node and is_analytic(each)}
+    if node.key != "select" or not kinds.issubset(_MERGEABLE):
         return AnalyticPlan(context, node)
-    if not node.args.get("from_") and _is_single(node):
+    if not (kinds or node.args.get("from_")):
         return _ConstantQuery(context, node)
     with suppress(UnmergeableError):
-        select = _single_table(context, with_anonymous_views(context.parsed, context.catalog, node))
+        select = _merged(context, node) if kinds else Select(context, node)
         return (_SystemQuery if is_system_table(select.schema) else _TableQuery)(context, node, select)
     return AnalyticPlan(context, node)
+
+
+def _merged(context: PlanContext, node: Node) -> Select:
+    return _single_table(context, with_anonymous_views(context.parsed, context.catalog, node))
 
 
 def is_analytic(node: Node) -> bool:
@@ -484,7 +489,7 @@ class _TableQuery(RequestPlan):
 
     def __init__(self, context: PlanContext, node: Node, select: Select | None = None) -> None:
         super().__init__(context, node)
-        select = select or _single_table(context, with_anonymous_views(context.parsed, context.catalog, node))
+        select = select or _merged(context, node)
         self.schema, self._bounds = select.schema, select.bounds
         self._groups = groups = GroupClauses(select) if select.is_grouped or select.is_distinct else None
         is_fixed = all(isinstance(term, Literal) for term in select.bounds)

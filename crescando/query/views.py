@@ -21,10 +21,9 @@ from crescando.query.analytic.compiler import QueryCompiler
 from crescando.query.analytic.database import database
 from crescando.query.describe import describe
 from crescando.query.expansion import opened
-from crescando.query.joins import plan_join
+from crescando.query.joins import plan_select
 from crescando.query.plans import PlanContext
 from crescando.query.running import StatementRun, verified
-from crescando.query.select import plan_query
 from crescando.schema import ColumnDef, DataType, TableSchema, dependent_views, sources_of
 from crescando.sql.parser import parse, quote_name
 from crescando.sql.tree import Parsed
@@ -136,8 +135,7 @@ def _defined(context: PlanContext, name: str, renamed: Sequence[ViewColumn], que
 
 def _needs_duckdb(context: PlanContext) -> bool:
     """Plan a query. The compiler leaves the rules of grouping to the native planners or to DuckDB."""
-    tree = context.parsed.tree
-    return plan_join(context, tree) is None and plan_query(context, tree).needs_duckdb
+    return plan_select(context).needs_duckdb
 
 
 def is_readable(dispatcher: Dispatcher, catalog: Catalog, view: TableSchema) -> bool:

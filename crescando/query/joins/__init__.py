@@ -8,7 +8,7 @@ becomes grouping by the join key. The client joins the resulting groups or rows 
 each result. A statement that does not fit, or that fails, runs in DuckDB instead.
 """
 
-from crescando.query.joins.plan import SharedJoin, plan_join
+from crescando.query.joins.plan import SharedJoin, plan_select
 from crescando.query.joins.scheduler import JoinScheduler
 
-__all__ = ["JoinScheduler", "SharedJoin", "plan_join"]
+__all__ = ["JoinScheduler", "SharedJoin", "plan_select"]

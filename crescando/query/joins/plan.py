@@ -25,10 +25,8 @@ from crescando.query.joins.query import JoinQuery, JoinTable, UnshareableError, 
 from crescando.query.merging import UnmergeableError, with_anonymous_views
 from crescando.query.plans import ParamValues, PlanContext, SqlPlan, indented
 from crescando.query.running import StatementRun
-from crescando.query.select import AnalyticPlan
-from crescando.query.translate import TableScope
+from crescando.query.select import AnalyticPlan, plan_query
 from crescando.sql.bound import Source, parsed_from
-from crescando.sql.tree import Node
 
 CHOICE_S = 5.0
 """How long the choice of the fact, or of DuckDB, holds before the tables are counted again."""
@@ -47,23 +45,15 @@ Read = Callable[[Sequence[Request]], Steps[Sequence[Pending]]]
 """Sends reads as one batch and waits for all of them."""
 
 
-def plan_join(context: PlanContext, node: Node) -> SharedJoin | None:
-    """Return the plan of a query that has the form of a shared join."""
-    is_simple = not any(each.key in ("join", "select") for each in node.walk() if each is not node)
-    if is_simple and not _reads_view(context, node):
-        return None
-    try:
-        query = JoinQuery(context, with_anonymous_views(context.parsed, context.catalog, node))
-        return SharedJoin(context, LayoutChooser(context.dispatcher, query))
-    except (UnshareableError, UnmergeableError, StatementError):
-        return None
-
-
-def _reads_view(context: PlanContext, node: Node) -> bool:
-    source = node.args.get("from_")
-    with suppress(StatementError):
-        return bool(source and TableScope(context.parsed, context.catalog, source.this).schema.view)
-    return False
+def plan_select(context: PlanContext) -> SqlPlan:
+    """Plan a statement that is a query: as a single read, as a shared join, or else for DuckDB."""
+    parsed = context.parsed
+    plan = plan_query(context, parsed.tree)
+    if plan.needs_duckdb:
+        with suppress(UnshareableError, UnmergeableError, StatementError):
+            query = JoinQuery(context, with_anonymous_views(parsed, context.catalog, parsed.tree))
+            return SharedJoin(context, LayoutChooser(context.dispatcher, query), plan)
+    return plan
 
 
 class LayoutChooser:
@@ -131,12 +121,12 @@ class LayoutChooser:
 class SharedJoin(SqlPlan):
     """A query that a `JoinScheduler` can execute. Its own `run` is the fallback to DuckDB."""
 
-    def __init__(self, context: PlanContext, layouts: LayoutChooser) -> None:
+    def __init__(self, context: PlanContext, layouts: LayoutChooser, fallback: SqlPlan) -> None:
         super().__init__(context)
         self.layouts = layouts
         self._home, self._source = context.dispatcher, context.parsed.source or context.parsed.text
         self._literals: tuple[Any, ...] | None = None
-        self._analytic: SqlPlan | None = AnalyticPlan(context, context.parsed.tree)
+        self._analytic: SqlPlan | None = fallback
 
     def with_literals(self, source: Source, literals: tuple[Any, ...]) -> SharedJoin:
         """Return the plan of the statement `source`, whose lifted literals are this plan's parameters."""
