@@ -16,6 +16,8 @@ from crescando.sql.dialects import CRESCANDO
 from crescando.sql.lexicon import QUOTED, unescaped
 from crescando.sql.parser.copy import Copy, read_copy
 from crescando.sql.parser.cursor import Cursor
+from crescando.sql.postgres import inputs
+from crescando.sql.postgres.inputs.strings import parse_bytea
 from crescando.sql.postgres.types import type_of
 
 HEADER = re.compile(
@@ -25,7 +27,6 @@ HEADER = re.compile(
 END = re.compile(r"(?m)^\\\.\r?$")
 
 _CELLS_PER_INSERT = 1 << 16
-_BOOLEANS = {"t": True, "true": True, "f": False, "false": False}
 
 
 def copy(
@@ -86,8 +87,6 @@ def _row(line: str, number: int, readers: list[tuple[str, Callable[[str], object
 def _reader(column: ColumnDef, is_postgres: bool) -> Callable[[str], object]:
     if not is_postgres:
         return _plain_reader(column.type)
-    from crescando.sql.postgres import inputs
-
     parse, plain = inputs.parser(type_of(column).oid), _plain_reader(column.type)
 
     def read(field: str) -> object:
@@ -106,14 +105,5 @@ def _plain_reader(kind: DataType) -> Callable[[str], object]:
     if kind.is_number:
         return int if kind.is_integer else float if kind.is_float else Decimal
     if kind is DataType.BYTES:
-        return _bytes
-    return (lambda field: _BOOLEANS[field.lower()]) if kind is DataType.BOOL else str
-
-
-def _bytes(field: str) -> bytes:
-    """Read the hex format of bytea, or its older escape format."""
-    if field.startswith(r"\x"):
-        return bytes.fromhex(field[2:])
-    return re.sub(
-        rb"\\(\\|[0-3][0-7]{2})", lambda x: x[1] if x[1] == b"\\" else bytes([int(x[1], 8)]), field.encode()
-    )
+        return parse_bytea
+    return (lambda field: inputs.BOOLEANS[field.lower()]) if kind is DataType.BOOL else str

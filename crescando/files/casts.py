@@ -15,11 +15,6 @@ from crescando.schema import DataType
 _NUMBER = r"[-+]?(?:(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d{1,4})?|(?i:nan|inf|infinity))"
 
 
-def arrow_type(kind: DataType) -> Any:
-    """Return the Arrow type of a column type."""
-    return kind.descriptor.arrow(pa)
-
-
 def is_formatted(stored: Any) -> bool:
     """Return whether an Arrow type is formatted for a string column even without ``--type``."""
     types = pa.types
@@ -37,7 +32,7 @@ def cast(array: Any, kind: DataType, timezone: str | None) -> Any:
 
     Raises ValueError if a value does not fit, and ``ArrowNotImplementedError`` if the types are unrelated.
     """
-    stored, target, types = array.type, arrow_type(kind), pa.types
+    stored, target, types = array.type, kind.descriptor.arrow(pa), pa.types
     if array.null_count == len(array):
         return pa.nulls(len(array), target)
     if kind is DataType.STRING:

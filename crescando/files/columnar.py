@@ -238,7 +238,7 @@ class ColumnarInput:
                 with suppress(pa.ArrowInvalid):
                     for batch in self._read([name]):
                         for array in batch.columns.values():
-                            array.cast(casts.arrow_type(kind))
+                            array.cast(kind.descriptor.arrow(pa))
                     return kind
         elif not (pa.types.is_time(stored) or pa.types.is_duration(stored)):
             try:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from crescando.client.expressions.expression import Expr, col, param
 from crescando.errors import TypeMismatchError
 from crescando.protocol.requests import Isolation
-from crescando.schema import DataType, TableSchema
+from crescando.schema import TableSchema
 from crescando.spark.connections import ConnectionInfo, connected
 from crescando.spark.options import CLIENT, read_options
 from crescando.spark.reading import arrow_schema, fetch_schema
@@ -132,19 +132,15 @@ def _keys(
     for column in table.primary_key:
         kind = data_type(frame[df_names[column]].dataType, df_names[column])
         wanted_kind = table.column(column).type
-        if not (fits(kind, wanted_kind) or (_family(kind) and _family(kind) == _family(wanted_kind))):
+        if not (
+            fits(kind, wanted_kind)
+            or (kind.is_number and kind.descriptor.family == wanted_kind.descriptor.family)
+        ):
             raise TypeMismatchError(
                 f"DataFrame column {df_names[column]!r} is {kind.value}, but key column {column!r} of "
                 f"table {table.name!r} is {wanted_kind.value}: cast it"
             )
     return tuple((df_names[column], column) for column in table.primary_key)
-
-
-def _family(kind: DataType) -> str:
-    """Return the name of the group of mutually comparable numeric types, or an empty string."""
-    return (
-        "integer" if kind.is_integer else "decimal" if kind.is_decimal else "float" if kind.is_float else ""
-    )
 
 
 def _names(

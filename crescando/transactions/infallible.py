@@ -10,6 +10,7 @@ from typing import Any
 
 from crescando.client.execution.batches import rows_of
 from crescando.client.execution.dispatcher import Dispatcher
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.expressions.casts import domain_errors
 from crescando.engine.functions import FUNCTIONS
 from crescando.engine.scalar.terms import cast_for_column, compile_term
@@ -27,8 +28,6 @@ _TOTAL = frozenset(
 
 _CONVERTING = frozenset({"cast", "coalesce", "greatest", "least"})
 """Operators that can fail only in converting an argument to their result type."""
-
-_INTEGERS = (DataType.INT8, DataType.INT16, DataType.INT32, DataType.INT64)
 
 
 def conjuncts(where: Term | None) -> list[Term]:
@@ -62,7 +61,7 @@ def _branches(term: Apply) -> Sequence[Term]:
 
 def _widens(source: DataType, target: DataType) -> bool:
     if source.is_integer and target.is_integer:
-        return _INTEGERS.index(source) <= _INTEGERS.index(target)
+        return PHYSICAL[source].itemsize <= PHYSICAL[target].itemsize
     return source is target or (source.is_number and target is DataType.FLOAT64)
 
 
