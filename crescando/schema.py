@@ -26,7 +26,7 @@ from crescando.constraints import (
 from crescando.datatypes import TYPES
 from crescando.datatypes import DataType as DataType
 from crescando.datatypes.registry import DIGITS_MAX as DIGITS_MAX
-from crescando.datatypes.strings import StringType
+from crescando.datatypes.strings import StringType as StringType
 from crescando.errors import PluginError, SpecError, UnknownColumnError
 from crescando.registry import Choice, Plugin, select
 from crescando.types import HIDDEN, ProcessId

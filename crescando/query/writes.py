@@ -401,6 +401,10 @@ class _SkippingFlight:
     def number(self) -> int:
         return self.flight.number
 
+    @property
+    def shape(self) -> Any:
+        return getattr(self.flight, "shape", None)
+
     def peek(self) -> None:
         return None
 

@@ -30,6 +30,7 @@ from crescando.engine.scan.write import inserts as incoming
 from crescando.engine.scan.write import matches as events
 from crescando.engine.scan.write import replay as order
 from crescando.engine.scan.write import write_set as images
+from crescando.engine.scan.write import writer
 from crescando.engine.statement.operations import singles
 from crescando.engine.statement.shape import Apply, Kind
 from crescando.engine.storage.segment import Block
@@ -185,6 +186,10 @@ def scales_ignored(patch: pytest.MonkeyPatch) -> None:
 
 def decimals_overflow_unnoticed(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(decimals, "exceeds_precision", lambda units, target: np.zeros(units.shape, np.bool_))
+    checked = writer.domain_errors
+    patch.setattr(
+        writer, "domain_errors", lambda kind, data: None if kind.is_decimal else checked(kind, data)
+    )
 
 
 def null_group_lost(patch: pytest.MonkeyPatch) -> None:

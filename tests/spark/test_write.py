@@ -24,6 +24,7 @@ from crescando.errors import (
     TypeMismatchError,
     UnknownColumnError,
     UnknownTableError,
+    ValueTooLongError,
 )
 from crescando.spark import extract, load, lookup, table_schema, update_from
 from tests.scale import full_only, scaled
@@ -346,3 +347,13 @@ def test_constraints_and_defaults_hold(
     with pytest.raises(CrescandoError, match="is a view"):
         extract(spark, f"{name}_view", **at)
     store.sql(f"DROP VIEW {name}_view")
+
+
+@full_only
+def test_a_string_must_fit_its_column(spark, store, at):
+    name = fresh("limited")
+    store.sql(f"CREATE TABLE {name} (code VARCHAR(2) ENFORCED)")
+    with pytest.raises(ValueTooLongError, match="'abc'"):
+        load(frame(spark, [("a",), ("abc",)], "code string", parts=2), name, **at)
+    load(frame(spark, [("a   ",)], "code string"), name, **at)
+    assert store.sql(f"SELECT * FROM {name}").rows() == [("a ",)]

@@ -95,3 +95,28 @@ def test_an_error_is_that_of_postgresql(connections, sql):
         reports.append((caught.value.sqlstate, sql in SAME_MESSAGE and caught.value.diag.message_primary))
 
     assert reports[0] == reports[1]
+
+
+def test_lengths_are_those_of_postgresql(connections):
+    writes = [
+        "INSERT INTO sized VALUES (2, %(s)s::text, %(s)s::text)",
+        "INSERT INTO sized SELECT 3, %(s)s::text || '', 'x'",
+        "UPDATE sized SET c = %(s)s::text WHERE k = 1",
+        "UPDATE sized SET v = left(v, 0) || %(s)s::text",
+        "INSERT INTO sized VALUES (1) ON CONFLICT (k) DO UPDATE SET c = left(sized.c, 0) || %(s)s::text",
+    ]
+    outcomes = [[], []]
+    for each, seen in zip(connections, outcomes, strict=True):
+        each.execute("CREATE TABLE sized (k int PRIMARY KEY, v varchar(3), c char(2))")
+        each.execute("INSERT INTO sized VALUES (1, '', '')")
+        for value in ("ä", "äö    ", "äö x", "äöü "):
+            for sql in writes:
+                try:
+                    each.execute(sql, {"s": value})
+                except psycopg.DataError as error:
+                    seen.append((error.sqlstate, error.diag.message_primary))
+                seen.append(each.execute("SELECT * FROM sized ORDER BY k").fetchall())
+            each.execute("DELETE FROM sized WHERE k > 1")
+
+    assert outcomes[0] == outcomes[1]
+    assert ("22001", "value too long for type character(2)") in outcomes[0]
