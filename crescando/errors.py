@@ -179,6 +179,12 @@ class PostgresError(StatementError):
     def __str__(self) -> str:
         return self.message
 
+    @staticmethod
+    def of(error: PredicateError) -> PostgresError:
+        """Return an error of a planner in this form. Only an `SqlError` points into the statement."""
+        position = error.position + 1 if isinstance(error, SqlError) and error.position else 0
+        return PostgresError(error.sqlstate, error.message[:4000], position=position)
+
 
 class TypeMismatchError(StatementError):
     """A value, operator or function is used with an incompatible type.

@@ -171,7 +171,7 @@ class PostgresExecutor:
         try:
             stored = self._executor.describe(translated.source, types)
         except PredicateError as error:
-            raise _without_excerpt(error) from None
+            raise PostgresError.of(error) from None
         # A numeric or an array has no fixed type in the store, which infers one from the other operand.
         inferred = dict(enumerate(stored.parameters))
         return Description(
@@ -194,7 +194,7 @@ class PostgresExecutor:
                 if run.dispatcher.catalog() != catalog and next(attempts) < RESENDS_MAX:
                     continue
                 if isinstance(error, PredicateError):
-                    raise _without_excerpt(error) from None
+                    raise PostgresError.of(error) from None
                 raise
 
     def _perform(self, run: StatementRun, text: str, parameters: Parameters, catalog: Catalog) -> Any:
@@ -262,7 +262,7 @@ class _TranslatedHandle(_Handle[Any]):
             try:
                 result = yield from self._started._steps()
             except PredicateError as error:
-                raise _without_excerpt(error) from None
+                raise PostgresError.of(error) from None
             except TableChangedError:
                 if self._is_cancelled:
                     raise
@@ -286,8 +286,3 @@ class _TranslatedHandle(_Handle[Any]):
 
     def _name(self) -> str:
         return "the statement"
-
-
-def _without_excerpt(error: PredicateError) -> PostgresError:
-    """Return an error of the planner in PostgreSQL's form."""
-    return PostgresError(error.sqlstate, error.message)

@@ -69,8 +69,7 @@ def _report(error: errors.CrescandoError, written: TableSchema | None) -> PgErro
             message = f'column "{error.column}" does not exist'
             return PgError(sqlstate, message, hint=_nearest(error.nearest), table=error.table)
         case errors.PredicateError():
-            # Its excerpt and position refer to the translated statement.
-            return PgError(sqlstate, error.message[:4000])
+            return PgError.of(error)
         case errors.ValueTooLongError():
             column = error.columns[0] if len(error.columns) == 1 else ""
             return PgError(sqlstate, error.cause, table=error.table, column=column)

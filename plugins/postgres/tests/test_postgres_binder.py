@@ -134,11 +134,18 @@ def test_a_definition_cannot_store_a_value_of_the_session(both):
 
 
 @pytest.mark.parametrize(
-    "statement", ["SELECT 1, i + t FROM n", "SELECT 1, nothing(i) FROM n", "SELECT i, n.x FROM n"]
+    "statement",
+    [
+        "SELECT 1, i + t FROM n",
+        "SELECT 1, nothing(i) FROM n",
+        "SELECT i, n.x FROM n",
+        "SELECT count(*), i FROM n WHERE m > 1",
+        "SELECT count(*), i FROM n WHERE m > 100",
+    ],
 )
 def test_errors_have_the_position_that_postgresql_reports(both, statement):
     def position(connection):
-        with pytest.raises(Exception, match="does not exist") as caught:
+        with pytest.raises(Exception, match=r"does not exist|must appear in") as caught:
             connection.execute(statement)
         return caught.value.diag.statement_position
 
