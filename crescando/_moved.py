@@ -41,7 +41,7 @@ MOVED: dict[str, tuple[str, ...]] = {
         "analytic.database analytic.extracts analytic.pushdown analytic.query analytic.scalars "
         "analytic.scope analytic.terms conflict correlation ddl ddl.alter ddl.changes "
         "ddl.create ddl.drop ddl.expressions ddl.ignored ddl.indexes "
-        "ddl.rendering ddl.statements describe executor expansion inference information_schema "
+        "ddl.rendering ddl.statements describe executor expansion inference "
         "insert joined_writes joins joins.dimension joins.layout joins.merge joins.plan joins.query "
         "joins.rounds joins.scheduler joins.states literals one_position plans quantified running "
         "select translate views writes",
@@ -95,6 +95,7 @@ MOVED: dict[str, tuple[str, ...]] = {
     "client.expressions.tree": ("sql.tree",),
     "client.expressions.type_names": ("sql.type_names",),
     "client.sql.control": ("sql.parser.control",),
+    "client.sql.information_schema": ("sql.information_schema", "query.analytic.extracts"),
     "client.sql.parsing": ("sql.parser", "sql.scripts"),
     "client.sql.tokens": ("sql.lexer", "sql.lexicon", "sql.scripts", "sql.tokens"),
     "client.sql.type_names": ("sql.type_names",),

@@ -44,8 +44,8 @@ from crescando.engine.statement.shape import Column, Kind
 from crescando.errors import PredicateError, TableChangedError
 from crescando.protocol.requests import ReadOutcome, Request
 from crescando.query import analytic
+from crescando.query.analytic.extracts import system_columns
 from crescando.query.expansion import opened
-from crescando.query.information_schema import is_system_table, system_columns
 from crescando.query.merging import UnmergeableError, with_anonymous_views
 from crescando.query.plans import (
     ONE_ROW,
@@ -60,6 +60,7 @@ from crescando.query.running import StatementHandle, StatementRun
 from crescando.query.translate import AGGREGATES, COMPARISONS, TableScope, name_of
 from crescando.schema import DataType, TableSchema
 from crescando.sql.constant import INT64_MAX, Numeral
+from crescando.sql.information_schema import is_system_table
 from crescando.sql.tree import QUERIES, Node
 from crescando.types import Position
 
@@ -74,7 +75,19 @@ _MERGED_NODES_MAX, _MERGED_DEPTH_MAX = 512, 16
 S = TypeVar("S", bound="Select")
 
 _ANALYTIC = frozenset(
-    {"cube", "groupingsets", "join", "lateral", "qualify", "rollup", "window", "with", *QUERIES}
+    {
+        "cube",
+        "groupingsets",
+        "join",
+        "lateral",
+        "qualify",
+        "relation",
+        "rollup",
+        "routine",
+        "window",
+        "with",
+        *QUERIES,
+    }
 )
 _MERGEABLE = ("select", "subquery", "with", "tablealias")
 

@@ -20,9 +20,9 @@ from crescando.client.expressions.translate import (
     name_of,
 )
 from crescando.errors import UnknownColumnError, UnknownTableError
-from crescando.query import information_schema
 from crescando.query.expansion import visible_names
 from crescando.schema import TableSchema
+from crescando.sql import information_schema
 from crescando.sql.tree import COMPARISONS, WRITES, Node, Parsed
 
 __all__ = ["AGGREGATES", "COMPARISONS", "StatementTranslator", "TableScope", "check_args", "name_of"]

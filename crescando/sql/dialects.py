@@ -141,4 +141,5 @@ POSTGRES = Dialect(
     tokens_max=1_000_000,
 )
 
+SYSTEM_SCHEMAS = ("pg_catalog", "information_schema")
 INTERVAL_UNITS = _words("year quarter month week day hour minute second millisecond microsecond")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from crescando.errors import PostgresError
 from crescando.schema import DataType
 from crescando.sql.constant import Numeral
 from crescando.sql.dialects import CRESCANDO, Level
@@ -119,6 +120,8 @@ def _expression(node: Node) -> str:
             return _window(node)
         case "function":
             return _call(node)
+        case "routine" | "relation":
+            raise PostgresError("0A000", f'"{node.value.name}" is not supported in a definition')
     raise ValueError(f"a {key} node cannot be stored")
 
 

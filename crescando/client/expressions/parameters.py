@@ -37,6 +37,7 @@ from crescando.sql.constant import (
     type_of,
     units_of,
 )
+from crescando.sql.routines import SystemSession
 
 
 class Unbound:
@@ -316,7 +317,7 @@ def _bound_value(value: object) -> Value:
         not isinstance(value, memoryview) and getattr(value, "shape", None)
     ):
         return tuple(normalise(each) for each in value)  # type: ignore[attr-defined]
-    return normalise(value)
+    return value if isinstance(value, SystemSession) else normalise(value)  # type: ignore[return-value]
 
 
 _PLAIN = frozenset({str, float, bool, type(None)})

@@ -249,6 +249,11 @@ class Translator:
             )
         return self._located(node, build, *args)
 
+    def _routine(self, node: Node) -> Expr:
+        raise self.parsed.unsupported(
+            node, f"this expression ({node.value.name}) is supported only in a query"
+        )
+
     def _located(self, node: Node, build: Callable[..., Expr], *args: object) -> Expr:
         try:
             return build(*args)
@@ -284,4 +289,5 @@ _HANDLERS: dict[str, Callable[[Translator, Node], Expr]] = {
     "case": Translator._case,
     "cast": Translator._cast,
     "function": Translator._function,
+    "routine": Translator._routine,
 }

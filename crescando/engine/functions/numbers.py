@@ -25,6 +25,7 @@ _PLACES_MAX = 400
 _CONTEXT = Context(prec=3 * _PLACES_MAX, rounding=ROUND_HALF_UP)
 
 _SAME_TYPE = takes(FLOAT, returns=FLOAT) + takes(INTEGER, returns=INTEGER)
+_OF_INTEGERS = takes(INTEGER, INTEGER, returns=INTEGER)
 _WITH_PLACES = [x for kind in (FLOAT, INTEGER) for x in takes(kind, INTEGER, returns=kind, optional=1)]
 
 
@@ -139,5 +140,7 @@ register(
         takes(FLOAT, FLOAT, returns=FLOAT), _power,
         names=("power", "pow"), expects="numbers", vector=lambda x, y: power(x.data, y.data),
     ),
+    Function("bitand", "i, n", "Bitwise AND.", _OF_INTEGERS, lambda i, n: i & n, can_fail=False),
+    Function("bitor", "i, n", "Bitwise OR.", _OF_INTEGERS, lambda i, n: i | n, can_fail=False),
 )
 # fmt: on

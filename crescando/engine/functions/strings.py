@@ -203,6 +203,23 @@ register(
         takes(STRING, STRING, returns=INTEGER), lambda s, t: s.find(t) + 1,
         names=("strpos", "instr"), postgres=("strpos", "position"), can_fail=False, duckdb="strpos({all})",
     ),
+    Function(
+        "translate", "s, t, u",
+        "Replaces each character of `t` with the one at its position in `u`, or removes it if there is none.",
+        takes(STRING, STRING, STRING, returns=STRING),
+        lambda s, t, u: s.translate({ord(x): u[n : n + 1] for n, x in reversed(list(enumerate(t)))}),
+        postgres=("translate",), can_fail=False,
+    ),
+    Function(
+        "ascii", "s", "The code point of the first character, or 0.", takes(STRING, returns=INTEGER),
+        lambda s: ord(s[0]) if s else 0, postgres=("ascii",), can_fail=False,
+    ),
+    Function(
+        "chr", "n", "The character with a code point. 0 and surrogates are errors.",
+        takes(INTEGER, returns=STRING),
+        lambda n: chr(n) if 0 < n < 0xD800 or 0xDFFF < n <= 0x10FFFF else Cause.INVALID_ARGUMENT,
+        postgres=("chr",),
+    ),
     _search(
         "starts_with", "Prefix test, without wildcards.", str.startswith,
         names=("starts_with", "startswith"), postgres=("starts_with",),

@@ -22,11 +22,12 @@ from crescando.query.analytic.extracts import TableExtract
 from crescando.query.analytic.pushdown import Pushdown, TableScan
 from crescando.query.analytic.scalars import CompileContext, ScalarCompiler, is_aggregate
 from crescando.query.analytic.scope import CompiledField, FromItem, NameScope, Query, find_field
-from crescando.query.analytic.terms import Callback, bounded
+from crescando.query.analytic.terms import Bindings, bounded
 from crescando.query.expansion import opened, visible_names
-from crescando.query.information_schema import is_system_table
 from crescando.query.translate import check_args, label_of, name_of, named_table, output_name
 from crescando.schema import COLUMNS_MAX, DataType, TableSchema
+from crescando.sql.information_schema import is_system_table
+from crescando.sql.routines import SystemSession
 from crescando.sql.tree import Node, Parsed
 
 _SET_OPERATIONS = ("union", "intersect", "except")
@@ -42,7 +43,10 @@ class Program(NamedTuple):
     sql: str
     fields: Sequence[CompiledField]
     parameters: dict[str, Any]
-    callbacks: set[Callback]
+    bindings: Bindings
+    """The callbacks and routines."""
+    session: SystemSession | None
+    """The source of the extracts that are a server's relations."""
     extracts: list[TableExtract]
     inputs: list[list[str]]
     """The generated names of each extract's columns."""
@@ -71,6 +75,7 @@ class QueryCompiler:
         self._cancellation = cancellation
         self._context = CompileContext(values, Pushdown(values), self._query)
         self._relations = (f"r{n}" for n in count())
+        self._session: SystemSession | None = None
         self._names: list[str] = []
         self._stored: dict[tuple[int, str], dict[str, str]] = {}
         """The generated column names of each table."""
@@ -87,7 +92,7 @@ class QueryCompiler:
             [self._stored[each.schema.id, each.schema.name][name] for name in each.columns]
             for each in extracts
         ]
-        return Program(sql, fields, parameters, bindings.callbacks, extracts, inputs, self._names)
+        return Program(sql, fields, parameters, bindings, self._session, extracts, inputs, self._names)
 
     def outputs(self, node: Node) -> Sequence[CompiledField]:
         """Return the columns of a query, or of a write's RETURNING list."""
@@ -341,6 +346,9 @@ class QueryCompiler:
             self._only(node, "this", "alias", "joins", "db" if node.this.key == "identifier" else "")
             if node.this.key == "identifier":
                 source = self._table(node, alias, outer)
+            elif node.this.key == "relation":
+                self._session = self._context.session(node.this)
+                source = self._scan(node.this.value, node.this.value.column_names, alias)
             else:
                 source = self._series(node.this, alias, lateral or outer)
         elif _is_parenthesized_item(node):
@@ -369,6 +377,9 @@ class QueryCompiler:
             }
             source = self._aliased(f"({query.sql})", [named[name] for name in names], alias, schema.name)
             return source._replace(scans=query.scans)
+        return self._scan(schema, names, alias)
+
+    def _scan(self, schema: TableSchema, names: Sequence[str], alias: Node | None) -> FromItem:
         if (key := (schema.id, schema.name)) not in self._stored:
             self._stored[key] = {name: self._column(name) for name in schema.column_names}
         scan, stored, columns = TableScan(schema), self._stored[key], {x.name: x for x in schema.columns}

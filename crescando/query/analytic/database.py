@@ -26,6 +26,7 @@ from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import read_failed
 from crescando.engine.statement.shape import Apply, Column, ColumnRef
 from crescando.errors import CrescandoError, ReadFailedError, StatementError
+from crescando.query.analytic import routines
 from crescando.query.analytic.aggregates import QUOTIENT, quotient
 from crescando.query.analytic.cancellation import Cancellation
 from crescando.query.analytic.compiler import Program
@@ -67,6 +68,11 @@ _MESSAGES = (
         "53200",
         "the query needs more memory than the client has; select fewer rows or columns",
     ),
+    (
+        r"Invalid Input Error: ((?:missing|invalid|unexpected|bad|no argument|trailing) .*)",
+        "2201B",
+        r"invalid or unsupported regular expression: \1",
+    ),
     (r"Binder Error: ((window function calls|[\w ]+ clause cannot contain window) .*)", "42P20", r"\1"),
     (r"Binder Error: ([^']*(GROUP BY|aggregate function calls|contain aggregates).*)", "42803", r"\1"),
     (r"(.*? Error: )?(.*)", None, r"\2"),
@@ -106,6 +112,10 @@ class Database:
         self.root: Any = duckdb.connect(config=_CONFIG)
         *arguments, result = map(self.root.sqltype, ("VARCHAR", "VARCHAR", "BIGINT", "DOUBLE"))
         self.root.create_function(QUOTIENT, quotient, arguments, result, type="arrow")  # type: ignore[call-overload]
+        *arguments, result = map(self.root.sqltype, ("BIGINT", "VARCHAR[]", "VARCHAR"))
+        for is_volatile, name in routines.NAMES.items():
+            options: dict[str, Any] = {"null_handling": "special", "side_effects": is_volatile}
+            self.root.create_function(name, routines.dispatch, [*arguments], result, **options)
         self.root.execute("SET disabled_filesystems = 'LocalFileSystem'; SET lock_configuration = true")
 
     def run(self, program: Program, tables: list[Pages], cancellation: Cancellation) -> list[Column]:
@@ -113,7 +123,7 @@ class Database:
         import pyarrow as pa
 
         with _lock:
-            for callback in program.callbacks - self._callbacks:
+            for callback in program.bindings.callbacks - self._callbacks:
                 self._register(callback)
             connection = self.root.cursor()
         ended = threading.Event()
@@ -161,6 +171,9 @@ class Database:
 
     def _translated(self, error: Exception, program: Program) -> CrescandoError:
         duckdb, line = self._duckdb, str(error).partition("\n")[0]
+        for call in program.bindings.routines.values():
+            if call.failure and f"routine {id(call)} failed" in line:
+                return call.failure
         if found := _CALLBACK_ERROR.match(line):
             return read_failed(found[1], f" in {found[2]}")
         sqlstate, message = next(

@@ -14,15 +14,19 @@ from dataclasses import dataclass
 from crescando.client.binder.arguments import read_template
 from crescando.client.bulk.pin import pin, read_pinned
 from crescando.client.data.answer import Answer
-from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.data.columns import column_from_list
+from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import read_together
 from crescando.client.execution.merge import rows_answer
 from crescando.client.expressions.expression import ColumnName, Expr, connect
+from crescando.engine.statement.shape import Column
 from crescando.errors import CrescandoError, ReadFailedError, ReadLostError
 from crescando.protocol.requests import ReadOutcome, Request, SchemaChanged
 from crescando.query.analytic.cancellation import Cancellation
 from crescando.query.plans import Binding
 from crescando.schema import TableSchema
+from crescando.sql.information_schema import TABLES, rows_of
+from crescando.sql.routines import SystemSession
 
 LEASE_S = 60.0
 """Reading renews the lease, so it only bounds how long the pin of a failed client remains."""
@@ -32,6 +36,17 @@ KEYS_MAX, KEY_BYTES_MAX = 4096, 1 << 18
 
 Pages = list[Answer]
 """The rows of one extract; there is at least one page."""
+
+
+def system_columns(
+    schema: TableSchema, names: Sequence[str], catalog: Catalog, session: SystemSession | None = None
+) -> list[Column]:
+    """Return columns of a system table, whose rows exist only in the client."""
+    own = schema.name.partition(".")[2]
+    if session and schema is not TABLES.get(own):
+        return [column_from_list(session.column(schema, name), schema.column(name)) for name in names]
+    rows = rows_of(own, catalog)
+    return [column_from_list([row.get(name) for row in rows], schema.column(name)) for name in names]
 
 
 @dataclass(frozen=True, eq=False)

@@ -32,9 +32,9 @@ from crescando.protocol.requests import SchemaChanged
 from crescando.query.analytic.cancellation import Cancellation
 from crescando.query.analytic.compiler import Program, QueryCompiler
 from crescando.query.analytic.database import database
-from crescando.query.analytic.extracts import ExtractFetch
-from crescando.query.information_schema import is_system_table, system_columns
+from crescando.query.analytic.extracts import ExtractFetch, system_columns
 from crescando.query.running import PlannedFor, verified
+from crescando.sql.information_schema import is_system_table
 from crescando.sql.tree import Node, Parsed
 from crescando.types import Position
 
@@ -110,7 +110,12 @@ class AnalyticQuery:
             )
             catalog = dispatcher.backend.catalog()
             pages = [
-                known.get(x) or [Answer.of(position, x.columns, system_columns(x.schema, x.columns, catalog))]
+                known.get(x)
+                or [
+                    Answer.of(
+                        position, x.columns, system_columns(x.schema, x.columns, catalog, program.session)
+                    )
+                ]
                 for x in program.extracts
             ]
             names = tuple(field.name for field in program.fields)

@@ -33,6 +33,7 @@ from crescando.query.analytic.terms import Bindings, TermWriter, bounded, can_fa
 from crescando.query.translate import AGGREGATES, COMPARISONS, StatementTranslator, is_constant_query
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, TableSchema
 from crescando.sql.constant import Constant
+from crescando.sql.routines import JSON_LIST
 from crescando.sql.tree import QUERIES, Node
 
 _BOOL, _INT, _FLOAT, _STRING = DataType.BOOL, DataType.INT64, DataType.FLOAT64, DataType.STRING
@@ -64,6 +65,8 @@ _SIGNATURES = {
     **_each("arg_min arg_max", (2, (None, None), None)),
     **_each("bool_and bool_or every", (1, (_BOOL,), _BOOL)),
     **_each("string_agg group_concat", (1, (_STRING, _STRING), _STRING)),
+    **_each("bit_and bit_or", (1, (_INT,), _INT)),
+    JSON_LIST: (1, (None,), _STRING),
     **_each("grouping", (1, (None,) * 31, _INT)),
 }
 _ORDERED_SETS = ("percentile_cont", "percentile_disc", "mode")
@@ -90,6 +93,11 @@ class CompileContext:
     now: datetime = field(default_factory=current_time)
     on_expression: Callable[[Expr, Mapping[str, CompiledField], DataType | None], None] | None = None
     """Receives each expression before it is typed, with its columns and the type that is expected of it."""
+
+    def session(self, node: Node) -> Any:
+        """Return the `SystemSession` of a routine or relation, if it has one."""
+        placeholder = node.args.get("session")
+        return placeholder and self.values[placeholder.value]
 
     def coerced(self, value: CompiledField, kind: DataType) -> str:
         """Return the SQL of a value in the type that `shared_type` chose for it."""
@@ -198,6 +206,8 @@ class ScalarCompiler(StatementTranslator):
             query = self._subquery(node, 1)
             value = query.fields[0].seen_as(f"({query.sql})")
             return self._leaf(value._replace(name="subquery", literal_scale=None))
+        if key == "routine":
+            return self._leaf(self._routine_call(node))
         if key == "exists":
             self._check_args(node, "this")
             sql = self._context.query(node.this, self.scope).sql
@@ -209,6 +219,15 @@ class ScalarCompiler(StatementTranslator):
             return self._quantified(node.this, operator, node.expression.this)
         result = super().expression(node)
         return self._clock(result.op) if isinstance(result, Call) and result.op in _CLOCK else result
+
+    def _routine_call(self, node: Node) -> CompiledField:
+        # A template may take a subquery for its rows, so even a constant one remains a query.
+        arguments = [
+            f"({self._subquery(x, 1).sql})" if x.key == "subquery" else self.value(x).sql
+            for x in node.expressions
+        ]
+        sql = self._context.bindings.routine(node.value, self._context.session(node), arguments)
+        return CompiledField(f"{node.value.name}()", sql, node.value.result)
 
     def _clock(self, name: str) -> Expr:
         return Literal(self._context.now.date() if name == "current_date" else self._context.now)
@@ -317,7 +336,7 @@ class ScalarCompiler(StatementTranslator):
         """Compile an aggregate or window function with its clauses."""
         name, nodes, clauses = node.this, node.expressions, {k: v for k, v in node.args.items() if v}
         if name not in _SIGNATURES:
-            known = ", ".join(sorted(_SIGNATURES))
+            known = ", ".join(sorted(_SIGNATURES.keys() - {JSON_LIST}))
             raise self._error(node, f"expected an aggregate or window function: {known}")
         if name == "count" and [each.key for each in nodes] == ["star"] and "distinct" not in clauses:
             nodes = ()

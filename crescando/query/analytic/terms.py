@@ -17,7 +17,9 @@ from crescando.engine.functions import FUNCTIONS
 from crescando.engine.statement.functions import TEMPORAL
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.errors import StatementError
+from crescando.query.analytic.routines import NAMES, RoutineCall
 from crescando.schema import DataType
+from crescando.sql.routines import Routine
 
 SQL_MAX = 4 << 20
 """Characters of generated SQL. Operators that repeat an operand double it at each level of nesting."""
@@ -92,6 +94,7 @@ class Bindings:
     def __init__(self) -> None:
         self.values: dict[str, Any] = {}
         self.callbacks: set[Callback] = set()
+        self.routines: dict[Routine, RoutineCall] = {}
         self._names: dict[tuple[DataType, str], str] = {}
         self._zeros: dict[DataType, str] = {}
         """The name of the first zero of each float type."""
@@ -123,6 +126,16 @@ class Bindings:
         """Return the SQL that calls back into the engine's evaluator."""
         self.callbacks.add(callback)
         return f'"{callback.name}"({", ".join(arguments)})'
+
+    def routine(self, routine: Routine, session: object, arguments: Sequence[str]) -> str:
+        """Return the SQL that evaluates a routine."""
+        if isinstance(routine.body, str):
+            sql = routine.body.format(*arguments, all=", ".join(arguments))
+        else:
+            call = self.routines.setdefault(routine, RoutineCall(routine.body, session))
+            strings = ", ".join(f"CAST({each} AS VARCHAR)" for each in arguments)
+            sql = f'"{NAMES[routine.is_volatile]}"({self.constant(DataType.INT64, id(call))}, [{strings}])'
+        return bounded(f"CAST({sql} AS {sql_type(routine.result)})")
 
 
 def _bound(kind: DataType, stored: Any) -> Any:

@@ -14,11 +14,11 @@ from typing import Literal
 
 from crescando.client.expressions.expression import Call, ColumnName, Expr, InList, call
 from crescando.query.analytic.scope import find
-from crescando.query.information_schema import is_system_table
 from crescando.query.plans import PlanContext
 from crescando.query.select import Select, conjuncts, has_aggregate, is_analytic
 from crescando.query.translate import TableScope, output_name
 from crescando.schema import TableSchema
+from crescando.sql.information_schema import is_system_table
 from crescando.sql.tree import Node
 
 JoinKind = Literal["inner", "left", "semi", "anti", "not in"]

@@ -74,14 +74,7 @@ class _Dialect:
         self._translator, self._visible = Translator(), VisibleSchemas()
 
     def translate(self, text: str, oids: Sequence[int], catalog: Catalog) -> Translated:
-        translated = self._translator.translate(text, self._visible.of(catalog), oids)
-        if translated.kind == "catalog":
-            raise PostgresError(
-                "0A000",
-                "system catalogs and system functions are available only through the PostgreSQL server",
-                hint="Use Session.schemas(), or .tables and .schema in the shell.",
-            )
-        return translated
+        return self._translator.translate(text, self._visible.of(catalog), oids)
 
     def bind(self, text: str, parameters: Parameters, catalog: Catalog) -> _Bound:
         if (n := len(parameters.values)) and f"${n}" not in text:

@@ -19,7 +19,7 @@ class Calls(Expressions, ABC):
     def call(self) -> Node:
         """See `Expressions.call`."""
         if self.is_postgres:
-            self.accept("pg_catalog .")
+            self.accept("pg_catalog .", "information_schema .")
         name = self.identifier(is_label=self.key() in ("left", "right"))
         node = Node("function", name.start, this=name.this if self.is_postgres else name.this.lower())
         self.expect("(")

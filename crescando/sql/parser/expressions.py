@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from typing import Any
 
 from crescando.errors import PredicateError
-from crescando.sql.dialects import INTERVAL_UNITS, Level
+from crescando.sql.dialects import INTERVAL_UNITS, SYSTEM_SCHEMAS, Level
 from crescando.sql.lexer import Parameter, number
 from crescando.sql.parser.cursor import Cursor
 from crescando.sql.tree import OPERATOR_KEYS, Node
@@ -49,6 +49,12 @@ class Expressions(Cursor, ABC):
         self.at = start
         return after in _AFTER_QUERY
 
+    def is_call(self) -> bool:
+        """Return whether the name that follows is that of a function."""
+        if self.keys[self.at + 1] == ".":
+            return self.is_postgres and self.key() in SYSTEM_SCHEMAS and self.key(3) == "("
+        return self.keys[self.at + 1] == "("
+
     def subquery(self) -> Node:
         """Read a query in parentheses."""
         return Node("subquery", this=self.enclosed(self.query))
@@ -83,7 +89,7 @@ class Expressions(Cursor, ABC):
         if self.is_postgres and key:
             if key == "at" and self.key(1) == "time":
                 return Level.ZONE
-            if key[0] in _OPERATOR_CHARACTERS:
+            if key[0] in _OPERATOR_CHARACTERS or (key == "operator" and self.key(1) == "("):
                 return Level.OTHER
         elif self.tokens[self.at].kind in _VALUES and self.tokens[self.at - 1].kind in _VALUES:
             raise self.error("an operator or comma is missing")
@@ -103,17 +109,34 @@ class Expressions(Cursor, ABC):
             if key == "+" and not self.is_postgres:
                 return operand
             return Node("neg" if key == "-" else "plus", start, this=operand)
+        if self.is_postgres and key == "~":
+            return Node("bitnot", self.take().start, this=self.expression(Level.OTHER))
         if self.is_postgres and key and key[0] in "~!@#&|?":
             refusal = self.unsupported(f"the operator {key:.60}")
             self.at += 1
             self.expression(Level.SIGN)  # Without an operand, it is a syntax error.
             raise refusal
         node = self._primary()
+        if self.is_postgres and self.keys[self.at] in ("[", "."):
+            node = self._selections(node)
         while self.keys[self.at] == "::":
             self.at += 1
             node = Node("cast", this=node, to=self.type_name())
         if self.keys[self.at] == "[":
-            raise self.unsupported("a subscript")
+            raise self.error() if self.is_postgres else self.unsupported("a subscript")
+        return node
+
+    def _selections(self, node: Node) -> Node:
+        """Read the subscripts and field names after an operand."""
+        while (start := self.peek().start) and (key := self.accept("[", ".")):
+            if key == ".":
+                self.refuse("*")
+                node = Node("field", start, self.identifier(is_label=True).name, this=node)
+            elif self.key(self.find(":", "]")) == ":":
+                raise self.unsupported("an array slice")
+            else:
+                node = Node("subscript", start, this=node, expression=self.expression())
+                self.expect("]")
         return node
 
     def _infix(self, left: Node, level: Level, above: Level) -> Node:
@@ -134,8 +157,15 @@ class Expressions(Cursor, ABC):
                 raise self.unsupported("COLLATE", "strings compare by code point")
             self.collation()
             return left
-        self.at += 1
-        if level <= Level.ORDERING and self._is_quantifier():
+        if self.accept("operator ("):
+            self.accept("pg_catalog .")
+            if not (key := self.key()) or key[0] not in _OPERATOR_CHARACTERS:
+                raise self.error()
+            self.at += 1
+            self.expect(")")
+        else:
+            self.at += 1
+        if self.dialect.levels.get(key, Level.OTHER) <= Level.ORDERING and self._is_quantifier():
             quantifier = "all" if self.take().text.lower() == "all" else "any"
             operand = self.subquery() if self.is_query() else self._parenthesized()
             return Node(_KEYS[key], token.start, this=left, expression=Node(quantifier, this=operand))
@@ -149,10 +179,10 @@ class Expressions(Cursor, ABC):
     def collation(self) -> None:
         """Consume COLLATE with a name, which must sort by code point."""
         self.expect("collate")
-        self.accept("pg_catalog .")
+        is_qualified = bool(self.accept("pg_catalog ."))
         if self.is_name() and self.peek().value not in ("C", "POSIX", "default", "ucs_basic"):
             raise self.unsupported(f'the collation "{self.peek().value}"', 'strings always sort as in "C"')
-        self.identifier()
+        self.identifier(is_label=is_qualified)
 
     def _is(self, left: Node) -> Node:
         if short := self.accept("isnull", "notnull", "not null"):
@@ -214,7 +244,7 @@ class Expressions(Cursor, ABC):
                 return special
         elif kind != "quoted":
             return self._parenthesized() if key == "(" and not self.is_query() else self._value()
-        if self.keys[self.at + 1] == "(" or (key == "pg_catalog" and self.key(3) == "(" and self.is_postgres):
+        if self.is_call():
             return self.call()
         *qualifiers, name = self.qualified()
         if not qualifiers:
@@ -289,7 +319,10 @@ class Expressions(Cursor, ABC):
             items = [] if self.key() == "]" else self.listed(self.expression)
             self.expect("]")
             return Node("array", start, expressions=items)
-        if key in ("array", "current_time", "localtime"):
+        if key == "array":
+            self.at += 1
+            return Node("array", start, query=self.subquery())
+        if key in ("current_time", "localtime"):
             raise self.unsupported(key.upper())
         if key in _CLOCKS or key in _SESSION_WORDS or (key == "current_schema" and after != "("):
             self.at += 1
@@ -352,7 +385,7 @@ class Expressions(Cursor, ABC):
         start = self.peek().start
         if not self.is_postgres:
             return Node("type", start, read_type(self))
-        self.accept("pg_catalog .")
+        self.accept("pg_catalog .", "information_schema .")
         start, is_quoted, word = self.peek().start, self.peek().kind == "quoted", self.identifier().this
         if word == "double" and not is_quoted:
             self.expect("precision")

@@ -92,7 +92,8 @@ class Queries(Calls):
         args = node.args
         if self.accept("distinct", "all") == "distinct":
             args["distinct"] = Node("distinct", on=self.row() if self.accept("on") else None)
-        args["expressions"] = self.listed(self.output)
+        is_empty = self.is_postgres and self.key() == "from" and self.key(-3) == "exists"
+        args["expressions"] = [Node("null")] if is_empty else self.listed(self.output)
         if self.key() == "into":
             raise self.unsupported("INTO", "use CREATE TABLE AS")
         if self.accept("from"):
@@ -254,8 +255,10 @@ class Queries(Calls):
             node = Node("subquery", this=inner)
         elif self.key() == "values" and not self.is_postgres:
             node = Node("subquery", this=self._operand())
-        elif self.key(1) == "(" or (self.is_postgres and self.key() == "pg_catalog" and self.key(3) == "("):
+        elif self.peek().kind != "end" and self.is_call():
             node, is_lateral = Node("table", this=self.call()), ""  # A function always sees earlier items.
+            if self.is_postgres:
+                node.args["ordinality"] = bool(self.accept("with ordinality"))
             self.refuse("with ordinality")
         else:
             if self.is_postgres:

@@ -2,16 +2,27 @@
 
 from __future__ import annotations
 
+import re
 from abc import ABC
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
 from crescando.errors import PostgresError
-from crescando.sql.postgres import functions, values
+from crescando.sql.postgres import arrays, functions, values
 from crescando.sql.postgres.expressions import Expressions, without_text_cast
 from crescando.sql.postgres.literals import unsupported
-from crescando.sql.postgres.types import DATE, FLOAT8, INT4, INT8, NAME, TEXT, TIMESTAMP, TIMESTAMPTZ, UNKNOWN
+from crescando.sql.postgres.system import Function, needs_server
+from crescando.sql.postgres.types import (
+    DATE,
+    FLOAT8,
+    INT8,
+    RECORD,
+    TEXT,
+    TIMESTAMP,
+    TIMESTAMPTZ,
+    UNKNOWN,
+)
 from crescando.sql.postgres.values import Value, converted, required, scalar
 from crescando.sql.tree import Node, function
 
@@ -21,29 +32,32 @@ _CLOCKS = {
     "current_date": Value(function("current_date"), DATE),
 }
 _WITH_LITERAL = ("date_trunc", "date_part", "to_char", "timezone")
-_SESSION = {
-    **dict.fromkeys(("current_user", "session_user", "current_role", "user"), NAME),
-    **dict.fromkeys(("current_database", "current_catalog", "current_schema"), NAME),
-    **dict.fromkeys(("version", "current_setting"), TEXT),
-    "pg_backend_pid": INT4,
-}
-"""The functions that the session evaluates before the statement runs."""
+_OF_SERVER = re.compile(r"pg_.*|current_.*|(?:session_)?user|version|set_config")
+"""The usual functions of a `SystemCatalog`, for the error if there is none."""
 
 
 class Calls(Expressions, ABC):
     """The part of the binder for calls."""
+
+    has_effects = False
+    """Whether a volatile function has been called, which can change the results of later calls."""
 
     def call(self, node: Node) -> Value:
         """See `Expressions.call`."""
         name = node.this
         if name in _CLOCKS:
             return replace(_CLOCKS[name], name=name)
-        if name in _SESSION:
-            return self._of_session(name, node)
-        if name == "generate_series":
-            raise unsupported("generate_series outside FROM")
         if not functions.is_known(name):
-            raise PostgresError("42883", f"function {name} does not exist or is not supported")
+            if self.system and name in self.system.functions:
+                return self._of_system(name, self.system.functions[name], node)
+            if sets := self.sets(node):
+                rows = list(map(arrays.unnested, sets))
+                if len(rows) > 1 and not rows[0].name:
+                    raise _missing(node)
+                return Value.of(RECORD, name, rows) if rows[1:] else replace(rows[0], name=name)
+            if not self.system and _OF_SERVER.fullmatch(name):
+                raise needs_server(name)
+            raise _missing(node)
         if name not in functions.AGGREGATES or "over" in node.args:
             return self._called(name, node)
         levels = self.scope.levels()
@@ -55,14 +69,41 @@ class Calls(Expressions, ABC):
         self.scope.has_outer_aggregate |= owner is not self.scope
         return value
 
-    def _of_session(self, name: str, node: Node) -> Value:
+    def sets(self, node: Node) -> list[Value] | None:
+        """Bind a call as one array per column, if its function returns a set."""
+        name = node.this
+        if name in arrays.SETS:
+            _check_plain(node)
+            return arrays.columns(name, self.listed(node.expressions))
+        return [
+            replace(self._of_system(name, entry, node), name=key.partition(".")[2])
+            for key, entry in (self.system.functions.items() if self.system else ())
+            if key.startswith(f"{name}.")
+        ]
+
+    def _of_system(self, name: str, entry: Function, node: Node) -> Value:
+        """Bind a function of the server. With constant arguments, it is evaluated in advance."""
+        _check_plain(node)
         nodes = list(map(without_text_cast, node.expressions))
-        kinds = [each.key for each in nodes]
-        if kinds not in ((["string"], ["string", "literal"]) if name == "current_setting" else ([],)):
-            raise unsupported(f"{name} with these arguments")
-        arguments = [each.value for each in nodes]
-        index = self.inputs.derive(lambda _, session: session(name, arguments))
-        return replace(values.cast(Node("placeholder", -1, index), _SESSION[name]), name=name)
+        arguments = self.listed(node.expressions)
+        pairs = list(zip(arguments, entry.arguments, strict=False))
+        if not entry.n_required <= len(arguments) <= len(entry.arguments) or not all(
+            x.type.category in (kind.category, "string", "unknown") or kind == TEXT for x, kind in pairs
+        ):
+            raise functions.missing(name, arguments)
+        self.has_effects |= entry.is_volatile
+        # In CASE, an error must wait until its branch is taken.
+        is_late = self.has_effects or entry.reads_schemas or (nodes and self.n_cases)
+        if is_late or any(
+            x.key not in ("string", "literal") or y.is_alias for x, (_, y) in zip(nodes, pairs, strict=True)
+        ):
+            bound = [scalar(converted(*pair)).node for pair in pairs]
+            return Value(
+                entry.node(name, bound, entry.result, is_volatile=self.has_effects), entry.result, name
+            )
+        strings = [str(x.value).lower() if x.key == "literal" else x.value for x in nodes]
+        index = self.inputs.derive(lambda _, session: entry.evaluate(session, strings))
+        return replace(values.cast(Node("placeholder", -1, index), entry.result), name=name)
 
     def _called(self, name: str, node: Node) -> Value:
         args = node.args
@@ -116,6 +157,10 @@ class Calls(Expressions, ABC):
         """Return a sort key with its direction and PostgreSQL's place for NULL."""
         if value.type.category == "json":
             raise unsupported("sorting of JSON values")
+        if arrays.is_array(value):
+            if value.node.key == "literal":
+                raise unsupported("sorting of a set operation by an array", "Sort it in an outer query.")
+            [value] = arrays.compared([value], "<")
         # With the store's own place for NULL, the scan sorts by one key instead of two.
         is_first = ordered.args["nulls_first"] if has_nulls else not ordered.args["desc"]
         return Node("ordered", this=value.node, desc=ordered.args["desc"], nulls_first=is_first)
@@ -145,3 +190,12 @@ class Calls(Expressions, ABC):
         offset = self.expression(node.this)
         offset = converted(offset, INT8) if offset.type == UNKNOWN else scalar(offset)
         return Node("bound", -1, node.value, this=offset.bare or offset.node)
+
+
+def _missing(call: Node) -> PostgresError:
+    return PostgresError("42883", f"function {call.this} does not exist or is not supported")
+
+
+def _check_plain(call: Node) -> None:
+    if any(value for name, value in call.args.items() if name not in ("this", "expressions")):
+        raise PostgresError("42809", f"{call.this} is not an aggregate function")

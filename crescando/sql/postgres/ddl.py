@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from crescando.errors import PostgresError
 from crescando.sql.postgres.alter import bind_alteration
 from crescando.sql.postgres.elements import bind_element, stored
+from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.reader import column_type_of
 from crescando.sql.postgres.scope import (
     columns_of,
@@ -18,8 +19,8 @@ from crescando.sql.postgres.scope import (
     stored_sql,
 )
 from crescando.sql.postgres.sources import renamed
-from crescando.sql.postgres.types import INT8, NAME, type_of
-from crescando.sql.postgres.values import Value, cast, scalar
+from crescando.sql.postgres.types import INT8, TEXT, type_of
+from crescando.sql.postgres.values import Value, cast, converted, named, scalar
 from crescando.sql.postgres.writes import Binder
 from crescando.sql.tree import Node, identifier, literal
 
@@ -72,10 +73,15 @@ def _stored_query(node: Node, binder: Binder) -> tuple[Node, list[Value]]:
     """Bind a query whose outputs become columns. The store would make a bigint of a computed integer."""
 
     def convert(_: int, value: Value) -> Value:
+        value = named(value)
+        if value.type.category == "array":
+            raise unsupported(f"a column of type {value.type}", "Cast it to text.")
+        if value.type.name in ("name", "char"):
+            return converted(value, TEXT)
         is_narrow = (
             value.type.is_integer and value.type != INT8 and not (is_column(value) and any(value.origin))
         )
-        return cast(value.node, value.type) if is_narrow else scalar(value)
+        return cast(value.node, value.type) if is_narrow else value
 
     return binder.query(node).converted(convert)
 
@@ -88,7 +94,7 @@ def _bind_copy(node: Node, binder: Binder) -> None:
     columns = []
     for each in renamed(outputs, [each.name for each in node.expressions]):
         columns.append(Node("add column", this=identifier(each.name)))
-        if each.type.stored == "text" and each.type != NAME:
+        if each.type.stored == "text":
             columns[-1].args["to"] = column_type_of(each.type)
     node.args.update(expression=query, expressions=columns)
 

@@ -8,13 +8,15 @@ from dataclasses import replace
 
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
-from crescando.sql.postgres import literals, operators, values
+from crescando.sql.postgres import arrays, literals, operators, values
+from crescando.sql.postgres.inputs.arrays import multidimensional
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.operators import predicate
-from crescando.sql.postgres.scope import Query, Scope, check_qualifiers, position_of
+from crescando.sql.postgres.scope import FIELD, Query, Scope, check_qualifiers, position_of
+from crescando.sql.postgres.system import SystemCatalog
 from crescando.sql.postgres.types import BOOL, BPCHAR, BY_OID, INT8, INTERVAL, NUMERIC, RECORD, TEXT, UNKNOWN
 from crescando.sql.postgres.values import NULL, Inputs, Literal, Value, converted, required, scalar
-from crescando.sql.tree import BINARY, COMPARISONS, Node, binary, literal
+from crescando.sql.tree import BINARY, COMPARISONS, Node, binary, identifier, literal
 
 _LIKES = {"~~": "like", "~~*": "ilike", "!~~": "like", "!~~*": "ilike"}
 _ESCAPED = ("like_escape", 2)
@@ -33,14 +35,21 @@ class Expressions(ABC):
     """
 
     def __init__(
-        self, text: str, schemas: Mapping[str, TableSchema], parameter_oids: Sequence[int], n_parameters: int
+        self,
+        text: str,
+        schemas: Mapping[str, TableSchema],
+        parameter_oids: Sequence[int],
+        n_parameters: int,
+        system: SystemCatalog | None = None,
     ) -> None:
         self.text, self.schemas, self.parameter_oids = text, schemas, parameter_oids
-        self.scope = Scope()
+        self.system, self.scope = system, Scope()
         self.used: dict[str, TableSchema | None] = {}
         self.is_check = False
         declared = {i: BY_OID[oid] for i, oid in enumerate(parameter_oids) if oid and oid in BY_OID}
         self.inputs = Inputs(declared, max(n_parameters, len(parameter_oids)))
+        self.n_cases = 0
+        """How many CASE expressions enclose the current node."""
         self.size = 0
         """The nodes and columns that have been bound, which limit the size of the result."""
 
@@ -117,14 +126,36 @@ class Expressions(ABC):
                 return predicate(Node(key, this=a, expression=b))
             case "tuple":
                 return Value.of(RECORD, items=self.listed(node.expressions))
+            case "bitnot":
+                return operators.inverted(self.expression(node.this))
+            case "subscript":
+                return arrays.subscript(*self.listed((node.this, node.expression)))
+            case "field":
+                return self._field(node.this.unnest(), node.value)
+            case "array" if "query" in node.args:
+                return arrays.of_rows(self.query(node.args["query"].this))
             case "array":
                 items, kind = values.unified(self.listed(node.expressions), "ARRAY")
-                return Value.of(kind.base._replace(is_array=True), items=items)
+                if kind.category == "array":
+                    raise multidimensional()
+                items = [converted(each, kind) for each in items] if kind.is_float else items
+                return Value.of(kind.array, "array", items)
             case "subquery":
                 return self._scalar_query(node)
             case "exists":
                 return Value(Node(key, node.start, this=self.query(node.this).finished()[0]), BOOL, "exists")
         return self._binary(node)
+
+    def _field(self, row: Node, name: str) -> Value:
+        """Bind ``(row).name``. A subquery returns such a row as one column per field."""
+        if row.key == "column":
+            fields = [self.expression(row.copy(this=identifier(f"{row.name}{FIELD}{name}")))]
+        else:
+            value = self.expression(row)
+            fields = [each for each in value.items if value.type == RECORD and each.name == name]
+        if not fields:
+            raise PostgresError("42703", f'could not identify column "{name}" in this value')
+        return replace(fields[0], name=name)
 
     def _parameter(self, index: int) -> Value:
         oid = self.parameter_oids[index] if index < len(self.parameter_oids) else 0
@@ -140,17 +171,15 @@ class Expressions(ABC):
                 tested, query = self._with_query(left, other.this)
                 return predicate(binary(tested, symbol, Node(other.key, this=query)))
             return operators.quantified(left, symbol, self.expression(other.this), is_all=other.key == "all")
-        if symbol not in (*BINARY.values(), "^", *_LIKES):
-            raise unsupported(f"the operator {symbol:.60}")
         if symbol in _LIKES:
             is_escaped = other.key == "function" and (other.this, len(other.expressions)) == _ESCAPED
             operands = self.listed(list(map(without_text_cast, other.expressions)) if is_escaped else [other])
             return predicate(operators.like(left, _LIKES[symbol], *operands), is_negated=symbol[0] == "!")
         right = self.expression(other)
-        if node.key in COMPARISONS:
+        if symbol in COMPARISONS.values():
             return operators.compared(left, symbol, right)
-        if symbol == "||":
-            return operators.concatenated(left, right)
+        if symbol not in ("+", "-", "*", "/", "%", "^"):
+            return operators.other(left, symbol, right)
         if self.is_check and symbol == "/" and "numeric" in (left.type.name, right.type.name):
             # Without the cast, it would become an integer division when the numeric becomes an integer.
             left, right = (
@@ -222,6 +251,7 @@ class Expressions(ABC):
         return replace(values.explicitly(value, kind), name=name, is_name_weak=is_weak, literal=None)
 
     def _case(self, node: Node) -> Value:
+        self.n_cases += 1
         subject = scalar(self.expression(node.this)) if node.this else None
         tests, results = [], []
         for branch in node.args["ifs"]:
@@ -232,6 +262,7 @@ class Expressions(ABC):
             )
             results.append(self.expression(branch.args["true"]))
         other = self.expression(node.args["default"]) if node.args["default"] else NULL
+        self.n_cases -= 1
 
         def build(choices: Sequence[Value]) -> Node:
             branches = [Node("if", this=x, true=y.node) for x, y in zip(tests, choices[1:], strict=True)]

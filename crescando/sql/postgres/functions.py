@@ -10,7 +10,8 @@ from functools import partial, reduce
 from crescando.engine.functions import by_name
 from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX
-from crescando.sql.postgres import operators
+from crescando.sql.postgres import arrays, operators
+from crescando.sql.postgres.arrays import Call
 from crescando.sql.postgres.literals import exact, unsupported
 from crescando.sql.postgres.types import (
     APPROXIMATE,
@@ -34,7 +35,9 @@ from crescando.sql.postgres.values import (
     Value,
     cast,
     converted,
+    padded,
     round_even,
+    routine,
     scalar,
     tolerant,
     unified,
@@ -60,6 +63,7 @@ _PLAIN: dict[str, tuple[Sequence[Type], Type]] = {
     "ntile": ((INT4,), INT4),
 }
 _MEANS = ("avg", "stddev", "stddev_pop", "stddev_samp", "variance", "var_pop", "var_samp")
+_COLLECTORS = ("array_agg", "json_agg", "bit_and", "bit_or")
 ORDERED_SETS = ("percentile_cont", "percentile_disc", "mode")
 AGGREGATES = frozenset(
     (
@@ -71,6 +75,7 @@ AGGREGATES = frozenset(
         "bool_or",
         "every",
         "string_agg",
+        *_COLLECTORS,
         *_MEANS,
         *_PAIRED,
         *ORDERED_SETS,
@@ -83,9 +88,6 @@ _PATTERN_FIELDS = {"YYYY": "year", "MM": "month", "DD": "day", "HH24": "hour", "
 _PATTERN_PART = re.compile(
     r'(YYYY|MM|DD(?!D)|HH24|MI|SS(?!S)|yyyy|mm|dd(?!d)|hh24|mi|ss(?!s))|([-/:._, ]+)|"([^"\\]*)"'
 )
-
-Call = Callable[[str, Sequence[Value]], Node]
-"""Builds a call of a function of the store, with the DISTINCT, ORDER BY, FILTER and OVER clauses."""
 
 
 def _joined(*parts: Node) -> Node:
@@ -102,9 +104,14 @@ def called(name: str, arguments: Sequence[Value], call: Call) -> Value:
     own = _ALIASES.get(name, name)
     value = _SPECIAL.get(own, _plain)(own, arguments, call)
     if value is None:
-        listed = ", ".join(str(each.type) for each in arguments)
-        raise PostgresError("42883", f"function {name}({listed}) does not exist or is not supported")
+        raise missing(name, arguments)
     return value
+
+
+def missing(name: str, arguments: Sequence[Value]) -> PostgresError:
+    """Return the error for a function that does not take these arguments."""
+    listed = ", ".join(str(each.type) for each in arguments)
+    return PostgresError("42883", f"function {name}({listed}) does not exist or is not supported")
 
 
 def _plain(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
@@ -207,7 +214,7 @@ def _concat(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
     def string(value: Value) -> Node:
         if value.type == BOOL:
             return function("left", converted(value, TEXT).node, literal(1))
-        return converted(operators.padded(value), TEXT).node
+        return converted(padded(value), TEXT).node
 
     if len(arguments) < (1 if name == "concat" else 2):
         return None
@@ -346,6 +353,45 @@ def _timezone(_name: str, arguments: Sequence[Value], _call: Call) -> Value | No
     return cast(x.node, TIMESTAMPTZ if x.type == TIMESTAMP else TIMESTAMP)
 
 
+def _are_strings(arguments: Sequence[Value], *counts: int) -> bool:
+    return len(arguments) in counts and all(x.type.category in ("string", "unknown") for x in arguments)
+
+
+def _substring(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
+    if not (_are_strings(arguments, 2) and (pattern := arguments[1].literal)):
+        return _plain(name, arguments, call)
+    has_group = bool(re.search(r"\((?!\?)", re.sub(r"\\.|\[\^?.[^]]*\]", "", pattern.pinned())))
+    group = Value(literal(int(has_group)), INT4)
+    return routine("regexp substring", arguments[0], routine("regexp pattern", arguments[1]), group)
+
+
+def _regexp_replace(_name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
+    if not _are_strings(arguments, 3, 4):
+        return None
+    string, pattern, new, flags, *_ = *arguments, Value(literal(""), TEXT)
+    return routine(
+        "regexp replace",
+        string,
+        routine("regexp pattern", pattern),
+        routine("regexp replacement", new),
+        routine("regexp flags", flags),
+    )
+
+
+def _string_to_array(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
+    return routine(name, *arguments) if _are_strings(arguments, 2) else None
+
+
+def _bits(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
+    is_valid = len(arguments) == 1 and arguments[0].type.is_integer
+    return Value(call(name, arguments), arguments[0].type) if is_valid else None
+
+
+def _type_of(_name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
+    oid = len(arguments) == 1 and (arguments[0].type.oid or 705)
+    return cast(literal(oid), Type("regtype")) if oid else None
+
+
 _SPECIAL: dict[str, Callable[[str, Sequence[Value], Call], Value | None]] = {
     **dict.fromkeys(("abs", "floor", "ceil", "round", "trunc", "sign", "sqrt", "sum", *_MEANS), _numeric),
     **dict.fromkeys(("mod", "power"), _operator),
@@ -354,6 +400,12 @@ _SPECIAL: dict[str, Callable[[str, Sequence[Value], Call], Value | None]] = {
     **dict.fromkeys(("min", "max"), _extreme),
     **dict.fromkeys(("lag", "lead", "first_value", "last_value", "nth_value"), _neighbor),
     **dict.fromkeys(("extract", "date_part"), _extract),
+    **dict.fromkeys(("bit_and", "bit_or"), _bits),
+    **arrays.FUNCTIONS,
+    "substring": _substring,
+    "regexp_replace": _regexp_replace,
+    "string_to_array": _string_to_array,
+    "pg_typeof": _type_of,
     "nullif": _nullif,
     "count": _count,
     "grouping": _grouping,

@@ -129,12 +129,16 @@ def checked(kind: Type, text: str) -> str:
 
 _READERS: dict[str, Callable[[Type, str], Node]] = {
     **dict.fromkeys(
-        ("int2", "int4", "int8", "bool", "bytea"), lambda kind, text: literal(_decoded(kind, text))
+        ("int2", "int4", "int8", "oid", "bool", "bytea", "char"),
+        lambda kind, text: literal(_decoded(kind, text)),
     ),
     **dict.fromkeys(("float4", "float8"), _float),
     **dict.fromkeys(("text", "varchar", "bpchar", "name"), lambda kind, text: literal(fitted(kind, text))),
     "timestamptz": lambda kind, text: literal(str(_decoded(kind, text).astimezone(UTC))),
     "numeric": _numeric,
+    **dict.fromkeys(
+        ("int2vector", "oidvector"), lambda kind, text: literal(" ".join(map(str, _decoded(kind, text))))
+    ),
 }
 
 

@@ -9,7 +9,9 @@ from typing import Any
 
 from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX
+from crescando.sql.postgres import arrays
 from crescando.sql.postgres.literals import DAY_US, digits, unsupported
+from crescando.sql.postgres.scope import select_list
 from crescando.sql.postgres.types import (
     APPROXIMATE,
     BOOL,
@@ -37,6 +39,8 @@ from crescando.sql.postgres.values import (
     converted,
     interval,
     number,
+    padded,
+    routine,
     scalar,
     unified,
 )
@@ -79,7 +83,9 @@ def comparable(values: Sequence[Value], symbol: str) -> list[Value]:
         return [Value(Node("tuple", expressions=list(row)), RECORD) for row in zip(*columns, strict=True)]
     if kind == INTERVAL:
         return [Value(microseconds(converted(each, kind)), INT8) for each in values]
-    if kind.category in ("json", "array"):
+    if kind.category == "array":
+        return arrays.compared(values, symbol)
+    if kind.category == "json":
         raise unsupported(f"comparison of {kind} values")
     if ignores_spaces(values):
         return [each if each.type.name == "bpchar" else converted(each, BPCHAR) for each in values]
@@ -132,15 +138,22 @@ def quantified(value: Value, symbol: str, array: Value, *, is_all: bool) -> Valu
         array = converted(
             array, Type("text" if value.type.name == "varchar" else value.type.name, is_array=True)
         )
-    if not array.type.is_array:
+    if not arrays.is_array(array):
         raise PostgresError("42809", "op ANY/ALL (array) requires array on right side")
     is_membership = symbol == ("<>" if is_all else "=")
-    if array.parameter:
-        if not is_membership:
-            raise unsupported(f"{symbol} {'ALL' if is_all else 'ANY'} with an array parameter")
+    if array.parameter and is_membership and not array.type.element.is_alias:
         array.parameter[0].checks.append(partial(_check_array, array.parameter[1]))
         tested = operands((value, Value(NULL.node, Type(array.type.name), bare=NULL.node)), symbol)[0]
         return predicate(Node("in", this=tested, field=array.node), is_negated=is_all)
+    if not array.is_listed:
+        array = scalar(array)
+        value, element = comparable((value, arrays.unnested(array)), symbol)
+        rows = Node(
+            "subquery", this=Node("select", expressions=select_list([replace(element, name="element")]))
+        )
+        test = binary(value.node, symbol, Node("all" if is_all else "any", this=rows))
+        is_known = Node("not", this=Node("is", this=array.node, expression=NULL.node))
+        return predicate(Node("case", ifs=[Node("if", this=is_known, true=test)]))
     if not array.items:
         return predicate(literal(is_all))
     if is_membership:
@@ -152,13 +165,6 @@ def quantified(value: Value, symbol: str, array: Value, *, is_all: bool) -> Valu
 def _check_array(index: int, parameters: list[Any]) -> None:
     if parameters[index] is None:
         parameters[index] = [None]
-
-
-def padded(value: Value) -> Value:
-    """Restore the trailing spaces of a char(n), which the store omits."""
-    if value.type.name == "bpchar" and value.type.length:
-        return Value(function("rpad", value.node, literal(value.type.length)), TEXT)
-    return Value(value.shown, TEXT) if value.shown else value
 
 
 def chosen(choices: Sequence[Value], place: str, build: Callable[[Sequence[Value]], Node]) -> Value:
@@ -185,8 +191,45 @@ def like(value: Value, key: str, pattern: Value, escape: Value | None = None) ->
     return node
 
 
-def concatenated(a: Value, b: Value) -> Value:
-    """Bind ``||``."""
+def _matched(value: Value, symbol: str, pattern: Value) -> Value:
+    """Bind ``~``, ``~*``, ``!~`` or ``!~*``."""
+    if not {value.type.category, pattern.type.category} <= {"string", "unknown"}:
+        raise _missing(value, symbol, pattern)
+    test = routine(f"operator {symbol.lstrip('!')}", padded(value), routine("regexp pattern", pattern))
+    return predicate(test.node, is_negated=symbol[0] == "!")
+
+
+def _bitwise(a: Value, symbol: str, b: Value) -> Value:
+    """Bind ``&``, ``|``, ``<<`` or ``>>``."""
+    known = [each.type for each in (a, b) if each.type != UNKNOWN]
+    if not known or not all(each.is_integer for each in known):
+        raise _missing(a, symbol, b)
+    (a, b), kind = unified((a, b), symbol)
+    if symbol in ("<<", ">>"):
+        return replace(routine(f"operator {symbol}", a, b), type=a.type, is_wide=a.type != INT8)
+    node = function("bitand" if symbol == "&" else "bitor", a.node, b.node)
+    return Value(node, kind, is_wide=a.is_wide or b.is_wide)
+
+
+def inverted(value: Value) -> Value:
+    """Bind a prefix ``~``."""
+    if not value.type.is_integer:
+        raise PostgresError("42883", f"operator does not exist: ~ {value.type}")
+    return Value(binary(literal(-1), "-", value.node), value.type, is_wide=value.is_wide)
+
+
+def other(a: Value, symbol: str, b: Value) -> Value:
+    """Bind an operator that is no comparison, LIKE or arithmetic."""
+    if symbol in ("||", "@>", "<@", "&&") and (arrays.is_array(a) or arrays.is_array(b)):
+        return arrays.operation(a, symbol, b)
+    if symbol in ("->", "->>") and a.type.category == "json":
+        return arrays.json_part(a, symbol, b)
+    if symbol not in _OTHERS:
+        raise unsupported(f"the operator {symbol:.60}")
+    return _OTHERS[symbol](a, symbol, b)
+
+
+def _concatenated(a: Value, _symbol: str, b: Value) -> Value:
     kinds = {a.type.category, b.type.category}
     kind = BYTEA if "bytea" in kinds and "string" not in kinds else TEXT
     if "json" in kinds and "string" not in kinds:
@@ -194,6 +237,13 @@ def concatenated(a: Value, b: Value) -> Value:
     if not kinds & {"string", "unknown"} and kinds != {"bytea"}:
         raise _missing(a, "||", b)
     return Value(binary(converted(a, kind).node, "||", converted(b, kind).node), kind)
+
+
+_OTHERS = {
+    "||": _concatenated,
+    **dict.fromkeys(("~", "~*", "!~", "!~*"), _matched),
+    **dict.fromkeys(("&", "|", "<<", ">>"), _bitwise),
+}
 
 
 def negated(value: Value) -> Value:

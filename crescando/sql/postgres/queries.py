@@ -10,6 +10,7 @@ from crescando.errors import PostgresError
 from crescando.sql.postgres.literals import number_type
 from crescando.sql.postgres.recursion import in_dependency_order, recursive_union
 from crescando.sql.postgres.scope import (
+    FIELD,
     Query,
     Scope,
     Stars,
@@ -156,11 +157,14 @@ class Queries(Sources):
     def outputs(self, nodes: Sequence[Node]) -> tuple[list[Value], Stars]:
         """Bind a select list."""
         outputs: list[Value] = []
-        stars = []
+        stars, fields = [], list[Value]()
         for node in nodes:
             if not node.is_star:
                 value = self.expression(node.unalias())
                 name = node.alias if node.key == "alias" else value.name
+                if value.type == RECORD and value.name:  # The other outputs must keep their positions.
+                    value, *others = (replace(x, name=f"{name}{FIELD}{x.name}") for x in value.items)
+                    name, fields = value.name, fields + others
                 outputs.append(replace(value, name=name or UNNAMED))
                 continue
             check_qualifiers(node)
@@ -178,7 +182,7 @@ class Queries(Sources):
                 )
             )
             outputs += columns
-        return outputs, stars
+        return outputs + fields, stars
 
     def _group_key(self, node: Node, query: Query) -> Node:
         node = node.unnest()
@@ -236,6 +240,8 @@ class Queries(Sources):
                 names = {each.name for each in node.walk() if each.key == "column"}
                 query.keys.update(n for n, x in enumerate(outputs) if x.name in names)
                 return replace(value, node=value.bare) if value.is_total and value.bare else _key(value)
+        if outputs[index - 1].type.category == "array" and query.scope:
+            return scalar(outputs[index - 1])  # It sorts by a key that is computed from it.
         return replace(outputs[index - 1], node=literal(index))
 
     def _sort_clause(self, node: Node | None, query: Query) -> Node | None:

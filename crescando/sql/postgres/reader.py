@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
+from crescando.datatypes import STORED_AS
 from crescando.datatypes.strings import StringType
 from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX, ColumnDef
@@ -40,9 +41,10 @@ class Reader(Parser):
         """Read the name of a type, and resolve it."""
         node = super().type_name()
         word = node.this
-        if word not in SPELLINGS or (node.quoted and SPELLINGS[word] != word):
+        name = word if node.quoted and word == "char" else SPELLINGS.get(word)
+        if name is None or (node.quoted and name != word):
             raise unsupported(f'the type "{word}"', position=node.start + 1)
-        node.value = _sized(word, SPELLINGS[word], node.value)._replace(is_array=node.args["is_array"])
+        node.value = _sized(word, name, node.value)._replace(is_array=node.args["is_array"])
         return node
 
     def column_type(self) -> Node:
@@ -52,8 +54,8 @@ class Reader(Parser):
         if kind == NUMERIC:
             hint = f"Declare numeric(p,s) with at most {DIGITS_MAX} digits, or double precision."
             raise unsupported("a numeric column without a precision", hint, node.start + 1)
-        if kind.is_array or kind.name == "interval":
-            raise unsupported("an interval or array column", position=node.start + 1)
+        if kind.is_array or kind.name not in STORED_AS:
+            raise unsupported(f"a column of type {kind}", position=node.start + 1)
         return column_type_of(kind)
 
     def relation(self) -> Node:

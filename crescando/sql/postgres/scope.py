@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
+from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.postgres.fields import table_oid
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.types import UNKNOWN, type_of
@@ -16,6 +17,9 @@ from crescando.sql.tree import Node, column, identifier, start_of, table_alias
 
 DATABASE = "crescando"
 """The name of the only database."""
+
+FIELD = "\0"
+"""Separates the name of an output that is a row from that of one of its fields."""
 
 Stars = Sequence[tuple[int, Node, list[Value]]]
 """The index, the node and the columns of each ``*`` in a select list."""
@@ -91,7 +95,7 @@ class Scope:
                 node.args["table"] = None if is_short else value.node.args["table"]
                 return Value(node, value.type, name, is_required=value.is_required, origin=value.origin)
         shown = f"{alias}.{name}" if alias else f'"{name}"'
-        raise PostgresError("42703", f"column {shown} does not exist", position=position)
+        raise PostgresError("42703", f"column {shown.replace(FIELD, '.')} does not exist", position=position)
 
     def with_query(self, name: str) -> list[Value] | None:
         """Return the columns of a WITH query, if one has this name."""
@@ -186,11 +190,13 @@ def position_of(node: Node) -> int:
     return start_of(node) + 1
 
 
-def check_qualifiers(node: Node) -> None:
+def check_qualifiers(node: Node, *, allows_system: bool = False) -> None:
     """Check the database and schema before the name of a table or column."""
     if (database := node.text("catalog")) and database != DATABASE:
         raise unsupported(f'a reference to the database "{database}"', position=position_of(node))
-    if node.db in ("pg_catalog", "information_schema"):
+    if node.db in SYSTEM_SCHEMAS:
+        if node.key == "column" or allows_system:
+            return
         raise unsupported(f"the schema {node.db} in this statement", position=position_of(node))
     if node.db in ("", "public"):
         return

@@ -7,12 +7,21 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from crescando.errors import PostgresError
+from crescando.sql import information_schema
+from crescando.sql.postgres import arrays
 from crescando.sql.postgres.calls import Calls
 from crescando.sql.postgres.literals import unsupported
-from crescando.sql.postgres.scope import Scope, columns_of, position_of, relation_name
-from crescando.sql.postgres.types import APPROXIMATE, INT4, NUMERIC
-from crescando.sql.postgres.values import Value, common_type, converted, unified
-from crescando.sql.tree import Node, column, function, identifier, table_alias
+from crescando.sql.postgres.scope import (
+    Scope,
+    check_qualifiers,
+    columns_of,
+    position_of,
+    select_list,
+)
+from crescando.sql.postgres.system import needs_server
+from crescando.sql.postgres.types import APPROXIMATE, INT4, INT8, NUMERIC
+from crescando.sql.postgres.values import Value, common_type, converted, scalar, unified
+from crescando.sql.tree import Node, column, function, identifier, literal, table_alias
 
 
 class Sources(Calls, ABC):
@@ -57,9 +66,10 @@ class Sources(Calls, ABC):
     def _item(self, node: Node) -> Node:
         inner = node.this if node.key == "lateral" else node
         if inner.key == "subquery" and not inner.holds_query:
-            if "alias" in node.args:
-                raise unsupported("an alias of a join", "Give the aliases to the joined tables.")
-            return Node("subquery", this=self.joined(inner.this))
+            if "alias" not in node.args:
+                return Node("subquery", this=self.joined(inner.this))
+            everything = Node("select", expressions=[Node("star")], from_=Node("from", this=inner.this))
+            node = inner = Node("subquery", this=everything, alias=node.args["alias"])
         if inner.key == "subquery":
             scope = self.scope
             self.scope = Scope(scope.parent, queries=scope.queries) if inner is node else scope
@@ -67,13 +77,10 @@ class Sources(Calls, ABC):
             self.scope, name, item = scope, f"subquery {len(scope.tables)}", Node("subquery", this=tree)
             item = item if inner is node else Node("lateral", node.start, this=item)
         elif inner.this.key == "function":
-            name = node.alias or "generate_series"
-            item, columns = self._series(inner.this, name)
+            name = node.alias or inner.this.this
+            item, columns = self._function(inner, name)
         else:
-            name = relation_name(inner)
-            own = self.scope.with_query(name)
-            columns = (not inner.db and own) or columns_of(self.schema_of(name, position_of(inner)))
-            item = Node("table", this=inner.this, db=identifier("public") if inner.db and own else None)
+            name, (item, columns) = inner.name, self._relation(inner)
         alias = node.alias or name
         names = [each.name for each in node.args["alias"].columns] if node.alias else []
         self.scope.add(alias, renamed(columns, names))
@@ -82,9 +89,49 @@ class Sources(Calls, ABC):
             item.args["alias"] = table_alias(alias, names)
         return item
 
+    def _relation(self, node: Node) -> tuple[Node, list[Value]]:
+        """Resolve a name to a WITH query, or else a table, or else a system relation."""
+        check_qualifiers(node, allows_system=True)
+        name, schema = node.name, node.db
+        if schema in ("", "public"):
+            own = self.scope.with_query(name)
+            if own and not schema:
+                return Node("table", this=node.this), own
+            if schema or name in self.schemas or not name.startswith("pg_"):
+                columns = columns_of(self.schema_of(name, position_of(node)))
+                return Node("table", this=node.this, db=own and identifier("public")), columns
+            self.used[name] = None
+        if self.system:
+            return self._system_relation(f"{schema or 'pg_catalog'}.{name}", node)
+        if schema != information_schema.NAME or name not in information_schema.TABLES:
+            raise needs_server(f"{schema}.{name}".lstrip("."))
+        return Node("table", this=node.this, db=node.args["db"]), columns_of(information_schema.TABLES[name])
+
+    def _system_relation(self, name: str, node: Node) -> tuple[Node, list[Value]]:
+        if not (relation := self.system and self.system.relations.get(name)):
+            shown = name if node.db else node.name
+            raise PostgresError("42P01", f'relation "{shown}" does not exist', position=position_of(node))
+        return relation.node(), [Value.of(kind, each) for each, kind in relation.types.items()]
+
+    def _function(self, node: Node, name: str) -> tuple[Node, list[Value]]:
+        """Bind a function as a subquery that selects its values."""
+        call, has_ordinality = node.this, node.args["ordinality"]
+        if call.this == "generate_series" and not has_ordinality:
+            return self._series(call, name)
+        if self.system and not call.expressions and f"pg_catalog.{call.this}" in self.system.relations:
+            return self._system_relation(f"pg_catalog.{call.this}", node)
+        sets = self.sets(call)
+        values = (
+            list(map(arrays.unnested, sets)) if sets else [replace(scalar(self.expression(call)), name="")]
+        )
+        values = [replace(x, name=x.name or (call.this if values[1:] else name)) for x in values]
+        if has_ordinality:
+            position = arrays.unnested(arrays.ordinals(sets)) if sets else Value(literal(1), INT8)
+            values.append(replace(position, name="ordinality"))
+        query = Node("subquery", this=Node("select", expressions=select_list(values)))
+        return Node("lateral", call.start, this=query), values
+
     def _series(self, call: Node, name: str) -> tuple[Node, list[Value]]:
-        if call.this != "generate_series":
-            raise unsupported(f"the function {call.this} in FROM", position=position_of(call))
         arguments = self.listed(call.expressions)
         if any(each.type.category == "time" for each in arguments):
             hint = "Add integers to a date: SELECT date '2024-01-01' + n FROM generate_series(0, 30) n."

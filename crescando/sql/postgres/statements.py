@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -12,18 +11,19 @@ from crescando.schema import TableSchema
 from crescando.sql.bound import Bound, Source
 from crescando.sql.postgres.ddl import bind_definition
 from crescando.sql.postgres.fields import Field
-from crescando.sql.postgres.lexer import scan, tokens
+from crescando.sql.postgres.lexer import scan
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.reader import Reader
-from crescando.sql.postgres.scope import Query
+from crescando.sql.postgres.scope import FIELD, Query
+from crescando.sql.postgres.system import SESSION_KEY, SystemCatalog, needs_server
 from crescando.sql.postgres.templates import Template
 from crescando.sql.postgres.types import TEXT
-from crescando.sql.postgres.values import Derivation, SessionFunction, Value, scalar
+from crescando.sql.postgres.values import Derivation, Value, named, scalar
 from crescando.sql.postgres.writes import Binder
+from crescando.sql.routines import SystemSession
 from crescando.sql.tree import Node
 
 _WRITES = ("insert", "update", "delete")
-_QUERIES = ("select", "with", "values", "table", "(")
 _DEFINITIONS = ("create", "alter", "drop", "truncate", "vacuum", "analyze", "analyse", "reindex", "comment")
 # fmt: off
 _OTHERS = frozenset({
@@ -33,27 +33,14 @@ _OTHERS = frozenset({
     "security", "set", "show", "start", "unlisten",
 })
 # fmt: on
-_SYSTEM_NAME = re.compile(
-    r"pg_.*|information_schema|current_(?:catalog|database|role|schemas?|setting|user)|(?:session_)?user"
-    r"|(?:to_)?reg(?:class|type|proc|procedure|namespace|role)|oid"
-)
-_SYSTEM_FUNCTION = re.compile(
-    r"version|set_config|format_type|has_\w+_privilege|(?:obj|col|shobj)_description|inet_\w+"
-    r"|quote_(?:ident|literal)|getdatabaseencoding"
-)
-
-
-def _no_session(name: str, _arguments: Sequence[Any]) -> None:
-    raise PostgresError("0A000", f"{name} is available only through the PostgreSQL server")
 
 
 @dataclass(slots=True)
 class Translated:
     """A bound statement. Callers share it, and must not change it.
 
-    `kind` is "query", "insert", "update", "delete", "ddl", "explain", "catalog" (a query for the system
-    catalog), "other" (a command for the session) or "empty". The last three have no `source`.
-    `parameter_oids` has one entry per parameter; 0 means unknown, which occurs only for "catalog".
+    `kind` is "query", "insert", "update", "delete", "ddl", "explain", "other" (a command for the session)
+    or "empty". The last two have no `source`.
     """
 
     kind: str
@@ -76,6 +63,8 @@ class Translated:
     """Whether it is a query with FOR UPDATE or FOR SHARE, at any depth."""
     target: str = ""
     """The table that it writes or creates."""
+    reads_session: bool = False
+    """Whether the tree has system relations or functions."""
 
     def is_current(self, schemas: Mapping[str, TableSchema]) -> bool:
         """Return whether the translation holds for these definitions."""
@@ -114,17 +103,20 @@ class Translated:
         return self.source
 
     def bind(
-        self, parameters: Sequence[Any], session: SessionFunction = _no_session
+        self, parameters: Sequence[Any], session: SystemSession | None = None
     ) -> Sequence[Any] | dict[Any, Any]:
         """Return the values to run the statement with; raise for those that PostgreSQL would reject."""
-        if not (self.checks or self.unused or self.derived):
+        if not (self.checks or self.unused or self.derived or self.reads_session):
             return parameters
         values = list(parameters)
         for derive in self.derived:
             values.append(derive(values, session))
         for check in self.checks:
             check(values)
-        return {n: x for n, x in enumerate(values) if n not in self.unused} if self.unused else values
+        if not (self.unused or self.reads_session):
+            return values
+        by_key = {n: x for n, x in enumerate(values) if n not in self.unused}
+        return by_key | {SESSION_KEY: session} if self.reads_session else by_key
 
 
 class Statement:
@@ -133,7 +125,7 @@ class Statement:
     Attributes
     ----------
     kind, tag : str
-        As in `Translated`, except that a catalog query is a "query".
+        As in `Translated`.
     """
 
     def __init__(self, text: str) -> None:
@@ -176,12 +168,12 @@ class Statement:
         self.tag = "SELECT" if self.kind == "query" else self.kind.upper()
 
     def bound(
-        self, schemas: Mapping[str, TableSchema], oids: Sequence[int]
+        self, schemas: Mapping[str, TableSchema], oids: Sequence[int], system: SystemCatalog | None = None
     ) -> tuple[Translated, Template | None]:
         """Return the translation, and the template of a query or write."""
         if self.kind in ("empty", "other"):
             return Translated(self.kind, self.tag), None
-        binder = Binder(self.text, schemas, oids, self.reader.n_parameters)
+        binder = Binder(self.text, schemas, oids, self.reader.n_parameters, system)
         body, inputs = self._body, binder.inputs
         try:
             if self.kind == "ddl":
@@ -192,6 +184,10 @@ class Statement:
             raise _too_deep() from None
         is_explain, is_locking = self.kind == "explain", self.kind == "query" and self.reader.locks
         template = Template(self.text, tree, binder, is_explain=is_explain, is_locking=is_locking)
+        if SESSION_KEY in template.keys and not system:
+            raise needs_server("a type such as regclass")
+        if binder.has_effects and self.kind not in ("query", "explain"):
+            raise unsupported("a function with a side effect in a write", "Call it in a query of its own.")
         translated = Translated(
             self.kind,
             self.tag,
@@ -209,6 +205,7 @@ class Statement:
             inputs.derived,
             is_locking,
             body.this.name if body.this and (body.key in _WRITES or self.kind == "ddl") else "",
+            SESSION_KEY in template.keys,
         )
         return translated, None if self.kind == "ddl" else template
 
@@ -240,6 +237,10 @@ def _first_word(text: str) -> str:
 def _returned(query: Query) -> tuple[Node, list[Value]]:
     """Finish a query whose outputs go to the client."""
     is_plain = not (query.is_distinct or query.is_grouped)
+    if any(FIELD in each.name for each in query.outputs):
+        raise unsupported("a value of type record in this place", "Select its fields.")
+    if any(each.type.element.is_alias for each in query.outputs):
+        return query.converted(lambda _, value: named(value))
     outputs = [
         replace(x, node=x.bare)
         if x.is_total and x.bare
@@ -260,22 +261,3 @@ def _oids(binder: Binder) -> tuple[int, ...]:
             raise PostgresError("42P18", f"could not determine data type of parameter ${index + 1}")
         oids.append(oid or inferred[index].oid or TEXT.oid)
     return tuple(oids)
-
-
-def catalog_query(text: str, schemas: Mapping[str, TableSchema], oids: Sequence[int]) -> Translated | None:
-    """Return the statement as a catalog query if it names a system object and does not write."""
-    if _first_word(text) not in _QUERIES:
-        return None
-    found, is_system = tokens(text), False
-    names = {each.value for each in found if each.kind in ("word", "quoted")}
-    for token, after in zip(found, [*found[1:], found[-1]], strict=True):
-        if token.kind == "word" and token.value in (*_WRITES, "into"):
-            return None
-        if token.kind in ("word", "quoted") and token.value not in schemas:
-            is_call = after.value == "(" and _SYSTEM_FUNCTION.fullmatch(token.value)
-            is_system |= bool(is_call or _SYSTEM_NAME.fullmatch(token.value))
-    numbers = [int(each.value[:9]) for each in found if each.kind == "parameter"]
-    if not is_system or max(numbers, default=0) > 65_535:
-        return None
-    unknown = (0,) * (max(numbers, default=0) - len(oids))
-    return Translated("catalog", "SELECT", "", (*oids, *unknown), used={x: schemas.get(x) for x in names})

@@ -66,7 +66,7 @@ class Template:
         # Rendering reports an invalid literal while the statement is bound.
         self._rendered = {each: rendered(each) for each in reversed(slots)}
         fixed.update(each.start for each, node in self._rendered.items() if node.key != "literal")
-        is_plain = not (inputs.n_parameters or inputs.derived or is_explain)
+        is_plain = not (inputs.n_parameters or inputs.derived or keys or is_explain)
         self.liftable = [each for each in self._rendered if each.start not in fixed] if is_plain else []
 
     def _has_pattern(self, node: Node) -> bool:

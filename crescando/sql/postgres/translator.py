@@ -14,7 +14,8 @@ from crescando.sql.bound import Bound, parsed_from
 from crescando.sql.postgres.lexer import NUMBER, STRING
 from crescando.sql.postgres.literals import number_type
 from crescando.sql.postgres.reader import TEMPLATE_LENGTH_MAX
-from crescando.sql.postgres.statements import Statement, Translated, catalog_query
+from crescando.sql.postgres.statements import Statement, Translated
+from crescando.sql.postgres.system import SystemCatalog
 from crescando.sql.postgres.templates import Template
 from crescando.sql.postgres.values import rendered
 from crescando.sql.tokens import Token
@@ -40,7 +41,8 @@ class _Shared(NamedTuple):
 class Translator:
     """Translates statements. One instance can serve all connections."""
 
-    def __init__(self) -> None:
+    def __init__(self, system: SystemCatalog | None = None) -> None:
+        self._system = system
         self._exact: OrderedDict[Hashable, Translated] = OrderedDict()
         self._pinned: OrderedDict[Hashable, tuple[int, ...]] = OrderedDict()
         """For each shape, which literals decide the translation."""
@@ -68,16 +70,10 @@ class Translator:
                 return shared.translated.with_source(Bound(text, (shared.lifted, text), build, lifted))
         if "\0" in text:
             raise PostgresError("22021", 'invalid byte sequence for encoding "UTF8": 0x00')
-        try:
-            statement = Statement(text)
-            translated, template = statement.bound(schemas, oids)
-            if template and shape and template.liftable:
-                self._share(translated, template, statement.reader.tokens, shape, fragments)
-        except PostgresError as error:
-            # Trying the user's tables first keeps a column such as pg_rating or oid from being mistaken.
-            if error.sqlstate == "54001" or not (found := catalog_query(text, schemas, oids)):
-                raise
-            translated = found
+        statement = Statement(text)
+        translated, template = statement.bound(schemas, oids, self._system)
+        if template and shape and template.liftable:
+            self._share(translated, template, statement.reader.tokens, shape, fragments)
         if translated.kind != "ddl" and len(text) <= CACHED_LENGTH_MAX:
             _keep(self._exact, (text, oids), translated)
         return translated

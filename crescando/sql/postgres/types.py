@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from crescando.datatypes import POSTGRES, STORED_AS, TYPES
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType
+from crescando.sql.postgres import oids
 from crescando.sql.postgres.fields import Field
 from crescando.sql.postgres.inputs import DESCRIBED
 
@@ -23,18 +24,34 @@ _STORED = {name: kind.value for name, kind in STORED_AS.items()}
 _STORED |= {name: "text" for name, kind in STORED_AS.items() if kind is DataType.STRING}
 _STORED |= {"numeric": f"decimal({DIGITS_MAX},0)", "timestamptz": "timestamptz"}
 
+_OF_CATALOGS = {
+    "number": (oids.OID, *oids.ALIASES),
+    "string": (oids.CHAR, oids.NAME),
+    "array": (oids.INT2VECTOR, oids.OIDVECTOR),
+}
+"""By category, the types that a value can have but a column cannot."""
+_OIDS = [oids.TYPES[each].name for each in _OF_CATALOGS["number"]]
+_INTEGERS = frozenset({"int2", "int4", "int8", *_OIDS})
+
 # Within a category, a later type holds the values of an earlier one.
 _FACTS = {
     **{
         x.name: _Facts(x.oid, x.array_oid, x.size, x.category, _STORED[x.name], x.title)
         for x in POSTGRES.values()
     },
-    "name": _Facts(19, 1003, 64, "string", "text", "name"),
+    **{
+        x.name: _Facts(
+            oid, x.array, x.size, category, "int64" if category == "number" else "text", x.sql_name
+        )
+        for category, listed in _OF_CATALOGS.items()
+        for oid, x in ((each, oids.TYPES[each]) for each in listed)
+    },
     "interval": _Facts(1186, 1187, 16, "interval", "", "interval"),
     "record": _Facts(2249, 2287, -1, "record", "", "record"),
     "unknown": _Facts(0, 0, -1, "unknown", "text", "unknown"),
 }
-RANKS = {name: rank for rank, name in enumerate(_FACTS)}
+RANKS: dict[str, float] = {name: rank for rank, name in enumerate(_FACTS)}
+RANKS |= {name: RANKS["int8"] + n / 10 for n, name in enumerate(_OIDS, 1)}
 
 
 class Type(NamedTuple):
@@ -69,8 +86,23 @@ class Type(NamedTuple):
 
     @property
     def is_integer(self) -> bool:
-        """Whether this is smallint, integer or bigint."""
-        return self in (INT2, INT4, INT8)
+        """Whether this is smallint, integer, bigint, oid or an alias of oid."""
+        return self.name in _INTEGERS and not self.is_array
+
+    @property
+    def is_alias(self) -> bool:
+        """Whether its values compare as OIDs and print as names, as those of regclass do."""
+        return self.oid in oids.ALIASES
+
+    @property
+    def element(self) -> Type:
+        """The type of the elements of an array or vector; otherwise this type."""
+        return self._replace(name=self.name.removesuffix("vector"), is_array=False)
+
+    @property
+    def array(self) -> Type:
+        """The type of an array of these values."""
+        return self.base._replace(is_array=True)
 
     @property
     def is_float(self) -> bool:
@@ -85,6 +117,8 @@ class Type(NamedTuple):
     @property
     def stored(self) -> str:
         """The name of the store's type for these values."""
+        if self.is_array:
+            return "text"
         if self.name == "numeric" and self.length:
             return f"decimal({min(self.length, DIGITS_MAX)},{self.scale})"
         return "float64" if self.is_approximate else _FACTS[self.name].stored
@@ -97,14 +131,15 @@ class Type(NamedTuple):
     def field(self, name: str, origin: tuple[int, int]) -> Field:
         """Describe a result column of this type."""
         modifier = (self.length << 16 | self.scale if self.name == "numeric" else self.length) + 4
-        return Field(name, self.oid, modifier if self.length else -1, _FACTS[self.name].size, origin)
+        size = -1 if self.is_array else _FACTS[self.name].size
+        return Field(name, self.oid, modifier if self.length else -1, size, origin)
 
 
 BOOL, INT2, INT4, INT8 = Type("bool"), Type("int2"), Type("int4"), Type("int8")
 NUMERIC, APPROXIMATE = Type("numeric"), Type("numeric", is_approximate=True)
 FLOAT4, FLOAT8, TEXT, BYTEA = Type("float4"), Type("float8"), Type("text"), Type("bytea")
 DATE, TIMESTAMP, TIMESTAMPTZ = Type("date"), Type("timestamp"), Type("timestamptz")
-BPCHAR, NAME = Type("bpchar"), Type("name")
+BPCHAR = Type("bpchar")
 INTERVAL, RECORD, UNKNOWN = Type("interval"), Type("record"), Type("unknown")
 
 BY_OID = {
@@ -112,10 +147,12 @@ BY_OID = {
     **{facts.oid: Type(name) for name, facts in _FACTS.items()},
     705: UNKNOWN,
     19: TEXT,
-    26: INT8,  # unknown, name and oid
 }
 SPELLINGS = {
-    **{name: name for name in _FACTS if name not in ("record", "unknown", "name")},
+    **{name: name for name in _FACTS if name not in ("record", "unknown")},
+    **dict.fromkeys(("sql_identifier", "character_data", "yes_or_no"), "text"),
+    "cardinal_number": "int4",
+    "xid": "oid",
     **{alias: name for name, each in POSTGRES.items() for alias in each.aliases.split()},
 }
 OF_STORED = {kind: Type(each.postgres[0].name) for kind, each in TYPES.items()}

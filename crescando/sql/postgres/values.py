@@ -13,14 +13,17 @@ from crescando.schema import DIGITS_MAX
 from crescando.sql.constant import Numeral
 from crescando.sql.postgres import literals
 from crescando.sql.postgres.inputs import DESCRIBED
-from crescando.sql.postgres.inputs.arrays import split_array
+from crescando.sql.postgres.inputs.arrays import multidimensional, split_array
 from crescando.sql.postgres.literals import unsupported
+from crescando.sql.postgres.routines import ROUTINES
+from crescando.sql.postgres.system import Array
 from crescando.sql.postgres.types import (
     APPROXIMATE,
     BOOL,
     FLOAT4,
     FLOAT8,
     INT4,
+    INT8,
     INTERVAL,
     NUMERIC,
     RANKS,
@@ -28,13 +31,12 @@ from crescando.sql.postgres.types import (
     UNKNOWN,
     Type,
 )
+from crescando.sql.routines import SystemSession
 from crescando.sql.tree import Node, binary, function
 from crescando.sql.tree import literal as constant
 
 Render = Callable[[str], Node]
-SessionFunction = Callable[[str, Sequence[Any]], Any]
-"""Evaluates a function such as ``current_user``, given its name and arguments."""
-Derivation = Callable[[list[Any], SessionFunction], Any]
+Derivation = Callable[[list[Any], SystemSession | None], Any]
 
 
 _ABSENT = Node("absent")
@@ -130,6 +132,11 @@ class Value:
         return cls(_ABSENT, kind, name, items=items)
 
     @property
+    def is_listed(self) -> bool:
+        """Whether this is an array that is still the list of its `items`."""
+        return self.type.is_array and self.node is _ABSENT
+
+    @property
     def is_null(self) -> bool:
         """Whether this is the constant NULL."""
         return (self.bare or self.node).key == "null"
@@ -182,12 +189,57 @@ def numeral(digits: str) -> Node:
     return constant(Numeral(Decimal(digits)))
 
 
+def routine(name: str, *arguments: Value, result: Type | None = None) -> Value:
+    """Call one of `ROUTINES`. `result` replaces its result type with one that has the same text form."""
+    entry = ROUTINES[name]
+    kind = result or entry.result
+    return Value(entry.node(name, [scalar(each).node for each in arguments], kind), kind)
+
+
+def padded(value: Value) -> Value:
+    """Restore the trailing spaces of a char(n), which the store omits."""
+    if value.type.name == "bpchar" and value.type.length:
+        return Value(function("rpad", value.node, constant(value.type.length)), TEXT)
+    return Value(value.shown, TEXT) if value.shown else value
+
+
+def as_element(value: Value) -> Value:
+    """Return a value in a form that DuckDB casts to its text form in an array."""
+    value = scalar(value)
+    if value.type.category == "array":
+        raise multidimensional()
+    if value.type == BOOL:
+        return Value(function("left", converted(value, TEXT).node, constant(1)), TEXT)
+    is_spelled = value.type.is_alias or value.type.is_float or value.type.name in ("timestamptz", "bytea")
+    return converted(value, TEXT) if is_spelled else range_checked(padded(value))
+
+
+def _array_text(index: int, parameters: list[Any], _session: object) -> str | None:
+    return None if parameters[index] is None else str(Array(parameters[index]))
+
+
 def scalar(value: Value) -> Value:
-    """Return a value that can be selected or passed on: of a known type, and no row, array or interval."""
-    if value.type.category in ("interval", "record", "array"):
+    """Return a value that can be selected or passed on: of a known type, and no row or interval."""
+    if value.is_listed:
+        return replace(routine("array of", *map(as_element, value.items), result=value.type), name=value.name)
+    if value.type.is_array and value.parameter:  # Its value is a list, which only IN takes.
+        if value.type.name == "bytea":
+            raise unsupported("an array of bytea in this place")
+        inputs, index = value.parameter
+        string = parameter(inputs, inputs.derive(partial(_array_text, index)), TEXT)
+        return replace(cast(string.node, value.type), name=value.name)
+    if value.type.category in ("interval", "record"):
         hint = "Use extract(epoch FROM ...)." if value.type == INTERVAL else ""
         raise unsupported(f"a value of type {value.type} in this place", hint)
     return replace(converted(value, TEXT), name=value.name) if value.type == UNKNOWN else value
+
+
+def named(value: Value) -> Value:
+    """Like `scalar`, but replace an OID alias, which only the server could print, by its name."""
+    value = scalar(value)
+    if value.type.is_array and value.type.element.is_alias:
+        return replace(value, type=TEXT.array)
+    return converted(value, TEXT) if value.type.is_alias else value
 
 
 def range_checked(value: Value) -> Value:
@@ -227,6 +279,8 @@ def tolerant(value: Value, places: int | Node = 0, direction: str = "") -> Node:
 
 def _typed(value: Value, kind: Type) -> Value:
     """Assign a type to NULL, a literal or a parameter."""
+    if kind.is_alias and not value.is_null:
+        return converted(_typed(value, TEXT if value.type == UNKNOWN else INT8), kind)
     if value.parameter:
         inputs, index = value.parameter
         if kind == INTERVAL:
@@ -237,7 +291,7 @@ def _typed(value: Value, kind: Type) -> Value:
         )
         return converted(replace(value, type=known), kind)
     if (literal := value.literal) is None:
-        if kind.category in ("interval", "record", "array"):
+        if kind.category in ("interval", "record"):
             raise unsupported(f"NULL of type {kind}")
         return replace(cast(NULL.node, kind), bare=NULL.node)
     if kind == INTERVAL:
@@ -249,6 +303,8 @@ def _typed(value: Value, kind: Type) -> Value:
         return converted(Value.of(UNKNOWN._replace(is_array=True), items=items), kind)
     if kind.category == "record":
         raise unsupported("input of a row")
+    if kind.name == "oid" and value.type != UNKNOWN:
+        return replace(_typed(value, INT8), type=kind)
     read = literals.rounded if kind.is_integer and value.type != UNKNOWN else literals.reader(kind)
     bare = literal.slot(partial(read, kind))
     if kind.name == "numeric" and not kind.length:
@@ -265,20 +321,21 @@ def converted(value: Value, kind: Type) -> Value:
         return _typed(value, kind)
     if source == kind:
         return value
-    if source.is_array and kind.is_array:
-        if value.parameter and source._replace(is_array=False).category != Type(kind.name).category:
-            raise unsupported(f"a cast from {source} to {kind}")
-        items = [converted(each, kind._replace(is_array=False)) for each in value.items]
-        return replace(value, type=kind, items=items)
+    if kind.is_array and source.category in ("array", "string"):
+        return _array(value, kind)
     pair = source.category, kind.category
     if pair == ("number", "number"):
         return _number(value, kind)
-    if kind.category == "string" and source.category not in ("interval", "record", "array"):
-        if source.is_float or source.is_approximate or source.name == "bytea":
+    if kind.category == "string" and source.category not in ("interval", "record"):
+        if source.is_approximate or source.name == "bytea":
             hint = "" if source.name == "bytea" else "Cast it to numeric(p,s) first."
             raise unsupported(
                 f"conversion of {'a quotient or mean' if source.is_approximate else source} to a string", hint
             )
+        if source.category == "array":
+            return converted(Value(scalar(value).node, TEXT), kind)
+        if source.is_alias or source.is_float:
+            return converted(routine(f"{source.name} output", value), kind)
         if source == BOOL:
             return Value(binary(constant(""), "||", value.node), kind)
         if source.stored != "text":
@@ -298,21 +355,38 @@ def converted(value: Value, kind: Type) -> Value:
     if (source, kind) == (INT4, BOOL):
         return Value(binary(value.node, "<>", constant(0)), BOOL)
     if (
-        source.category == "string"
-        and (kind.category == "number" or kind.oid in DESCRIBED)
-        and kind != NUMERIC
+        (source.category == "string" or pair == ("json", "json"))
+        and f"{kind.name} input" in ROUTINES
+        and not kind.length
     ):
+        return routine(f"{kind.name} input", value, result=APPROXIMATE if kind.name == "numeric" else kind)
+    if source.category == "string" and (kind.category == "number" or kind.oid in DESCRIBED):
         return cast(function("trim", value.node), kind)
     if pair == ("time", "time") or (source, kind) == (BOOL, INT4):
         return cast(value.node, kind)
-    if "string" in pair or pair == ("json", "json"):
-        raise unsupported(
-            f"a cast from {source} to {kind}", "Give a precision and scale." * (kind == NUMERIC)
-        )
+    if "string" in pair or pair == ("array", "array"):
+        raise unsupported(f"a cast from {source} to {kind}")
     raise PostgresError("42846", f"cannot cast type {source} to {kind}")
 
 
-def _document(kind: Type, index: int, parameters: list[Any], _session: SessionFunction) -> Any:
+def _array(value: Value, kind: Type) -> Value:
+    """Convert an array, a vector or a string to an array."""
+    if value.is_listed:
+        return replace(value, type=kind, items=[converted(each, kind.element) for each in value.items])
+    if value.type.category == "string":
+        value = routine("array input", value)
+    old, new = value.type.element, kind.element
+    if value.parameter and old.category == new.category and not new.is_alias:
+        return replace(value, type=kind)
+    is_wider = old.is_integer and new.is_integer and RANKS[old.name] <= RANKS[new.name]
+    if kind.length or (old.is_integer and new.is_integer and old.is_alias != new.is_alias):
+        raise unsupported(f"a cast from {value.type} to {kind}")
+    if value.type.is_array and (is_wider or old.category == new.category == "string"):
+        return replace(scalar(value), type=kind)
+    return routine("array cast", value, Value(constant(new.oid), INT8), result=kind)
+
+
+def _document(kind: Type, index: int, parameters: list[Any], _session: object) -> Any:
     value = parameters[index]
     return literals.checked(kind, value) if isinstance(value, str) else value
 
@@ -327,9 +401,11 @@ def _number(value: Value, kind: Type) -> Value:
     elif kind == NUMERIC and source.name == "numeric":
         return replace(value, type=source.base)
     elif kind == NUMERIC and source.is_float:
-        if source == FLOAT4:
-            raise unsupported("a cast from real to numeric", "Give a precision and scale.")
-        return replace(value, type=APPROXIMATE)
+        return (
+            routine("float4 digits", value, result=APPROXIMATE)
+            if source == FLOAT4
+            else replace(value, type=APPROXIMATE)
+        )
     elif kind.length and kind.scale < DIGITS_MAX and (source.is_float or source.is_approximate):
         # The store's cast rounds the binary value, which turns 2.675 into 2.67; trunc uses the printed one.
         finer = Type("numeric", DIGITS_MAX, kind.scale + 1)
@@ -340,9 +416,9 @@ def _number(value: Value, kind: Type) -> Value:
 
 def explicitly(value: Value, kind: Type) -> Value:
     """Convert a value as CAST does, which truncates strings."""
-    if kind.category != "string" or not kind.length:
+    if kind.category != "string" or not (length := kind.length or int(kind.name == "char")):
         return converted(value, kind)
-    cut = function("left", converted(value, kind.base).node, constant(kind.length))
+    cut = function("left", converted(value, kind.base).node, constant(length))
     return Value(function("rtrim", cut) if kind.name == "bpchar" else cut, kind)
 
 
@@ -377,7 +453,9 @@ def common_type(values: Sequence[Value], place: str) -> Type:
             raise PostgresError("42804", f"{place} types {kinds[0]} and {kind} cannot be matched")
     if len(kinds) == len(values) and len(set(kinds)) == 1:
         return kinds[0]
-    if kinds[0].category == "string":
+    if kinds[0].category == "array" and len(set(kinds)) > 1:
+        return common_type([Value.of(each.element) for each in kinds], place).array
+    if kinds[0].category in ("string", "array"):
         return kinds[0].base
     widest = max(kinds, key=lambda kind: RANKS[kind.name]).base
     return APPROXIMATE if widest == NUMERIC and APPROXIMATE in kinds else widest

@@ -69,7 +69,7 @@ class Server:
         self.password = auth.generate_password() if password is None else password
         self.logins = auth.Logins(self.password, read_only_password)
         self.limits = limits or Limits()
-        self.shared = Shared(store)
+        self.shared = Shared()
         self.on_store_stopped: Callable[[], object] | None = None
         self.buffered_bytes = 0
         # The loop fills and empties this within one callback, so all connections can share it.
@@ -122,7 +122,6 @@ class Server:
             _, unfinished = await asyncio.wait([each.task for each in connections], timeout=_SHUTDOWN_S)
             if unfinished:
                 _log.warning("%d sessions did not close within %g s", len(unfinished), _SHUTDOWN_S)
-        self.shared.close()
 
     async def __aenter__(self) -> Self:
         await self.start()

@@ -66,6 +66,25 @@ now() > '2020-01-01' | now() - interval '1 day' < LOCALTIMESTAMP | CURRENT_TIMES
 '\x00ff'::bytea | 'a\000'::bytea | '\x0'::bytea | length('\x00ff'::bytea) | '\x00'::bytea || '\x01'::bytea
 '{A0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A11}'::uuid | 'x'::uuid | '[1, 2]'::json | '[1'::json
 ? | :a | `a` | [a] | 1a | "" | 'a | nothing | 1 2 | a.b | *
+ARRAY[1, 2] | ARRAY['a b', NULL, '', 'NULL', 'x"\'] | ARRAY[1.5, 2] | ARRAY[true, NULL]::text | ARRAY[]::int[] | NULL::int[]
+'{1, 2}'::int[]::text | '{a}'::text[] = ARRAY['a'] | ARRAY[10] > ARRAY[9, 1] | ARRAY['a', 'b'] < ARRAY['a', 'b', NULL]
+(ARRAY[4, 5])[2] | (ARRAY[4, 5])[0] | (ARRAY[4, 5])[NULL] | (ARRAY[1.5])[1] * 2 | (ARRAY[date '2024-01-31'])[1] + 1
+ARRAY[1] || 2 | 0 || ARRAY[1] | ARRAY[1] || '{2}' | ARRAY[1] || NULL::int | NULL::int[] || ARRAY[1]
+array_append(NULL, 1) | array_prepend('a', ARRAY['b']) | array_position(ARRAY[1, NULL], NULL) | array_remove(ARRAY[1, 1], 1)
+array_length(ARRAY[]::int[], 1) | array_upper(ARRAY[7], 2) | cardinality(ARRAY[1, NULL]) | array_to_string(ARRAY[1, NULL], ',', '?')
+string_to_array('a,,b', ',') | string_to_array('', ',') | string_to_array('ab', NULL) | string_to_array('1, 2', ',')::int[]
+ARRAY[1, 2] @> ARRAY[2] | ARRAY[NULL::int] <@ ARRAY[NULL::int] | ARRAY[1, NULL] && ARRAY[NULL, 2] | 1 = ANY (NULL::int[])
+ARRAY(SELECT 1) | ARRAY(SELECT 'a' WHERE false) | ARRAY(SELECT x FROM generate_series(8, 11) x ORDER BY -x) | '1 2'::int2vector::text
+unnest(ARRAY[1, 2]) + 1 | unnest(ARRAY['a']), generate_series(1, 2) | generate_subscripts(ARRAY[5, 6], 1) | unnest(NULL::int[])
+'ab' ~ '^a' | 'ab' !~* 'B' | E'a\nb' ~ 'a.b' | E'a\nb' ~ 'a$' | 'a b' ~ 'a\b' | NULL ~ 'a' | 1 ~ 'a' | 'a' OPERATOR(pg_catalog.=) 'a'
+substring('abc' FROM 'b.') | substring('abc' FROM '[(]|(c)') | substring('abc' FROM 'x') | regexp_replace('aAa', 'a', '\\', 'gi')
+regexp_replace('ab', '(a)(b)', '\2\1') | regexp_replace('ab', 'x*', '-', 'g') | regexp_replace('ab', 'a', NULL)
+6 & 3 | ~5 | 1 << 4 | -8 >> 1 | 1::int2 & 1::int8 | 1.5 & 1 | ascii('é') | ascii('') | chr(233) | translate('abca', 'aab', 'xy')
+to_json('a"'::text) | to_json(ARRAY[1.50]) ::text | json_build_array(1, 'a', NULL, true)::text | json_build_object()::text
+json_build_object(1, timestamp '2024-01-31 10:00')::text | jsonb_build_object('b', 1, 'a', 2)::text | json_build_object(NULL, 1)
+('{"a": {"b":  1}}'::json -> 'a')::text | '{"a": null}'::jsonb ->> 'a' | '["\u00e9"]'::json ->> 0 | '[]'::json -> 0 | '1'::json -> 'a'
+1e15::float8::text | 0.1::real::text | 0.1::real::numeric | ' yes'::text::bool | '1.5'::text::numeric | 5::oid | '5'::oid = 5
+'abc'::"char" | 'a'::name | pg_typeof(1.5)::text | pg_typeof(ARRAY[1])::text | 23::regtype::text | 'int8'::regtype::oid
 """
 
 EQUAL_OUTPUTS = r"""
@@ -90,6 +109,9 @@ CASE WHEN b THEN i ELSE h END | CASE WHEN b THEN d ELSE '2020-01-01' END | CASE 
 rank() OVER (ORDER BY i) | row_number() OVER (ORDER BY i DESC) | ntile(2) OVER (ORDER BY m) | lag(i) OVER (ORDER BY i)
 sum(i) OVER (ORDER BY i ROWS BETWEEN 1 PRECEDING AND CURRENT ROW) | first_value(s) OVER (ORDER BY f DESC) | count(*) OVER ()
 (SELECT max(p.id) FROM part p WHERE p.i = item.id) | (SELECT count(*) AS h FROM part WHERE id < h) | id IN (SELECT i FROM part)
+ARRAY[i, h] | ARRAY[m] | ARRAY[f, r] | ARRAY[b] | ARRAY[ts] | ARRAY[tz] | ARRAY[u] | (ARRAY[tz])[1] | (ARRAY[b])[1] | (ARRAY[r])[1]
+i = ANY (ARRAY(SELECT -i FROM item)) | h > ALL (ARRAY(SELECT h FROM item WHERE h < 0)) | s ~ '_' | c ~ 'b $' | i & h | f::text | j::jsonb
+j -> 'a' | to_json(tz)::text | to_json(m)::text | to_json(f)::text | to_json(c)::text | ARRAY[c]::text | (ARRAY[c])[1] = c | coalesce(nullif(ARRAY[i], '{7}'), '{0}')
 """
 
 EQUAL_STATEMENTS = r"""
@@ -162,16 +184,25 @@ UPDATE item SET i = CASE WHEN b THEN 1 ELSE coalesce(h, 2) END, m = 5::numeric /
 INSERT INTO item (id, d, ts, tz, s, i) VALUES (10, '2024-01-31', '2024-01-31', '2024-01-31 10:00+01', 1, 1 + 1) RETURNING d, ts, tz, s, i
 WITH old AS (SELECT 1 AS id) DELETE FROM part WHERE id IN (SELECT id FROM old) RETURNING id, i, w
 CREATE TABLE x (a int REFERENCES nowhere) | CREATE TABLE x (a int AUTOINCREMENT) | CREATE TABLE x (a int) WITHOUT ROWID
+SELECT array_agg(i ORDER BY i DESC), array_agg(DISTINCT s ORDER BY s), array_agg(b) FILTER (WHERE false), bit_or(h) FROM item
+SELECT json_agg(m ORDER BY id)::text, array_agg(d ORDER BY id), array_agg(c ORDER BY id) FROM item | SELECT array_agg(id) OVER (ORDER BY id) FROM item
+SELECT id, u.* FROM item LEFT JOIN unnest(ARRAY[i], ARRAY[s, v]) WITH ORDINALITY u(a, b) ON true ORDER BY 1, 4
+SELECT * FROM unnest(ARRAY[1]) | SELECT * FROM upper('a') WITH ORDINALITY | SELECT x FROM generate_series(5, 1, -2) WITH ORDINALITY x ORDER BY ordinality
+SELECT ARRAY[h] AS a, count(*) FROM item GROUP BY 1 ORDER BY a DESC | SELECT DISTINCT ARRAY[i] FROM item ORDER BY 1
+SELECT * FROM (SELECT ARRAY[1] UNION SELECT '{1}' UNION SELECT ARRAY[2::int8]) q(a) ORDER BY a | SELECT j.w FROM (part JOIN totals USING (i)) j ORDER BY 1
+SELECT id FROM item WHERE ARRAY[h + 0] IN (SELECT ARRAY[id + 1] FROM part) | SELECT id FROM item WHERE ARRAY[i] IN ('{7}', '{8}')
+DELETE FROM part WHERE id IN (SELECT unnest(ARRAY[1, 3])) RETURNING id | INSERT INTO part (id) SELECT generate_series(7, 8) RETURNING id
+UPDATE item SET i = i & 6, s = translate(s, 'a', 'b') RETURNING i, s | INSERT INTO item (id, s) SELECT 9, array_agg(id ORDER BY id) FROM part RETURNING s
 """
 
 REFUSED = r"""
-SELECT interval '1 day' | SELECT ts - ts FROM item | SELECT ARRAY[1] | SELECT (1, 2) | SELECT f::text FROM item
-SELECT 1234567890.1234567890 | SELECT s::numeric FROM item | SELECT s::bool FROM item | SELECT 'NaN'::numeric | SELECT 1 == 1 | SELECT s ~ 'a' FROM item
-SELECT j::jsonb FROM item | SELECT j -> 'a' FROM item | SELECT '1'::jsonb = '1'::jsonb | SELECT now() AT TIME ZONE 'CET' | SELECT now()::timestamp(0)
+SELECT interval '1 day' | SELECT ts - ts FROM item | SELECT ARRAY[ARRAY[1]] | SELECT (1, 2) | SELECT (m / 3)::text FROM item
+SELECT 1234567890.1234567890 | SELECT '0.12345678901234567'::text::numeric | UPDATE item SET b = s::bool | SELECT 'NaN'::numeric | SELECT 1 == 1 | DELETE FROM item WHERE s ~ 'a'
+SELECT ARRAY[1.0] = ARRAY[1.00] | SELECT j #> '{a}' FROM item | SELECT '1'::jsonb = '1'::jsonb | SELECT now() AT TIME ZONE 'CET' | SELECT now()::timestamp(0)
 SELECT * FROM item FOR UPDATE SKIP LOCKED | SELECT 'a' SIMILAR TO 'a' | SELECT B'1' | SELECT '10:00'::time | SELECT 1 INTO x
 CREATE TABLE x (a numeric) | CREATE TABLE x (a numeric(38,18)) | CREATE TABLE x (a int[]) | CREATE TEMP TABLE x (a int)
 SELECT to_char(d, 'DDDD') FROM item | SELECT to_char(d, 'Mon YYYY') FROM item | SELECT to_char(ts, 'SSSS') FROM item | SELECT to_char(ts, 'DDTHH24') FROM item
-SELECT to_char(1, '9') | SELECT count(DISTINCT (i, f)) FROM item | SELECT generate_series(1, 2) | EXPLAIN (ANALYZE) SELECT 1
+SELECT to_char(1, '9') | SELECT count(DISTINCT (i, f)) FROM item | SELECT ARRAY[y] FROM item | EXPLAIN (ANALYZE) SELECT 1
 SELECT * FROM generate_series(date '2024-01-01', date '2024-01-05', interval '1 day') | SELECT * FROM generate_series(now(), now(), '1 day')
 WITH gone AS (DELETE FROM part RETURNING id) SELECT * FROM gone | EXPLAIN ANALYZE SELECT 1
 """

@@ -1,4 +1,4 @@
-"""The system catalogs: queries on `Catalog`, reflection by real clients, and a comparison with PostgreSQL."""
+"""The system catalogs: queries, reflection by real clients, and a comparison with PostgreSQL."""
 
 import asyncio
 import re
@@ -14,16 +14,14 @@ import pytest
 import sqlalchemy as sa
 from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
-from crescando_postgres.catalog import Catalog, Context, engine, spelling
-from crescando_postgres.catalog.builtin import parse_array
-from crescando_postgres.catalog.context import Scope
-from crescando_postgres.catalog.snapshot import Snapshot
-from crescando_postgres.errors import PgError
+from crescando_postgres.catalog import spelling
+from psycopg import generators
 from psycopg.types import TypeInfo
 
 import crescando
 from benchmarks.peers.databases import postgres_server
 from crescando.constraints import quoted
+from crescando.sql.postgres.system import Array
 from tests.scale import full_only
 
 SCHEMA = (
@@ -40,18 +38,14 @@ SCHEMA = (
 )
 ODD_NAMES = ("it's", 'say "x"', "a; DROP TABLE b; --", "back\\slash", "Größe 表😀", "{0} $1 %s", "select")
 JDBC_DRIVER = Path("/usr/share/java/postgresql.jar")
-CONTEXT = Context("crescando", {"server_version": "16.0", "TimeZone": "UTC"}, pid=7)
 
 
-class Database:
-    def __init__(self, store):
-        self.store, self.catalog, self.runner = store, Catalog(store), asyncio.Runner()
+def connect(conninfo):
+    return psycopg.connect(conninfo, autocommit=True, cursor_factory=psycopg.RawCursor)
 
-    def rows(self, text, *parameters, context=CONTEXT):
-        return self.runner.run(self.catalog.query(text, parameters, context))[1]
 
-    def describe(self, text, *oids):
-        return self.runner.run(self.catalog.describe(text, oids, CONTEXT))
+def rows(connection, text, *parameters):
+    return connection.execute(text, parameters).fetchall()
 
 
 @pytest.fixture(scope="module")
@@ -64,10 +58,8 @@ def loaded(server):
 
 @pytest.fixture(scope="module")
 def db(loaded):
-    database = Database(loaded.store)
-    yield database
-    database.catalog.close()
-    database.runner.close()
+    with connect(loaded.conninfo) as connection:
+        yield connection
 
 
 def psql(conninfo, *commands):
@@ -132,132 +124,195 @@ VALUES = {
     "WHERE table_name = 'author' AND column_name = 'name'": ("character varying", 40),
     "WITH pg_am AS (SELECT NULL::int AS x UNION ALL SELECT 1) "
     "SELECT pg_am.x FROM pg_am ORDER BY 1 DESC LIMIT 1": (None,),
+    "SELECT round(2.5::float8), reltuples::text, (relnatts << 2 | 1) & ~8, 'on'::text::bool FROM pg_class "
+    "WHERE oid = 'book'::regclass": (2.0, "-1", 21, True),
+    "SELECT CASE WHEN relkind = 'v' THEN current_setting('nothing') END, pg_typeof(relkind)::text "
+    "FROM pg_class WHERE relname = 'book'": (None, '"char"'),
+    "SELECT ARRAY(SELECT attname FROM unnest(conkey) WITH ORDINALITY u(k, n) JOIN pg_attribute ON attnum = k "
+    "WHERE attrelid = conrelid ORDER BY n DESC) FROM pg_constraint WHERE conname = 'book_pkey'": (
+        ["part", "id"],
+    ),
+    "SELECT (keys).n, last FROM (SELECT information_schema._pg_expandarray(indkey) AS keys, 7 AS last "
+    "FROM pg_index WHERE indexrelid = 'book_title'::regclass ORDER BY 2) i WHERE (i.keys).x = 5": (2, 7),
+    "SELECT 3 > ALL (conkey), 1 = ANY (confkey), conkey || 9::int2, conkey @> '{2}', "
+    "array_remove(conkey, 1::int2) FROM pg_constraint WHERE conname = 'book_pkey'": (
+        True,
+        None,
+        [1, 2, 9],
+        True,
+        [2],
+    ),
+    "SELECT a FROM (VALUES (ARRAY[10]), (ARRAY[9, 1]), (ARRAY[9, NULL])) v(a) ORDER BY a LIMIT 1": ([9, 1],),
+    r"SELECT substring(indexdef FROM 'USING (\w+)'), regexp_replace(indexname, '[ot]', '<\&>', 'g'), "
+    r"indexdef ~* '\yindex\y' FROM pg_indexes WHERE indexname = 'book_pkey'": (
+        "btree",
+        "b<o><o>k_pkey",
+        True,
+    ),
+    "SELECT json_build_object('a', ARRAY[true, NULL], 'b', relname)::text, "
+    "'{\"a\": [1.0, \"x\"]}'::json -> 'a' ->> -2 FROM pg_class WHERE relname = 'book'": (
+        '{"a" : [true,null], "b" : "book"}',
+        "1.0",
+    ),
+    "SELECT EXISTS (SELECT FROM (pg_class JOIN pg_index ON indexrelid = oid) j "
+    "WHERE j.relname = 'book_pkey')": (True,),
 }
 
 
 @pytest.mark.parametrize("text", VALUES)
 def test_expressions_have_postgresqls_meaning(db, text):
-    assert db.rows(text) == [VALUES[text]]
+    assert rows(db, text) == [VALUES[text]]
 
 
 def test_parameters_and_fields_are_described(db):
-    oids, fields = db.describe(
-        "SELECT relkind, oid::regclass, lower(relname), 1 + 1, relnatts n, (SELECT max(oid) FROM pg_am) "
-        "FROM pg_class WHERE oid = ANY ($1) AND relnatts IN ($2) AND $3 <> '' AND relhasindex = $4 LIMIT $5",
-        *(0, 0, 1043),
+    text = (
+        b"SELECT relkind, oid::regclass, lower(relname), 1 + 1, relnatts n, (SELECT max(oid) FROM pg_am), "
+        b"ARRAY[relname] FROM pg_class "
+        b"WHERE oid = ANY ($1) AND relnatts IN ($2) AND $3 <> '' AND relhasindex = $4 LIMIT $5"
     )
-    assert oids == (1028, 21, 1043, 16, 20)
-    assert [each.name for each in fields] == ["relkind", "oid", "lower", "?column?", "n", "max"]
-    assert [each.oid for each in fields] == [18, 25, 25, 23, 21, 26]
+    # The blocking calls would hold the GIL, which the server needs.
+    db.pgconn.send_prepare(b"", text, (0, 0, 1043))
+    db.wait(generators.execute(db.pgconn))
+    db.pgconn.send_describe_prepared(b"")
+    [found] = db.wait(generators.execute(db.pgconn))
+    assert [found.param_type(n) for n in range(5)] == [1028, 21, 1043, 16, 20]
+    assert b" ".join(map(found.fname, range(7))) == b"relkind oid lower ?column? n max array"
+    assert [found.ftype(n) for n in range(7)] == [18, 25, 25, 23, 21, 26, 1003]
 
 
 @pytest.mark.parametrize(
     ("text", "sqlstate"),
     [
-        ("SELECT * FROM pg_class, book", "0A000"),
         ("SELECT * FROM pg_nothing", "42P01"),
+        ("SELECT * FROM pg_catalog.book", "42P01"),
         ("SELECT 'nothing'::regclass", "42P01"),
         ("SELECT nothing FROM pg_class", "42703"),
+        ("SELECT (relname).x FROM pg_class", "42703"),
         ("SELECT current_setting('nothing')", "42704"),
-        ("SELECT 1 / 0", "22012"),
+        ("SELECT current_setting(relname) FROM pg_class", "42704"),
+        ("SELECT relname[1] FROM pg_class", "42804"),
+        ("SELECT pg_get_userbyid(true)", "42883"),
+        ("SELECT format_type(1, 2) OVER ()", "42809"),
         ("SELECT '{a'::text[]", "22P02"),
-        ("SELECT (1", "42601"),
-        ("SELECT $1", "42P02"),
-        ("SELECT 1; SELECT 2", "42601"),
-        ("DELETE FROM pg_class", "0A000"),
-        ("WITH x AS (SELECT 1) DELETE FROM pg_class", "42601"),
-        ("SELECT " + "(" * 100 + "1" + ")" * 100, "54001"),
-        ("SELECT conkey" + "[1]" * 40 + " FROM pg_constraint", "54000"),
+        ("SELECT relname::int[] FROM pg_class", "22P02"),
+        ("SELECT relname::bool FROM pg_class", "22P02"),
+        ("SELECT relname ~ '(' FROM pg_class", "2201B"),
         ("SELECT generate_series(1, 1000000000)", "54000"),
-        ("SELECT current_user FROM generate_series(1, 500001)", "54000"),
-        (f"SELECT current_user, '{'x' * 10_000}' FROM generate_series(1, 100000)", "53200"),
-        ("SELECT current_user" + ", 1" * 20 + " FROM generate_series(1, 400000)", "53200"),
+        ("SELECT ARRAY[conkey] FROM pg_constraint", "0A000"),
+        ("SELECT conkey[1:2] FROM pg_constraint", "0A000"),
+        ("SELECT information_schema._pg_expandarray(conkey) FROM pg_constraint", "0A000"),
+        ("DELETE FROM pg_catalog.pg_class", "0A000"),
+        ("DELETE FROM book WHERE title IN (SELECT set_config('a.b', 'c', false))", "0A000"),
+        # What the client evaluates must reach neither the log nor the catalog.
+        ("DELETE FROM book WHERE pg_table_is_visible(author)", "0A000"),
+        ("UPDATE book SET title = 'book'::regclass", "0A000"),
+        ("CREATE VIEW v AS SELECT relname FROM pg_class", "0A000"),
+        ("CREATE VIEW v AS SELECT title ~ 'a' AS a FROM book", "0A000"),
+        ("CREATE TABLE t (a int DEFAULT 'book'::regclass)", "0A000"),
+        ("CREATE TABLE t (a int CHECK (pg_table_is_visible(a)))", "0A000"),
+        ("ALTER TABLE book ALTER title TYPE bool USING title::bool", "0A000"),
+        ("CREATE TABLE t AS SELECT conkey FROM pg_constraint", "0A000"),
+        ("CREATE TABLE t (a oid)", "0A000"),
         ("SELECT * FROM duckdb_settings()", "42883"),
-        ("SELECT * FROM (FROM duckdb_tables)", "42P01"),
-        ("SELECT * FROM (WITH duckdb_tables AS (SELECT 1) SELECT 1) x, duckdb_tables", "0A000"),
-        ("SELECT * FROM (DESCRIBE pg_class)", "42P01"),
-        ("SELECT system_function('version', ARRAY[])", "42883"),
-        ("SELECT \"regclass in\"('book')", "42883"),
+        ("SELECT * FROM read_text('/etc/hostname')", "42883"),
+        ('SELECT "array of"(1)', "42883"),
+        ('SELECT "JSON list"(1)', "42883"),
     ],
     ids=lambda value: value[:40],
 )
 def test_a_bad_query_gets_its_error_code(db, text, sqlstate):
-    with pytest.raises(PgError) as raised:
-        db.rows(text)
+    with pytest.raises(psycopg.Error) as raised:
+        db.execute(text)
     assert raised.value.sqlstate == sqlstate
 
 
-def test_no_file_can_be_read(db, tmp_path):
-    path = tmp_path / "secret.csv"
-    path.write_text("a\nsecret\n")
-    own = engine.Engine()
-    for source in (f"'{path}'", f'"{path}"', f"read_csv('{path}')", f"read_text('{path}')"):
-        with pytest.raises(PgError):
-            db.rows(f"SELECT * FROM {source}")
-        with pytest.raises(PgError):  # The engine refuses even what the rewriter would not pass.
-            own.run(f"SELECT * FROM {source}", (), Scope(CONTEXT, Snapshot({})), describe_only=False)
-    own.close()
+def test_catalogs_are_joined_with_tables_and_copied_into_them(fresh_server):
+    with connect(fresh_server.conninfo) as db:
+        db.execute("CREATE TABLE wanted (name text PRIMARY KEY, width int)")
+        db.execute("INSERT INTO wanted VALUES ('wanted', 0), ('gone', 0)")
+        db.execute("INSERT INTO wanted SELECT oid::regclass, 0 FROM pg_class WHERE relname = $1", ["pg_am"])
+        with db.transaction():
+            db.execute("DELETE FROM wanted WHERE name NOT IN (SELECT relname FROM pg_class)")
+            db.execute("UPDATE wanted SET width = relnatts FROM pg_class WHERE relname = name")
+            joined = (
+                "SELECT name, width, relkind FROM wanted JOIN pg_class ON oid = name::regclass ORDER BY 1"
+            )
+            assert rows(db, joined) == [("pg_am", 4, "r"), ("wanted", 2, "r")]
+        db.execute("CREATE TABLE copied AS SELECT oid::regclass, amname, amtype, oid AS n FROM pg_am")
+        assert rows(db, "SELECT * FROM copied WHERE n = 2") == [("2", "heap", "t", 2)]
+        db.execute("CREATE TABLE pg_am (own int)")  # A table of the user's keeps its name.
+        counts = "SELECT (SELECT count(*) FROM pg_am), (SELECT count(*) FROM pg_catalog.pg_am)"
+        assert rows(db, counts) == [(0, 2)]
 
 
-def test_a_query_sees_only_its_own_session(db):
-    text = "SELECT current_user, array_agg(setting), (SELECT count(*) FROM pg_tables) FROM pg_settings"
-    assert db.rows(text, context=Context("crescando", {"a.b": "secret"})) == [("crescando", ["secret"], 2)]
-    assert db.rows(text, context=Context("other", {"a.b": "own"}, schemas={})) == [("other", ["own"], 0)]
+@pytest.mark.parametrize("binary", [False, True])
+def test_a_long_result_is_encoded_like_a_short_one(db, binary):
+    text = (
+        "SELECT attrelid, attname, attalign, ARRAY[attnum], attacl FROM pg_attribute ORDER BY 1, 2 LIMIT $1"
+    )
+    few, many = (db.execute(text, [n], binary=binary).fetchall() for n in (9, 500))
+    assert (many[:9], len(many)) == (few, 500)
+
+
+def test_a_query_sees_only_its_own_session(db, loaded):
+    text = (
+        "SELECT current_user, setting, has_table_privilege(name, 'insert') FROM pg_settings WHERE name = $1"
+    )
+    with connect(loaded.read_only_conninfo) as other:
+        db.execute("SET application_name = 'own'")
+        other.execute("SET application_name = 'other'")
+        assert rows(db, text, "application_name") == [("crescando", "own", True)]
+        assert rows(other, text, "application_name") == [("crescando_readonly", "other", False)]
 
 
 def test_set_config_takes_effect_only_if_the_query_succeeds(db):
-    calls = []
-    context = Context("crescando", {"TimeZone": "UTC"}, set_config=lambda *arguments: calls.append(arguments))
-    with pytest.raises(PgError):
-        db.rows("SELECT set_config('a.b', 'x', false), current_setting('nothing')", context=context)
-    text = "SELECT current_setting('timezone'), set_config('timezone', $1, true), current_setting('timezone')"
-    assert db.rows(text, "CET", context=context) == [("UTC", "CET", "CET")]
-    assert calls == [("timezone", "CET", True)]
+    db.execute("SET a.b = 'old'")
+    with pytest.raises(psycopg.errors.UndefinedObject):
+        db.execute("SELECT set_config('a.b', 'x', false), current_setting('nothing')")
+    assert rows(db, "SELECT set_config('a.b', 'x', false) WHERE false") == []
+    text = "SELECT current_setting('a.b'), set_config('a.b', $1, false), current_setting('a.b')"
+    assert rows(db, text, "new") == [("old", "new", "new")]
+    assert rows(db, "SHOW a.b") == [("new",)]
 
 
-def test_cancelling_frees_the_thread(db):
-    async def cancel():
-        with pytest.raises(TimeoutError):
-            async with asyncio.timeout(0.1):
-                await db.catalog.query("SELECT sum(x % 7) FROM generate_series(1, 1e13) x", (), CONTEXT)
-        end = time.monotonic() + 10
-        while db.catalog._running and time.monotonic() < end:
-            await asyncio.sleep(0.01)
-
-    db.runner.run(cancel())
-    assert not db.catalog._running
-    assert db.rows("SELECT pg_backend_pid()") == [(7,)]
+def test_a_slow_query_neither_blocks_others_nor_outlasts_its_cancellation(db, loaded):
+    slow = "SELECT count(format_type(x, 0)) FROM pg_am, generate_series(1, 10000000000) x"
+    with connect(loaded.conninfo) as busy:
+        busy.pgconn.send_query(slow.encode())
+        time.sleep(0.2)
+        assert rows(db, "SELECT amname FROM pg_am WHERE oid = 2") == [("heap",)]
+        busy.cancel_safe()
+        [result] = busy.wait(generators.execute(busy.pgconn))
+        assert result.error_field(psycopg.pq.DiagnosticField.SQLSTATE) == b"57014"
 
 
-def test_a_large_result_is_refused(db, monkeypatch):
-    monkeypatch.setattr(engine, "ROWS_MAX", 10)
-    assert len(db.rows("SELECT * FROM generate_series(1, 10)")) == 10
-    with pytest.raises(PgError, match="at most 10 rows"):
-        db.rows("SELECT * FROM generate_series(1, 1e12)")
-
-
-def test_names_stay_data_and_oids_survive_ddl(monkeypatch):
-    monkeypatch.setattr(engine, "_BATCH_ROWS", 200)  # Loads pg_attribute in several batches.
-    with crescando.open() as store:
-        db = Database(store)
+def test_names_stay_data_and_oids_survive_ddl(fresh_server):
+    store = fresh_server.store
+    for name in ODD_NAMES:
+        store.sql(f"CREATE TABLE {quoted(name)} ({quoted(name)} INT PRIMARY KEY CHECK ({quoted(name)} > 0))")
+    with connect(fresh_server.conninfo) as db:
         for name in ODD_NAMES:
-            store.sql(
-                f"CREATE TABLE {quoted(name)} ({quoted(name)} INT PRIMARY KEY CHECK ({quoted(name)} > 0))"
-            )
-        for name in ODD_NAMES:
-            assert db.rows(
-                "SELECT relname, attname, c.oid::regclass, pg_get_constraintdef(k.oid, true) FROM pg_class c "
-                "JOIN pg_attribute ON attrelid = c.oid JOIN pg_constraint k ON conrelid = c.oid "
-                "WHERE c.oid = $1::regclass AND relname = $2 AND contype = 'c'",
+            assert rows(
+                db,
+                "SELECT relname, (ARRAY[attname])[1], c.oid::regclass, pg_get_constraintdef(k.oid, true) "
+                "FROM pg_class c JOIN pg_attribute ON attrelid = c.oid JOIN pg_constraint k "
+                "ON conrelid = c.oid WHERE c.oid = $1::regclass AND relname = $2 AND contype = 'c'",
                 *(quoted(name), name),
             ) == [(name, name, quoted(name), f"CHECK ({quoted(name)} > 0)")]
-        before = set(db.rows("SELECT oid, relname FROM pg_class"))
+        before = set(rows(db, "SELECT oid, relname FROM pg_class"))
         store.sql(f"DROP TABLE {quoted(ODD_NAMES[0])}")
-        after = set(db.rows("SELECT oid, relname FROM pg_class"))
-        assert after < before
-        assert {name for _, name in before - after} == {"it's", "it's_pkey"}
-        db.catalog.close()
-        db.runner.close()
+        after = set(rows(db, "SELECT oid, relname FROM pg_class"))
+    assert after < before
+    assert {name for _, name in before - after} == {"it's", "it's_pkey"}
+
+
+def test_a_session_without_the_server_has_the_information_schema(loaded):
+    with loaded.store.subsession(dialect="postgres") as session:
+        text = "SELECT array_agg(column_name) FROM information_schema.columns WHERE column_name ~ $1"
+        assert session.sql(text, ["^tit"]).rows() == [("{title,title}",)]
+        for text in ("TABLE pg_class", "SELECT 'book'::regclass", "SELECT current_user"):
+            with pytest.raises(crescando.errors.PostgresError, match="only through the PostgreSQL server"):
+                session.sql(text)
 
 
 def test_definitions_use_postgresqls_type_names():
@@ -268,9 +323,10 @@ def test_definitions_use_postgresqls_type_names():
     )
 
 
-def test_array_literals():
-    assert parse_array(r'{a, b c ,"d,\"", NULL,"NULL",""}') == ["a", "b c", 'd,"', None, "NULL", ""]
-    assert parse_array("{}") == []
+def test_an_array_survives_its_text_form():
+    elements = ["a", "b c", 'd,"', None, "NULL", "", "\\", "{}"]
+    assert str(Array(elements)) == r'{a,"b c","d,\"",NULL,"NULL","","\\","{}"}'
+    assert Array.parse(str(Array(elements))) == elements
 
 
 @needs_psql

@@ -1,6 +1,21 @@
-"""PostgreSQL's system catalogs and system functions, derived from a store's schemas."""
+"""PostgreSQL's system catalogs and system functions, derived from a store's schemas.
 
-from crescando_postgres.catalog.catalog import Catalog
-from crescando_postgres.catalog.context import Context
+`CATALOG` declares them to the binder, and a `Session` supplies their values to one statement.
+"""
 
-__all__ = ["Catalog", "Context"]
+from crescando.sql.postgres.system import Relation, SystemCatalog, type_named
+from crescando_postgres.catalog.functions import FUNCTIONS
+from crescando_postgres.catalog.relations import RELATIONS
+from crescando_postgres.catalog.session import Session, Snapshots
+
+CATALOG = SystemCatalog(
+    {
+        (name := f"{each.namespace}.{each.name}"): Relation.of(
+            name, each.oid, {column: type_named(kind) for column, kind in each.columns.items()}
+        )
+        for each in RELATIONS.values()
+    },
+    FUNCTIONS,
+)
+
+__all__ = ["CATALOG", "Session", "Snapshots"]

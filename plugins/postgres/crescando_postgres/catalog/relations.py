@@ -18,7 +18,7 @@ class Relation(NamedTuple):
     defaults: Row
 
 
-_ZEROS = {"oid": 0, "xid": 0, "int2": 0, "int4": 0, "bool": False, "char": ""}
+_ZEROS = {"oid": 0, "int2": 0, "int4": 0, "bool": False, "char": ""}
 
 # A column is written name:type. In pg_catalog, the default type is oid, and numbers, booleans and "char"
 # default to zero. In information_schema, the default type is text and every default is NULL.
@@ -37,7 +37,7 @@ _PG_CATALOG = {
         reltablespace relpages:int4 reltuples:float4 relallvisible:int4 reltoastrelid relhasindex:bool
         relisshared:bool relpersistence:char relkind:char relnatts:int2 relchecks:int2 relhasrules:bool
         relhastriggers:bool relhassubclass:bool relrowsecurity:bool relforcerowsecurity:bool
-        relispopulated:bool relreplident:char relispartition:bool relrewrite relfrozenxid:xid relminmxid:xid
+        relispopulated:bool relreplident:char relispartition:bool relrewrite relfrozenxid relminmxid
         relacl:_text reloptions:_text relpartbound:text""",
     "pg_collation 3456": """oid collname:name collnamespace collowner collprovider:char
         collisdeterministic:bool collencoding:int4 collcollate:text collctype:text colliculocale:text
@@ -48,7 +48,7 @@ _PG_CATALOG = {
         conpfeqop:_oid conppeqop:_oid conffeqop:_oid confdelsetcols:_int2 conexclop:_oid conbin:text
         conenforced:bool conperiod:bool""",
     "pg_database 1262": """oid datname:name datdba encoding:int4 datlocprovider:char datistemplate:bool
-        datallowconn:bool datconnlimit:int4 datfrozenxid:xid datminmxid:xid dattablespace datcollate:text
+        datallowconn:bool datconnlimit:int4 datfrozenxid datminmxid dattablespace datcollate:text
         datctype:text daticulocale:text datlocale:text daticurules:text datcollversion:text datacl:_text""",
     "pg_db_role_setting 2964": "setdatabase setrole setconfig:_text",
     "pg_default_acl 826": "oid defaclrole defaclnamespace defaclobjtype:char defaclacl:_text",
@@ -175,6 +175,3 @@ RELATIONS = {
         ),
     )
 }
-
-COLUMN_TYPES = {name: kind for each in RELATIONS.values() for name, kind in each.columns.items()}
-"""A catalog column's name determines its type, apart from the kinds of strings."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, cast
@@ -12,9 +13,7 @@ from crescando.sql.bound import Source
 from crescando.sql.parser.control import Control
 from crescando.sql.postgres.lexer import scan
 from crescando.sql.printer import quoted_name
-from crescando_postgres import messages
-from crescando_postgres.catalog import Context
-from crescando_postgres.catalog.functions import session_value
+from crescando_postgres import catalog, messages
 from crescando_postgres.errors import PgError, concurrent_ddl, from_exception, within
 from crescando_postgres.output import Output
 from crescando_postgres.session import commands
@@ -50,7 +49,7 @@ class Executor:
         self._store, self._output, self._shared = store, output, shared
         self._is_read_only_login = is_read_only
         self.interrupts = Interrupts()
-        self.planner = Planner(store, shared, self.interrupts, self._context)
+        self.planner = Planner(store, shared, self.interrupts)
         self.settings = Settings(user, is_read_only, self._warn)
         self.transaction = Transaction(store, self.settings, is_read_only, self._warn, self.interrupts)
         self.is_in_script = False
@@ -60,14 +59,16 @@ class Executor:
     def _warn(self, warning: PgError) -> None:
         self._output.write(messages.notice_response(warning))
 
-    def _context(self) -> Context:
-        return Context(
+    def _session(self, plan: Plan) -> catalog.Session | None:
+        """Return what one execution can read of the server, if it needs that."""
+        if not (plan.translated.reads_session or plan.translated.derived):
+            return None
+        return catalog.Session(
             self.settings.user,
             self._all_settings(),
-            self._store.schemas() if self.transaction.is_open and self.transaction.reads_snapshot else None,
             self._output.process_id,
             self._is_read_only_login,
-            self._set,
+            lambda: self._shared.snapshots.of(self._store.schemas()),
         )
 
     # Transactions
@@ -120,10 +121,6 @@ class Executor:
         if translated.is_write:
             transaction.check_writable(translated.tag)
         transaction.has_queried = True
-        if translated.kind == "catalog":
-            query = self._shared.catalog.query(plan.text, parameters, self._context(), plan.parameter_oids)
-            fields, rows = await self.interrupts.run(query)
-            return Result("SELECT", plan.fields or tuple(fields), rows, True)
         if transaction.is_read_only and translated.is_locking:
             transaction.check_writable("SELECT FOR UPDATE")
         if (
@@ -160,21 +157,22 @@ class Executor:
         if translated.kind == "ddl":
             return await self._change_schema(plan, parameters)
         self.interrupts.is_changing = translated.is_write and not self.transaction.is_open
-        outcome = await self.interrupts.wait(self._submit(plan, parameters))
+        session = self._session(plan)
+        outcome = await self.interrupts.wait(self._submit(plan, parameters, session))
+        if session and session.sleep_s:
+            await self.interrupts.run(asyncio.sleep(session.sleep_s))
+        for assignment in session.assignments if session else ():
+            self._set(*assignment)
         if translated.kind not in _WRITES:
             return Result(translated.tag, plan.fields, outcome, translated.kind == "query")
         tag = f"{'INSERT 0' if translated.kind == 'insert' else translated.tag} {outcome.affected}"
         return Result(tag) if outcome.returned is None else Result(tag, plan.fields, outcome.returned)
 
-    def _bound(self, plan: Plan, parameters: tuple[Any, ...]) -> Sequence[Any] | dict[Any, Any]:
-        return plan.translated.bind(parameters[: plan.translated.n_parameters], self._evaluate)
-
-    def _evaluate(self, function: str, arguments: Sequence[Any]) -> Any:
-        return session_value(self._context(), function, arguments)
-
-    def _submit(self, plan: Plan, parameters: tuple[Any, ...]) -> crescando.SqlHandle:
+    def _submit(
+        self, plan: Plan, parameters: tuple[Any, ...], session: catalog.Session | None
+    ) -> crescando.SqlHandle:
         translated = plan.translated
-        values = self._bound(plan, parameters)
+        values = translated.bind(parameters[: translated.n_parameters], session)
         return self._start(translated.source_for(parameters), values, translated.used)
 
     def _start(
@@ -188,13 +186,14 @@ class Executor:
         before = self._store.schemas()
         self.interrupts.is_changing = True
         try:
-            await self.interrupts.wait(self._submit(plan, parameters))
+            await self.interrupts.wait(self._submit(plan, parameters, self._session(plan)))
         except TableInUseError:
             # The store cannot change a table under uncommitted writes, which migrations often ask for.
             if not transaction.is_open:
                 raise
             await transaction.commit_early(translated.tag)
-            await self.interrupts.wait(self._start(translated.source, self._bound(plan, parameters)))
+            values = translated.bind(parameters[: translated.n_parameters], self._session(plan))
+            await self.interrupts.wait(self._start(translated.source, values))
         # With IF EXISTS or IF NOT EXISTS, DDL can succeed without changing anything.
         if translated.tag.startswith(_SCHEMA_CHANGES) and self._store.schemas() is not before:
             transaction.record_schema_change()
@@ -343,7 +342,7 @@ class Executor:
                 declared = tuple(x.oid for x in (await self.planner.prepare(f"SELECT {casts}", ())).fields)
         with within(text, command.text):
             plan = await self.planner.prepare(command.text, declared)
-        if plan.translated.kind not in ("query", "catalog", *_WRITES):
+        if plan.translated.kind not in ("query", *_WRITES):
             raise PgError("42601", "PREPARE takes SELECT, INSERT, UPDATE, DELETE or VALUES")
         self.statements.add(command.name, plan)
 
@@ -396,7 +395,7 @@ class Executor:
 
 
 def _only_query(plan: Plan) -> Plan:
-    if plan.translated.kind not in ("query", "catalog"):
+    if plan.translated.kind != "query":
         raise PgError("0A000", f"{plan.translated.tag} is not supported here; use a query")
     return plan
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Callable
 from functools import partial
 from itertools import zip_longest
 
@@ -14,11 +13,11 @@ import crescando
 from crescando.errors import CrescandoError
 from crescando.sql.postgres import Translator
 from crescando.sql.scripts import Piece
-from crescando_postgres.catalog import Catalog, Context
+from crescando_postgres.catalog import CATALOG, Snapshots
 from crescando_postgres.errors import PgError, within
 from crescando_postgres.session.commands import Declare, parse_command
 from crescando_postgres.session.interrupts import Interrupts
-from crescando_postgres.session.scripts import SYNTAX, UNSUPPORTED, Suspect, find_suspects
+from crescando_postgres.session.scripts import check_script
 from crescando_postgres.session.statements import Plan, Schemas
 from crescando_postgres.types import oids
 
@@ -36,23 +35,16 @@ _SCHEMA_DEPENDENT = ("0A", "21", "22", "23", "2B", "42", "55")
 class Shared:
     """The caches of one server."""
 
-    def __init__(self, store: crescando.Session) -> None:
-        self.translator = Translator()
-        self.catalog = Catalog(store)
+    def __init__(self) -> None:
+        self.translator, self.snapshots = Translator(CATALOG), Snapshots()
         self.prepared: OrderedDict[tuple[str, tuple[int, ...]], Plan] = OrderedDict()
-
-    def close(self) -> None:
-        """Release the catalog's resources."""
-        self.catalog.close()
 
 
 class Planner:
     """Builds the plans of one session."""
 
-    def __init__(
-        self, store: crescando.Session, shared: Shared, interrupts: Interrupts, context: Callable[[], Context]
-    ) -> None:
-        self._store, self._shared, self._interrupts, self._context = store, shared, interrupts, context
+    def __init__(self, store: crescando.Session, shared: Shared, interrupts: Interrupts) -> None:
+        self._store, self._shared, self._interrupts = store, shared, interrupts
 
     async def translate(self, text: str, declared: tuple[int, ...] = ()) -> Plan:
         """Return a plan for immediate execution."""
@@ -68,31 +60,8 @@ class Planner:
 
     async def check_syntax(self, source: str, statements: list[Piece]) -> None:
         """Raise the first syntax error of a query string, before any of its statements runs."""
-        find = partial(find_suspects, statements, self._shared.translator, self._store.schemas())
-        is_short, refusal = len(source) <= SHORT_LENGTH, None
-        for suspect in find() if is_short else await self._interrupts.run(asyncio.to_thread(find)):
-            error = suspect.error
-            if error.sqlstate not in (SYNTAX, UNSUPPORTED) or await self._is_catalog_syntax(suspect):
-                continue
-            if error.sqlstate == SYNTAX:
-                raise error
-            refusal = refusal or (error if suspect.follows_ddl else None)
-        if refusal is not None:
-            raise refusal
-
-    async def _is_catalog_syntax(self, suspect: Suspect) -> bool:
-        if not suspect.catalog_query:
-            return False
-        try:
-            await self._interrupts.run(
-                self._shared.catalog.describe(suspect.catalog_query, (), self._context())
-            )
-        except PgError as error:
-            self._interrupts.check()
-            if error.sqlstate == SYNTAX and suspect.error.sqlstate != SYNTAX:
-                raise PgError(SYNTAX, error.message) from None
-            return error.sqlstate not in (SYNTAX, UNSUPPORTED, "42P01")
-        return True
+        check = partial(check_script, statements, self._shared.translator, self._store.schemas())
+        check() if len(source) <= SHORT_LENGTH else await self._interrupts.run(asyncio.to_thread(check))
 
     async def refresh(self) -> Schemas:
         """Fetch the schemas; the cached ones may lack another server's DDL."""
@@ -117,10 +86,6 @@ class Planner:
         if isinstance(plan.command, Declare):
             with within(text, plan.command.text):
                 known = (await self.prepare(plan.command.text, given)).parameter_oids
-        elif plan.translated.kind == "catalog":
-            description = self._shared.catalog.describe(text, known, self._context())
-            inferred, plan.fields = await self._interrupts.run(description)
-            known = _merged(known, inferred)
         plan.parameter_oids, plan.is_prepared = tuple(oid or oids.TEXT for oid in known), True
         if len(text) + len(declared) <= SHORT_LENGTH and plan.translated.kind != "ddl":
             cache[text, declared] = plan

@@ -7,8 +7,6 @@ It also rolls back DDL, which this server cannot, so an unsupported statement st
 from __future__ import annotations
 
 from contextlib import suppress
-from itertools import islice
-from typing import NamedTuple
 
 from crescando.sql.parser.copy import Copy
 from crescando.sql.postgres import Translator, check_syntax
@@ -21,21 +19,11 @@ from crescando_postgres.session.statements import Schemas
 SYNTAX, UNSUPPORTED = "42601", "0A000"
 
 
-class Suspect(NamedTuple):
-    """The parser's error for a statement. The catalog's wider grammar may accept a `catalog_query`."""
-
-    error: PgError
-    catalog_query: str
-    follows_ddl: bool
-
-
-def find_suspects(statements: list[Piece], translator: Translator, schemas: Schemas) -> list[Suspect]:
-    """Return the statements that the parser rejects, up to the first certain syntax error."""
-    suspects, follows_ddl = [], False
-    catalog_query = ""
+def check_script(statements: list[Piece], translator: Translator, schemas: Schemas) -> None:
+    """Raise the first syntax error, or else the first refusal of a statement that follows DDL."""
+    refusal, follows_ddl = None, False
 
     def check(text: str) -> None:
-        nonlocal catalog_query
         kind = ""
         with suppress(PgError):  # The translation is cached, so a statement that has one is parsed only once.
             kind = translator.translate(text, schemas).kind
@@ -43,23 +31,24 @@ def find_suspects(statements: list[Piece], translator: Translator, schemas: Sche
             for part in _parts(text):
                 with within(text, part):
                     check(part)
-        elif kind in ("", "ddl", "catalog"):
-            catalog_query = text if kind == "catalog" else ""
+        elif kind in ("", "ddl"):
             check_syntax(text)
 
     for statement, start in statements:
-        words, catalog_query = [""], ""
+        verb = ""
         try:
-            words = [each.value for each in islice(scan(statement), 1)]
+            verb = next((each.value for each in scan(statement)), "")
             check(statement)
         except PgError as error:
             error.position += start if error.position else 0
-            suspects.append(Suspect(error, catalog_query, follows_ddl))
-            if error.sqlstate == SYNTAX and not catalog_query:
-                break
-        if words[0] in ("create", "alter", "drop", "commit", "end"):
-            follows_ddl = words[0] not in ("commit", "end")
-    return suspects
+            if error.sqlstate == SYNTAX:
+                raise
+            if error.sqlstate == UNSUPPORTED and follows_ddl:
+                refusal = refusal or error
+        if verb in ("create", "alter", "drop", "commit", "end"):
+            follows_ddl = verb not in ("commit", "end")
+    if refusal:
+        raise refusal
 
 
 def _parts(text: str) -> list[str]:

@@ -26,7 +26,7 @@ Rows = crescando.Answer | Sequence[Sequence[Any]]
 class Plan:
     """A statement translated for one version of the schemas. Sessions share prepared plans.
 
-    The client relies on the types of a plan that `is_prepared`. Only then does a catalog query have `fields`.
+    The client relies on the types of a plan that `is_prepared`.
     """
 
     __slots__ = ("command", "fields", "is_prepared", "parameter_oids", "schemas", "text", "translated")

@@ -14,8 +14,9 @@ from functools import lru_cache
 from typing import Any
 
 from crescando.sql.constant import to_stored
-from crescando.sql.postgres import oids
+from crescando.sql.postgres import floats, oids
 from crescando.sql.postgres.inputs import DESCRIBED, parser, strings
+from crescando.sql.postgres.inputs.arrays import split_array
 from crescando.sql.postgres.inputs.invalid import out_of_range
 from crescando.sql.postgres.inputs.numbers import parse_numeric, to_float4, with_scale
 from crescando_postgres.errors import PgError
@@ -59,7 +60,7 @@ def _string(value: Any) -> str:
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, float):
-        return numbers.float8_text(value)
+        return floats.float8_text(value)
     if isinstance(value, Decimal):
         return f"{value:f}"
     if isinstance(value, dt.datetime):
@@ -94,7 +95,7 @@ def _integer_encoder(oid: int, is_binary: bool) -> Encoder:
 
 def _float_encoder(oid: int, is_binary: bool) -> Encoder:
     pack = struct.Struct(oids.STRUCT_FORMATS[oid]).pack
-    text = numbers.float4_text if oid == oids.FLOAT4 else numbers.float8_text
+    text = floats.float4_text if oid == oids.FLOAT4 else floats.float8_text
 
     def encode(value: Any) -> bytes:
         if type(value) is not float:
@@ -122,7 +123,9 @@ def _array_encoder(oid: int, typmod: int, is_binary: bool) -> Encoder:
     encode_element = encoder(element, typmod, is_binary)
 
     def encode(value: Any) -> bytes:
-        elements = [None if each is None else encode_element(each) for each in _parsed(value, oid)]
+        if type(value) is str:  # The input function of an element would drop the padding of a char(n).
+            value = value.split() if oid in _VECTORS else split_array(value)
+        elements = [None if each is None else encode_element(each) for each in value]
         if is_binary:
             return arrays.pack_array(elements, element, first=0 if oid in _VECTORS else 1)
         return b" ".join(filter(None, elements)) if oid in _VECTORS else arrays.array_text(elements)

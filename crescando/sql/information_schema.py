@@ -5,30 +5,30 @@ Names and values are PostgreSQL's. The rows exist only in the client; these tabl
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
-from crescando.client.data.columns import column_from_list
-from crescando.client.execution.dispatcher import Catalog
 from crescando.constraints import Check, ForeignKey, Unique
 from crescando.datatypes import POSTGRES
 from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.statement.shape import Column
 from crescando.schema import ColumnDef, DataType, TableSchema
 
 NAME = "information_schema"
 DATABASE, SCHEMA = "crescando", "public"
 """The names of the only database and its only schema."""
 
+Catalog = Mapping[str, TableSchema]
 Row = dict[str, Any]
 """Values by column name; the others are NULL."""
 
 
-def _yes(condition: object) -> str:
+def yes(condition: object) -> str:
+    """Return a truth value as these tables spell it."""
     return "YES" if condition else "NO"
 
 
-def _named(prefix: str, name: str) -> Row:
+def named(prefix: str, name: str) -> Row:
+    """Return the three columns that name an object, such as a ``table``."""
     return {f"{prefix}_catalog": DATABASE, f"{prefix}_schema": SCHEMA, f"{prefix}_name": name}
 
 
@@ -50,7 +50,7 @@ def _type_of(column: ColumnDef) -> Row:
 
 def _tables(table: TableSchema, catalog: Catalog) -> Iterator[Row]:
     kind = "VIEW" if table.view else "BASE TABLE"
-    yield {"table_type": kind, "is_insertable_into": _yes(not table.view), "is_typed": "NO"}
+    yield {"table_type": kind, "is_insertable_into": yes(not table.view), "is_typed": "NO"}
 
 
 def _views(table: TableSchema, catalog: Catalog) -> Iterator[Row]:
@@ -69,10 +69,10 @@ def _columns(table: TableSchema, catalog: Catalog) -> Iterator[Row]:
             "column_name": column.name,
             "ordinal_position": position,
             "column_default": column.default or None,
-            "is_nullable": _yes(column.nullable),
-            "is_identity": _yes(column.identity),
+            "is_nullable": yes(column.nullable),
+            "is_identity": yes(column.identity),
             "is_generated": "NEVER",
-            "is_updatable": _yes(not table.view),
+            "is_updatable": yes(not table.view),
         }
         if identity := column.identity:
             row["identity_generation"] = "ALWAYS" if identity.is_always else "BY DEFAULT"
@@ -91,18 +91,21 @@ def _constraints_of(table: TableSchema) -> Iterator[tuple[str, Unique | Check | 
 
 def _table_constraints(table: TableSchema, catalog: Catalog) -> Iterator[Row]:
     for kind, each in _constraints_of(table):
-        deferred = _yes(isinstance(each, ForeignKey) and each.is_deferred)
-        yield _named("constraint", each.name) | {
+        deferred = yes(isinstance(each, ForeignKey) and each.is_deferred)
+        yield named("constraint", each.name) | {
             "constraint_type": kind,
             "is_deferrable": deferred,
             "initially_deferred": deferred,
-            "enforced": _yes(each.is_enforced),
+            "enforced": yes(each.is_enforced),
+            "nulls_distinct": "YES" if kind == "UNIQUE" else None,
         }
 
 
 def _target(key: ForeignKey, catalog: Catalog) -> Unique | None:
-    """Return the constraint that a foreign key references."""
-    candidates = (each for _, each in _constraints_of(catalog[key.table])) if key.table in catalog else ()
+    """Return the constraint or unique index that a foreign key references."""
+    if (table := catalog.get(key.table)) is None:
+        return None
+    candidates = (*(each for _, each in _constraints_of(table)), *table.constraints)
     return next((x for x in candidates if isinstance(x, Unique) and {*x.columns} == {*key.references}), None)
 
 
@@ -113,7 +116,7 @@ def _key_column_usage(table: TableSchema, catalog: Catalog) -> Iterator[Row]:
             pairs = zip(each.columns, each.references, strict=False)
             places = {own: target.columns.index(other) + 1 for own, other in pairs}
         for position, name in enumerate(() if isinstance(each, Check) else each.columns, 1):
-            yield _named("constraint", each.name) | {
+            yield named("constraint", each.name) | {
                 "column_name": name,
                 "ordinal_position": position,
                 "position_in_unique_constraint": places.get(name),
@@ -126,7 +129,7 @@ def _constraint_column_usage(table: TableSchema, catalog: Catalog) -> Iterator[R
             (each.table, each.references) if isinstance(each, ForeignKey) else (table.name, each.columns)
         )
         for name in names:
-            yield _named("constraint", each.name) | {"table_name": owner, "column_name": name}
+            yield named("constraint", each.name) | {"table_name": owner, "column_name": name}
 
 
 def _referential_constraints(table: TableSchema, catalog: Catalog) -> Iterator[Row]:
@@ -134,8 +137,8 @@ def _referential_constraints(table: TableSchema, catalog: Catalog) -> Iterator[R
         if isinstance(each, ForeignKey):
             target = _target(each, catalog)
             rules = {"update_rule": each.on_update.upper(), "delete_rule": each.on_delete.upper()}
-            referenced = _named("unique_constraint", target.name) if target else {}
-            yield _named("constraint", each.name) | referenced | rules | {"match_option": "NONE"}
+            referenced = named("unique_constraint", target.name) if target and not target.is_index else {}
+            yield named("constraint", each.name) | referenced | rules | {"match_option": "NONE"}
 
 
 _TABLE = "table_catalog table_schema table_name"
@@ -171,20 +174,15 @@ TABLES = {
 }
 """By unqualified name."""
 
-_ROWS = {schema.id: rows for schema, rows in zip(TABLES.values(), _DEFINITIONS, strict=True)}
+_ROWS = dict(zip(TABLES, _DEFINITIONS, strict=True))
 
 
 def is_system_table(schema: TableSchema) -> bool:
-    """Return whether a table is one of `TABLES`."""
-    return schema.id in _ROWS
+    """Return whether a table is one of `TABLES`, or a relation of a `SystemSession`."""
+    return schema.id < -1
 
 
-def system_columns(schema: TableSchema, names: Sequence[str], catalog: Catalog) -> list[Column]:
-    """Return columns of one of `TABLES`, with rows in the order of table names."""
-    rows = [
-        _named("table", name) | row
-        for name in sorted(catalog)
-        if not catalog[name].is_hidden
-        for row in _ROWS[schema.id](catalog[name], catalog)
-    ]
-    return [column_from_list([row.get(name) for row in rows], schema.column(name)) for name in names]
+def rows_of(name: str, catalog: Catalog) -> list[Row]:
+    """Return the rows of one of `TABLES`, in the order of table names."""
+    tables = (catalog[each] for each in sorted(catalog) if not catalog[each].is_hidden)
+    return [named("table", table.name) | row for table in tables for row in _ROWS[name](table, catalog)]

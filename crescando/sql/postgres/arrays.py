@@ -1,0 +1,203 @@
+"""Binds the operators and functions of arrays, those that return sets, and those that build or read JSON."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+
+from crescando.errors import PostgresError
+from crescando.sql.postgres.literals import unsupported
+from crescando.sql.postgres.scope import Query
+from crescando.sql.postgres.types import INT4, TEXT, UNKNOWN, Type
+from crescando.sql.postgres.values import (
+    Value,
+    as_element,
+    common_type,
+    converted,
+    required,
+    routine,
+    scalar,
+    unified,
+)
+from crescando.sql.routines import JSON_LIST
+from crescando.sql.tree import Node, function, literal
+
+Call = Callable[[str, Sequence[Value]], Node]
+"""Builds a call of a function of the store, with the DISTINCT, ORDER BY, FILTER and OVER clauses."""
+
+SETS = ("unnest", "generate_subscripts", "generate_series", "_pg_expandarray")
+"""The functions that `columns` binds."""
+
+_ONE = Value(literal(1), INT4)
+
+
+def _constant(value: object) -> Value:
+    return Value(literal(value), TEXT)
+
+
+def is_array(value: Value) -> bool:
+    """Return whether a value is an array or a vector."""
+    return value.type.category == "array"
+
+
+def _element(name: str, arguments: Sequence[Value], kind: Type) -> Value:
+    """Call a routine that returns an element in its text form."""
+    if kind.is_alias or kind.name in ("numeric", "bytea", "bpchar"):
+        return converted(routine(name, *arguments), kind)
+    return routine(name, *arguments, result=kind)
+
+
+def subscript(array: Value, index: Value) -> Value:
+    """Bind ``array[index]``."""
+    if not is_array(array):
+        raise PostgresError("42804", f"cannot subscript type {array.type} because it is not an array")
+    value = _element("array subscript", (array, required(index, INT4, "a subscript")), array.type.element)
+    return replace(value, name=array.name, is_name_weak=array.is_name_weak)
+
+
+def unnested(array: Value) -> Value:
+    """Return the elements of an array as rows. Several in one select list advance together."""
+    value = _element("JSON rows", [routine("array to JSON", array)], array.type.element)
+    return replace(value, name=array.name)
+
+
+def of_rows(query: Query) -> Value:
+    """Bind ``ARRAY(query)``."""
+    if len(query.outputs) != 1:
+        raise PostgresError("42601", "subquery must return only one column")
+    tree = query.converted(lambda _, value: as_element(value))[0]
+    rows = routine("JSON of rows", Value(Node("subquery", this=tree), TEXT))
+    return replace(routine("array from JSON", rows, result=scalar(query.outputs[0]).type.array), name="array")
+
+
+def ordinals(arrays: Sequence[Value]) -> Value:
+    """Return the array of the positions in the longest of `arrays`."""
+    lengths = [routine("cardinality", each).node for each in arrays]
+    return routine("array series", _ONE, Value(function("greatest", literal(0), *lengths), INT4))
+
+
+def columns(name: str, arguments: Sequence[Value]) -> list[Value] | None:
+    """Bind a function that returns a set, as one array per column. Only some columns have names."""
+    if name == "generate_series":
+        bounds, kind = unified([*arguments, Value.of(INT4)], name)
+        is_valid = kind.is_integer and len(arguments) in (2, 3)
+        return [routine("array series", *bounds[:-1], result=kind.array)] if is_valid else None
+    if not arguments or not all(map(is_array, arguments if name == "unnest" else arguments[:1])):
+        return None
+    arrays = [replace(scalar(each), name="") for each in arguments if is_array(each)]
+    if name == "generate_subscripts" and len(arguments) == 2:
+        bounds = [
+            routine(end, arrays[0], converted(arguments[1], INT4)) for end in ("array_lower", "array_upper")
+        ]
+        return [routine("array series", *bounds, result=INT4.array)]
+    if name == "_pg_expandarray" and len(arguments) == 1:
+        return [replace(arrays[0], name="x"), replace(ordinals(arrays), type=INT4.array, name="n")]
+    return arrays if name == "unnest" else None
+
+
+def _alike(values: Sequence[Value], are_arrays: Sequence[bool], place: str) -> tuple[list[Value], Type]:
+    """Convert arrays and elements to one type of element, and return the type of such an array."""
+    known = [Value.of(each.type.element) for each in values if each.type != UNKNOWN]
+    kind = common_type(known, place).base
+    pairs = zip(values, are_arrays, strict=True)
+    return [converted(x, kind.array) if y else as_element(converted(x, kind)) for x, y in pairs], kind.array
+
+
+def _require_exact(kind: Type) -> None:
+    """Refuse an array whose elements can be equal although their text forms differ."""
+    if kind.name == "bpchar" or (not kind.element.is_integer and kind.element.category in ("number", "json")):
+        raise unsupported(f"comparison of {kind} values")
+
+
+def compared(values: Sequence[Value], symbol: str) -> list[Value]:
+    """Return strings that compare as the arrays do."""
+    kind = common_type(values, symbol)
+    _require_exact(kind)
+    arrays = [scalar(converted(each, kind)) for each in values]
+    if symbol in ("=", "<>"):
+        return arrays
+    return [
+        routine("array key", x, _constant(kind.element.is_integer and not kind.element.is_alias))
+        for x in arrays
+    ]
+
+
+def operation(a: Value, symbol: str, b: Value) -> Value:
+    """Bind ``||``, ``@>``, ``<@`` or ``&&``, where at least one operand is an array."""
+    if symbol == "||":
+        a, b = (x if is_array(x) or x.type == UNKNOWN else Value.of(x.type.array, items=[x]) for x in (a, b))
+    arrays, kind = _alike((b, a) if symbol == "<@" else (a, b), (True, True), symbol)
+    if symbol == "||":
+        return routine("array_cat", *arrays, result=kind)
+    _require_exact(kind)
+    return routine("operator &&" if symbol == "&&" else "operator @>", *arrays)
+
+
+def _measure(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
+    """Bind a function of an array whose other arguments have fixed types."""
+    counts = {"cardinality": (1,), "array_to_string": (2, 3)}.get(name, (2,))
+    if len(arguments) not in counts or not is_array(arguments[0]):
+        return None
+    kind = TEXT if name == "array_to_string" else INT4
+    return routine(name, arguments[0], *(required(each, kind, name) for each in arguments[1:]))
+
+
+def _edit(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
+    """Bind a function of two arrays, or of an array and an element."""
+    are_arrays = (name != "array_prepend", name in ("array_cat", "array_prepend"))
+    if len(arguments) != 2 or any(
+        x.type != UNKNOWN and is_array(x) != y for x, y in zip(arguments, are_arrays, strict=True)
+    ):
+        return None
+    values, kind = _alike(arguments, are_arrays, name)
+    if name in ("array_position", "array_remove"):
+        _require_exact(kind)
+        return routine(name, *values, result=kind if name == "array_remove" else None)
+    arrays = (x if y else routine("array of", x) for x, y in zip(values, are_arrays, strict=True))
+    return routine("array_cat", *arrays, result=kind)
+
+
+def _aggregate(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
+    if len(arguments) != 1:
+        return None
+    rows = Value(call(JSON_LIST, [as_element(arguments[0])]), TEXT)
+    array = routine("array from JSON", rows, result=scalar(arguments[0]).type.array)
+    return array if name == "array_agg" else _json(array, ", ")
+
+
+def _json(value: Value, comma: str = ",") -> Value:
+    kind = scalar(value).type.element
+    category = _constant("string" if kind.is_alias or kind.name == "oid" else kind.category)
+    if is_array(value):
+        return routine("JSON array", value, category, _constant(comma))
+    return routine("JSON value", as_element(value), category)
+
+
+def _document(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
+    """Bind a function that builds JSON."""
+    if name == "to_json":
+        return _json(arguments[0]) if len(arguments) == 1 and arguments[0].type != UNKNOWN else None
+    if name == "json_build_array":
+        return _json(routine("array of", *map(_json, arguments), result=Type("json").array), ", ")
+    if len(arguments) % 2:
+        raise PostgresError("22023", "argument list must have even number of elements")
+    keys = routine("array of", *(converted(each, TEXT) for each in arguments[::2]))
+    value = routine("JSON object", keys, routine("array of", *map(_json, arguments[1::2])))
+    return converted(value, Type(name.partition("_")[0]))
+
+
+def json_part(document: Value, symbol: str, key: Value) -> Value:
+    """Bind ``->`` or ``->>``."""
+    name, kind = ("JSON element", INT4) if key.type.is_integer else ("JSON member", TEXT)
+    part = routine(name, document, required(key, kind, symbol), result=document.type)
+    return part if symbol == "->" else routine("JSON string", part)
+
+
+FUNCTIONS: dict[str, Callable[[str, Sequence[Value], Call], Value | None]] = {
+    **dict.fromkeys(
+        ("cardinality", "array_length", "array_lower", "array_upper", "array_to_string"), _measure
+    ),
+    **dict.fromkeys(("array_cat", "array_append", "array_prepend", "array_position", "array_remove"), _edit),
+    **dict.fromkeys(("array_agg", "json_agg"), _aggregate),
+    **dict.fromkeys(("to_json", "json_build_array", "json_build_object", "jsonb_build_object"), _document),
+}

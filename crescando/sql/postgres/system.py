@@ -1,0 +1,182 @@
+"""What a server adds to the dialect: its system relations and functions, as a `SystemCatalog`.
+
+Both read the `SystemSession` that the server passes to `Translated.bind`. An array is represented by its
+text form, such as ``{1,2}``, and a value of an OID alias type such as ``regclass`` by its OID.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import chain, repeat
+from typing import Any, NamedTuple, TypeVar
+
+from crescando.errors import PostgresError
+from crescando.schema import ColumnDef, TableSchema
+from crescando.sql.information_schema import named, rows_of, yes
+from crescando.sql.postgres.inputs import parser
+from crescando.sql.postgres.inputs.arrays import split_array
+from crescando.sql.postgres.types import TEXT, Type
+from crescando.sql.routines import Routine, SystemSession
+from crescando.sql.tree import Node
+
+__all__ = [
+    "Array",
+    "Functions",
+    "Relation",
+    "SystemCatalog",
+    "SystemSession",
+    "named",
+    "rows_of",
+    "type_named",
+    "yes",
+]
+
+_F = TypeVar("_F", bound=Callable[..., Any])
+
+SESSION_KEY = -1
+"""The key of the parameter whose value is the `SystemSession`."""
+
+_SESSION = Node("placeholder", -1, SESSION_KEY)
+_NEEDS_QUOTES = re.compile(r'[\s"\\{},]|\A(?:null)?\Z', re.IGNORECASE | re.ASCII)
+
+
+class Array(list[Any]):
+    """The elements of an array as strings or None, and its first subscript. `str` returns its text form."""
+
+    def __init__(self, elements: Iterable[Any] = (), first: int = 1) -> None:
+        super().__init__("ft"[x] if isinstance(x, bool) else x if x is None else str(x) for x in elements)
+        self.first = first
+
+    @classmethod
+    def parse(cls, string: str) -> Array:
+        """Read an array, an ``int2vector`` or an ``oidvector``. The subscripts of a vector start at 0."""
+        if string[:1] not in ("{", "["):
+            return cls(string.split(), 0)
+        return cls(split_array(string), 0 if string.startswith("[0:") else 1)
+
+    def __str__(self) -> str:
+        bounds = f"[0:{len(self) - 1}]=" if self and not self.first else ""
+        return f"{bounds}{{{','.join(map(_element, self))}}}"
+
+
+def _element(value: str | None) -> str:
+    if value is None:
+        return "NULL"
+    return '"' + re.sub(r'(["\\])', r"\\\1", value) + '"' if _NEEDS_QUOTES.search(value) else value
+
+
+def needs_server(what: str) -> PostgresError:
+    """Return the error for a system object in a session without a `SystemCatalog`."""
+    hint = "Use information_schema, Session.schemas(), or .tables and .schema in the shell."
+    return PostgresError("0A000", f"{what} is available only through the PostgreSQL server", hint=hint)
+
+
+def type_named(name: str) -> Type:
+    """Return the type with a name of ``pg_type``, in which an underscore marks an array."""
+    return Type(name.removeprefix("_"), is_array=name[0] == "_")
+
+
+@dataclass(frozen=True, eq=False)
+class Function:
+    """A function that the client evaluates; see `Routine`.
+
+    Attributes
+    ----------
+    body : callable or str
+        A template, or a function of the arguments as Python values.
+    arguments : tuple of Type
+        Those after the first `n_required` are optional.
+    is_strict : bool
+        Whether NULL in an argument makes the result NULL, without a call.
+    takes_session : bool
+        Whether the body receives the session before the arguments.
+    reads_schemas, is_volatile : bool
+        Either keeps a call with constant arguments from being evaluated before its statement runs.
+    """
+
+    body: Callable[..., Any] | str
+    arguments: tuple[Type, ...]
+    n_required: int
+    result: Type
+    is_strict: bool = True
+    takes_session: bool = False
+    reads_schemas: bool = False
+    is_volatile: bool = False
+
+    def evaluate(self, session: object, strings: Sequence[str | None]) -> Any:
+        """Call the body with arguments in their text form."""
+        assert callable(self.body)
+        if self.is_strict and None in strings:
+            return None
+        values = (
+            x if x is None else Array.parse(x) if kind.category == "array" else parser(kind.oid)(x)
+            for x, kind in zip(strings, chain(self.arguments, repeat(TEXT)), strict=False)
+        )
+        result = self.body(session, *values) if self.takes_session else self.body(*values)
+        return str(result) if isinstance(result, Array) else result
+
+    def node(self, name: str, arguments: Sequence[Node], result: Type, *, is_volatile: bool = False) -> Node:
+        """Return a call."""
+        body = self.body if isinstance(self.body, str) else self.evaluate
+        routine = Routine(name, result.data_type, body, self.is_volatile or is_volatile)
+        return Node(
+            "routine",
+            -1,
+            routine,
+            expressions=list(arguments),
+            session=_SESSION if self.takes_session else None,
+        )
+
+
+class Functions(dict[str, Function]):
+    """Functions by name. A name with a space is for the binder; a statement cannot call it."""
+
+    def __init__(self, *, take_session: bool = False) -> None:
+        self._flags = {"takes_session": take_session}
+
+    def define(self, names: str, signature: str, **flags: bool) -> Callable[[_F], _F]:
+        """Return a decorator that calls `add`."""
+
+        def register(body: _F) -> _F:
+            self.add(names, signature, body, **flags)
+            return body
+
+        return register
+
+    def add(self, names: str, signature: str, body: Callable[..., Any] | str, **flags: bool) -> None:
+        """Add a function under comma-separated names, with a signature such as ``oid bool? -> _text``."""
+        *arguments, _, result = signature.split()
+        kinds = tuple(type_named(each.rstrip("?")) for each in arguments)
+        function = Function(
+            body, kinds, sum(x[-1] != "?" for x in arguments), type_named(result), **self._flags | flags
+        )
+        self.update(dict.fromkeys(map(str.strip, names.split(",")), function))
+
+
+class Relation(NamedTuple):
+    """A system relation: the types of its columns, and the table that represents it in a query."""
+
+    types: Mapping[str, Type]
+    schema: TableSchema
+
+    @classmethod
+    def of(cls, name: str, oid: int, types: Mapping[str, Type]) -> Relation:
+        """Return the relation with a qualified name."""
+        columns = tuple(ColumnDef(x, kind.data_type, True, n) for n, (x, kind) in enumerate(types.items()))
+        return cls(types, TableSchema(name, columns, "", id=-oid))
+
+    def node(self) -> Node:
+        """Return an item of FROM."""
+        return Node("table", this=Node("relation", -1, self.schema, session=_SESSION))
+
+
+class SystemCatalog(NamedTuple):
+    """The relations by qualified name, and the functions.
+
+    A function that returns a set has one entry per column, named ``function.column``, which returns an array.
+    """
+
+    relations: Mapping[str, Relation]
+    functions: Mapping[str, Function]

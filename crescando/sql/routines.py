@@ -1,0 +1,47 @@
+"""The functions and relations that only a query in DuckDB can use, and that never reach the log.
+
+A ``routine`` node has a `Routine` as its value, and its arguments as ``expressions``. A ``relation`` node,
+which takes the place of a table's name, has a `TableSchema` with an id below -1. In either, ``session`` is
+the placeholder of a `SystemSession`. No dialect has a syntax for them; a binder creates them.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
+
+from crescando.schema import DataType, TableSchema
+
+JSON_LIST = "JSON list"
+"""The aggregate that collects strings in a JSON array. The parser folds names, so SQL cannot call it."""
+
+
+class SystemSession(ABC):
+    """The value of a parameter through which one execution of a statement reads a server's state."""
+
+    @abstractmethod
+    def column(self, relation: TableSchema, name: str) -> list[Any]:
+        """Return the Python values of a column. All calls see the same rows."""
+
+    @abstractmethod
+    def oid_of(self, name: str, kind: str) -> int:
+        """Convert a name or a number to a value of an OID alias type, such as ``regclass``."""
+
+    @abstractmethod
+    def name_of(self, oid: int, kind: str) -> str:
+        """Return how a value of an OID alias type is printed."""
+
+
+class Routine(NamedTuple):
+    """A function. Its result is cast to `result`.
+
+    `body` is a template in DuckDB's SQL, with ``{}`` for the next argument and ``{all}`` for all. Or it is a
+    Python function, which receives the session or None, and the arguments as strings; it returns None or a
+    value whose `str` DuckDB can cast, and may raise `CrescandoError`. A volatile one is called for each row.
+    """
+
+    name: str
+    result: DataType
+    body: str | Callable[[Any, Sequence[str | None]], Any]
+    is_volatile: bool = False
