@@ -6,7 +6,8 @@ from functools import lru_cache
 
 from crescando.errors import PostgresError
 from crescando.query.executor import CACHED_LENGTH_MAX
-from crescando.sql.postgres import tokens
+from crescando.sql.dialects import POSTGRES
+from crescando.sql.lexer import scan
 
 
 def numbered(sql: str) -> str:
@@ -21,7 +22,7 @@ def numbered(sql: str) -> str:
 
 @lru_cache(maxsize=256)
 def _numbered(sql: str) -> str:
-    found = tokens(sql)
+    found = list(scan(sql, POSTGRES))
     # The lexer reads "=?" as one operator.
     marks = [at for x in found if x.kind == "operator" for at in range(x.start, x.end) if sql[at] == "?"]
     if marks and any(each.kind == "parameter" for each in found):

@@ -1,6 +1,6 @@
 """PostgreSQL's dialect. A statement keeps the meaning that it has in PostgreSQL, or is refused.
 
-`lexer` and `reader` set up the common parser. The binder resolves the names in its tree, gives every
+`reader` sets up the common parser. The binder resolves the names in its tree, gives every
 expression its PostgreSQL type and builds the store's tree; what it does not know is never passed on.
 
 Entry point: `Translator`, which caches the results.
@@ -8,9 +8,7 @@ Reading order: types, literals, values, operators, functions; the binder's layer
 queries and writes; the DDL in elements, alter and ddl; templates and statements.
 """
 
-from crescando.sql.postgres.lexer import split, tokens
 from crescando.sql.postgres.statements import Translated, check_syntax
 from crescando.sql.postgres.translator import Translator
-from crescando.sql.tokens import Token
 
-__all__ = ["Token", "Translated", "Translator", "check_syntax", "split", "tokens"]
+__all__ = ["Translated", "Translator", "check_syntax"]

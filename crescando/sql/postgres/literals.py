@@ -12,11 +12,11 @@ from typing import Any, NoReturn
 from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX, DataType
 from crescando.sql.constant import Numeral
+from crescando.sql.lexicon import STRING
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.inputs import parser
 from crescando.sql.postgres.inputs.invalid import bad_syntax, out_of_range
 from crescando.sql.postgres.inputs.numbers import fit_numeric, parse_numeric, with_scale
-from crescando.sql.postgres.lexer import STRING
 from crescando.sql.postgres.types import NUMERIC, Type
 from crescando.sql.tree import Node, literal
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 
 from crescando.datatypes import STORED_AS
@@ -10,20 +9,15 @@ from crescando.datatypes.strings import StringType
 from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX, ColumnDef
 from crescando.sql.dialects import POSTGRES
-from crescando.sql.lexer import TEMPLATE_LENGTH_MAX, Scanner
-from crescando.sql.lexicon import POSTGRES_ROW
+from crescando.sql.lexer import Scanner
 from crescando.sql.parser import Parser
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.scope import check_qualifiers
 from crescando.sql.postgres.types import FLOAT4, FLOAT8, NUMERIC, SPELLINGS, TEXT, Type
 from crescando.sql.tree import Node
 
-__all__ = ["TEMPLATE_LENGTH_MAX", "Reader"]
-
 WIDE_SCALE_MAX = 9
 """The largest scale of a numeric with more than 18 digits; a larger one would leave too few whole digits."""
-
-FURTHER_ROW = re.compile(rf"\s*+,\s*+(?P<row>{POSTGRES_ROW})", re.ASCII)
 
 
 class Reader(Parser):

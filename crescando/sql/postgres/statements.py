@@ -9,9 +9,10 @@ from typing import Any
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
 from crescando.sql.bound import Bound, Source
+from crescando.sql.dialects import POSTGRES
+from crescando.sql.lexer import scan
 from crescando.sql.postgres.ddl import bind_definition
 from crescando.sql.postgres.fields import Field
-from crescando.sql.postgres.lexer import scan
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.reader import Reader
 from crescando.sql.postgres.scope import FIELD, Query
@@ -230,7 +231,7 @@ def _too_deep() -> PostgresError:
 
 
 def _first_word(text: str) -> str:
-    first = next((each for each in scan(text) if each.text != ";"), None)
+    first = next((each for each in scan(text, POSTGRES) if each.text != ";"), None)
     return "" if first is None else first.value if first.kind == "word" else first.text
 
 

@@ -11,9 +11,9 @@ from typing import NamedTuple, TypeVar
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
 from crescando.sql.bound import Bound, parsed_from
-from crescando.sql.postgres.lexer import NUMBER, STRING
+from crescando.sql.lexer import TEMPLATE_LENGTH_MAX
+from crescando.sql.lexicon import NUMERAL, STRING
 from crescando.sql.postgres.literals import number_type
-from crescando.sql.postgres.reader import TEMPLATE_LENGTH_MAX
 from crescando.sql.postgres.statements import Statement, Translated
 from crescando.sql.postgres.system import SystemCatalog
 from crescando.sql.postgres.templates import Template
@@ -27,7 +27,7 @@ CACHED_MAX = 1024
 """The number of entries in each cache."""
 CACHED_LENGTH_MAX = 32_768
 
-_LITERAL = re.compile(rf"(?=['.0-9])({STRING}|(?<![\w$]){NUMBER})")
+_LITERAL = re.compile(rf"(?=['.0-9])({STRING}|(?<![\w$]){NUMERAL})")
 
 
 class _Shared(NamedTuple):

@@ -11,11 +11,11 @@ from crescando.constraints import Unique
 from crescando.errors import PostgresError
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.lexer import number
+from crescando.sql.lexicon import POSTGRES_ROW, STRING
 from crescando.sql.postgres import literals
-from crescando.sql.postgres.lexer import STRING
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.queries import Queries
-from crescando.sql.postgres.reader import FURTHER_ROW, Reader
+from crescando.sql.postgres.reader import Reader
 from crescando.sql.postgres.scope import (
     Scope,
     columns_of,
@@ -29,6 +29,7 @@ from crescando.sql.tree import Node, identifier
 
 _DEFAULT = Value(Node("default"), UNKNOWN)
 _CELL = re.compile(rf"[nN]?({STRING})|(-?[0-9.]++)|(\w++)")
+_FURTHER_ROW = re.compile(rf"\s*+,\s*+(?P<row>{POSTGRES_ROW})", re.ASCII)
 _WORDS = {"null": None, "true": True, "false": False}
 
 
@@ -108,7 +109,7 @@ class Binder(Queries):
             return
         (at, end), plain, width = node.value, _plain_rows(columns), len(columns)
         # Rows that mean the same in the store need neither the parser nor the binder.
-        while found := plain.match(self.text, at, end) or FURTHER_ROW.match(self.text, at, end):
+        while found := plain.match(self.text, at, end) or _FURTHER_ROW.match(self.text, at, end):
             if found.re is plain:
                 cells = [_cell(*each) for each in _CELL.findall(self.text, at, found.end())]
                 yield Node("rows", at, [cells[n : n + width] for n in range(0, len(cells), width)])

@@ -17,9 +17,12 @@ from crescando_postgres.errors import PgError
 from benchmarks.peers.databases import postgres_server
 from benchmarks.peers.processes import HOST, free_ports
 from crescando.sql.bound import Bound, parsed_from
+from crescando.sql.dialects import POSTGRES
+from crescando.sql.lexer import scan
 from crescando.sql.parser import parse
-from crescando.sql.postgres import Translator, split, tokens
+from crescando.sql.postgres import Translator
 from crescando.sql.printer import printed
+from crescando.sql.scripts import split_statements
 from crescando.sql.tree import Node
 from tests.scale import full_only, scaled
 from tests.sql import differential, generator
@@ -30,7 +33,7 @@ psycopg = pytest.importorskip("psycopg")
 def _connect(conninfo):
     connection = psycopg.connect(conninfo, autocommit=True, prepare_threshold=None)
     connection.execute("SET TIME ZONE 'UTC'")
-    for statement in split(cases.SETUP):
+    for statement in split_statements(cases.SETUP, POSTGRES):
         connection.execute(statement)
     return connection
 
@@ -210,7 +213,7 @@ def test_length_limits_follow_alter_table(ours):
 
 
 def test_definitions(ours):
-    for statement in split("""
+    script = """
         CREATE TABLE Copy1 (A, B) AS SELECT id + 1, 1.50 FROM item;
         CREATE UNIQUE INDEX One ON public.copy1 USING btree (A DESC NULLS LAST) NULLS DISTINCT;
         CREATE INDEX ON copy1 ((a + 1), abs(b)) WHERE a > '1';
@@ -222,7 +225,8 @@ def test_definitions(ours):
         DROP INDEX ONE;
         TRUNCATE copy1;
         INSERT INTO copy1 VALUES (1)
-    """):
+    """
+    for statement in split_statements(script, POSTGRES):
         ours.execute(statement)
     assert _outcome(ours, "TABLE copy1") == ([("a", 23), ("b", 1700)], [(1, Decimal("2.50"))])
 
@@ -365,8 +369,8 @@ def test_a_translation_cannot_explode(ours, expression):
 
 def test_lexer():
     parts = ["SELECT ';', \";\", E'\\';', $a$;$$;$a$", "SELECT a$b$ /* ; /* ; */ ; */ -- ;\n+ 1", "SELECT ';"]
-    assert split("; ;".join(parts) + "x") == [*parts[:2], parts[2] + "x"]
-    assert [each.value for each in tokens("Éa.\"B\"\"\"<=-1::X 'a'\n'b'")] == [
+    assert split_statements("; ;".join(parts) + "x", POSTGRES) == [*parts[:2], parts[2] + "x"]
+    assert [each.value for each in scan("Éa.\"B\"\"\"<=-1::X 'a'\n'b'", POSTGRES)] == [
         *("Éa", ".", 'B"', "<=", "-", "1", "::", "x", "ab")
     ]
 
@@ -378,7 +382,7 @@ def test_chinook(fresh_server):
         pytest.skip("set CRESCANDO_SCHEMAS")
     script = gzip.decompress(path.read_bytes()).decode("utf-8-sig").partition("\\c chinook;")[2]
     with psycopg.connect(fresh_server.conninfo, autocommit=True) as connection:
-        for statement in split(script):
+        for statement in split_statements(script, POSTGRES):
             connection.execute(statement)
         assert connection.execute("SELECT count(*), sum(total) FROM invoice").fetchone() == (
             412,

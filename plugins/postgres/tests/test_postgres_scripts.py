@@ -7,7 +7,10 @@ import pytest
 from crescando_postgres.errors import PgError
 from test_postgres_dialect import ours, referee  # noqa: F401
 
-from crescando.sql.postgres import Translator, check_syntax, split, tokens
+from crescando.sql.dialects import POSTGRES
+from crescando.sql.lexer import scan
+from crescando.sql.postgres import Translator, check_syntax
+from crescando.sql.scripts import split_statements
 from tests.scale import scaled
 
 psycopg = pytest.importorskip("psycopg")
@@ -122,9 +125,9 @@ def _error_of(action, *arguments):
 def test_the_check_agrees_with_the_translator_on_mutated_statements(ours, server):  # noqa: F811
     """The check accepts what can run, and finds the syntax errors that the tables would reveal."""
     rng, schemas, translator = random.Random(44), server.store.schemas(), Translator()
-    originals, n_malformed = [*cases.EQUAL, *split(cases.SETUP)], 0
+    originals, n_malformed = [*cases.EQUAL, *split_statements(cases.SETUP, POSTGRES)], 0
     for text in originals[:: scaled(3, 1)]:
-        found = tokens(text) if not _error_of(tokens, text) else []
+        found = list(scan(text, POSTGRES)) if not _error_of(lambda x: list(scan(x, POSTGRES)), text) else []
         variants = [text]
         for token in rng.choices(found, k=scaled(2, 20)) if found else ():
             other = rng.choice(["", "", ",", "(", ")", "xyz", "from", text[token.start : token.end] * 2])

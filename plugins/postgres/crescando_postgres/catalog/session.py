@@ -11,7 +11,8 @@ from functools import cached_property, lru_cache
 from typing import Any
 
 from crescando.schema import TableSchema
-from crescando.sql.postgres import tokens
+from crescando.sql.dialects import POSTGRES
+from crescando.sql.lexer import scan
 from crescando.sql.postgres.system import Array, SystemSession
 from crescando_postgres.catalog import builtin
 from crescando_postgres.catalog.builtin import NAMESPACES, OWNER, OWNER_OID, PROCEDURES, quote_ident
@@ -100,7 +101,7 @@ class Session(SystemSession):
             plain = re.sub(r"\([\d, ]*\)|^pg_catalog\.", "", name.strip().lower())
             found = builtin.type_named(" ".join(plain.split()).replace(" [", "["))
             return found.oid if found else None
-        parts = tokens(name)
+        parts = list(scan(name, POSTGRES))
         is_name = all(x.kind in ("word", "quoted") for x in parts[::2]) and all(
             x.value == "." for x in parts[1::2]
         )

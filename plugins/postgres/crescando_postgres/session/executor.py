@@ -10,8 +10,9 @@ from typing import Any, cast
 import crescando
 from crescando.errors import CrescandoError, TableChangedError, TableInUseError
 from crescando.sql.bound import Source
+from crescando.sql.dialects import POSTGRES
+from crescando.sql.lexer import scan
 from crescando.sql.parser.control import Control
-from crescando.sql.postgres.lexer import scan
 from crescando.sql.printer import quoted_name
 from crescando_postgres import catalog, messages
 from crescando_postgres.errors import PgError, concurrent_ddl, from_exception, within
@@ -75,7 +76,7 @@ class Executor:
 
     def check_not_failed(self, text: str) -> None:
         """In an aborted transaction, refuse every statement that cannot end it."""
-        first = next(scan(text), None)
+        first = next(scan(text, POSTGRES), None)
         if first is not None and first.value not in ("commit", "end", "rollback", "abort", ";"):
             message = "current transaction is aborted, commands ignored until end of transaction block"
             raise PgError("25P02", message)
@@ -199,7 +200,7 @@ class Executor:
             transaction.record_schema_change()
         if translated.tag != "SELECT":
             return Result(translated.tag)
-        ending = [each.value for each in scan(plan.text) if each.kind == "word"][-3:]
+        ending = [each.value for each in scan(plan.text, POSTGRES) if each.kind == "word"][-3:]
         if translated.target not in before and ending != ["with", "no", "data"]:
             # The tag has the number of rows, which the store does not return. The table exists in any case.
             with suppress(CrescandoError):

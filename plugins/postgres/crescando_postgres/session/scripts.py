@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from crescando.sql.dialects import POSTGRES
+from crescando.sql.lexer import scan
 from crescando.sql.parser.copy import Copy
 from crescando.sql.postgres import Translator, check_syntax
-from crescando.sql.postgres.lexer import scan
 from crescando.sql.scripts import Piece
 from crescando_postgres.errors import PgError, within
 from crescando_postgres.session.commands import Declare, Execute, Prepare, parse_command
@@ -37,7 +38,7 @@ def check_script(statements: list[Piece], translator: Translator, schemas: Schem
     for statement, start in statements:
         verb = ""
         try:
-            verb = next((each.value for each in scan(statement)), "")
+            verb = next((each.value for each in scan(statement, POSTGRES)), "")
             check(statement)
         except PgError as error:
             error.position += start if error.position else 0
