@@ -5,8 +5,9 @@ from __future__ import annotations
 import re
 from abc import ABC
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import Any
+
+from msgspec.structs import replace
 
 from crescando.errors import PostgresError
 from crescando.sql.postgres import arrays, functions, values

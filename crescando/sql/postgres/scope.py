@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
+from functools import lru_cache
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
@@ -20,6 +24,9 @@ DATABASE = "crescando"
 
 FIELD = "\0"
 """Separates the name of an output that is a row from that of one of its fields."""
+
+_TABLES_MAX = 256
+"""Tables whose columns are cached, so that the cost of binding does not depend on their width."""
 
 Stars = Sequence[tuple[int, Node, list[Value]]]
 """The index, the node and the columns of each ``*`` in a select list."""
@@ -59,17 +66,7 @@ class Scope:
         """Add a table, and return its columns."""
         if alias in self.tables:
             raise PostgresError("42712", f'table name "{alias}" specified more than once')
-        table = identifier(alias)
-        self.tables[alias] = [
-            Value(
-                Node("column", this=identifier(x.name), table=table),
-                x.type,
-                x.name,
-                is_required=x.is_required,
-                origin=x.origin,
-            )
-            for x in columns
-        ]
+        self.tables[alias] = (_qualified_table if type(columns) is tuple else _qualified)(alias, columns)
         self.columns += self.tables[alias]
         return self.tables[alias]
 
@@ -106,13 +103,12 @@ class Scope:
         return None
 
 
-@dataclass
-class Query:
+class Query(Struct):
     """A bound query. `build` returns its tree for the outputs."""
 
     outputs: list[Value]
     build: Callable[[Sequence[Value]], Node]
-    keys: set[int] = field(default_factory=set)
+    keys: set[int] = set()  # noqa: RUF012  # A Struct copies an empty default.
     """The indexes of the outputs whose values decide which rows it returns, or their order."""
     scope: Scope | None = None
     """The scope of a SELECT."""
@@ -170,10 +166,28 @@ def select_list(outputs: Sequence[Value], stars: Stars = ()) -> list[Node]:
     return items
 
 
-def columns_of(schema: TableSchema) -> list[Value]:
+def _qualified(alias: str, columns: Sequence[Value]) -> list[Value]:
+    table = identifier(alias)
+    return [
+        Value(
+            Node("column", this=identifier(x.name), table=table),
+            x.type,
+            x.name,
+            is_required=x.is_required,
+            origin=x.origin,
+        )
+        for x in columns
+    ]
+
+
+_qualified_table = lru_cache(maxsize=_TABLES_MAX)(_qualified)
+
+
+@lru_cache(maxsize=_TABLES_MAX)
+def columns_of(schema: TableSchema) -> tuple[Value, ...]:
     """Return the columns of a table or view, for `Scope.add`."""
     is_table, oid = not schema.view, table_oid(schema)
-    return [
+    return tuple(
         Value(
             NULL.node,
             type_of(x),
@@ -182,7 +196,7 @@ def columns_of(schema: TableSchema) -> list[Value]:
             origin=(oid, n),
         )
         for n, x in enumerate(schema.columns, 1)
-    ]
+    )
 
 
 def position_of(node: Node) -> int:

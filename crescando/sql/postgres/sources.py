@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from abc import ABC
 from collections.abc import Sequence
-from dataclasses import replace
+
+from msgspec.structs import replace
 
 from crescando.errors import PostgresError
 from crescando.sql import information_schema
@@ -83,13 +84,13 @@ class Sources(Calls, ABC):
             name, (item, columns) = inner.name, self._relation(inner)
         alias = node.alias or name
         names = [each.name for each in node.args["alias"].columns] if node.alias else []
-        self.scope.add(alias, renamed(columns, names))
+        self.scope.add(alias, renamed(columns, names) if names else columns)
         self.size += len(columns)
         if names or item.this.key != "identifier" or alias != name:
             item.args["alias"] = table_alias(alias, names)
         return item
 
-    def _relation(self, node: Node) -> tuple[Node, list[Value]]:
+    def _relation(self, node: Node) -> tuple[Node, Sequence[Value]]:
         """Resolve a name to a WITH query, or else a table, or else a system relation."""
         check_qualifiers(node, allows_system=True)
         name, schema = node.name, node.db

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from decimal import Decimal
 from functools import partial
 from typing import Any
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX
@@ -60,8 +63,7 @@ class Inputs:
         return self.n_parameters + len(self.derived) - 1
 
 
-@dataclass(frozen=True, slots=True)
-class Literal:
+class Literal(Struct, frozen=True, eq=False):
     """A number or string at an offset of the statement; -1 if the binder made it."""
 
     inputs: Inputs
@@ -96,8 +98,7 @@ def resolved(node: Node) -> Node:
     return node.filled(fill)
 
 
-@dataclass(slots=True)
-class Value:
+class Value(Struct, eq=False):
     """An expression of the store's tree, with its PostgreSQL type."""
 
     node: Node
