@@ -11,7 +11,7 @@ import crescando
 from crescando.errors import PostgresError, SqlError, StatementError
 from crescando.sql.parser import parse
 from crescando.sql.parser.queries import Queries
-from crescando.sql.postgres import Translator
+from crescando.sql.postgres.translator import Translator
 from tests.scale import scaled
 from tests.sql import differential, generator
 

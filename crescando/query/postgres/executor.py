@@ -37,8 +37,9 @@ from crescando.sql.bound import Source
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.parser.control import Control, parse_control
-from crescando.sql.postgres import Translated, Translator
 from crescando.sql.postgres.fields import data_type_of, oid_of
+from crescando.sql.postgres.statements import Translated
+from crescando.sql.postgres.translator import Translator
 from crescando.transactions.dispatcher import TransactionDispatcher
 
 T = TypeVar("T")

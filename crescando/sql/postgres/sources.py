@@ -66,6 +66,7 @@ class Sources(Calls, ABC):
 
     def _item(self, node: Node) -> Node:
         inner = node.this if node.key == "lateral" else node
+        columns: Sequence[Value]
         if inner.key == "subquery" and not inner.holds_query:
             if "alias" not in node.args:
                 return Node("subquery", this=self.joined(inner.this))

@@ -20,7 +20,7 @@ from crescando.sql.bound import Bound, parsed_from
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.parser import parse
-from crescando.sql.postgres import Translator
+from crescando.sql.postgres.translator import Translator
 from crescando.sql.printer import printed
 from crescando.sql.scripts import split_statements
 from crescando.sql.tree import Node

@@ -9,7 +9,8 @@ from test_postgres_dialect import ours, referee  # noqa: F401
 
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
-from crescando.sql.postgres import Translator, check_syntax
+from crescando.sql.postgres.statements import check_syntax
+from crescando.sql.postgres.translator import Translator
 from crescando.sql.scripts import split_statements
 from tests.scale import scaled
 

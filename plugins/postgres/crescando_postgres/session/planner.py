@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 import crescando
 from crescando.errors import CrescandoError
-from crescando.sql.postgres import Translator
+from crescando.sql.postgres.translator import Translator
 from crescando.sql.scripts import Piece
 from crescando_postgres.catalog import CATALOG, Snapshots
 from crescando_postgres.errors import PgError, within

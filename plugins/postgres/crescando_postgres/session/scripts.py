@@ -11,7 +11,8 @@ from contextlib import suppress
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.parser.copy import Copy
-from crescando.sql.postgres import Translator, check_syntax
+from crescando.sql.postgres.statements import check_syntax
+from crescando.sql.postgres.translator import Translator
 from crescando.sql.scripts import Piece
 from crescando_postgres.errors import PgError, within
 from crescando_postgres.session.commands import Declare, Execute, Prepare, parse_command

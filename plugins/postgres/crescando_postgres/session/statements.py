@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Generic, Protocol, TypeVar
 
 import crescando
-from crescando.sql.postgres import Translated
+from crescando.sql.postgres.statements import Translated
 from crescando_postgres.errors import PgError
 from crescando_postgres.messages import Bind
 from crescando_postgres.session.commands import Command, Fetch
