@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
-
 from crescando.datatypes import POSTGRES
+from crescando.datatypes.registry import PostgresType
 
 BOOL, BYTEA, CHAR, NAME, INT8, INT2, INT2VECTOR, INT4, REGPROC, TEXT, OID = range(16, 27)
 XID, OIDVECTOR, JSON, PG_NODE_TREE = 28, 30, 114, 194
@@ -15,39 +14,31 @@ REGCLASS, REGTYPE, VOID, UUID, JSONB, REGNAMESPACE, REGROLE = 2205, 2206, 2278, 
 HEADER = 4
 """What PostgreSQL adds to a length or a precision to make a type modifier."""
 
+_WITHOUT_COLUMNS = (
+    PostgresType("oid", OID, 1028, 4, "number", "oid"),
+    PostgresType("regproc", REGPROC, 1008, 4, "number", "regproc"),
+    PostgresType("regclass", REGCLASS, 2210, 4, "number", "regclass"),
+    PostgresType("regtype", REGTYPE, 2211, 4, "number", "regtype"),
+    PostgresType("regnamespace", REGNAMESPACE, 4090, 4, "number", "regnamespace"),
+    PostgresType("regrole", REGROLE, 4097, 4, "number", "regrole"),
+    PostgresType("char", CHAR, 1002, 1, "string", '"char"'),
+    PostgresType("name", NAME, 1003, 64, "string", "name"),
+    PostgresType("int2vector", INT2VECTOR, 1006, -1, "array", "int2vector"),
+    PostgresType("oidvector", OIDVECTOR, 1013, -1, "array", "oidvector"),
+    PostgresType("interval", INTERVAL, 1187, 16, "interval", "interval"),
+    PostgresType("xid", XID, 1011, 4, "", "xid"),
+    PostgresType("pg_node_tree", PG_NODE_TREE, 0, -1, "", "pg_node_tree"),
+    PostgresType("unknown", UNKNOWN, 0, -2, "", "unknown"),
+    PostgresType("aclitem", ACLITEM, 1034, 12, "", "aclitem"),
+    PostgresType("time", TIME, 1183, 8, "", "time without time zone"),
+    PostgresType("void", VOID, 0, 4, "", "void"),
+)
+"""The types that no column can have. Those without a category are only listed in the catalog."""
 
-class Type(NamedTuple):
-    """A type with its name in ``pg_type``, its name in SQL, its size in bytes and its array type."""
-
-    name: str
-    sql_name: str
-    size: int
-    array: int
-
-
-TYPES = {
-    CHAR: Type("char", '"char"', 1, 1002),
-    NAME: Type("name", "name", 64, 1003),
-    INT2VECTOR: Type("int2vector", "int2vector", -1, 1006),
-    REGPROC: Type("regproc", "regproc", 4, 1008),
-    OID: Type("oid", "oid", 4, 1028),
-    XID: Type("xid", "xid", 4, 1011),
-    OIDVECTOR: Type("oidvector", "oidvector", -1, 1013),
-    PG_NODE_TREE: Type("pg_node_tree", "pg_node_tree", -1, 0),
-    UNKNOWN: Type("unknown", "unknown", -2, 0),
-    ACLITEM: Type("aclitem", "aclitem", 12, 1034),
-    TIME: Type("time", "time without time zone", 8, 1183),
-    INTERVAL: Type("interval", "interval", 16, 1187),
-    REGCLASS: Type("regclass", "regclass", 4, 2210),
-    REGTYPE: Type("regtype", "regtype", 4, 2211),
-    VOID: Type("void", "void", 4, 0),
-    REGNAMESPACE: Type("regnamespace", "regnamespace", 4, 4090),
-    REGROLE: Type("regrole", "regrole", 4, 4097),
-    **{x.oid: Type(x.name, x.title, x.size, x.array_oid) for x in POSTGRES.values()},
-}
+TYPES = {each.oid: each for each in (*_WITHOUT_COLUMNS, *POSTGRES.values())}
 """The types that are not arrays."""
 
-ELEMENTS = {kind.array: oid for oid, kind in TYPES.items() if kind.array}
+ELEMENTS = {kind.array_oid: oid for oid, kind in TYPES.items() if kind.array_oid}
 """The element type of each array type."""
 
 ALIASES = (REGPROC, REGCLASS, REGTYPE, REGNAMESPACE, REGROLE)
@@ -85,7 +76,7 @@ def type_name(oid: int, typmod: int = -1) -> str:
     """Return the name of a type in SQL, as ``format_type`` does."""
     if oid in ELEMENTS:
         return type_name(ELEMENTS[oid], typmod) + "[]"
-    name = TYPES[oid].sql_name if oid in TYPES else f"with OID {oid}"
+    name = TYPES[oid].title if oid in TYPES else f"with OID {oid}"
     if typmod >= HEADER and oid in (VARCHAR, BPCHAR):
         return f"{name}({typmod - HEADER})"
     if typmod >= HEADER and oid == NUMERIC:

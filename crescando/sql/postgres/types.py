@@ -5,50 +5,26 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from crescando.datatypes import POSTGRES, STORED_AS, TYPES
+from crescando.datatypes.registry import PostgresType
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.fields import Field
 from crescando.sql.postgres.inputs import DESCRIBED
 
-
-class _Facts(NamedTuple):
-    oid: int
-    array_oid: int
-    size: int
-    category: str
-    stored: str
-    title: str
-
-
-_STORED = {name: kind.value for name, kind in STORED_AS.items()}
-_STORED |= {name: "text" for name, kind in STORED_AS.items() if kind is DataType.STRING}
-_STORED |= {"numeric": f"decimal({DIGITS_MAX},0)", "timestamptz": "timestamptz"}
-
-_OF_CATALOGS = {
-    "number": (oids.OID, *oids.ALIASES),
-    "string": (oids.CHAR, oids.NAME),
-    "array": (oids.INT2VECTOR, oids.OIDVECTOR),
-}
-"""By category, the types that a value can have but a column cannot."""
-_OIDS = [oids.TYPES[each].name for each in _OF_CATALOGS["number"]]
+_OTHERS = {x.name: x for x in oids.TYPES.values() if x.category and x.name not in POSTGRES}
+_OIDS = [name for name, x in _OTHERS.items() if x.category == "number"]
 _INTEGERS = frozenset({"int2", "int4", "int8", *_OIDS})
+
+_STORED = {name: kind.value for name, kind in STORED_AS.items() if kind is not DataType.STRING}
+_STORED |= {"numeric": f"decimal({DIGITS_MAX},0)", "timestamptz": "timestamptz", "interval": "", "record": ""}
+_STORED |= dict.fromkeys(_OIDS, "int64")
 
 # Within a category, a later type holds the values of an earlier one.
 _FACTS = {
-    **{
-        x.name: _Facts(x.oid, x.array_oid, x.size, x.category, _STORED[x.name], x.title)
-        for x in POSTGRES.values()
-    },
-    **{
-        x.name: _Facts(
-            oid, x.array, x.size, category, "int64" if category == "number" else "text", x.sql_name
-        )
-        for category, listed in _OF_CATALOGS.items()
-        for oid, x in ((each, oids.TYPES[each]) for each in listed)
-    },
-    "interval": _Facts(1186, 1187, 16, "interval", "", "interval"),
-    "record": _Facts(2249, 2287, -1, "record", "", "record"),
-    "unknown": _Facts(0, 0, -1, "unknown", "text", "unknown"),
+    **POSTGRES,
+    **_OTHERS,
+    "record": PostgresType("record", 2249, 2287, -1, "record", "record"),
+    "unknown": PostgresType("unknown", 0, 0, -1, "unknown", "unknown"),
 }
 RANKS: dict[str, float] = {name: rank for rank, name in enumerate(_FACTS)}
 RANKS |= {name: RANKS["int8"] + n / 10 for n, name in enumerate(_OIDS, 1)}
@@ -121,7 +97,7 @@ class Type(NamedTuple):
             return "text"
         if self.name == "numeric" and self.length:
             return f"decimal({min(self.length, DIGITS_MAX)},{self.scale})"
-        return "float64" if self.is_approximate else _FACTS[self.name].stored
+        return "float64" if self.is_approximate else _STORED.get(self.name, "text")
 
     @property
     def data_type(self) -> DataType:

@@ -38,7 +38,7 @@ _CATEGORIES = {
     **dict.fromkeys({oids.NUMERIC, *oids.STRUCT_FORMATS} - {oids.XID}, "N"),
 }
 _SCALARS = tuple(
-    Type(x.name, oid, x.array, x.size, _CATEGORIES.get(oid, "U"), VECTORS.get(oid, 0))
+    Type(x.name, oid, x.array_oid, x.size, _CATEGORIES.get(oid, "U"), VECTORS.get(oid, 0))
     for oid, x in oids.TYPES.items()
 )
 _ARRAYS = tuple(Type(f"_{x.name}", x.array, 0, -1, "A", x.oid) for x in _SCALARS if x.array)
@@ -72,7 +72,7 @@ PROCEDURES = {
 }
 """The OIDs of the functions in ``pg_proc``."""
 
-_SYNONYMS = {each.sql_name: each.name for each in oids.TYPES.values()} | {
+_SYNONYMS = {each.title: each.name for each in oids.TYPES.values()} | {
     "int": "int4",
     "float": "float8",
     "decimal": "numeric",
@@ -115,7 +115,7 @@ def format_type(oid: int, modifier: int | None = None) -> str:
         return "???" if oid else "-"
     if kind.name[0] == "_":
         return format_type(kind.element, modifier) + "[]"
-    name = oids.TYPES[oid].sql_name
+    name = oids.TYPES[oid].title
     if modifier is None or modifier < 0:
         return "bpchar" if kind.name == "bpchar" and modifier else name
     if kind.name == "numeric":
