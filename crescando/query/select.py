@@ -74,21 +74,8 @@ _MERGED_NODES_MAX, _MERGED_DEPTH_MAX = 512, 16
 
 S = TypeVar("S", bound="Select")
 
-_ANALYTIC = frozenset(
-    {
-        "cube",
-        "groupingsets",
-        "join",
-        "lateral",
-        "qualify",
-        "relation",
-        "rollup",
-        "routine",
-        "window",
-        "with",
-        *QUERIES,
-    }
-)
+_ANALYTIC = {"cube", "groupingsets", "join", "lateral", "qualify", "rollup", "window", "with", *QUERIES}
+_ANALYTIC |= {"relation", "routine"}
 _MERGEABLE = ("select", "subquery", "with", "tablealias")
 
 

@@ -7,14 +7,16 @@ from collections.abc import Callable, Sequence
 from msgspec.structs import replace
 
 from crescando.errors import PostgresError
+from crescando.sql.postgres.inputs.arrays import multidimensional
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.scope import Query
-from crescando.sql.postgres.types import INT4, TEXT, UNKNOWN, Type
+from crescando.sql.postgres.types import BPCHAR, INT4, TEXT, UNKNOWN, Type
 from crescando.sql.postgres.values import (
     Value,
     as_element,
     common_type,
     converted,
+    padded,
     required,
     routine,
     scalar,
@@ -60,6 +62,21 @@ def unnested(array: Value) -> Value:
     """Return the elements of an array as rows. Several in one select list advance together."""
     value = _element("JSON rows", [routine("array to JSON", array)], array.type.element)
     return replace(value, name=array.name)
+
+
+def of_items(given: Sequence[Value]) -> Value:
+    """Bind ``ARRAY[...]``."""
+    items, kind = unified(given, "ARRAY")
+    if kind.category == "array":
+        raise multidimensional()
+    if kind.is_float:
+        items = [converted(each, kind) for each in items]
+    elif kind == BPCHAR:
+        items = [
+            replace(x, shown=padded(y).node) if y.type.length else x
+            for x, y in zip(items, given, strict=True)
+        ]
+    return Value.of(kind.array, "array", items)
 
 
 def of_rows(query: Query) -> Value:

@@ -23,8 +23,10 @@ from crescando.sql.postgres.types import (
     TIMESTAMP,
     TIMESTAMPTZ,
     UNKNOWN,
+    Type,
 )
 from crescando.sql.postgres.values import Value, converted, required, scalar
+from crescando.sql.routines import JSON_LIST
 from crescando.sql.tree import Node, function
 
 _CLOCKS = {
@@ -89,16 +91,18 @@ class Calls(Expressions, ABC):
         arguments = self.listed(node.expressions)
         pairs = list(zip(arguments, entry.arguments, strict=False))
         if not entry.n_required <= len(arguments) <= len(entry.arguments) or not all(
-            x.type.category in (kind.category, "string", "unknown") or kind == TEXT for x, kind in pairs
+            x.type.category in (kind.category, "string", "unknown") or kind in (TEXT, UNKNOWN)
+            for x, kind in pairs
         ):
             raise functions.missing(name, arguments)
         self.has_effects |= entry.is_volatile
         # In CASE, an error must wait until its branch is taken.
         is_late = self.has_effects or entry.reads_schemas or (nodes and self.n_cases)
         if is_late or any(
-            x.key not in ("string", "literal") or y.is_alias for x, (_, y) in zip(nodes, pairs, strict=True)
+            x.key not in ("string", "literal") or y.is_alias or y == UNKNOWN
+            for x, (_, y) in zip(nodes, pairs, strict=True)
         ):
-            bound = [scalar(converted(*pair)).node for pair in pairs]
+            bound = [_argument(*pair).node for pair in pairs]
             return Value(
                 entry.node(name, bound, entry.result, is_volatile=self.has_effects), entry.result, name
             )
@@ -131,6 +135,9 @@ class Calls(Expressions, ABC):
         def call(stored: str, converted: Sequence[Value]) -> Node:
             nonlocal is_built
             is_built = True
+            if stored == JSON_LIST and "distinct" in clauses:  # PostgreSQL finds duplicates by sorting.
+                ordered = Node("ordered", this=converted[0].node, desc=False, nulls_first=False)
+                clauses.setdefault("order", Node("order", expressions=[ordered]))
             return Node(
                 "function", node.start, this=stored, expressions=[x.node for x in converted], **clauses
             )
@@ -191,6 +198,12 @@ class Calls(Expressions, ABC):
         offset = self.expression(node.this)
         offset = converted(offset, INT8) if offset.type == UNKNOWN else scalar(offset)
         return Node("bound", -1, node.value, this=offset.bare or offset.node)
+
+
+def _argument(value: Value, kind: Type) -> Value:
+    if kind == UNKNOWN:  # It takes any value in its text form.
+        return scalar(value) if arrays.is_array(value) else values.as_element(value)
+    return scalar(converted(value, kind))
 
 
 def _missing(call: Node) -> PostgresError:

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
 from crescando.sql.postgres import arrays, literals, operators, values
-from crescando.sql.postgres.inputs.arrays import multidimensional
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.operators import predicate
 from crescando.sql.postgres.scope import FIELD, Query, Scope, check_qualifiers, position_of
@@ -136,11 +135,7 @@ class Expressions(ABC):
             case "array" if "query" in node.args:
                 return arrays.of_rows(self.query(node.args["query"].this))
             case "array":
-                items, kind = values.unified(self.listed(node.expressions), "ARRAY")
-                if kind.category == "array":
-                    raise multidimensional()
-                items = [converted(each, kind) for each in items] if kind.is_float else items
-                return Value.of(kind.array, "array", items)
+                return arrays.of_items(self.listed(node.expressions))
             case "subquery":
                 return self._scalar_query(node)
             case "exists":

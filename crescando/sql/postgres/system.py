@@ -14,24 +14,11 @@ from typing import Any, NamedTuple, TypeVar
 
 from crescando.errors import PostgresError
 from crescando.schema import ColumnDef, TableSchema
-from crescando.sql.information_schema import named, rows_of, yes
 from crescando.sql.postgres.inputs import parser
 from crescando.sql.postgres.inputs.arrays import split_array
 from crescando.sql.postgres.types import TEXT, Type
-from crescando.sql.routines import Routine, SystemSession
+from crescando.sql.routines import Routine
 from crescando.sql.tree import Node
-
-__all__ = [
-    "Array",
-    "Functions",
-    "Relation",
-    "SystemCatalog",
-    "SystemSession",
-    "named",
-    "rows_of",
-    "type_named",
-    "yes",
-]
 
 _F = TypeVar("_F", bound=Callable[..., Any])
 

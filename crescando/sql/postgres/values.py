@@ -419,6 +419,8 @@ def explicitly(value: Value, kind: Type) -> Value:
     """Convert a value as CAST does, which truncates strings."""
     if kind.category != "string" or not (length := kind.length or int(kind.name == "char")):
         return converted(value, kind)
+    if kind.name == "char" and value.type.category not in ("string", "unknown"):
+        raise unsupported(f"a cast from {value.type} to {kind}")
     cut = function("left", converted(value, kind.base).node, constant(length))
     return Value(function("rtrim", cut) if kind.name == "bpchar" else cut, kind)
 

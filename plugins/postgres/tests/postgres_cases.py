@@ -111,7 +111,7 @@ sum(i) OVER (ORDER BY i ROWS BETWEEN 1 PRECEDING AND CURRENT ROW) | first_value(
 (SELECT max(p.id) FROM part p WHERE p.i = item.id) | (SELECT count(*) AS h FROM part WHERE id < h) | id IN (SELECT i FROM part)
 ARRAY[i, h] | ARRAY[m] | ARRAY[f, r] | ARRAY[b] | ARRAY[ts] | ARRAY[tz] | ARRAY[u] | (ARRAY[tz])[1] | (ARRAY[b])[1] | (ARRAY[r])[1]
 i = ANY (ARRAY(SELECT -i FROM item)) | h > ALL (ARRAY(SELECT h FROM item WHERE h < 0)) | s ~ '_' | c ~ 'b $' | i & h | f::text | j::jsonb
-j -> 'a' | to_json(tz)::text | to_json(m)::text | to_json(f)::text | to_json(c)::text | ARRAY[c]::text | (ARRAY[c])[1] = c | coalesce(nullif(ARRAY[i], '{7}'), '{0}')
+j -> 'a' | to_json(tz)::text | to_json(m)::text | to_json(f)::text | to_json(c)::text | ARRAY[c, 'a']::text | format('%s %L %s', b, c, ARRAY[f]) | (ARRAY[c])[1] = c | coalesce(nullif(ARRAY[i], '{7}'), '{0}')
 """
 
 EQUAL_STATEMENTS = r"""
@@ -184,7 +184,7 @@ UPDATE item SET i = CASE WHEN b THEN 1 ELSE coalesce(h, 2) END, m = 5::numeric /
 INSERT INTO item (id, d, ts, tz, s, i) VALUES (10, '2024-01-31', '2024-01-31', '2024-01-31 10:00+01', 1, 1 + 1) RETURNING d, ts, tz, s, i
 WITH old AS (SELECT 1 AS id) DELETE FROM part WHERE id IN (SELECT id FROM old) RETURNING id, i, w
 CREATE TABLE x (a int REFERENCES nowhere) | CREATE TABLE x (a int AUTOINCREMENT) | CREATE TABLE x (a int) WITHOUT ROWID
-SELECT array_agg(i ORDER BY i DESC), array_agg(DISTINCT s ORDER BY s), array_agg(b) FILTER (WHERE false), bit_or(h) FROM item
+SELECT array_agg(i ORDER BY i DESC), array_agg(DISTINCT i), array_agg(DISTINCT s ORDER BY s), array_agg(b) FILTER (WHERE false), bit_or(h) FROM item
 SELECT json_agg(m ORDER BY id)::text, array_agg(d ORDER BY id), array_agg(c ORDER BY id) FROM item | SELECT array_agg(id) OVER (ORDER BY id) FROM item
 SELECT id, u.* FROM item LEFT JOIN unnest(ARRAY[i], ARRAY[s, v]) WITH ORDINALITY u(a, b) ON true ORDER BY 1, 4
 SELECT * FROM unnest(ARRAY[1]) | SELECT * FROM upper('a') WITH ORDINALITY | SELECT x FROM generate_series(5, 1, -2) WITH ORDINALITY x ORDER BY ordinality

@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from crescando.sql.dialects import POSTGRES
 from crescando.sql.postgres import oids, scope
 from crescando.sql.postgres.inputs import VECTORS
 
@@ -45,23 +46,12 @@ _ARRAYS = tuple(Type(f"_{x.name}", x.array, 0, -1, "A", x.oid) for x in _SCALARS
 TYPES = {each.name: each for each in (*_SCALARS, *_ARRAYS)}
 TYPES_BY_OID = {each.oid: each for each in TYPES.values()}
 
-_UNDERSCORED = {
-    "date",
-    "interval",
-    "json",
-    "jsonb",
-    "numeric",
-    "time",
-    "timestamp",
-    "timestamptz",
-    "uuid",
-    "void",
-}
+_UNDERSCORED = re.compile("date|interval|json|numeric|time|uuid|void")
 
 
 def io_functions(kind: Type) -> dict[str, str]:
     """Return a type's I/O functions by ``pg_type`` column. Some drivers recognize a type by their names."""
-    prefix = "array_" if kind.name[0] == "_" else kind.name + "_" * (kind.name in _UNDERSCORED)
+    prefix = "array_" if kind.name[0] == "_" else kind.name + "_" * bool(_UNDERSCORED.match(kind.name))
     suffixes = {"typinput": "in", "typoutput": "out", "typreceive": "recv", "typsend": "send"}
     return {column: prefix + suffix for column, suffix in suffixes.items()}
 
@@ -80,16 +70,7 @@ _SYNONYMS = {each.title: each.name for each in oids.TYPES.values()} | {
     "char varying": "varchar",
 }
 
-RESERVED = frozenset(
-    """all analyse analyze and any array as asc asymmetric authorization binary both case cast check collate
-    collation column concurrently constraint create cross current_catalog current_date current_role
-    current_schema current_time current_timestamp current_user default deferrable desc distinct do else end
-    except false fetch for foreign freeze from full grant group having ilike in initially inner intersect into
-    is isnull join lateral leading left like limit localtime localtimestamp natural not notnull null offset on
-    only or order outer overlaps placing primary references returning right select session_user similar some
-    symmetric table tablesample then to trailing true union unique user using variadic verbose when where
-    window with""".split()  # noqa: SIM905
-)
+RESERVED = POSTGRES.reserved | {"collation", "current_schema", "freeze", "verbose"}
 KEYWORDS = RESERVED | frozenset(
     """between bigint bit boolean char character coalesce dec decimal exists extract float greatest grouping
     inout int integer interval least national nchar none normalize nullif numeric out overlay position
@@ -115,13 +96,9 @@ def format_type(oid: int, modifier: int | None = None) -> str:
         return "???" if oid else "-"
     if kind.name[0] == "_":
         return format_type(kind.element, modifier) + "[]"
-    name = oids.TYPES[oid].title
     if modifier is None or modifier < 0:
-        return "bpchar" if kind.name == "bpchar" and modifier else name
-    if kind.name == "numeric":
-        return f"numeric({(modifier - 4) >> 16},{(modifier - 4) & 0xFFFF})"
-    if kind.name in ("varchar", "bpchar"):
-        return f"{name}({modifier - 4})"
+        return "bpchar" if kind.name == "bpchar" and modifier else oids.type_name(oid)
+    name = oids.type_name(oid, modifier)
     return name.replace(" ", f"({modifier}) ", 1) if kind.name.startswith("time") else name
 
 

@@ -170,7 +170,7 @@ def _literal(_: Session, value: str) -> str:
     return "E" * ("\\" in value) + "'" + value.replace("'", "''").replace("\\", "\\\\") + "'"
 
 
-@_function("format", "text " + "text? " * 16 + "-> text", is_strict=False)
+@_function("format", "text " + "unknown? " * 16 + "-> text", is_strict=False)
 def _format(session: Session, template: str | None, *values: str | None) -> str | None:
     remaining = list(reversed(values))
 

@@ -13,7 +13,8 @@ from typing import Any
 from crescando.schema import TableSchema
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
-from crescando.sql.postgres.system import Array, SystemSession
+from crescando.sql.postgres.system import Array
+from crescando.sql.routines import SystemSession
 from crescando_postgres.catalog import builtin
 from crescando_postgres.catalog.builtin import NAMESPACES, OWNER, OWNER_OID, PROCEDURES, quote_ident
 from crescando_postgres.catalog.relations import RELATIONS, Row

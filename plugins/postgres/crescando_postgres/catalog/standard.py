@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 
-from crescando.sql.postgres.system import named, rows_of, yes
+from crescando.sql.information_schema import named, rows_of, yes
 from crescando_postgres.catalog import spelling
 from crescando_postgres.catalog.builtin import DATABASE, NAMESPACES, OWNER, TYPES_BY_OID, format_type
 from crescando_postgres.catalog.relations import RELATIONS, Row
@@ -59,38 +59,21 @@ def _relations(snapshot: Snapshot) -> Iterator[tuple[str, Row]]:
 
 def _columns(snapshot: Snapshot) -> Iterator[tuple[str, Row]]:
     defaults = {(x["adrelid"], x["adnum"]): x["adbin"] for x in snapshot.rows["pg_attrdef"]}
-    for attribute in snapshot.rows["pg_attribute"]:
-        table = snapshot.relations[attribute["attrelid"]]
-        if table["relnamespace"] != NAMESPACES["public"] or table["relkind"] not in "rv":
-            continue
+    attributes = {(x["attrelid"], x["attnum"]): x for x in snapshot.rows["pg_attribute"]}
+    for row in rows_of("columns", snapshot.schemas):
+        key = snapshot.oids[NAMESPACES["public"], row["table_name"]], row["ordinal_position"]
+        attribute = attributes[key]
         kind, modifier = TYPES_BY_OID[attribute["atttypid"]], attribute["atttypmod"]
-        row = named("table", table["relname"]) | _numeric(kind.oid, modifier)
-        row.update(
-            column_name=attribute["attname"],
-            ordinal_position=attribute["attnum"],
-            column_default=defaults.get((table["oid"], attribute["attnum"])),
-            is_nullable=yes(not attribute["attnotnull"]),
-            data_type=format_type(kind.oid),
-            udt_catalog=DATABASE,
-            udt_schema="pg_catalog",
-            udt_name=kind.name,
-            dtd_identifier=str(attribute["attnum"]),
-            is_self_referencing="NO",
-            is_identity=yes(attribute["attidentity"]),
-            identity_cycle="NO",
-            is_generated="NEVER",
-            is_updatable=yes(table["relkind"] == "r"),
-        )
+        row.update(_numeric(kind.oid, modifier), data_type=format_type(kind.oid), udt_name=kind.name)
+        row.update(column_default=defaults.get(key), is_nullable=yes(not attribute["attnotnull"]))
+        row.update(dtd_identifier=str(key[1]), is_self_referencing="NO", identity_cycle="NO")
         if kind.category == "S":
             row["character_maximum_length"] = modifier - 4 if modifier >= 0 else None
             row["character_octet_length"] = 4 * (modifier - 4) if modifier >= 0 else 1 << 30
-        elif kind.category == "D":
-            row["datetime_precision"] = 0 if kind.name == "date" else 6 if modifier < 0 else modifier
         if attribute["attidentity"]:
-            sequence = snapshot.sequences[table["oid"], attribute["attname"]]
-            row["identity_generation"] = "ALWAYS" if attribute["attidentity"] == "a" else "BY DEFAULT"
-            row.update(identity_start=str(sequence["seqstart"]), identity_maximum=str(sequence["seqmax"]))
-            row.update(
-                identity_increment=str(sequence["seqincrement"]), identity_minimum=str(sequence["seqmin"])
-            )
+            sequence = snapshot.sequences[key[0], row["column_name"]]
+            row.update(identity_maximum=str(sequence["seqmax"]), identity_minimum=str(sequence["seqmin"]))
+        else:  # The store reports a serial column as an identity.
+            row.update(is_identity="NO", identity_generation=None, identity_start=None)
+            row["identity_increment"] = None
         yield "columns", row

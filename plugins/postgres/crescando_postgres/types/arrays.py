@@ -1,8 +1,7 @@
-"""The text output and the binary form of one-dimensional arrays."""
+"""The binary form of one-dimensional arrays."""
 
 from __future__ import annotations
 
-import re
 import struct
 from collections.abc import Sequence
 
@@ -11,7 +10,6 @@ from crescando.sql.postgres.inputs.arrays import ELEMENTS_MAX, multidimensional,
 from crescando.sql.postgres.inputs.invalid import bad_binary
 from crescando_postgres.errors import PgError
 
-_NEEDS_QUOTES = re.compile(rb'[\s"\\{},]|\A(?:null)?\Z', re.IGNORECASE)
 _INT = struct.Struct(">i")
 
 
@@ -41,19 +39,6 @@ def unpack_array(data: bytes, oid: int, element: int) -> list[bytes | None]:
     if count < 0 or at != len(data):
         raise bad_binary(oid)
     return elements
-
-
-def array_text(elements: Sequence[bytes | None]) -> bytes:
-    """Return the text form of an array."""
-    return b"{" + b",".join(map(_element_text, elements)) + b"}"
-
-
-def _element_text(element: bytes | None) -> bytes:
-    if element is None:
-        return b"NULL"
-    if _NEEDS_QUOTES.search(element):
-        return b'"' + element.replace(b"\\", b"\\\\").replace(b'"', b'\\"') + b'"'
-    return element
 
 
 def pack_array(elements: Sequence[bytes | None], element: int, first: int = 1) -> bytes:

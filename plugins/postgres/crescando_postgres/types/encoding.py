@@ -19,6 +19,7 @@ from crescando.sql.postgres.inputs import DESCRIBED, parser, strings
 from crescando.sql.postgres.inputs.arrays import split_array
 from crescando.sql.postgres.inputs.invalid import out_of_range
 from crescando.sql.postgres.inputs.numbers import parse_numeric, to_float4, with_scale
+from crescando.sql.postgres.system import Array
 from crescando_postgres.errors import PgError
 from crescando_postgres.types import arrays, datetimes, numbers
 
@@ -128,7 +129,9 @@ def _array_encoder(oid: int, typmod: int, is_binary: bool) -> Encoder:
         elements = [None if each is None else encode_element(each) for each in value]
         if is_binary:
             return arrays.pack_array(elements, element, first=0 if oid in _VECTORS else 1)
-        return b" ".join(filter(None, elements)) if oid in _VECTORS else arrays.array_text(elements)
+        if oid in _VECTORS:
+            return b" ".join(filter(None, elements))
+        return str(Array(None if each is None else each.decode() for each in elements)).encode()
 
     return encode
 
@@ -140,18 +143,6 @@ def _uuid(value: Any) -> bytes:
 def _jsonb(value: Any) -> bytes:
     # Other interfaces store a document as it was written.
     return strings.parse_json(_string(value), oids.JSONB).encode()
-
-
-def _interval_text(value: dt.timedelta) -> bytes:
-    sign, size = "-" if value < dt.timedelta() else "", abs(value)
-    days = f"{sign}{size.days} day{'' if size.days == 1 and not sign else 's'}" if size.days else ""
-    clock = datetimes.timestamp_text(datetimes.EPOCH + size % dt.timedelta(days=1))[11:]
-    return (days if days and clock == "00:00:00" else f"{days} {sign}{clock}".lstrip()).encode()
-
-
-def _pack_interval(value: dt.timedelta) -> bytes:
-    sign, size = -1 if value < dt.timedelta() else 1, abs(value)
-    return struct.pack(">qii", sign * (size.seconds * 1_000_000 + size.microseconds), sign * size.days, 0)
 
 
 _SAME_IN_BINARY = (
@@ -187,7 +178,6 @@ _FORMS: dict[int, tuple[Encoder, Encoder]] = {
         lambda value: datetimes.timestamp_text(_parsed(value, oids.TIMESTAMPTZ)).encode() + b"+00",
         lambda value: datetimes.pack_timestamp(_parsed(value, oids.TIMESTAMPTZ)),
     ),
-    oids.INTERVAL: (_interval_text, _pack_interval),
     oids.UUID: (lambda value: strings.uuid_text(_uuid(value)).encode(), _uuid),
     oids.JSONB: (_jsonb, lambda value: b"\1" + _jsonb(value)),
 }
