@@ -254,6 +254,11 @@ def test_a_long_result_is_encoded_like_a_short_one(db, binary):
     assert (many[:9], len(many)) == (few, 500)
 
 
+def test_execute_passes_an_array(db):
+    db.execute("PREPARE methods(name[]) AS SELECT oid FROM pg_am WHERE amname = ANY ($1)")
+    assert rows(db, "EXECUTE methods('{heap,none}')") == [(2,)]
+
+
 def test_a_query_sees_only_its_own_session(db, loaded):
     text = (
         "SELECT current_user, setting, has_table_privilege(name, 'insert') FROM pg_settings WHERE name = $1"

@@ -13,6 +13,7 @@ from crescando.sql.bound import Source
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.parser.control import Control
+from crescando.sql.postgres.inputs import parser
 from crescando.sql.printer import quoted_name
 from crescando_postgres import catalog, messages
 from crescando_postgres.errors import PgError, concurrent_ddl, from_exception, within
@@ -359,7 +360,12 @@ class Executor:
         if command.arguments:
             pairs = zip(command.arguments, plan.parameter_oids, strict=True)
             casts = ", ".join(f"CAST(({argument}) AS {oids.type_name(oid)})" for argument, oid in pairs)
-            [parameters] = (await self.query(f"SELECT {casts}", is_last)).rows
+            [row] = (await self.query(f"SELECT {casts}", is_last)).rows
+            # A result has an array in its text form, but a parameter as a list.
+            parameters = [
+                parser(oid)(x) if x and oid in oids.ELEMENTS else x
+                for x, oid in zip(row, plan.parameter_oids, strict=True)
+            ]
         return await self.run(plan, tuple(parameters), is_last)
 
     async def statement(self, name: str) -> Plan:
