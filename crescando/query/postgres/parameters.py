@@ -90,7 +90,7 @@ def _array(items: list[tuple[int, Any]]) -> tuple[int, list[Any]]:
     if len(kinds) > 1:
         raise PostgresError("42804", "a list parameter has values of different types; convert them to one")
     element = kinds.pop() if kinds else 0
-    return element and oids.TYPES[element].array, [value for _, value in items]
+    return element and oids.TYPES[element].array_oid, [value for _, value in items]
 
 
 def _parsed(value: Any, oid: int) -> Any:
