@@ -210,6 +210,15 @@ def test_create_table_as_keeps_string_types(dialect, limits):
     assert [each.max_length for each in columns] == limits
 
 
+def test_a_copy_does_not_enforce_a_length_that_was_only_declared():
+    with crescando.open() as store, store.subsession(dialect="postgres") as postgres:
+        store.sql("CREATE TABLE t (a varchar(2))")
+        store.sql("INSERT INTO t VALUES ('abcd')")
+        store.sql("CREATE VIEW v AS SELECT a FROM t")
+        postgres.sql("CREATE TABLE u AS SELECT * FROM v")
+        assert store.sql("SELECT * FROM u").rows() == [("abcd",)]
+
+
 def check_migrated(store):
     assert {name: rows(store, name) for name in lengths.ROWS} == lengths.ROWS
     saved, logged = store.table("saved").schema, store.table("logged").schema

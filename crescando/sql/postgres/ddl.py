@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from crescando.errors import PostgresError
+from crescando.schema import sources_of
 from crescando.sql.postgres.alter import bind_alteration
 from crescando.sql.postgres.elements import bind_element, stored
 from crescando.sql.postgres.literals import unsupported
@@ -91,11 +92,17 @@ def _bind_copy(node: Node, binder: Binder) -> None:
     if node.args["is_empty"]:
         query = selected_from(query, numbered(outputs), numbered(outputs))
         query.args["limit"] = Node("limit", expression=literal(0))
+    # The store's dialect can declare a length without enforcing it, so such values may exceed it.
+    used = list(filter(None, binder.used.values()))
+    tables = [*used, *map(binder.schemas.__getitem__, sources_of(binder.schemas, used))]
+    unenforced = {type_of(x) for table in tables if not table.view for x in table.columns if not x.max_length}
     columns = []
     for each in renamed(outputs, [each.name for each in node.expressions]):
         columns.append(Node("add column", this=identifier(each.name)))
         if each.type.stored == "text":
-            columns[-1].args["to"] = column_type_of(each.type)
+            columns[-1].args["to"] = kind = column_type_of(each.type)
+            if each.type in unenforced:
+                kind.value = replace(kind.value, max_length=0)
     node.args.update(expression=query, expressions=columns)
 
 

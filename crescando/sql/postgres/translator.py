@@ -115,7 +115,10 @@ def _lifted(shared: _Shared, sources: list[str]) -> tuple[Bound, tuple[object, .
     values = []
     for index, slot in shared.slots:
         source = sources[index]
-        node = rendered(slot, source[1:-1].replace("''", "'") if source[0] == "'" else source)
+        try:
+            node = rendered(slot, source[1:-1].replace("''", "'") if source[0] == "'" else source)
+        except PostgresError:  # Its position would be that in another statement.
+            return None
         if node.key != "literal":
             return None
         values.append(node.value)

@@ -84,7 +84,13 @@ class Literal(Struct, frozen=True, eq=False):
 def rendered(slot: Node, text: str | None = None) -> Node:
     """Return what a slot stands for, or what it would for another literal."""
     source, render = slot.value
-    node: Node = render(source.sign + (source.text if text is None else text))
+    try:
+        node: Node = render(source.sign + (source.text if text is None else text))
+    except PostgresError as error:
+        # PostgreSQL locates only the errors of a string's input function.
+        if error.sqlstate in ("22P02", "22007", "22008"):
+            error.position = slot.start + 1
+        raise
     node.start = slot.start
     return node
 

@@ -129,6 +129,14 @@ def test_names_may_include_the_database(both):
     assert _outcome(both[0], "TABLE other.public.w") == "0A000"
 
 
+def test_execute_passes_whole_character_values(both):
+    script = "PREPARE chars AS SELECT i FROM n WHERE c = $1 OR c = ANY($2) OR v = $3"
+    for each in both:
+        each.execute(script)
+        assert each.execute("EXECUTE chars('ab', '{zz}', 'zzz')").rowcount == 2
+        each.execute("DEALLOCATE chars")
+
+
 def test_a_definition_cannot_store_a_value_of_the_session(both):
     assert _outcome(both[0], "CREATE VIEW mine AS SELECT current_user") == "0A000"
 
@@ -141,11 +149,12 @@ def test_a_definition_cannot_store_a_value_of_the_session(both):
         "SELECT i, n.x FROM n",
         "SELECT count(*), i FROM n WHERE m > 1",
         "SELECT count(*), i FROM n WHERE m > 100",
+        "SELECT i FROM n WHERE m > 1 AND d = 'x'",
     ],
 )
 def test_errors_have_the_position_that_postgresql_reports(both, statement):
     def position(connection):
-        with pytest.raises(Exception, match=r"does not exist|must appear in") as caught:
+        with pytest.raises(Exception, match=r"does not exist|must appear in|invalid input") as caught:
             connection.execute(statement)
         return caught.value.diag.statement_position
 

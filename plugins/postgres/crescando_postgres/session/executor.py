@@ -39,6 +39,8 @@ ATTEMPTS_MAX = 64
 
 _WRITES = ("insert", "update", "delete")
 _SCHEMA_CHANGES = ("CREATE", "ALTER", "DROP", "SELECT")
+_UNSIZED = {oids.BPCHAR: "bpchar", oids.TYPES[oids.BPCHAR].array_oid: "bpchar[]"}
+"""The usual name of these types would mean ``char(1)``."""
 _SHOW_ALL = tuple(Field.of(name, oids.TEXT) for name in ("name", "setting", "description"))
 
 
@@ -359,7 +361,9 @@ class Executor:
         parameters: Sequence[Any] = ()
         if command.arguments:
             pairs = zip(command.arguments, plan.parameter_oids, strict=True)
-            casts = ", ".join(f"CAST(({argument}) AS {oids.type_name(oid)})" for argument, oid in pairs)
+            casts = ", ".join(
+                f"CAST(({x}) AS {_UNSIZED.get(oid) or oids.type_name(oid)})" for x, oid in pairs
+            )
             [row] = (await self.query(f"SELECT {casts}", is_last)).rows
             # A result has an array in its text form, but a parameter as a list.
             parameters = [
