@@ -37,7 +37,7 @@ def test_filters_and_columns_reach_the_store(spark, server, jdbc, monkeypatch):
 
     def record(session, text, *arguments, **options):
         handle = sql_nowait(session, text, *arguments, **options)
-        if "trips" in text:
+        if "trips" in getattr(text, "text", text):
             handles.append(handle)
         return handle
 

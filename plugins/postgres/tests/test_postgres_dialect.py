@@ -296,11 +296,12 @@ def test_a_printed_query_is_parsed_as_the_bound_tree(ours, server):
     for text in cases.EQUAL:
         try:
             translated = Translator().translate(text, schemas)
-        except PgError:
+            sql = printed(tree := parsed_from(translated.source).tree) if translated.kind == "query" else ""
+        except PgError:  # It is invalid, or has a routine, which no view can store.
             continue
-        if translated.kind == "query":
-            tree, n_queries = parsed_from(translated.source).tree, n_queries + 1
-            assert normal(parse(printed(tree)).tree) == normal(tree), text
+        if sql:
+            n_queries += 1
+            assert normal(parse(sql).tree) == normal(tree), text
     assert n_queries > 200
 
 
