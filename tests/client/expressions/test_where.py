@@ -290,7 +290,7 @@ HOSTILE = (
     "a.__class__ = 1",
     "a = 1) OR (1 = 1",
     "(lambda: 1)() = 1",
-    "a = 'x' || chr(39) || '; DROP TABLE t'",
+    "a = 'x' || eval(39) || '; DROP TABLE t'",
     "where(a, b, c) = 1",
 )
 
