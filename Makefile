@@ -177,6 +177,10 @@ bench-transactions: kernels ## Serializable transfers against PostgreSQL, and th
 	$(INSTALL) -e '.[bench-engine]'
 	$(BIN)/python -m benchmarks.transactions $(BENCH)
 
+bench-oltp: kernels ## pgbench and sysbench through the PostgreSQL server, against PostgreSQL
+	$(INSTALL) -e '.[bench-engine]' -e plugins/postgres
+	$(BIN)/python -m benchmarks.oltp $(BENCH)
+
 bench-constraints: kernels ## Batches of inserts with UNIQUE and FOREIGN KEY against the same without them
 	$(BIN)/python -m benchmarks.constraints $(BENCH)
 

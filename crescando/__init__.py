@@ -21,6 +21,7 @@ from crescando.client.bulk.load import Load, StagedPart
 from crescando.client.bulk.tickets import LoadOutcome, LoadTicket, PartReceipt
 from crescando.client.data.answer import Answer
 from crescando.client.data.inference import schema_from
+from crescando.client.execution.dispatcher import LockSettings
 from crescando.client.execution.handles import ReadHandle, TransactionHandle, WriteBatchHandle, WriteHandle
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.execution.sql_types import SqlHandle, SqlResult
@@ -63,6 +64,7 @@ __all__ = [
     "Load",
     "LoadOutcome",
     "LoadTicket",
+    "LockSettings",
     "PartReceipt",
     "PinTicket",
     "Pinned",

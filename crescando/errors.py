@@ -485,6 +485,18 @@ class ConflictError(OperationError):
     sqlstate = "40001"
 
 
+class DeadlockError(ConflictError):
+    """Transactions waited for each other's row locks. This one was rolled back; run it again."""
+
+    sqlstate = "40P01"
+
+
+class LockNotAvailableError(StatementError):
+    """A row lock was not granted in time, or at once with NOWAIT. The transaction can continue."""
+
+    sqlstate = "55P03"
+
+
 class ReadOnlyError(StatementError):
     """A write or DDL statement was issued in a read-only transaction. The transaction can continue."""
 

@@ -46,13 +46,13 @@ from crescando.query.describe import ParameterTypes, describe, given_types, para
 from crescando.query.description import Description
 from crescando.query.inference import infer
 from crescando.query.insert import InsertPlan
-from crescando.query.joined_writes import plan_update_or_delete
+from crescando.query.joined_writes import JoinedWrite, plan_update_or_delete
 from crescando.query.joins import JoinScheduler, SharedJoin, plan_select
 from crescando.query.literals import lift
+from crescando.query.locking import LockingQuery, plan_locking
 from crescando.query.one_position import run_at_one_position
 from crescando.query.plans import PlanContext, RequestPlan, SqlPlan
 from crescando.query.running import PlannedFor, StatementHandle, StatementRun, verified
-from crescando.query.select import plan_query
 from crescando.query.writes import WritePlan
 from crescando.schema import DataType, TableSchema
 from crescando.sql.bound import Bound, Source, parsed_from
@@ -84,7 +84,7 @@ def plan_statement(context: PlanContext) -> SqlPlan:
     if tree.key in DEFINITIONS:
         return plan_ddl(context)
     if context.parsed.locks and tree.key not in ("insert", "update", "delete"):
-        return _LockingQuery(context, plan_query(context, tree))
+        return plan_locking(context, tree)
     if tree.key in ("insert", "update", "delete"):
         return (InsertPlan if tree.key == "insert" else plan_update_or_delete)(context, tree)
     if tree.key not in ("select", "union", "intersect", "except", "subquery", "values"):
@@ -92,23 +92,17 @@ def plan_statement(context: PlanContext) -> SqlPlan:
     return plan_select(context)
 
 
-class _LockingQuery(SqlPlan):
-    """A query with FOR UPDATE or FOR SHARE. In place of a lock, a transaction validates it at every level."""
+def _validating(plan: SqlPlan, dispatcher: Dispatcher) -> AbstractContextManager[None]:
+    """Have a transaction validate the queries on which a write depends.
 
-    def __init__(self, context: PlanContext, query: SqlPlan) -> None:
-        super().__init__(context)
-        self.query = query.guard_names()
-
-    def run(self, run: StatementRun, params: Params) -> Any:
-        with _writing(run.dispatcher):
-            return self.query.run(run, params)
-
-    def explain(self, run: StatementRun, params: Params) -> list[str]:
-        return self.query.explain(run, params)
-
-
-def _writing(dispatcher: Dispatcher) -> AbstractContextManager[None]:
-    return dispatcher.writing() if isinstance(dispatcher, TransactionDispatcher) else nullcontext()
+    With row locks, READ COMMITTED does so only for a join, which computes values before it locks rows.
+    """
+    if not (plan.is_write and isinstance(dispatcher, TransactionDispatcher)):
+        return nullcontext()
+    is_exempt = (
+        dispatcher.mode.locks and dispatcher.mode.is_read_committed and not dispatcher.mode.is_read_only
+    )
+    return nullcontext() if is_exempt and not isinstance(plan, JoinedWrite) else dispatcher.writing()
 
 
 class _PlanLines(Answer, frozen=True, eq=False, gc=False):
@@ -378,11 +372,14 @@ class Executor:
                 awaited.add_done_callback(lambda _: resume_after(advance()))
 
         if (awaited := advance()) is None or transaction.is_commit_sent:
-            self._commits.add(done)
-            done.add_done_callback(self._commits.discard)
-            resume_after(awaited)
             run = StatementRun(self._dispatcher, 0.0)
             run.track(transaction)
+            # A commit that waits for its round has no place in the session's order yet.
+            pending = self._queued if transaction.mode.locks else {}
+            pending[done] = run
+            self._commits.add(done)
+            done.add_done_callback(lambda _: (self._commits.discard(done), pending.pop(done)))
+            resume_after(awaited)
             return StatementHandle(run, done)
 
         def rest() -> Steps[None]:
@@ -493,7 +490,7 @@ class Executor:
                 shared = plan_statement(
                     PlanContext(self._dispatcher.home, parsed_from(lifted[0]), catalog, is_exact)
                 ).guard_names()
-                inner = shared.query if isinstance(shared, _LockingQuery) else shared
+                inner = shared.query if isinstance(shared, LockingQuery) else shared
                 if isinstance(shared, SharedJoin) or (isinstance(inner, RequestPlan) and inner.is_immediate):
                     entry.plan = shared
             entry.is_planned = True
@@ -560,8 +557,8 @@ class Executor:
         if run.is_ddl and run.planned_for:
             verified(run.catalog(), run.planned_for)
         subqueries = plan.subplans()
-        with _writing(run.dispatcher) if plan.is_write else nullcontext():
-            if len(subqueries) > 1:
+        with _validating(plan, run.dispatcher):
+            if len(subqueries) > 1 and not any(isinstance(each, LockingQuery) for each in subqueries):
                 return run_at_one_position(plan, subqueries, run, params)
             return plan.run(run, params)
 
@@ -603,7 +600,13 @@ class Executor:
         handle = dispatcher.track(StatementHandle(run, future))
         pending[future] = run
         future.add_done_callback(pending.pop)
-        pool.submit(future, partial(action, run))
+        commits = [each for each in self._commits.copy() if each in self._queued]
+
+        def work() -> Any:
+            wait(commits)
+            return action(run)
+
+        pool.submit(future, work if commits else partial(action, run))
         return handle
 
 

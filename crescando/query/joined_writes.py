@@ -46,6 +46,7 @@ from crescando.protocol.requests import Request
 from crescando.query.analytic import FUNCTIONS
 from crescando.query.analytic.extracts import KEYS_MAX
 from crescando.query.correlation import outer_column
+from crescando.query.locking import refuse_waiting_options
 from crescando.query.plans import Binding, ParamValues, PlanContext, SqlPlan, indented
 from crescando.query.running import StatementRun
 from crescando.query.select import plan_query
@@ -212,6 +213,7 @@ class JoinedWrite(WritePlan):
         scope = WriteScope(context, table, Subqueries(None))
         self.schema, self._kind = scope.schema, Kind(node.key)
         self._check(scope, node)
+        refuse_waiting_options(context, node)
         constants: dict[str, Expr] = {}
         self._selected: list[tuple[tuple[str, ...], Node]] = []
         for names, value in scope.set_list(node) if self._kind is Kind.UPDATE else ():

@@ -23,7 +23,7 @@ from crescando.client.data.answer import Answer
 from crescando.client.data.columns import take
 from crescando.client.execution.clauses import BoundTerms, RowEvaluator, sort_and_slice
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
-from crescando.client.execution.handles import ReadHandle
+from crescando.client.execution.handles import ReadHandle, StepsHandle
 from crescando.client.execution.merge import Finish, Resent, count_row_answer, merged_groups, rows_answer
 from crescando.client.expressions.expression import (
     Call,
@@ -39,6 +39,7 @@ from crescando.client.expressions.expression import (
     resolve,
 )
 from crescando.client.expressions.parameters import placeholders
+from crescando.client.futures.waiting import Steps
 from crescando.engine.expressions.values import from_column, sort_keys
 from crescando.engine.statement.shape import Column, Kind
 from crescando.errors import PredicateError, TableChangedError
@@ -608,12 +609,19 @@ class _ConstantQuery(SqlPlan):
 
     def submit(self, dispatcher: Dispatcher, params: Params) -> StatementHandle:
         dispatcher.check_usable()
-        values, done = self.values(params), Future[Answer]()
+        values, done = self.values(params), Future[Any]()
         row = RowEvaluator([""], ONE_ROW, "SELECT", values).where(self._where)
         columns = self._groups.apply(
             values, *row_bounds(self._bounds, values), [*map(row.compute, self._aggregates)]
         )
-        done.set_result(Answer.of(Position(0), self._groups.names, columns))
+        answer = Answer.of(Position(0), self._groups.names, columns)
+        flight = dispatcher.begin_query()
+
+        def steps() -> Steps[Answer]:
+            yield from flight.outcome_steps() if flight else ()
+            return answer
+
+        done.set_result(StepsHandle(dispatcher.home, steps, "the statement") if flight else answer)
         return StatementHandle(StatementRun(dispatcher, 0.0), done)
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:

@@ -42,6 +42,7 @@ from crescando.errors import (
 )
 from crescando.protocol.requests import Request, WriteOutcome
 from crescando.query.correlation import outer_column
+from crescando.query.locking import plan_locking
 from crescando.query.plans import (
     ParamValues,
     PlanContext,
@@ -52,7 +53,6 @@ from crescando.query.plans import (
 )
 from crescando.query.quantified import LeftOperand, quantified
 from crescando.query.running import StatementRun
-from crescando.query.select import plan_query
 from crescando.query.translate import COMPARISONS, TableScope, is_constant_query
 from crescando.schema import DataType, TableSchema
 from crescando.sql.tree import Node, literal
@@ -161,7 +161,7 @@ class WriteScope(TableScope):
             added["with_"] = common
         if is_exists and node.key == "select" and not node.args.get("limit"):
             added["limit"] = Node("limit", expression=literal(1))
-        self._subqueries.plans[key] = plan_query(self._context, node.copy(**added))
+        self._subqueries.plans[key] = plan_locking(self._context, node.copy(**added))
         return Placeholder(key)
 
     def set_list(self, owner: Node) -> list[tuple[tuple[str, ...], Node]]:

@@ -37,7 +37,7 @@ from crescando.client.bulk.tickets import (
 from crescando.client.data.answer import Answer
 from crescando.client.data.inference import schema_from
 from crescando.client.execution.backend import Backend
-from crescando.client.execution.dispatcher import Catalog, Dispatcher
+from crescando.client.execution.dispatcher import Catalog, Dispatcher, LockSettings
 from crescando.client.execution.handles import ControlHandle, WriteBatchHandle, WriteHandle
 from crescando.client.execution.sql_types import SqlHandle, SqlResult
 from crescando.client.execution.subsessions import ReadOnlyDispatcher, SubsessionDispatcher, refuse_change
@@ -168,6 +168,11 @@ class Session:
             self._dispatcher.check_usable()
             self._subsessions.add(opened)
         return opened
+
+    @property
+    def locking(self) -> LockSettings:
+        """The settings of this session's row locks, which can be changed in place."""
+        return self._dispatcher.locking
 
     # SQL.
     def sql(self, text: str, params: Params = (), *, timeout_s: float | None = None) -> SqlResult:
@@ -502,6 +507,7 @@ class Session:
         timeout_s: float | None = None,
         isolation: str | None = None,
         read_only: bool = False,
+        locks: bool = False,
     ) -> T:
         """Call ``function(tx)`` in a serializable transaction, commit it, and return the function's value.
 
@@ -515,7 +521,7 @@ class Session:
             Reads and writes through a `SerializableTransaction`.
         timeout_s : float, optional
             Seconds for all attempts together. Defaults to the session's timeout.
-        isolation, read_only
+        isolation, read_only, locks
             As for `begin`. Without them, a function that has only read is retried on a snapshot.
 
         Raises
@@ -549,7 +555,7 @@ class Session:
 
         self._dispatcher.check_usable()
         seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
-        return retrying(self._dispatcher, call, seconds, Mode.of(isolation, read_only), replans=True)
+        return retrying(self._dispatcher, call, seconds, Mode.of(isolation, read_only, locks), replans=True)
 
     async def run_transaction_async(
         self,
@@ -558,6 +564,7 @@ class Session:
         timeout_s: float | None = None,
         isolation: str | None = None,
         read_only: bool = False,
+        locks: bool = False,
     ) -> T:
         """Like `run_transaction`, for an ``async`` function that awaits its statements' handles."""
         self._dispatcher.check_usable()
@@ -569,10 +576,15 @@ class Session:
                 raise StatementError("the function is not asynchronous; use run_transaction(function)")
             return value
 
-        return await retrying_async(self._dispatcher, call, seconds, Mode.of(isolation, read_only))
+        return await retrying_async(self._dispatcher, call, seconds, Mode.of(isolation, read_only, locks))
 
     def begin(
-        self, *, timeout_s: float | None = None, isolation: str | None = None, read_only: bool = False
+        self,
+        *,
+        timeout_s: float | None = None,
+        isolation: str | None = None,
+        read_only: bool = False,
+        locks: bool = False,
     ) -> SerializableTransaction:
         """Begin a transaction that the caller commits, and retries after `ConflictError`.
 
@@ -585,10 +597,15 @@ class Session:
             By default, the transaction is serializable and each statement reads the latest state.
         read_only : bool
             Whether to refuse writes. Unless the level is read committed, the transaction reads one snapshot.
+        locks : bool
+            Whether writes and ``FOR UPDATE`` take row locks, and so wait for the other such transactions
+            of this session and its subsessions. The default level is then read committed.
         """
         self._dispatcher.check_usable()
         seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
-        dispatcher = TransactionDispatcher(self._dispatcher, seconds, None, Mode.of(isolation, read_only))
+        dispatcher = TransactionDispatcher(
+            self._dispatcher, seconds, None, Mode.of(isolation, read_only, locks)
+        )
         return SerializableTransaction(dispatcher, self.table, self._dialect)
 
     def write_batch(self) -> WriteBatch:

@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any
+from enum import IntEnum
+from typing import Any, NamedTuple
 
 from crescando.errors import NotSupportedError, SqlError
 
@@ -30,6 +31,23 @@ OPERATOR_KEYS = {symbol: key for key, symbol in BINARY.items()}
 
 NODES_MAX = 1_000_000
 """Nodes in a copy. Only a builder that repeats operands can exceed the number of tokens."""
+
+
+class LockStrength(IntEnum):
+    """The row locks of PostgreSQL. Two conflict if their sum is at least `UPDATE`."""
+
+    KEY_SHARE = 0
+    SHARE = 1
+    NO_KEY_UPDATE = 2
+    UPDATE = 3
+
+
+class RowLock(NamedTuple):
+    """A locking clause, which is the `value` of its query. `wait` is empty, "nowait" or "skip locked"."""
+
+    strength: LockStrength
+    wait: str
+    tables: tuple[str, ...]
 
 
 class Node:
@@ -254,7 +272,7 @@ class Parsed:
     """The positions or names of the parameters."""
     is_explain: bool = False
     locks: bool = False
-    """Whether it has FOR UPDATE or FOR SHARE, which are not part of the tree."""
+    """Whether it has a `RowLock` at any depth."""
     source: Any = None
     """The `Bound` statement that has built the tree, if `text` is not in the store's dialect."""
 

@@ -4,5 +4,6 @@ A transaction records its reads and buffers its writes; the commit validates the
 writes at one log position. See ``docs/internals/transactions.md``.
 
 Reading order: mode, dispatcher, overlay, layout, results, sender, reads, limits, commit,
-read_point, savepoints, retry; then guarded, infallible, update_guards and blind_updates.
+read_point, savepoints, retry; then guarded, infallible, update_guards and blind_updates; for row locks,
+locks, rounds and locking_overlay.
 """

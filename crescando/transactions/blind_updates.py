@@ -59,7 +59,7 @@ class BlindUpdates:
                 continue
             reads, layout = overlay.reads, overlay.layout
             matches = Guard(layout, request.shape.where, request.parameters, request.ranges, 1)
-            reads.completed = [each for each in reads.completed if list(each.keys) != [key]]
+            overlay.forget_lookup(key)
             for guard in (matches, UpdateGuard(layout, request).guard):
                 reads.completed.append(
                     RecordedRead(request, guard.check(), (), (), digest=-guard.n_rows & WORD)

@@ -12,6 +12,7 @@ from itertools import chain
 
 from crescando.client.binder.sizes import bytes_of_all
 from crescando.client.execution.together import are_consecutive
+from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
 from crescando.engine.expressions.row_hash import WORD
 from crescando.errors import (
@@ -29,6 +30,7 @@ from crescando.transactions.layout import FEW
 from crescando.transactions.overlay import Overlay
 from crescando.transactions.reads import TRIES, RecordedRead, digest_of
 from crescando.transactions.sender import Sender
+from crescando.types import Position
 
 STEP_BYTES = 256
 """What each check or write counts towards the size limit, in addition to its statement and constants."""
@@ -78,21 +80,31 @@ def commit(
 ) -> Steps[int]:
     """Submit the commit and return its position. Without writes, it only validates."""
     reads = yield from _reads_to_check(sender, overlays)
-    steps = [*(read.check for read in reads), *(writes or [overlays[0].layout.noop_write()])]
-    _check_size(steps, sender.home.backend.request_bytes_max)
+    writes = writes or [overlays[0].layout.noop_write()]
+    (pending,) = sender.send([commit_request(reads, writes, sender.home.backend.request_bytes_max)])
+    on_sent()
+    yield pending
+    return position_of(pending)
+
+
+def commit_request(reads: Sequence[RecordedRead], writes: Sequence[Request], bytes_max: int) -> Request:
+    """Return the commit that applies some writes if the reads are still valid."""
+    steps = [*(read.check for read in reads), *writes]
+    _check_size(steps, bytes_max)
     ranges = tuple([each.ranges for each in steps])
-    request = Request(
-        steps[len(reads)].shape,
+    return Request(
+        writes[0].shape,
         (),
         merged(chain.from_iterable(ranges)),
         steps=tuple([BatchStep(each.shape, each.parameters, each.schema) for each in steps]),
         entry=encode_certificate(CommitCertificate(sum(read.digest or 0 for read in reads) & WORD, ranges)),
     )
-    (pending,) = sender.send([request])
-    on_sent()
-    yield pending
+
+
+def position_of(commit: Pending) -> Position:
+    """Return the position of a completed commit, or raise its error."""
     try:
-        outcome: WriteOutcome = pending.result()
+        outcome: WriteOutcome = commit.result()
     except CountUnknownError as error:
         # An ordinary write has taken effect once it is in the log, but a commit may have been aborted.
         raise OperationError(f"it is unknown whether the transaction committed: {error}") from None

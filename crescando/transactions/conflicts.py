@@ -22,6 +22,7 @@ from crescando.engine.statement.shape import Kind, Row
 from crescando.engine.write_results import Count
 from crescando.protocol.requests import Request
 from crescando.schema import ColumnDef
+from crescando.sql.tree import LockStrength
 from crescando.transactions.layout import TableLayout, Values, excluding, projector
 from crescando.transactions.overlay import KeyedOverlay, Overlay
 from crescando.transactions.probes import probe_of
@@ -93,6 +94,7 @@ def _without_conflicts(overlay: Overlay, writes: Sequence[Request], keys: _Keys)
         at: probe_of(overlay, names) for at, names in enumerate(keys) if names != layout.schema.primary_key
     }
     for at, probe in probes.items():
+        yield from overlay.lock(keys[at], wanted[at], LockStrength.NO_KEY_UPDATE)
         probe.start(wanted[at])
     taken: set[tuple[int, Values]] = set()
     for at, values in enumerate(wanted):
@@ -112,6 +114,7 @@ def _without_conflicts(overlay: Overlay, writes: Sequence[Request], keys: _Keys)
 def _existing(overlay: Overlay, keys: Sequence[Values]) -> Steps[dict[Values, Values]]:
     rows = {}
     if isinstance(overlay, KeyedOverlay):
+        yield from overlay.claim(keys)
         for key in keys:
             if (row := (yield from overlay.current(key))) is not None:
                 rows[key] = row

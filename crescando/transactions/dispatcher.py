@@ -7,10 +7,11 @@ never evaluates a row for a transaction.
 
 from __future__ import annotations
 
+import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from itertools import chain
 from typing import Any, TypeVar
@@ -33,6 +34,7 @@ from crescando.engine.write_results import Count
 from crescando.errors import (
     ConflictError,
     DeadlineError,
+    LockNotAvailableError,
     ReadCancelledError,
     ReadFailedError,
     ReadLostError,
@@ -49,15 +51,19 @@ from crescando.errors import (
 from crescando.protocol.commits import unwritable
 from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
+from crescando.sql.tree import RowLock
 from crescando.transactions.blind_updates import BlindUpdates
 from crescando.transactions.commit import commit, leave_snapshot, validate_read_only
 from crescando.transactions.conflicts import depends_on_rows, write_resolving
 from crescando.transactions.enforcement import Enforcement, Write
-from crescando.transactions.layout import layout_of
+from crescando.transactions.layout import Values, layout_of
+from crescando.transactions.locking_overlay import LockingOverlay
+from crescando.transactions.locks import Locker, LockTable
 from crescando.transactions.mode import DEFAULT_MODE, Mode
 from crescando.transactions.overlay import KeyedOverlay, KeylessOverlay, Mark, Overlay
 from crescando.transactions.read_point import ReadPoint, Repeats
 from crescando.transactions.reads import ReadSet
+from crescando.transactions.rounds import Effects, Lookup, Rounds
 from crescando.transactions.savepoints import Savepoints
 from crescando.transactions.sender import Sender
 
@@ -151,6 +157,8 @@ class TransactionDispatcher(Dispatcher):
     would read one continues as if it had named no level.
     """
 
+    _locker: Locker | None = None
+
     def __init__(
         self,
         home: Dispatcher,
@@ -171,14 +179,25 @@ class TransactionDispatcher(Dispatcher):
         self._fatal: Exception | None = None
         """The error that has aborted the transaction; every later statement raises it."""
         self._is_ended = self._is_commit_sent = self._has_begun = self.has_written = False
+        if home.locking.is_default and not mode.locks:
+            mode = replace(mode, locks=True)
         self.mode, self._needs_snapshot = mode, mode.reads_snapshot
+        self._locker = Locker(LockTable.of(home), home.locking) if mode.locks else None
+        self._effects: Effects | None = None
+        self._is_rolled_back = False
         self._read_point = ReadPoint(self._sender, self._overlays.values())
-        self._savepoints = Savepoints(self._overlays.values(), self._worker_handles, self._failed)
+        self._savepoints = Savepoints(
+            self._overlays.values(), self._worker_handles, self._failed, self._locker
+        )
         self._n_writing = 0
         self._blind = BlindUpdates()
         self._enforcement: Enforcement | None = None
         self._generation_in_progress: Generation | None = None
         self._claims: Claims | None = None
+
+    def __del__(self) -> None:
+        if self._locker is not None and not self._home.is_forked:
+            self._locker.abandon()
 
     @property
     def home(self) -> Dispatcher:
@@ -210,6 +229,8 @@ class TransactionDispatcher(Dispatcher):
         self._home.check_usable()
         if self._is_ended:
             raise StatementError("the transaction has ended; begin another one", sqlstate="25P01")
+        if (locker := self._locker) is not None:
+            locker.active_s, self._fatal = time.monotonic(), self._fatal or locker.error
         if self._fatal is not None:
             raise self._fatal
         if self._remaining_s is not None:
@@ -281,6 +302,17 @@ class TransactionDispatcher(Dispatcher):
         self._has_begun = True
         return True
 
+    def begin_query(self) -> _StatementFlight | None:
+        """See `Dispatcher.begin_query`. With locks, as in PostgreSQL, any first query takes the snapshot."""
+        return self._enqueue(_no_steps(), False) if self._needs_snapshot and self.mode.locks else None
+
+    def _enqueue(self, steps: Steps[list[Any]], is_write: bool) -> _StatementFlight:
+        with self.lock:
+            steps = self._statement(steps, self._begin_statement(is_write)[1])
+            self._queue.append(statement := _QueuedStatement(steps, is_write))
+        self.advance()
+        return _StatementFlight(self, statement, 0)
+
     def fetch_tables(self, fetch: Any) -> Any:
         """Read a query's tables through this transaction."""
         return fetch.by_reads(self)
@@ -345,12 +377,75 @@ class TransactionDispatcher(Dispatcher):
         if self._needs_snapshot:
             yield from self._sender.take_snapshot()
             self._needs_snapshot = False
-        outcomes = yield from steps
+        outcomes = yield from steps if self._locker is None else self._locking(self._locker, steps)
         if any(each.log for each in self._overlays.values()):
             self._read_point.close()
         elif not (self._sender.snapshot or self.mode.is_read_committed or self._n_writing):
             yield from self._read_point.advance(repeats)
         return outcomes
+
+    def _locking(self, locker: Locker, steps: Steps[V]) -> Steps[V]:
+        """Run a statement, which keeps its locks only if it succeeds."""
+        mark, has_failed, home = locker.begin(), True, self._home
+        try:
+            if home.backend is not home.unordered.backend:
+                yield home.order.barrier()  # Rounds bypass the session's undecided writes.
+            outcomes = yield from steps
+            has_failed = False
+        except Exception:
+            locker.revert(mark)
+            raise
+        finally:
+            locker.end()
+            for each in self._overlays.values():
+                each.end_statement(has_failed=has_failed)
+        return outcomes
+
+    def count_locked(self, table: TableSchema) -> int:
+        """Return an upper bound on the number of a table's rows that other transactions have locked."""
+        return self._locker.count_others(table.id) if self._locker else 0
+
+    def lock_rows(
+        self, rows: Sequence[Sequence[tuple[TableSchema, Values]]], lock: RowLock, n_wanted: int | None
+    ) -> _StatementFlight:
+        """Queue the locking of the first `n_wanted` rows of a query; the result is their indexes.
+
+        Each row consists of keys. With SKIP LOCKED, those that another transaction has locked do not count.
+        """
+        self.check_usable()
+        self._check_writable()
+        return self._enqueue(self._lock_rows(rows, lock, n_wanted), False)
+
+    def _lock_rows(
+        self, rows: Sequence[Sequence[tuple[TableSchema, Values]]], lock: RowLock, n_wanted: int | None
+    ) -> Steps[list[Any]]:
+        locker, chosen, keys = self._locker, list[int](), dict[Overlay, list[Values]]()
+        assert locker is not None
+        self._blind.clear()
+        for at, row in enumerate(rows):
+            if len(chosen) == n_wanted:
+                break
+            mark, parts = locker.mark(), [(self._overlay_of(schema), key) for schema, key in row]
+            for overlay, key in parts if lock.wait else ():
+                (name,) = overlay.layout.lock_names(overlay.layout.schema.primary_key, [key])
+                if not locker.try_acquire(name, lock.strength):
+                    if lock.wait == "nowait":
+                        table = overlay.layout.schema.name
+                        raise LockNotAvailableError(f'could not obtain lock on row in relation "{table}"')
+                    locker.revert(mark)
+                    break
+            else:
+                chosen.append(at)
+                for overlay, key in parts:
+                    keys.setdefault(overlay, []).append(key)
+        try:
+            for overlay, listed in keys.items():
+                yield from overlay.lock_rows(listed, lock.strength)
+                overlay.is_used = True
+        except (SchemaChanged, RefusedError) as error:
+            yield from self._raise_change(error, keys)
+            raise
+        return [chosen]
 
     def _check_schema(self, request: Request) -> None:
         """Raise `SchemaChanged` if the snapshot has another version of a request's table."""
@@ -462,8 +557,13 @@ class TransactionDispatcher(Dispatcher):
             if overlay is not None and overlay.is_used:
                 self._fatal = _schema_conflict([overlay.layout.schema], {schema.name: schema})
                 raise self._fatal
-            kind = KeyedOverlay if schema.primary_key else KeylessOverlay
-            overlay = self._overlays[schema.name] = kind(layout_of(self, schema), ReadSet(self._sender))
+            layout, locker = layout_of(self, schema), self._locker
+            if locker is not None and schema.primary_key and self.mode.is_read_committed:
+                overlay = LockingOverlay(layout, self._sender, locker, Rounds.of(self._home))
+            else:
+                kind = KeyedOverlay if schema.primary_key else KeylessOverlay
+                overlay = kind(layout, ReadSet(self._sender), locker)
+            self._overlays[schema.name] = overlay
         return overlay
 
     def _execute(
@@ -500,7 +600,11 @@ class TransactionDispatcher(Dispatcher):
         """Raise `SchemaChanged` if the first statement on a table is outdated, although it reads no row."""
         overlay = self._overlays.get(schema.name)
         if self._sender.snapshot is None and not (overlay and overlay.is_used):
-            yield from ReadSet.run_unrecorded(self._sender, [layout_of(self, schema).read_nothing()])
+            layout = layout_of(self, schema)
+            if self.mode.locks:
+                yield from Rounds.of(self._home).look_up(Lookup.of(layout, (0,), (0,)), ())
+            else:
+                yield from ReadSet.run_unrecorded(self._sender, [layout.read_nothing()])
 
     def _run(
         self,
@@ -613,7 +717,8 @@ class TransactionDispatcher(Dispatcher):
         Unlike `send`, this raises `SchemaChanged` instead of rebinding.
         """
         self.has_written = True
-        return (yield from self._run(None, parts, sources, True))
+        steps = self._run(None, parts, sources, True)
+        return (yield from steps if self._locker is None else self._locking(self._locker, steps))
 
     def truncate(self, tables: Sequence[TableSchema]) -> _StatementFlight:
         """Queue one statement that empties tables, which must include all that reference one of them.
@@ -622,12 +727,8 @@ class TransactionDispatcher(Dispatcher):
         """
         self.check_usable()
         self._check_writable()
-        with self.lock:
-            self.has_written = True
-            steps = self._statement(self._truncate(tables), self._begin_statement(True)[1])
-            self._queue.append(statement := _QueuedStatement(steps, True))
-        self.advance()
-        return _StatementFlight(self, statement, 0)
+        self.has_written = True
+        return self._enqueue(self._truncate(tables), True)
 
     def _truncate(self, tables: Sequence[TableSchema]) -> Steps[list[Any]]:
         self._blind.clear()
@@ -638,7 +739,7 @@ class TransactionDispatcher(Dispatcher):
                 self._check_schema(delete)
                 overlay = self._overlay_of(schema)
                 marks[overlay] = overlay.mark()
-                yield from overlay.write([delete], False)
+                yield from overlay.truncate(delete)
         except Exception as error:
             for overlay, mark in marks.items():
                 overlay.revert(mark)
@@ -668,6 +769,7 @@ class TransactionDispatcher(Dispatcher):
                     self._failed.append(statement)
                 except Exception as error:  # noqa: BLE001  # The waiter receives it.
                     statement.error = self._fatal = self._translated(error)
+                    self._release_locks()
                 except BaseException:
                     self._fatal = RefusedError(
                         "a statement of the transaction was interrupted; roll it back", sqlstate="25P02"
@@ -695,6 +797,17 @@ class TransactionDispatcher(Dispatcher):
             self._fatal = error
             self._sender.cancel()
             self._read_point.close()
+            self._release_locks()
+
+    def _release_locks(self) -> None:
+        """Release the locks, after withdrawing a commit that would otherwise be sent without them."""
+        if self._locker is not None:
+            self._withdraw_commit()
+            self._locker.close()
+
+    def _withdraw_commit(self) -> None:
+        if (effects := self._effects) is not None and not effects.done.done():
+            Rounds.of(self._home).withdraw(effects)
 
     # Commit and rollback.
 
@@ -702,6 +815,7 @@ class TransactionDispatcher(Dispatcher):
         """Make a commit in progress fail unless it has been sent; any thread may call this."""
         # Unlike `rollback`, this keeps the snapshot, from which the commit may still compute its checks.
         self._sender.stop()
+        self._withdraw_commit()
 
     def _drain(self) -> Steps[None]:
         while (awaited := self.advance()) is not None:
@@ -712,6 +826,8 @@ class TransactionDispatcher(Dispatcher):
     def commit_steps(self) -> Steps[int | None]:
         """Commit, and return the log position if anything was written."""
         self.check_usable()
+        if self._locker is not None:
+            self._locker.begin()
         try:
             for handle in self._worker_handles:
                 if not handle._is_read:
@@ -748,14 +864,14 @@ class TransactionDispatcher(Dispatcher):
     def _finish(self, *, has_writes: bool) -> Steps[int | None]:
         overlays = list(self._overlays.values())
         try:
+            if has_writes and (effects := self._shared(overlays)) is not None:
+                return (yield from self._commit(overlays, self._commit_shared(overlays, effects)))
             writes = [request for each in overlays for request in each.writes()] if has_writes else []
             if not writes and (self.mode.is_read_committed or self._read_point.is_found):
                 return None
             if not writes and (yield from validate_read_only(self._sender, overlays)):
                 return None
-            if writes:
-                self._blind.relax_checks()
-            return (yield from self._commit(overlays, writes))
+            return (yield from self._commit(overlays if writes else [], self._commit_alone(overlays, writes)))
         except (SchemaChanged, RefusedError) as error:
             self._is_commit_sent = False
             yield (refreshed := self.backend.refresh_catalog())
@@ -767,14 +883,45 @@ class TransactionDispatcher(Dispatcher):
         except (ReadLostError, ReadCancelledError) as error:
             raise self._translated(error) from None
 
-    def _commit(self, overlays: list[Overlay], writes: list[Request]) -> Steps[int]:
+    def _shared(self, overlays: list[Overlay]) -> Effects | None:
+        """Return the commit as a part of a round, if it can be one."""
+        # The caller of an all-or-nothing write cancels what it waits for, which must be its own request.
+        if not (self.mode.locks and self.mode.is_read_committed) or self._home is self._home.unordered:
+            return None
+        effects = Effects()
+        return effects if any(x.log for x in overlays) and all(x.share(effects) for x in overlays) else None
+
+    def _commit_shared(self, overlays: list[Overlay], effects: Effects) -> Steps[int]:
+        self._sender.check_running()
+        self._effects, self._is_commit_sent = effects, True
+        Rounds.of(self._home).commit(effects)
+        yield effects.done
+        if (position := effects.done.result()) is None:
+            self._is_commit_sent = False
+            if self._is_rolled_back:
+                raise ReadCancelledError("the transaction was cancelled and had no effect")
+            return (yield from self._commit_alone(overlays, [x for each in overlays for x in each.writes()]))
+        assert self._locker is not None
+        if self._locker.has_waiters:
+            locking = (each for each in overlays if isinstance(each, LockingOverlay))
+            self._locker.close({name: row for each in locking for name, row in each.committed_rows().items()})
+        return position
+
+    def _commit_alone(self, overlays: list[Overlay], writes: list[Request]) -> Steps[int]:
+        if writes:
+            self._blind.relax_checks()
+        for each in overlays:
+            each.record_checks()
+        return commit(self._sender, overlays, writes, self._mark_sent)
+
+    def _commit(self, overlays: list[Overlay], steps: Steps[int]) -> Steps[int]:
         """Commit, and move the identity counters past the supplied keys if that succeeds."""
-        supplying = [each for each in overlays if writes and each.supplied_keys]
+        supplying = [each for each in overlays if each.supplied_keys]
         keys = [key for each in supplying for key in keys_by_id(each.layout.schema, each.supplied_keys)]
         claims = self._claims = Claims(self.backend, keys)
         try:
             yield from claims.take_steps()
-            position = yield from commit(self._sender, overlays, writes, self._mark_sent)
+            position = yield from steps
         except Exception as error:
             yield from claims.settle(is_stored=self._is_commit_sent and may_have_applied(error))
             raise
@@ -794,11 +941,12 @@ class TransactionDispatcher(Dispatcher):
 
     def rollback(self) -> None:
         """Discard the transaction, unless its commit has been sent."""
-        self._is_ended = True
+        self._is_ended = self._is_rolled_back = True
         if self._queue:
             self._fatal = self._fatal or RefusedError("the transaction was rolled back")
         if not self._home.is_forked:
             self._sender.close()
+            self._release_locks()
             self._read_point.close()
             for handle in self._worker_handles:
                 handle.cancel()
@@ -807,6 +955,11 @@ class TransactionDispatcher(Dispatcher):
                 self._generation_in_progress.settle()
             if self._claims is not None:
                 self._claims.settle(is_stored=self._is_commit_sent)
+
+
+def _no_steps() -> Steps[list[Any]]:
+    yield from ()
+    return [None]
 
 
 def _has_identities(parts: list[list[Request]]) -> bool:

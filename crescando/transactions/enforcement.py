@@ -23,6 +23,7 @@ from crescando.engine.write_results import Count
 from crescando.errors import RowsRejectedError, TransactionTooLargeError
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.schema import TableSchema
+from crescando.sql.tree import LockStrength
 from crescando.transactions.layout import FEW, TableLayout, Values, projector
 from crescando.transactions.overlay import Mark, Overlay, RowChange
 from crescando.transactions.probes import probe_of
@@ -140,6 +141,7 @@ class Enforcement:
         self, parent: Overlay, table: str, key: ForeignKey, moved: Mapping[Values, Values | None]
     ) -> Steps[list[RowChange]]:
         """Apply a key's actions to the rows that reference values which have `moved`; see `_moved`."""
+        yield from parent.lock(key.references, moved, LockStrength.UPDATE)
         child, layout = self._table(table), self._table(table).layout
         if key not in layout.schema.constraints:
             raise SchemaChanged
@@ -187,6 +189,10 @@ class Enforcement:
             for each in schema.enforced:
                 if isinstance(each, Unique):
                     unique.append((overlay, each, _new_values(overlay, each.columns, changes)))
+                    if overlay.locker is not None:
+                        vacated = _moved(overlay, each.columns, changes)
+                        yield from overlay.lock(each.columns, vacated, LockStrength.UPDATE)
+                        yield from overlay.lock(each.columns, unique[-1][2], LockStrength.NO_KEY_UPDATE)
                 elif isinstance(each, ForeignKey):
                     new = dict.fromkeys(_new_values(overlay, each.columns, changes), True)
                     linked.setdefault((schema.name, each), {}).update(new)
@@ -217,6 +223,7 @@ class Enforcement:
                 raise SchemaChanged
             probe = probe_of(parent, key.references)
             missing = probe.without_local(missing)
+            yield from parent.lock(key.references, missing, LockStrength.KEY_SHARE)
             # A unique value that this statement has removed cannot be in another stored row.
             found = yield from probe.counts([each for each in missing if values[each] or key.is_deferred])
             missing = [each for each in missing if each not in found]

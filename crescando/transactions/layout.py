@@ -7,7 +7,7 @@ values, as the engine stores them: for example, a date is a number of days.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from itertools import chain, product, repeat
 from operator import itemgetter
 from typing import Any
@@ -72,6 +72,11 @@ class TableLayout:
         self._last_named: tuple[Request | None, Any] = None, None
         self._resolver = RangeResolver(schema, self._by_key.where)
         self._shapes: dict[Hashable, Shape] = {}
+        self.lookups: dict[Hashable, Any] = {}
+        """The instances of `rounds.Lookup`."""
+        self._lock_columns: dict[
+            tuple[str, ...], tuple[tuple[int, ...], Callable[[Values], Values] | None]
+        ] = {}
         self.checks = [BoundCheck(each, schema) for each in schema.enforced if isinstance(each, Check)]
 
     def shape(self, kind: Kind, where: Term | None = None, **clauses: Any) -> Shape:
@@ -107,6 +112,17 @@ class TableLayout:
     def key_of(self, row: Values) -> Values:
         """Return a row's primary key."""
         return hashable(map(row.__getitem__, self.key_indices))
+
+    def lock_names(
+        self, columns: Sequence[str], values: Iterable[Values]
+    ) -> list[tuple[int, tuple[int, ...], Values]]:
+        """Return the `locks.Name` of some values. A foreign key may list the columns in any order."""
+        if (found := self._lock_columns.get(columns := tuple(columns))) is None:
+            ids = [self.ids[index] for index in self.indices_of(columns)]
+            order = itemgetter(*map(ids.index, sorted(ids))) if ids != sorted(ids) else None
+            found = self._lock_columns[columns] = tuple(sorted(ids)), order
+        table, (ordered, order) = self.schema.id, found
+        return [(table, ordered, order(each) if order else each) for each in values]
 
     def named_keys(self, request: Request) -> tuple[list[Values] | None, Term | None]:
         """Return the primary keys that a request names, and the rest of its predicate.
@@ -173,6 +189,10 @@ class TableLayout:
         exact = condition("in", hashed, Parameter(len(lists) + 1, DataType.INT64, True))
         return conjunction((*_tests("in", refs), exact)), (*lists, seed, tuple(hashes))
 
+    def equal(self, indices: Sequence[int]) -> Term | None:
+        """Return the predicate that compares some columns with as many parameters."""
+        return conjunction(_tests("=", [self.refs[index] for index in indices]))
+
     def read_key(self, key: Values) -> Request:
         """Return a request that reads one row by key."""
         return Request(self._by_key, key, self._resolver.ranges_of(key), schema=self.schema)
@@ -201,8 +221,17 @@ class TableLayout:
         """Return a request that inserts or upserts complete rows."""
         schema, columns = self.schema, Row.join([Row(self.types, row) for row in rows])
         positions = place_rows(schema, schema.column_names, columns)
-        shape, sent = self.shape(kind, columns=self.ids), with_positions(schema, columns, positions)
+        shape, sent = (
+            self.shared_shape(kind, None, columns=self.ids),
+            with_positions(schema, columns, positions),
+        )
         return Request(shape, sent, ranges_of_positions(positions), schema=schema)
+
+    def replace(self, rows: Mapping[Values, Values | None], seed: int) -> list[Request]:
+        """Return the requests that give keys these rows, where None deletes one."""
+        deleted, kept = [key for key, row in rows.items() if row is None], list(filter(None, rows.values()))
+        writes = [self.delete(*self.key_predicate(deleted, seed))] if deleted else []
+        return writes + ([self.write(Kind.UPSERT, kept)] if kept else [])
 
     def delete(self, where: Term | None, parameters: Values) -> Request:
         """Return a request that deletes the matching rows."""
@@ -210,7 +239,7 @@ class TableLayout:
         # If only clients can compute ring positions, as with a partitioner plug-in, a write goes to all
         # ranges.
         ranges = (FULL_RING,) if carries_positions(schema) else key_ranges(schema, where, parameters)
-        return Request(self.shape(Kind.DELETE, where), parameters, ranges, schema=schema)
+        return Request(self.shared_shape(Kind.DELETE, where), parameters, ranges, schema=schema)
 
 
 def layout_of(dispatcher: Dispatcher, schema: TableSchema) -> TableLayout:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Literal
 
 from crescando.errors import StatementError
@@ -23,10 +23,17 @@ class Mode:
 
     level: Level | None = None
     is_read_only: bool = False
+    locks: bool = False
 
     @staticmethod
-    def of(isolation: str | None, read_only: bool) -> Mode:
-        """Validate a user's arguments."""
+    def of(isolation: str | None, read_only: bool, locks: bool = False) -> Mode:
+        """Validate a user's arguments. With `locks`, the default level is PostgreSQL's."""
+        if not isinstance(locks, bool):
+            raise StatementError(f"locks must be True or False, not {locks!r}")
+        if locks:
+            return replace(
+                Mode.of("read committed" if isolation is None else isolation, read_only), locks=True
+            )
         if isolation is None and read_only is False:
             return DEFAULT_MODE
         level = _LEVELS.get(isolation.lower().replace("_", " ")) if isinstance(isolation, str) else None
@@ -44,7 +51,8 @@ class Mode:
 
         DEFERRABLE needs no option: it asks for a snapshot that cannot conflict, as every read-only one is.
         """
-        return Mode.of(isolation or self.level, self.is_read_only if read_only is None else read_only)
+        mode = Mode.of(isolation or self.level, self.is_read_only if read_only is None else read_only)
+        return replace(mode, locks=self.locks)
 
     @property
     def is_read_committed(self) -> bool:

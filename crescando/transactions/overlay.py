@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from itertools import chain, count, groupby
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from msgspec.msgpack import encode
 from msgspec.structs import replace
@@ -29,11 +29,16 @@ from crescando.engine.write_results import Count, Rejection
 from crescando.errors import ConflictError, TransactionTooLargeError
 from crescando.protocol.commits import CONFLICT_MESSAGE
 from crescando.protocol.requests import MultiPartRead, ReadOutcome, Request
+from crescando.sql.tree import LockStrength
 from crescando.transactions.layout import FEW, Predicate, TableLayout, Values, excluding, projector
+from crescando.transactions.locks import Locker
 from crescando.transactions.reads import ReadSet, RecordedRead
 from crescando.transactions.results import columns_of, outcome_of, outputs_of, physical_rows
 from crescando.transactions.sender import Sender
 from crescando.types import FULL_RING
+
+if TYPE_CHECKING:
+    from crescando.transactions.rounds import Effects
 
 CHANGED_MAX = 1 << 20
 """Maximum number of rows that one update or delete may fetch into the client."""
@@ -73,8 +78,8 @@ class Overlay:
 
     n_fetches = 0
 
-    def __init__(self, layout: TableLayout, reads: ReadSet) -> None:
-        self.layout, self.reads = layout, reads
+    def __init__(self, layout: TableLayout, reads: ReadSet, locker: Locker | None = None) -> None:
+        self.layout, self.reads, self.locker = layout, reads, locker
         self.log: list[Request] = []
         self.is_used = self.has_all_rows = False
         self._rows: dict[Any, Values | None] = {}
@@ -119,6 +124,40 @@ class Overlay:
     def prefetch(self, requests: Sequence[Request]) -> None:
         """Start the reads of a statement that do not depend on earlier statements."""
 
+    def lock(self, columns: Sequence[str], values: Iterable[Values], strength: LockStrength) -> Steps[None]:
+        """Lock values of a unique key, if the transaction takes locks."""
+        if self.locker is not None:
+            for name in self.layout.lock_names(columns, values):
+                yield from self.locker.acquire(name, strength)
+
+    def lock_rows(self, keys: Sequence[Values], strength: LockStrength) -> Steps[None]:
+        """Lock rows until the end of the transaction."""
+        return Overlay.lock(self, self.layout.schema.primary_key, sorted(keys), strength)
+
+    def claim(self, keys: Iterable[Values]) -> Steps[None]:
+        """Prepare for `KeyedOverlay.current` on the keys of an insert."""
+        yield from ()
+
+    def _lock_changes(self, n_undo: int) -> Steps[None]:
+        """Lock the rows that a write has changed. If their holder commits, this transaction conflicts."""
+        for key, _ in self._undo[n_undo:] if self.locker and self.layout.key_indices else ():
+            strength = LockStrength.UPDATE if self._rows[key] is None else LockStrength.NO_KEY_UPDATE
+            yield from self.lock_rows([key], strength)
+
+    def end_statement(self, *, has_failed: bool) -> None:
+        """Called after each statement of a transaction that takes locks."""
+
+    def share(self, effects: Effects) -> bool:
+        """Add the table's part of the commit to `effects`; return False if it cannot join a round."""
+        return False
+
+    def record_checks(self) -> None:
+        """Complete `reads` for a commit that the transaction sends itself."""
+
+    def probe(self, names: tuple[str, ...]) -> Any:
+        """Return a `probes.Probe` of some columns, if the overlay has its own kind."""
+        return None
+
     def fetch(self, where: Term | None, parameters: Values) -> Steps[LocalRows]:
         """Return the current rows that a predicate may match."""
         raise NotImplementedError
@@ -150,7 +189,7 @@ class Overlay:
         self, where: Term | None, parameters: Values, skipped: list[Predicate]
     ) -> Steps[list[Values]]:
         request = self.layout.read(where, parameters)
-        outcome = yield from self.reads.run(_exclude(request, skipped), is_cached=True)
+        outcome = yield from self.reads.run(exclude(request, skipped), is_cached=True)
         if sum(map(len, outcome.pages)) > CHANGED_MAX:
             raise TransactionTooLargeError(
                 f"a statement in a transaction can change at most {CHANGED_MAX:,} rows of table "
@@ -175,7 +214,7 @@ class Overlay:
         if not self.log:
             return (yield from self.reads.run(request))
         skipped, local = self._split_local()
-        stored = yield from self.reads.run(_exclude(request, skipped))
+        stored = yield from self.reads.run(exclude(request, skipped))
         return self._combine(request, request.shape.where, local, stored)
 
     def read_unrecorded(self, sender: Sender, parts: Iterable[Sequence[Request]]) -> Steps[list[ReadOutcome]]:
@@ -205,7 +244,7 @@ class Overlay:
             cached += [read for read in overlay.reads.completed if read.is_cached]
         parts = {overlay: overlay._split_local() for overlay in written if not overlay.has_all_rows}
         requests = [
-            (overlay.reads, _exclude(request, parts[overlay][0]) if overlay.log else request)
+            (overlay.reads, exclude(request, parts[overlay][0]) if overlay.log else request)
             for overlay, request in reads
             if overlay in parts or not overlay.log
         ]
@@ -255,10 +294,16 @@ class Overlay:
                     else self._update_or_delete(each)
                 )
                 counts.append((yield from steps))
+            if self.locker is not None:
+                yield from self._lock_changes(mark[1])
         except Exception:
             self.revert(mark)
             raise
         return counts
+
+    def truncate(self, delete: Request) -> Steps[list[Count]]:
+        """Delete all rows, including any that others insert before the commit."""
+        return self.write([delete], False)
 
     def _set(self, key: Any, row: Values | None) -> None:
         self._undo.append((key, self._rows.get(key, _ABSENT)))
@@ -364,8 +409,8 @@ class KeyedOverlay(Overlay):
     `_base` caches rows as they were read from the store, and `_rows` holds the transaction's changes.
     """
 
-    def __init__(self, layout: TableLayout, reads: ReadSet) -> None:
-        super().__init__(layout, reads)
+    def __init__(self, layout: TableLayout, reads: ReadSet, locker: Locker | None = None) -> None:
+        super().__init__(layout, reads, locker)
         self._base: dict[Values, Values | None] = {}
         self._lookups: dict[Values, RecordedRead] = {}
         self._insert_rows: dict[int, list[tuple[Values, Values]]] = {}
@@ -410,6 +455,10 @@ class KeyedOverlay(Overlay):
     def has_read(self, key: Values) -> bool:
         """Return whether a statement has fetched the row with this key, or has found that there is none."""
         return key in self._base
+
+    def forget_lookup(self, key: Values) -> None:
+        """Keep the commit from validating the row that `has_read` refers to."""
+        self.reads.completed = [each for each in self.reads.completed if list(each.keys) != [key]]
 
     def current(self, key: Values) -> Steps[Values | None]:
         """Return the row with a key that `prefetch` has seen, if it exists."""
@@ -504,13 +553,11 @@ class KeyedOverlay(Overlay):
 
     def writes(self) -> list[Request]:
         """Return the logged writes if they are few, and otherwise their net effect."""
-        log = _coalesced(self.log)
+        log = coalesced(self.log)
         if len(log) <= FEW:
             return log
-        deleted = [key for key, row in self._rows.items() if row is None and self._base[key] is not None]
-        rows = [row for row in self._rows.values() if row is not None]
-        net = [self.layout.delete(*self._key_predicate(deleted))] if deleted else []
-        return net + ([self.layout.write(Kind.UPSERT, rows)] if rows else [])
+        net = {key: row for key, row in self._rows.items() if row is not None or self._base[key] is not None}
+        return self.layout.replace(net, self.reads.seed())
 
     def compact_reads(self) -> Steps[None]:
         """Replace many lookups by one read, which must find the same rows."""
@@ -531,8 +578,8 @@ class KeylessOverlay(Overlay):
     fetched them.
     """
 
-    def __init__(self, layout: TableLayout, reads: ReadSet) -> None:
-        super().__init__(layout, reads)
+    def __init__(self, layout: TableLayout, reads: ReadSet, locker: Locker | None = None) -> None:
+        super().__init__(layout, reads, locker)
         self._fetched: list[Predicate] = []
         self._numbers = count()
 
@@ -555,7 +602,7 @@ class KeylessOverlay(Overlay):
 
     def unfetched(self, request: Request) -> Request:
         """See `Overlay.unfetched`."""
-        return _exclude(request, self._fetched)
+        return exclude(request, self._fetched)
 
     def fetch(self, where: Term | None, parameters: Values) -> Steps[LocalRows]:
         """See `Overlay.fetch`."""
@@ -579,9 +626,16 @@ class KeylessOverlay(Overlay):
             request.shape, [((), None, row) for row in self.layout.inserted_rows(request)]
         )
 
+    def share(self, effects: Effects) -> bool:
+        """See `Overlay.share`. Only inserts depend on no read."""
+        if self.reads.completed or sum(map(rows_of, self.log)) > FEW:
+            return False
+        effects.inserts.append((self.layout, self.log))
+        return True
+
     def writes(self) -> list[Request]:
         """Return the logged writes; without a key, their net effect cannot be expressed."""
-        return _coalesced(self.log)
+        return coalesced(self.log)
 
 
 def _reads_several(request: Request, keys: Sequence[Values]) -> bool:
@@ -593,14 +647,15 @@ def _are_same(first: object, second: object) -> bool:
     return encode(first) == encode(second)
 
 
-def _exclude(request: Request, skipped: list[Predicate]) -> Request:
+def exclude(request: Request, skipped: list[Predicate]) -> Request:
+    """Restrict a read to the rows that match none of `skipped`."""
     if not skipped:
         return request
     where, parameters = excluding(request, skipped)
     return replace(request, shape=replace(request.shape, where=where), parameters=parameters)
 
 
-def _coalesced(log: list[Request]) -> list[Request]:
+def coalesced(log: list[Request]) -> list[Request]:
     """Merge consecutive inserts of the same columns, and drop RETURNING, which the client has evaluated."""
     writes: list[Request] = []
     for (_, columns), group in groupby(log, lambda each: (each.shape.kind, each.shape.columns)):

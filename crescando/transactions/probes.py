@@ -70,6 +70,10 @@ class Probe:
             self._stored.update((each, []) for each in unknown)
             for row in rows:
                 self._stored[hashable(row[:width])].append(hashable(row[width:]))
+        return self._counted(values)
+
+    def _counted(self, values: Sequence[Values]) -> dict[Values, int]:
+        overlay = self._overlay
         local, counts = overlay.local_counts(self._indices), Counter[Values]()
         for each in values:
             stored = self._stored.get(each, ())
@@ -92,7 +96,7 @@ class Probe:
 
 def probe_of(overlay: Overlay, names: tuple[str, ...]) -> Probe:
     """Return the transaction's probe of some columns."""
-    probe: Probe | None = overlay.probes.get(names)
+    probe: Probe | None = overlay.probes.get(names) or overlay.probe(names)
     if probe is None:
         probe = overlay.probes[names] = Probe(overlay, names)
     return probe

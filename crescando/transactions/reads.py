@@ -195,7 +195,7 @@ class ReadSet:
         if cached is None:
             shape = request.shape
             # The entry keeps the shape alive, so that its id is not reused.
-            cached = shape, _check_shape(shape, shape.where, outputs_of(shape), len(request.parameters))
+            cached = shape, check_shape(shape, shape.where, outputs_of(shape), len(request.parameters))
             home.cache(key, cached)
         return Request(
             cached[1], (*request.parameters, self._sender.seed()), request.ranges, schema=request.schema
@@ -207,7 +207,7 @@ class ReadSet:
         The application can act on the error, so the commit must validate it like a result.
         """
         request = read.request
-        shape = _check_shape(request.shape, None, _columns(request), 0)
+        shape = check_shape(request.shape, None, _columns(request), 0)
         read.check = check = Request(shape, (self._sender.seed(),), (FULL_RING,), schema=request.schema)
         for _ in range(TRIES):
             first, second, third = self._sender.send([check, request, check])
@@ -261,7 +261,8 @@ def _columns(request: Request) -> list[Term]:
     return [ColumnRef(column.id, column.type) for column in request.schema.columns]
 
 
-def _check_shape(shape: Shape, where: Term | None, outputs: Sequence[Term], seed_index: int) -> Shape:
+def check_shape(shape: Shape, where: Term | None, outputs: Sequence[Term], seed_index: int) -> Shape:
+    """Return the shape that sums a hash of `outputs` over the matching rows."""
     hashed = Apply("row_hash", (Parameter(seed_index, DataType.INT64), *outputs), DataType.INT64)
     digest = Aggregate("sum", hashed, "digest")
     return Shape(shape.kind, shape.table, shape.schema_version, where, aggregates=(digest,), names=-1)

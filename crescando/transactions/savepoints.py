@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any
 
 from crescando.errors import UnknownSavepointError
+from crescando.transactions.locks import Locker
 from crescando.transactions.overlay import EMPTY, Mark, Overlay
 
 
@@ -16,6 +17,7 @@ class _Savepoint:
     name: str
     n_handles: int
     n_failed: int = 0
+    locks: int = 0
     marks: dict[Overlay, Mark] = field(default_factory=dict)
 
 
@@ -27,7 +29,10 @@ class Savepoints:
     the unread error of a write that was undone.
     """
 
-    def __init__(self, overlays: Collection[Overlay], handles: list[Any], failed: list[Any]) -> None:
+    def __init__(
+        self, overlays: Collection[Overlay], handles: list[Any], failed: list[Any], locker: Locker | None
+    ) -> None:
+        self._locker = locker
         self._overlays, self._handles, self._failed = overlays, handles, failed
         self._stack: list[_Savepoint] = []
 
@@ -48,10 +53,12 @@ class Savepoints:
         return partial(self._revert, self._stack[index])
 
     def _mark(self, savepoint: _Savepoint) -> None:
-        savepoint.n_failed = len(self._failed)
+        savepoint.n_failed, savepoint.locks = len(self._failed), self._locker.mark() if self._locker else 0
         savepoint.marks = {each: each.mark() for each in self._overlays}
 
     def _revert(self, savepoint: _Savepoint) -> None:
         del self._failed[savepoint.n_failed :]
         for each in self._overlays:
             each.revert(savepoint.marks.get(each, EMPTY))
+        if self._locker is not None:
+            self._locker.revert(savepoint.locks)

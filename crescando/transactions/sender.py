@@ -56,8 +56,7 @@ class Sender:
         """Submit operations in one batch. With `may_defer`, it may wait to share a message with the next."""
         if not requests:  # The transaction's own rows can answer a read, and a batch must not be empty.
             return []
-        if self._is_stopped:
-            raise ReadCancelledError("the transaction was cancelled and had no effect")
+        self.check_running()
         if (snapshot := self.snapshot) is not None:
             known = iter(snapshot.send([each for each in requests if _has_table(snapshot, each)]))
             pendings = [next(known) if _has_table(snapshot, x) else _no_rows(snapshot, x) for x in requests]
@@ -72,6 +71,11 @@ class Sender:
         if self._is_stopped:  # By another thread, in the meantime.
             self.cancel(pendings)
         return pendings
+
+    def check_running(self) -> None:
+        """Raise `ReadCancelledError` after `stop`."""
+        if self._is_stopped:
+            raise ReadCancelledError("the transaction was cancelled and had no effect")
 
     def cancel(self, sent: Sequence[Pending] | None = None) -> None:
         """Cancel some or all of the reads in flight, and a commit that has not been sent."""

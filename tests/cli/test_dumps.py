@@ -188,7 +188,7 @@ def test_the_output_of_pg_dump_keeps_its_meaning(tmp_path, capsys):
         psycopg.connect(server.conninfo, autocommit=True, client_encoding="UTF8") as oracle,
     ):
         oracle.execute(SHOP)
-        command = [postgres_server._programs() / "pg_dump", "--encoding=UTF8", server.conninfo]
+        command = [postgres_server.program_folder() / "pg_dump", "--encoding=UTF8", server.conninfo]
         dumps = [subprocess.check_output([*command, *x], text=True, timeout=50) for x in ([], ["--inserts"])]
         expected = [outcome(lambda x: oracle.execute(x).fetchall(), each) for each in PROBES]
     for dump in dumps:

@@ -282,7 +282,7 @@ def check_groups(shape: Shape, effect: Effect, answer: Answer) -> None:
     assert len(keys) == len(shape.group_by)
     # A sum that overflows in one group fails the whole read.
     left = [place for place, column in enumerate(columns) if isinstance(column, Column)]
-    assert bag(list(zip(*lists, strict=True))) == bag(
+    assert bag(list(zip(*lists, strict=True)) if lists else [()] * n_groups) == bag(
         [tuple(row[place] for place in left) for row in expected]
     )
     assert n_groups == len(expected)

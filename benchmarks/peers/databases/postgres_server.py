@@ -43,7 +43,7 @@ SETTINGS = {
 
 def unavailable() -> str:
     """Give "" if a server can run here, else why not."""
-    if _programs() is None:
+    if program_folder() is None:
         return "PostgreSQL's programs are not installed; apt-get install postgresql"
     if os.geteuid() == 0 and _user() is None:
         return "PostgreSQL does not run as root, and there is no user to run it as"
@@ -90,7 +90,7 @@ class PostgresServer:
 
     def _call(self, program: str, *arguments: str) -> None:
         """Run one of the server's programs to its end."""
-        programs = _programs()
+        programs = program_folder()
         assert programs is not None
         done = subprocess.run(
             [programs / program, *arguments],
@@ -108,7 +108,7 @@ class PostgresServer:
         """Start a server on a folder of data, and wait until it answers."""
         import psycopg
 
-        programs, folder = _programs(), self._group.folder
+        programs, folder = program_folder(), self._group.folder
         assert programs is not None
         settings = {**self._settings, "port": str(port)}
         options = [text for name, value in settings.items() for text in ("-c", f"{name}={value}")]
@@ -142,7 +142,7 @@ class PostgresServer:
         self._group.close()
 
 
-def _programs() -> Path | None:
+def program_folder() -> Path | None:
     """Give the folder of the server's programs; Debian keeps them off the path."""
     found = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
     if found:

@@ -137,6 +137,25 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_forks.forked)
 
 
+@dataclass(slots=True)
+class LockSettings:
+    """How the transactions of a session use row locks; see `Session.locking`.
+
+    Attributes
+    ----------
+    is_default : bool
+        Whether all its transactions take locks, and its SQL writes outside one wait for those of others.
+    timeout_s : float
+        The longest wait for one lock, after which the statement raises `LockNotAvailableError`; 0 for none.
+    idle_s : float
+        How long a transaction can be idle before it loses its locks to a waiter; 0 for no limit.
+    """
+
+    is_default: bool = False
+    timeout_s: float = 0.0
+    idle_s: float = 10.0
+
+
 class Dispatcher:
     """Submits a session's operations, and holds the state that its tables and handles share.
 
@@ -179,6 +198,11 @@ class Dispatcher:
     def shared(self) -> dict[Hashable, Any]:
         """On `root`, the objects that its subsessions share; each is added by its first user."""
         return {}
+
+    @cached_property
+    def locking(self) -> LockSettings:
+        """On `home`, the settings of the session's row locks."""
+        return LockSettings()
 
     @cached_property
     def unordered(self) -> Dispatcher:
@@ -340,6 +364,10 @@ class Dispatcher:
         """Begin a query, if it can run on `home` with the same result; the caller must `track` its handle."""
         return False
 
+    def begin_query(self) -> OperationFuture | None:
+        """Begin a query that reads no table; a transaction may return what it must wait for."""
+        return None
+
     def fetch_tables(self, fetch: Any) -> Any:
         """Run a query's `sql.analytic.extracts.ExtractFetch`: read its tables in one consistent state."""
         return fetch.at_one_position(self)
@@ -351,7 +379,11 @@ class _Unordered(Dispatcher):
     def __init__(self, session: Dispatcher) -> None:
         super().__init__(session.backend, session.timeout_s)
         self._session, self.statements, self.lock = session, session.statements, session.lock
-        self.unread, self.renewals = session.unread, session.renewals
+        self.unread, self.renewals, self.locking = session.unread, session.renewals, session.locking
+
+    @property
+    def root(self) -> Dispatcher:
+        return self._session.root
 
     @property
     def unordered(self) -> Dispatcher:

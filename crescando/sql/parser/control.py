@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Literal
 
 from crescando.errors import NotSupportedError, SqlError
@@ -34,6 +35,7 @@ _MODES = {
     "deferrable": ("transaction_deferrable", "on"),
     "not deferrable": ("transaction_deferrable", "off"),
 }
+_CACHED_LENGTH_MAX = 100
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +63,17 @@ def parse_control(text: str, dialect: Dialect = CRESCANDO) -> Control | None:
     """Parse a statement for a session of the store; return None if it does not control a transaction."""
     if not (isinstance(text, str) and _START.match(text)):
         return None
+    return (
+        _cached(text) if dialect is CRESCANDO and len(text) <= _CACHED_LENGTH_MAX else _parsed(text, dialect)
+    )
+
+
+@lru_cache(maxsize=256)
+def _cached(text: str) -> Control | None:
+    return _parsed(text, CRESCANDO)
+
+
+def _parsed(text: str, dialect: Dialect) -> Control | None:
     cursor = Cursor.of(text, dialect)
     verb = _VERBS.get(cursor.key(), "set transaction")
     try:

@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 from crescando.sql.parser.calls import Calls
-from crescando.sql.tree import WRITES, Node
+from crescando.sql.tree import WRITES, LockStrength, Node, RowLock
 
 _SIDES = ("left", "right", "full")
 _JOIN_WORDS = frozenset({"join", "inner", "cross", "natural", "outer", "anti", "semi", "asof", *_SIDES})
-_LOCKS = ("for update", "for share", "for no key update", "for key share")
+_LOCKS = ("for key share", "for share", "for no key update", "for update")
 
 
 class Queries(Calls):
@@ -31,9 +31,9 @@ class Queries(Calls):
         if (order := self.order_by()) is not None:
             args["order"] = order
         if self.key() in ("limit", "offset", "fetch", "for"):
-            self._lock()
+            self._lock(node)
             self._limits(args)
-            self._lock()
+            self._lock(node)
         return node
 
     def with_clause(self) -> Node | None:
@@ -186,15 +186,15 @@ class Queries(Calls):
                 self.expect("only")
                 args["limit"] = Node("limit", expression=count)
 
-    def _lock(self) -> None:
-        while self.accept(*_LOCKS):
-            self.locks = True
-            if self.accept("of"):
-                self.listed(self.qualified)
-            if self.is_postgres:
-                hint = "there are no row locks; a conflict fails the commit"
-                self.refuse("nowait", "skip locked", hint=hint)
-            self.accept("nowait", "skip locked")
+    def _lock(self, query: Node) -> None:
+        """Read locking clauses. Several count as one with the strongest lock on all their tables."""
+        while phrase := self.accept(*_LOCKS):
+            tables = tuple(x[-1].name for x in self.listed(self.qualified)) if self.accept("of") else ()
+            lock = RowLock(LockStrength(_LOCKS.index(phrase)), self.accept("nowait", "skip locked"), tables)
+            if other := query.value:
+                tables = tables and other.tables and (*other.tables, *tables)
+                lock = RowLock(max(lock.strength, other.strength), lock.wait or other.wait, tables)
+            query.value, self.locks = lock, True
 
     # FROM
 

@@ -61,7 +61,9 @@ class Queries(Sources):
 
         def build(outputs: Sequence[Value]) -> Node:
             tree = body.build(outputs)
-            return Node(tree.key, node.start, **tree.args, **{x: y for x, y in clauses.items() if y})
+            return Node(
+                tree.key, node.start, node.value, **tree.args, **{x: y for x, y in clauses.items() if y}
+            )
 
         outputs = [replace(each, is_required=False) if each.is_required else each for each in body.outputs]
         return replace(body, outputs=outputs, build=build)

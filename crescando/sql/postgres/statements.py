@@ -63,7 +63,7 @@ class Translated:
     derived: Sequence[Derivation] = ()
     """Compute the parameters that the tree has after those of the client."""
     is_locking: bool = False
-    """Whether it is a query with FOR UPDATE or FOR SHARE, at any depth."""
+    """Whether it has FOR UPDATE or FOR SHARE, at any depth."""
     target: str = ""
     """The table that it writes or creates."""
     reads_session: bool = False
@@ -185,7 +185,7 @@ class Statement:
                 tree, outputs = binder.write(body) if body.key in _WRITES else _returned(binder.query(body))
         except RecursionError:
             raise _too_deep() from None
-        is_explain, is_locking = self.kind == "explain", self.kind == "query" and self.reader.locks
+        is_explain, is_locking = self.kind == "explain", self.kind != "ddl" and self.reader.locks
         template = Template(self.text, tree, binder, is_explain=is_explain, is_locking=is_locking)
         if SESSION_KEY in template.keys and not system:
             raise needs_server("a type such as regclass")

@@ -32,7 +32,14 @@ from crescando.client.futures.promise import Promise, fail
 from crescando.client.futures.waiting import Steps
 from crescando.errors import ClosedError, CrescandoError, ReadCancelledError
 from crescando.protocol.requests import Request, SchemaChanged
-from crescando.transactions.atomic.write import CANCELLED, WITHOUT_EFFECT, AtomicWrite, completed, is_plain
+from crescando.transactions.atomic.write import (
+    CANCELLED,
+    WITHOUT_EFFECT,
+    AtomicWrite,
+    completed,
+    is_plain,
+    send_unless_locked,
+)
 
 _ORDERED = frozenset(
     {"add_column", "begin_load", "create_table", "drop_column", "drop_table", "follow", "pin"}
@@ -89,9 +96,14 @@ class SessionOrder:
                 return
         planned = self._planned(generation, request, pending)
         if isinstance(planned, Request):
-            self._session.backend.submit_batch((planned,), (pending,), may_defer=True)
-        else:
-            self._enqueue(planned, has_keys=planned.has_claims)
+            backend = self._session.backend
+            send = partial(backend.submit_batch, (planned,), (pending,), may_defer=True)
+            # A held write would be sent after the check for locks.
+            can_send = backend is self._backend or not self._session.locking.is_default
+            if can_send and send_unless_locked(self._session, planned, send):
+                return
+            planned = AtomicWrite(self._unordered, planned, pending, generation)
+        self._enqueue(planned, has_keys=planned.has_claims)
 
     def _planned(self, generation: Generation, request: Request, pending: Pending) -> Request | AtomicWrite:
         """Complete a write with its identity values; return its request if that only needs to be sent."""
@@ -254,6 +266,8 @@ class SessionOrder:
         pending = entry.pending
         try:
             planned = self._planned(entry.generation, entry.request, pending)
+            if isinstance(planned, Request) and self._session.locking.is_default:
+                planned = AtomicWrite(self._unordered, planned, pending, entry.generation)
             self._waiting[0] = (
                 _Held(partial(self._backend.submit_batch, (planned,), (pending,)), (pending,))
                 if isinstance(planned, Request)
@@ -274,7 +288,7 @@ class SessionOrder:
         if write.has_claims:
             self._claiming = write
         try:
-            self._backend.submit_batch((request,), (sent,), may_defer=write.is_plain)
+            write.send(request, sent, may_defer=write.is_plain)
         except ClosedError as error:
             sent.fail(error)
         write.pending.number = sent.number

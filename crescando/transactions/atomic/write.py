@@ -31,6 +31,7 @@ from crescando.client.execution.generation import Generation
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
+from crescando.constraints import Check, Unique
 from crescando.engine.statement.shape import Kind
 from crescando.errors import (
     ConflictError,
@@ -51,6 +52,7 @@ from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.guarded import Guard, guarded_write
 from crescando.transactions.infallible import is_all_or_nothing, may_reject
 from crescando.transactions.layout import layout_of
+from crescando.transactions.locks import LockTable
 from crescando.transactions.mode import Mode
 from crescando.transactions.retry import BACKOFF_MAX_S, BACKOFF_S
 from crescando.transactions.update_guards import UpdateGuard, satisfies_checks
@@ -81,6 +83,27 @@ def is_plain(dispatcher: Dispatcher, request: Request) -> bool:
     if not is_atomic:
         return True
     return (request.is_atomic or not request.steps) and is_all_or_nothing(dispatcher, request)
+
+
+class _RowsLockedError(ConflictError):
+    """A write was not sent, because it may have to wait for row locks."""
+
+
+def send_unless_locked(session: Dispatcher, request: Request, send: Callable[[], None]) -> bool:
+    """Call `send`, unless the session observes row locks and a table that a write involves has some."""
+    if not session.locking.is_default:
+        send()
+        return True
+    schemas = [
+        each for each in (request.schema, *(step.schema for step in request.steps)) if each is not None
+    ]
+    tables, catalog = [each.id for each in schemas], session.catalog()
+    for schema in schemas:
+        names = [
+            x.table for x in (*schema.enforced, *schema.referenced_by) if not isinstance(x, Check | Unique)
+        ]
+        tables += [catalog[name].id for name in names if name in catalog]
+    return LockTable.of(session).unless_locked(tables, send)
 
 
 class AtomicWrite:
@@ -150,6 +173,12 @@ class AtomicWrite:
         """Return the request with which the write can begin at once, if there is one."""
         is_ready = self._direct is not None and not self.is_withdrawn
         return self._direct if is_ready and self._claims.are_reserved and self._claims.take() else None
+
+    def send(self, request: Request, sent: Pending, *, may_defer: bool = False) -> None:
+        """Send an attempt, or fail it so that the next runs as a transaction, which takes locks."""
+        submit = partial(self._dispatcher.backend.submit_batch, (request,), (sent,), may_defer=may_defer)
+        if not send_unless_locked(self._dispatcher, request, submit):
+            sent.fail(_RowsLockedError())
 
     def settle_first_attempt(self) -> list[Promise[None]]:
         """End a write whose first attempt has succeeded; return what its caller must still wait for."""
@@ -261,6 +290,8 @@ class AtomicWrite:
                 if sent is None and self.is_withdrawn:
                     raise ReadCancelledError(CANCELLED)
                 return (yield from self._attempt() if sent is None else self._outcome(sent))
+            except _RowsLockedError:
+                self._direct = self.commit = None
             except (ConflictError, ReadLostError) as error:
                 reason = str(error)
                 if reason != CONFLICT_MESSAGE or self.commit is None:
@@ -295,7 +326,7 @@ class AtomicWrite:
             return (yield from self._in_transaction(commits=True))
         yield from self._claims.take_steps()
         sent = Pending()
-        self._dispatcher.backend.submit_batch((request,), (sent,))
+        self.send(request, sent)
         self.pending.number = sent.number
         return (yield from self._outcome(sent))
 

@@ -1,8 +1,8 @@
 """Execute a few primary-key operations one at a time, without the fixed cost of a cycle.
 
-`ScanEngine` tries this first. Every operation must read, update or delete by a full primary key, or be an
-insert or upsert; otherwise the whole batch goes to a cycle. Only operations that succeed are executed here.
-At the first one that is invalid, has a row error or inserts more than a plain row, the rest of the batch is
+`ScanEngine` tries this first. Every operation must read, update or delete by a full primary key, read a list
+of keys, or be an insert or upsert; otherwise the whole batch goes to a cycle. Only operations that succeed
+run here. At the first one that is invalid, has a row error or has many rows, the rest of the batch is
 left to the cycle, which alone reports failures. An invalid write refuses its whole write batch, so the writes
 of those are validated before any is executed.
 """
@@ -26,6 +26,7 @@ from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.evaluate import conjunction, evaluate, matches
 from crescando.engine.expressions.frame import Frame
 from crescando.engine.expressions.fused import Evaluator
+from crescando.engine.expressions.values import Value, to_column
 from crescando.engine.plan import ShapePlan, make_plan
 from crescando.engine.scan.match.keys import compare_physically, split_key
 from crescando.engine.scan.read import paging
@@ -33,7 +34,17 @@ from crescando.engine.scan.write.writer import fit_to_column
 from crescando.engine.statement.operations import DataEntry
 from crescando.engine.statement.owned_ranges import WHOLE, coverage
 from crescando.engine.statement.partition import carries_positions, position_of
-from crescando.engine.statement.shape import Column, ColumnRef, Kind, Operation, Parameter, Row, Shape, Term
+from crescando.engine.statement.shape import (
+    Apply,
+    Column,
+    ColumnRef,
+    Kind,
+    Operation,
+    Parameter,
+    Row,
+    Shape,
+    Term,
+)
 from crescando.engine.storage.locator import hash_key
 from crescando.engine.storage.segment import Block, Segment
 from crescando.engine.storage.table import ScanTable
@@ -45,13 +56,16 @@ from crescando.schema import DataType, TableSchema
 from crescando.types import ProcessId
 
 OPERATIONS_MAX = 8
-"""Larger batches are cheaper in one cycle."""
+"""More operations per table are cheaper in one cycle."""
+
+ROWS_MAX, VALUES_MAX = 64, 400
+"""So are the reads of more keys, and the inserts of several rows with more values."""
 
 _STATEMENTS_MAX = 4_096
 
 _Location = tuple[Segment, int]
-_Outcome = tuple[Rows | Partials | Written, bool] | None
-"""The result and whether a stored row changed; or None, having changed no row, if a cycle is needed."""
+_Outcome = tuple[Rows | Partials | Written, int] | None
+"""The result and the number of stored rows changed; or None, having changed no row, if a cycle is needed."""
 
 
 class KeyExecutor:
@@ -59,7 +73,7 @@ class KeyExecutor:
 
     def __init__(self, evaluator: Evaluator) -> None:
         self._evaluator = evaluator
-        self._statements: dict[int, tuple[Shape, TableSchema, _KeyStatement | _RowInsert | None]] = {}
+        self._statements: dict[int, tuple[Shape, TableSchema, _Statement | None]] = {}
 
     def execute(
         self,
@@ -73,7 +87,7 @@ class KeyExecutor:
         A write to a `captured` table, whose changes a feed follows, leaves the whole batch to a cycle.
         """
         work = []
-        for each in operations if len(operations) <= OPERATIONS_MAX else ():
+        for each in operations if _are_few(operations) else ():
             if not isinstance(each, Operation):
                 return operations, 0, 0
             if each.shape.table in captured and each.shape.kind is not Kind.READ:
@@ -91,11 +105,11 @@ class KeyExecutor:
             if outcome is None:
                 break
             report(operation.sender, outcome[0])
-            table.n_changed += statement.may_orphan_strings
+            table.n_changed += statement.may_orphan_strings * max(outcome[1], 1)
             n_done, n_dirty = n_done + 1, n_dirty + outcome[1]
         return operations[n_done:], n_done, n_dirty
 
-    def _prepared(self, shape: Shape, table: ScanTable) -> _KeyStatement | _RowInsert | None:
+    def _prepared(self, shape: Shape, table: ScanTable) -> _Statement | None:
         found = self._statements.get(id(shape))
         if found is None or found[1] is not table.schema:
             if len(self._statements) >= _STATEMENTS_MAX:
@@ -103,7 +117,7 @@ class KeyExecutor:
             found = self._statements[id(shape)] = shape, table.schema, self._prepare(shape, table)
         return found[2]
 
-    def _prepare(self, shape: Shape, table: ScanTable) -> _KeyStatement | _RowInsert | None:
+    def _prepare(self, shape: Shape, table: ScanTable) -> _Statement | None:
         """Return None for shapes that need a cycle, such as those with RETURNING, grouping or LIMIT."""
         schema = table.schema
         if (
@@ -121,6 +135,8 @@ class KeyExecutor:
             return None
         if plan.is_insert:
             return _RowInsert(table, shape)
+        if shape.kind is Kind.READ and (listed := _key_list(table, shape)) is not None:
+            return _KeyList(shape, listed, self._evaluator)
         split = split_key(table, plan)
         if split is None or not all(
             compare_physically(table.types[column], parameter.type)
@@ -128,6 +144,23 @@ class KeyExecutor:
         ):
             return None
         return _KeyStatement(table, plan, *split, self._evaluator)
+
+
+def _are_few(operations: Sequence[DataEntry]) -> bool:
+    n = len(operations)
+    return n <= OPERATIONS_MAX or (
+        n <= ROWS_MAX and n <= OPERATIONS_MAX * len({x.shape.table for x in operations})
+    )
+
+
+def _key_list(table: ScanTable, shape: Shape) -> Parameter | None:
+    """Return the parameter of a predicate that is only ``key IN list``, or only a Boolean parameter."""
+    match shape.where:
+        case Parameter() as truth:
+            return truth
+        case Apply("in", (ColumnRef(column, kind), Parameter() as listed)) if (column,) == table.key_ids:
+            return listed if table.schema.primary_key and compare_physically(kind, listed.type) else None
+    return None
 
 
 def _is_valid(operation: Operation, table: ScanTable) -> bool:
@@ -186,13 +219,14 @@ class _KeyStatement:
                 return None
             location = location if is_match else None
         if self._summed:
-            return self._sum(table, operation, constants, location)
+            rows = _FoundRows(table, [location] if location else [])
+            return _sum(operation, Frame(rows, constants, None, 0, self._evaluator))
         if kind is Kind.READ:
             return self._read(table, operation, location)
         if location is not None and kind is Kind.DELETE:
             location[0].mark_deleted(np.array([location[1]]))
         return _written(
-            table, operation, -1 if location is None else location[0].range_index
+            table, operation, *([location[0].range_index] if location else [])
         ), location is not None
 
     def _range_index(self, table: ScanTable, operation: Operation) -> int:
@@ -226,22 +260,6 @@ class _KeyStatement:
         segment.put(row, values)
         return True
 
-    def _sum(
-        self, table: ScanTable, operation: Operation, constants: Constants, location: _Location | None
-    ) -> _Outcome:
-        accumulator = Accumulator("sum", DataType.INT64)
-        if location is not None:
-            segment, row = location
-            block = Block(segment, row, row + 1, table.types, table.dictionaries)
-            with np.errstate(all="ignore"):
-                value = evaluate(self._summed[0], Frame(block, constants, None, 0, self._evaluator))
-            if value.error is not None and value.error[0]:
-                return None
-            accumulator.add(np.zeros(1, np.int64), 1, value)
-        head = np.array((operation.number, operation.position, 0, 0, 1), np.int64)
-        states = (accumulator.states(),)
-        return Partials(head[:1], head[1:2], head[2:3], (operation.scope,), head[3:], (), states), False
-
     def _read(self, table: ScanTable, operation: Operation, location: _Location | None) -> _Outcome:
         if sum([table.dictionaries[column].longest for column in self._strings]) > paging.PAGE_BYTES:
             return None
@@ -250,8 +268,78 @@ class _KeyStatement:
         return Rows(head[:1], head[1:2], head[2:3], (operation.scope,), head[3:], self._names, columns), False
 
 
+class _FoundRows:
+    """The rows at some locations, as a source of columns."""
+
+    def __init__(self, table: ScanTable, locations: Sequence[_Location]) -> None:
+        self._table, self._locations, self.n_rows = table, locations, len(locations)
+
+    def column(self, column_id: int) -> Value:
+        kind = self._table.types[column_id]
+        items = [_item(segment, column_id, row) for segment, row in self._locations]
+        valid = np.array([each is not None for each in items]) if None in items else None
+        data = np.array(items if valid is None else [0 if x is None else x for x in items], PHYSICAL[kind])
+        return Value(kind, data, valid, None, self._table.dictionaries.get(column_id))
+
+
+def _sum(operation: Operation, frame: Frame) -> _Outcome:
+    accumulator, term = Accumulator("sum", DataType.INT64), operation.shape.aggregates[0].term
+    if frame.n_rows and term is not None:
+        with np.errstate(all="ignore"):
+            value = evaluate(term, frame)
+        if (value.error is not None and value.error.any()) or len(value.data) != frame.n_rows:
+            return None
+        accumulator.add(np.zeros(frame.n_rows, np.int64), 1, value)
+    head = np.array((operation.number, operation.position, 0, 0, 1), np.int64)
+    states = (accumulator.states(),)
+    return Partials(head[:1], head[1:2], head[2:3], (operation.scope,), head[3:], (), states), False
+
+
+class _KeyList:
+    """A read of the rows with some keys. A predicate that is the parameter FALSE lists none."""
+
+    may_orphan_strings = False
+
+    def __init__(self, shape: Shape, listed: Parameter, evaluator: Evaluator) -> None:
+        self._listed, self._evaluator = listed, evaluator
+        self._others = parameters_in(tuple(each.term for each in shape.aggregates if each.term is not None))
+        self._names = tuple(each.name for each in shape.projections)
+        self._outputs = [each.term.column for each in shape.projections if isinstance(each.term, ColumnRef)]
+
+    def execute(self, table: ScanTable, operation: Operation) -> _Outcome:
+        constants, index = Constants([[operation.parameters]]), self._listed.index
+        keys = operation.parameters[index] if index < len(operation.parameters) else None
+        keys = keys if self._listed.many else () if keys is False else None
+        if type(keys) is not tuple or len(keys) > ROWS_MAX or not constants.check(self._others):
+            return None
+        if (locations := self._locate(table, operation, keys)) is None:
+            return None
+        rows = _FoundRows(table, locations)
+        if operation.shape.aggregates:
+            return _sum(operation, Frame(rows, constants, None, 0, self._evaluator))
+        widths = [table.dictionaries[each].longest for each in self._outputs if each in table.dictionaries]
+        if len(keys) * (sum(widths) + 8 * len(self._outputs)) > paging.PAGE_BYTES:
+            return None
+        columns = tuple([to_column(rows.column(each)) for each in self._outputs])
+        head = np.array((operation.number, operation.position, 0, 0, rows.n_rows), np.int64)
+        return Rows(head[:1], head[1:2], head[2:3], (operation.scope,), head[3:], self._names, columns), False
+
+    def _locate(
+        self, table: ScanTable, operation: Operation, keys: tuple[Any, ...]
+    ) -> list[_Location] | None:
+        column, locations = table.key_ids[0], []
+        dictionary = table.dictionaries.get(column)
+        if not all(fits(self._listed.type, each) and fits(table.types[column], each) for each in keys):
+            return None
+        for key in dict.fromkeys(keys):
+            if _containing(operation.scope, position := position_of(table.schema, key)) >= 0:
+                code = key if dictionary is None else dictionary.find(key)
+                locations.append(_find(table, _containing(table.ranges, position), [code]))
+        return list(filter(None, locations))
+
+
 class _RowInsert:
-    """An insert or upsert of one row."""
+    """An insert or upsert of a few rows."""
 
     may_orphan_strings = True
 
@@ -266,36 +354,67 @@ class _RowInsert:
             if kind.descriptor.bounds
         ]
 
+    def _rows(self, table: ScanTable, operation: Operation) -> list[dict[int, Any]] | None:
+        """Return the rows by column id, or None if they are many or one is invalid."""
+        given: Any = operation.parameters
+        if type(given) is Row:
+            listed = [given.values] if given.types == self._types else []
+        elif _is_valid(operation, table) and len(given[0]) <= max(1, VALUES_MAX // len(given)):
+            listed = list(zip(*map(Column.to_list, given), strict=True))
+        else:
+            return None
+        rows = [dict(zip(operation.shape.columns, each, strict=True)) for each in listed]
+        if not rows or any(None in map(row.get, self._required) for row in rows):
+            return None
+        for column, kind in self._bounded:
+            if domain_errors(kind, np.array([row[column] or 0 for row in rows])) is not None:
+                return None
+        return rows
+
     def execute(self, table: ScanTable, operation: Operation) -> _Outcome:
-        row: Any = operation.parameters
-        if self._partition is None or type(row) is not Row or row.types != self._types:
+        if self._partition is None or any(each.is_sealed for each in table.staged.values()):
             return None
-        values: dict[int, Any] = dict(zip(operation.shape.columns, row.values, strict=True))
-        if None in map(values.get, self._required) or any(each.is_sealed for each in table.staged.values()):
+        if (rows := self._rows(table, operation)) is None:
             return None
-        if any(domain_errors(kind, np.array([values[c] or 0])) is not None for c, kind in self._bounded):
-            return None
-        position = position_of(table.schema, values[self._partition])
-        range_index, location = _containing(table.ranges, position), None
-        if range_index < 0:
-            return _written(table, operation, range_index), False
-        for column, dictionary in table.dictionaries.items():
-            if values.get(column) is not None:
-                values[column] = dictionary.intern_one(values[column])
-        if table.schema.primary_key:
-            location = _find(table, range_index, [values[column] for column in table.key_ids])
-        else:
-            values |= {
-                HIDDEN_POSITION: operation.position,
-                HIDDEN_ORDINAL: max(operation.step, 0) * STEP_ROWS,
-            }
-        if location is None:
-            table.writable_segment(range_index, 1).append(dict.fromkeys(table.types) | values, position)
-        elif operation.shape.kind is Kind.UPSERT:
-            location[0].put(location[1], {c: value for c, value in values.items() if c not in table.key_ids})
-        else:
-            return None
-        return _written(table, operation, range_index), location is not None
+        placed, keys = [], set()
+        for ordinal, values in enumerate(rows, max(operation.step, 0) * STEP_ROWS):
+            position, location = position_of(table.schema, values[self._partition]), None
+            if (range_index := _containing(table.ranges, position)) < 0:
+                continue
+            for column, dictionary in table.dictionaries.items():
+                if values.get(column) is not None:
+                    values[column] = dictionary.intern_one(values[column])
+            if table.schema.primary_key:
+                location = _find(table, range_index, key := [values[column] for column in table.key_ids])
+                if tuple(key) in keys or (location is not None and operation.shape.kind is Kind.INSERT):
+                    return None
+                keys.add(tuple(key))
+            else:
+                values |= {HIDDEN_POSITION: operation.position, HIDDEN_ORDINAL: ordinal}
+            placed.append((values, position, range_index, location))
+        # Appending can move rows, so the existing ones come first.
+        for values, _, _, location in placed:
+            if location is not None:
+                segment, row = location
+                # Storing an unchanged value would decode a compressed column. Zeros can differ in sign.
+                segment.put(
+                    row, {c: x for c, x in values.items() if type(x) is float or x != _item(segment, c, row)}
+                )
+        for values, position, range_index, location in placed:
+            if location is None:
+                table.writable_segment(range_index, 1).append(dict.fromkeys(table.types) | values, position)
+        return _written(table, operation, *(each[2] for each in placed)), sum(
+            x[3] is not None for x in placed
+        )
+
+
+_Statement = _KeyStatement | _KeyList | _RowInsert
+
+
+def _item(segment: Segment, column: int, row: int) -> Any:
+    """Return a physical value or code, or None for NULL."""
+    bits = segment.valid.get(column)
+    return segment.data[column].item(row) if bits is None or bits.item(row) else None
 
 
 def _containing(ranges: Sequence[tuple[int, int]], position: int) -> int:
@@ -328,10 +447,10 @@ def _output(table: ScanTable, column: int, location: _Location | None) -> Column
     return Column(kind, np.zeros(1, np.int32), valid, dictionary.take_one(value))
 
 
-def _written(table: ScanTable, operation: Operation, range_index: int) -> Written:
-    """Report one affected row in a key range, or none if `range_index` is -1."""
+def _written(table: ScanTable, operation: Operation, *range_indices: int) -> Written:
+    """Report one affected row in each of these key ranges."""
     cells = np.zeros(3 + len(table.ranges), np.int64)
     cells[0], cells[1], cells[2] = operation.number, operation.position, max(operation.step, 0)
-    if range_index >= 0:
-        cells[3 + range_index] = 1
+    for each in range_indices:
+        cells[3 + each] += 1
     return Written(cells[:1], cells[1:2], cells[2:3], table.ranges, cells[3:])

@@ -250,7 +250,7 @@ _NOT_SUPPORTED = {
     **dict.fromkeys(("set transaction snapshot", "call", "checkpoint", "cluster", "do", "grant"), ""),
     **dict.fromkeys(("import", "load", "reassign", "refresh", "revoke", "security label"), ""),
     **dict.fromkeys(("listen", "notify"), "Use a change feed of the Python API."),
-    "lock": "Transactions take no locks; use ISOLATION LEVEL SERIALIZABLE and retry after SQLSTATE 40001.",
+    "lock": "There are no table locks; use SELECT ... FOR UPDATE, or ISOLATION LEVEL SERIALIZABLE.",
     "merge": "Use INSERT ... ON CONFLICT.",
     "set constraints": "Declare the constraint DEFERRABLE INITIALLY DEFERRED, or not deferrable.",
 }

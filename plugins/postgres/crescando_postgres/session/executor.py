@@ -52,9 +52,10 @@ class Executor:
     ) -> None:
         self._store, self._output, self._shared = store, output, shared
         self._is_read_only_login = is_read_only
+        store.locking.is_default = True
         self.interrupts = Interrupts()
         self.planner = Planner(store, shared, self.interrupts)
-        self.settings = Settings(user, is_read_only, self._warn)
+        self.settings = Settings(user, is_read_only, self._warn, store.locking)
         self.transaction = Transaction(store, self.settings, is_read_only, self._warn, self.interrupts)
         self.is_in_script = False
         """Whether the current Query message has several statements, which then count as a block."""
@@ -128,7 +129,7 @@ class Executor:
         if transaction.is_read_only and translated.is_locking:
             transaction.check_writable("SELECT FOR UPDATE")
         if (
-            (transaction.is_explicit or not is_last)
+            (transaction.is_explicit or not is_last or translated.is_locking)
             and not transaction.is_open
             and self.needs_transaction(plan)
         ):

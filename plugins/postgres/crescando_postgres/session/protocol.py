@@ -143,6 +143,8 @@ class Session:
                     if not await self._executor.planner.may_be_outdated(plan, error):
                         raise
                     self._bind(bind, await self._statement(bind.statement), len(body))
+                if bind.portal:
+                    await self._fix_rows(self._executor.portals.get(bind.portal))
             elif kind == messages.EXECUTE:
                 self._is_extended = True
                 name, n_rows = messages.parse_execute(body)
@@ -186,7 +188,7 @@ class Session:
         self._interrupts.end_statement()
         await self._abort_copy()
         if self._transaction.is_explicit:
-            self._transaction.is_failed = True
+            await self._transaction.fail()
         else:
             await self._executor.end_transaction(is_commit=False)
         self._output.write(messages.error_response(report))
@@ -333,6 +335,14 @@ class Session:
             portal.source = self._declared, bind
         self._executor.portals.add(name, portal)
         self._output.write(messages.BIND_COMPLETE)
+
+    async def _fix_rows(self, portal: Portal) -> None:
+        """Run a named portal's query at once, so that it does not see the statements before its Execute."""
+        translated = portal.plan.translated
+        if translated.kind == "query" and not (translated.is_locking or translated.reads_session):
+            self._start_timer()
+            replan = None if portal.source is None else partial(self._replan, portal)
+            portal.result = await self._executor.run(portal.plan, portal.parameters, False, replan)
 
     async def _replan(self, portal: Portal) -> tuple[Plan, tuple[Any, ...]]:
         """Repeat the Parse and Bind of a portal."""

@@ -6,6 +6,7 @@ import re
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
+import crescando
 from crescando.sql.parser.control import LEVELS
 from crescando_postgres.errors import PgError
 
@@ -16,6 +17,9 @@ VALUE_LENGTH_MAX = 16_384
 
 DDL_COMMITS = "crescando.ddl_commits"
 """Whether DDL may commit the earlier writes of its transaction, where it would otherwise be refused."""
+
+LOCK_IDLE_TIMEOUT = "crescando.lock_idle_timeout"
+"""How long a transaction can be idle before it loses its row locks to a waiter."""
 
 _Check = Callable[[str], str | None]
 """Returns the canonical form of a value, or None if it is invalid or not supported."""
@@ -141,6 +145,7 @@ _SETTINGS = {
         _Setting("bytea_output", "hex", _one_of("hex"), "hex"),
         _Setting("client_encoding", "UTF8", _encoding, "UTF8"),
         _Setting(DDL_COMMITS, "off", boolean),
+        _Setting(LOCK_IDLE_TIMEOUT, "10s", _duration),
         _Setting("DateStyle", "ISO, MDY", _date_style, "ISO, MDY"),
         _Setting("default_transaction_deferrable", "off", boolean),
         _Setting("default_transaction_isolation", "read committed", _one_of(*LEVELS)),
@@ -194,7 +199,10 @@ class State(NamedTuple):
 class Settings:
     """The settings of one session, by name in lower case. Changes are undone with their transaction."""
 
-    def __init__(self, user: str, is_read_only: bool, warn: Callable[[PgError], None]) -> None:
+    def __init__(
+        self, user: str, is_read_only: bool, warn: Callable[[PgError], None], locking: crescando.LockSettings
+    ) -> None:
+        self._locking = locking
         self.user, self._is_read_only_login, self._warn = user, is_read_only, warn
         self._initial: Mapping[str, str] = {
             "session_authorization": user,
@@ -220,7 +228,10 @@ class Settings:
     def restore(self, state: State) -> None:
         """Make `state` the current one."""
         self.state = state
-        self.timeout_s = (_milliseconds(self.get("statement_timeout")) or 0) / 1000
+        self.timeout_s, self._locking.timeout_s, self._locking.idle_s = (
+            (_milliseconds(self.get(name)) or 0) / 1000
+            for name in ("statement_timeout", "lock_timeout", LOCK_IDLE_TIMEOUT)
+        )
         self.default_isolation = self.get("default_transaction_isolation")
         self.default_deferrable = self.get("default_transaction_deferrable")
         self.default_read_only = self.get("default_transaction_read_only") == "on"

@@ -7,10 +7,11 @@ transaction therefore runs ordinary queries, which is faster and has the same me
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import NamedTuple
 
 import crescando
-from crescando.errors import OperationError
+from crescando.errors import CrescandoError, OperationError
 from crescando.sql.parser.control import LEVELS
 from crescando_postgres.errors import PgError
 from crescando_postgres.session.interrupts import Interrupts
@@ -137,6 +138,16 @@ class Transaction:
             raise
         self._savepoints.clear()
         self.reset()
+
+    async def fail(self) -> None:
+        """Abort the block after an error. As in PostgreSQL, this releases its locks since a savepoint."""
+        self.is_failed = True
+        with suppress(CrescandoError):  # After a conflict, the store's transaction has no locks left.
+            await (
+                self._if_open(f"ROLLBACK TO s{len(self._savepoints) - 1}")
+                if self._savepoints
+                else self._end("ROLLBACK")
+            )
 
     def record_schema_change(self) -> None:
         """Make a rollback warn that a schema change remains."""

@@ -52,15 +52,30 @@ class KeyWorld(World):
         key = self._key_test()
         return key if self.random.random() < 0.6 else apply("and", key, self.predicate(1))
 
+    def _listed(self):
+        """Return a test of a key with one column against a list, or else any test of the key."""
+        (column, *others) = [each for each in self.columns if each.name in self.schema.key_columns]
+        if others or self.random.random() < 0.4:
+            return self._narrow()
+
+        def make():
+            numbers = (
+                self.random.choice((self._hot_key, self._key_number))()
+                for _ in range(self.random.randrange(6))
+            )
+            return tuple(self.key_value(column, each) for each in numbers)
+
+        return apply("in", ColumnRef(column.id, column.type), self._parameter(column.type, make, True))
+
     def _read(self):
         if self.random.random() < 0.3:
             return super()._read()
         self._begin()
         if self.random.random() < 0.4:
             summed = (Aggregate("sum", self.term(INT64, 1), "digest"),)
-            return self._finish(Shape(Kind.READ, 7, 1, self._narrow(), aggregates=summed))
+            return self._finish(Shape(Kind.READ, 7, 1, self._listed(), aggregates=summed))
         outputs = tuple(Projection(each.name, ColumnRef(each.id, each.type)) for each in self.columns)
-        return self._finish(Shape(Kind.READ, 7, 1, self._narrow(), outputs))
+        return self._finish(Shape(Kind.READ, 7, 1, self._listed(), outputs))
 
     def rows(self, *arguments):
         columns = super().rows(*arguments)
@@ -80,12 +95,14 @@ def small_locators(monkeypatch, chunk):
 
 @pytest.mark.parametrize("chunk", range(scaled(2, 12)))
 def test_key_operations_equal_the_oracle(chunk, kernels_in_turn, small_locators, monkeypatch):
-    done, wanted, execute = Counter(), {*Kind, "sum", "step"}, by_key.KeyExecutor.execute
+    done, wanted, execute = Counter(), {*Kind, "sum", "step", "list", "rows"}, by_key.KeyExecutor.execute
 
     def counting(self, operations, *arguments):
         outcome = execute(self, operations, *arguments)
         for each in operations[: outcome[1]]:
             done.update([each.shape.kind, *["sum"] * len(each.shape.aggregates), *["step"] * (each.step > 0)])
+            done.update(["list"] * (getattr(each.shape.where, "op", "") == "in"))
+            done.update(["rows"] * bool(each.shape.columns and type(each.parameters) is not Row))
         return outcome
 
     monkeypatch.setattr(by_key.KeyExecutor, "execute", counting)

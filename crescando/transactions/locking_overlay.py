@@ -1,0 +1,326 @@
+"""A table with a primary key as a READ COMMITTED transaction with row locks sees it.
+
+A write locks the rows that it finds, reads them again and is evaluated on those. The commit validates only
+these rows and the values that constraints have looked up, so a row that matches later causes no conflict.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+
+from crescando.client.futures.waiting import Steps
+from crescando.engine.statement.ranges import key_ranges
+from crescando.engine.statement.shape import Kind, Projection, Term
+from crescando.engine.write_results import Count
+from crescando.protocol.requests import ReadOutcome, Request
+from crescando.sql.tree import LockStrength
+from crescando.transactions.layout import TableLayout, Values, hashable
+from crescando.transactions.locks import Locker, Name
+from crescando.transactions.overlay import KeyedOverlay, LocalRows, RowChange, exclude
+from crescando.transactions.probes import Probe
+from crescando.transactions.reads import ReadSet
+from crescando.transactions.results import physical_rows
+from crescando.transactions.rounds import SHARED_MAX, Effects, Found, Lookup, Rounds
+from crescando.transactions.sender import Sender
+
+LISTED_MAX = 10_000
+"""A write that finds more rows is committed and validated as a statement, instead of row by row."""
+
+
+class LockingOverlay(KeyedOverlay):
+    """`_locked` holds the stored rows that the commit validates; `_base` can also have outdated ones."""
+
+    locker: Locker
+    _truncation: Request | None = None
+
+    def __init__(self, layout: TableLayout, sender: Sender, locker: Locker, rounds: Rounds) -> None:
+        super().__init__(layout, ReadSet(sender), locker)
+        self._sender, self._rounds = sender, rounds
+        self._by_key = Lookup.of(layout, tuple(layout.key_indices), tuple(range(len(layout.ids))))
+        self._locked: Found = {}
+        self._tentative: list[tuple[Sequence[str], Values, Name, LockStrength | None]] = []
+        """The locks of the current statement that it keeps only if it writes their values."""
+        self._is_replayable = True
+        """Whether the commit can run the current write again with the same effect."""
+
+    @property
+    def is_small(self) -> bool:
+        """See `Overlay.is_small`."""
+        return len(self._locked) <= SHARED_MAX and super().is_small
+
+    def look_up(self, lookup: Lookup, values: Sequence[Values]) -> Steps[Found]:
+        """Read some rows in the next round, which can return further ones."""
+        found, self.reads.position = yield from self._rounds.look_up(lookup, values)
+        return found
+
+    # Locks.
+
+    def lock(self, columns: Sequence[str], values: Iterable[Values], strength: LockStrength) -> Steps[None]:
+        """See `Overlay.lock`. The statement releases a new value that it does not store."""
+        listed = list(values)
+        for each, name in zip(listed, self.layout.lock_names(columns, listed), strict=True):
+            before = self.locker.held.get(name)
+            yield from self.locker.acquire(name, strength)
+            if strength is LockStrength.NO_KEY_UPDATE and (before is None or before < strength):
+                self._tentative.append((columns, each, name, before))
+
+    def claim(
+        self, keys: Iterable[Values], strength: LockStrength = LockStrength.NO_KEY_UPDATE
+    ) -> Steps[None]:
+        """Lock rows or their absence, and fetch them."""
+        locker, layout, unknown = self.locker, self.layout, []
+        listed = sorted(set(keys))  # One order avoids deadlocks between statements on several rows.
+        for key, name in zip(listed, self._names(listed), strict=True):
+            before, passed = locker.held.get(name), None
+            if not locker.try_acquire(name, strength):
+                passed = yield from locker.acquire(name, strength)
+            if before is None or before < strength:
+                self._tentative.append(((), key, name, before))
+            if key in self._locked or key in self._rows:
+                continue
+            if passed is not None and passed[0] is layout:
+                self._keep(key, name, passed[1])
+            else:
+                unknown.append((key, name))
+        if unknown:
+            found = yield from self.look_up(self._by_key, [key for key, _ in unknown])
+            for key, name in unknown:
+                self._keep(key, name, found[key][0] if key in found else None)
+
+    def _keep(self, key: Values, name: Name, row: Values | None) -> None:
+        self._base[key] = row
+        self.locker.remember(self._locked, key, [] if row is None else [row])
+        self.locker.remember(self.locker.rows, name, (self.layout, row, self._rows))
+
+    def lock_rows(self, keys: Sequence[Values], strength: LockStrength) -> Steps[None]:
+        """See `Overlay.lock_rows`."""
+        if strength is LockStrength.KEY_SHARE:  # Others may still change the rest of the row.
+            yield from super().lock_rows(keys, strength)
+            yield from self.probe(self.layout.schema.primary_key).counts(keys)
+        else:
+            yield from self.claim(keys, strength)
+        self._tentative.clear()
+
+    def end_statement(self, *, has_failed: bool) -> None:
+        """Release the rows and values that a statement has locked but not written."""
+        tentative, self._tentative, unused = self._tentative, [], {}
+        for columns, values, name, before in () if has_failed else reversed(tentative):
+            if not columns and values not in self._rows:
+                unused[name] = before
+                if before is None or before is LockStrength.KEY_SHARE:
+                    self._locked.pop(values, None)
+                    self.locker.rows.pop(name, None)
+            elif columns and self._is_unused(columns, values, name):
+                unused[name] = before
+                if before is None:
+                    self.probe(tuple(columns)).found.pop(values, None)
+        if unused:
+            self.locker.weaken(unused)
+
+    def _is_unused(self, columns: Sequence[str], values: Values, name: Name) -> bool:
+        is_vacated = self.locker.held.get(name) is LockStrength.UPDATE
+        return not is_vacated and self.local_counts(self.layout.indices_of(columns)).get(values, 0) <= 0
+
+    def probe(self, names: tuple[str, ...]) -> _LockedProbe:
+        """Return the probe of some columns."""
+        probe: _LockedProbe = self.probes.get(names) or self.probes.setdefault(
+            names, _LockedProbe(self, names)
+        )
+        return probe
+
+    # Reads.
+
+    def prefetch(self, requests: Sequence[Request]) -> None:
+        """Convert the rows of inserts. No lookup can start before its lock is held."""
+        layout = self.layout
+        for each in requests:
+            if each.shape.columns:
+                self._insert_rows[id(each)] = [(layout.key_of(x), x) for x in layout.inserted_rows(each)]
+
+    def has_read(self, key: Values) -> bool:
+        """See `KeyedOverlay.has_read`."""
+        return key in self._locked or key in self._rows
+
+    def _is_local(self, request: Request) -> bool:
+        return False
+
+    def read_unrecorded(self, sender: Sender, parts: Iterable[Sequence[Request]]) -> Steps[list[ReadOutcome]]:
+        """See `Overlay.read_unrecorded`. A locked row needs no read."""
+        outcomes = []
+        for (request,) in parts:
+            keys, where = self.layout.named_keys(request)
+            if keys and all(map(self.has_read, keys)):
+                outcomes.append(self._combine(request, where, self._current(keys), None))
+            else:
+                outcomes += yield from super().read_unrecorded(sender, [(request,)])
+        return outcomes
+
+    def _current(self, keys: Iterable[Values]) -> LocalRows:
+        return [(key, self._rows[key] if key in self._rows else self._base[key]) for key in keys]
+
+    # Writes.
+
+    def write(self, requests: Sequence[Request], skips_duplicates: bool) -> Steps[list[Count]]:
+        """See `Overlay.write`. The update and the insert of ON CONFLICT must find the same rows."""
+        if len(requests) > 1 and not all(each.shape.columns for each in requests):
+            yield from self.claim(key for each in requests for key, _ in self._insert_rows.get(id(each), ()))
+        return (yield from super().write(requests, skips_duplicates))
+
+    def _candidates(self, request: Request) -> Steps[tuple[Term | None, LocalRows]]:
+        strength = LockStrength.UPDATE if request.shape.kind is Kind.DELETE else LockStrength.NO_KEY_UPDATE
+        keys, where = self.layout.named_keys(request)
+        if keys is None:
+            return request.shape.where, (yield from self._found(request, strength))
+        keys = yield from self._worth_waiting_for(keys, where, request.parameters)
+        yield from self.claim(keys, strength)
+        return where, self._current(keys)
+
+    def _worth_waiting_for(
+        self, keys: list[Values], where: Term | None, parameters: Values
+    ) -> Steps[list[Values]]:
+        """Drop the keys that others have locked but whose committed rows do not match, as PostgreSQL does."""
+        layout, locker, rows, unknown = self.layout, self.locker, {}, []
+        for key, name in zip(keys, self._names(keys), strict=True):
+            if locker.is_contended(name) and not self.has_read(key):
+                if (known := locker.committed_row(name)) is not None and known[0] is layout:
+                    rows[key] = known[1]
+                else:
+                    unknown.append(key)
+        if unknown:
+            found = yield from self.look_up(self._by_key, unknown)
+            rows.update((key, found[key][0] if key in found else None) for key in unknown)
+        if not rows:
+            return keys
+        matching = {key for key, _, _ in self._matching(where, parameters, rows.items())}
+        return [key for key in keys if key in matching or key not in rows]
+
+    def _found(self, request: Request, strength: LockStrength) -> Steps[LocalRows]:
+        """Lock the stored rows that match a predicate, and return them with the local ones."""
+        layout, where, parameters = self.layout, request.shape.where, request.parameters
+        outputs = tuple(Projection(str(index), layout.refs[index]) for index in layout.key_indices)
+        shape = layout.shared_shape(Kind.READ, where, projections=outputs)
+        read = Request(shape, parameters, key_ranges(layout.schema, where, parameters), schema=layout.schema)
+        skipped, local = self._split_local()
+        (outcome,) = yield from ReadSet.run_unrecorded(self._sender, [exclude(read, skipped)])
+        keys, self.reads.position = list(map(hashable, physical_rows(outcome))), outcome.position
+        if len(keys) <= LISTED_MAX and request is not self._truncation:
+            self._is_replayable = False
+            yield from self.claim(keys, strength)
+            return (dict(self._current(keys)) | dict(local)).items()
+        yield from super().lock(layout.schema.primary_key, sorted(keys), strength)
+        stored = {
+            layout.key_of(row): row for row in (yield from self._fetch_stored(where, parameters, skipped))
+        }
+        self._base.update((key, row) for key, row in stored.items() if not self.has_read(key))
+        return (dict(self._current(stored)) | dict(local)).items()
+
+    def _by_rows(self, request: Request, write: Steps[Count]) -> Steps[Count]:
+        """Run an update or delete. Log its rows instead of it, if it could match others at the commit."""
+        n_logged, n_undo, self._is_replayable = len(self.log), len(self._undo), True
+        count = yield from write
+        changed = {key: self._rows[key] for key, _ in self._undo[n_undo:]}
+        named = self.layout.named_keys(request)[0]
+        if not (self._is_replayable and all(key in changed for key in named or ())):
+            self.log[n_logged:] = self.layout.replace(changed, self.reads.seed())
+        return count
+
+    def _update_or_delete(self, request: Request) -> Steps[Count]:
+        return self._by_rows(request, super()._update_or_delete(request))
+
+    def rewrite(self, delete: Request, transform: Callable[[Values], Values]) -> Steps[Count]:
+        """See `Overlay.rewrite`."""
+        return self._by_rows(delete, super().rewrite(delete, transform))
+
+    def truncate(self, delete: Request) -> Steps[list[Count]]:
+        """See `Overlay.truncate`."""
+        self._truncation = delete
+        return super().truncate(delete)
+
+    def _insert(self, request: Request, skips_duplicates: bool) -> Steps[Count]:
+        keys = [key for key, _ in self._insert_rows[id(request)]]
+        if request.shape.kind is Kind.INSERT:
+            keys = [
+                key
+                for key, name in zip(keys, self._names(keys), strict=True)
+                if not self._is_taken(key, name)
+            ]
+        yield from self.claim(keys)
+        return (yield from super()._insert(request, skips_duplicates))
+
+    def _is_taken(self, key: Values, name: Name) -> bool:
+        """Return whether another transaction has only locked the row, so that an insert need not wait."""
+        known = self.locker.is_contended(name) and not self.has_read(key) and self.locker.committed_row(name)
+        if not known or known[0] is not self.layout or known[1] is None or key in known[2]:
+            return False
+        self._base[key] = known[1]
+        return True
+
+    def _names(self, keys: Iterable[Values]) -> list[Name]:
+        return self.layout.lock_names(self.layout.schema.primary_key, keys)
+
+    def _replace_rows(self, request: Request, changes: list[RowChange]) -> Steps[list[RowChange]]:
+        moved = [(key, new) for key, _, after in changes if (new := self.layout.key_of(after)) != key]
+        yield from self.claim((old for old, _ in moved), LockStrength.UPDATE)
+        yield from self.claim(new for _, new in moved)
+        return (yield from super()._replace_rows(request, changes))
+
+    def _lock_changes(self, n_undo: int) -> Steps[None]:
+        yield from ()
+
+    # The commit.
+
+    def _expected(self) -> list[tuple[Lookup, Found]]:
+        pairs = ((self._by_key, self._locked), *((each.lookup, each.found) for each in self.probes.values()))
+        return [(lookup, found) for lookup, found in pairs if found]
+
+    def share(self, effects: Effects) -> bool:
+        """See `Overlay.share`."""
+        expected = self._expected()
+        if self.reads.completed or sum(len(found) for _, found in expected) > SHARED_MAX:
+            return False
+        effects.expected += expected
+        if self._rows:
+            effects.rows.append((self.layout, self._rows))
+        return True
+
+    def committed_rows(self) -> dict[Name, tuple[TableLayout, Values | None]]:
+        """Return the locked rows as a commit that has validated all of them leaves them."""
+        layout, keys = self.layout, list(self._locked)
+        names = self._names(keys)
+        return {name: (layout, row) for name, (_, row) in zip(names, self._current(keys), strict=True)}
+
+    def forget_lookup(self, key: Values) -> None:
+        """See `KeyedOverlay.forget_lookup`."""
+        self._locked.pop(key, None)
+
+    def compact_reads(self) -> Steps[None]:
+        """Do nothing: the lookups become reads only in `record_checks`."""
+        yield from ()
+
+    def record_checks(self) -> None:
+        """See `Overlay.record_checks`."""
+        self.reads.completed += [lookup.check(found, self.reads.seed()) for lookup, found in self._expected()]
+
+
+class _LockedProbe(Probe):
+    """A probe whose callers have locked the values. It reads in rounds."""
+
+    _overlay: LockingOverlay
+
+    def __init__(self, overlay: LockingOverlay, names: Sequence[str]) -> None:
+        super().__init__(overlay, names)
+        self.lookup = Lookup.of(overlay.layout, self._indices, (*self._indices, *overlay.layout.key_indices))
+        self.found: Found = {}
+
+    def start(self, values: Sequence[Values]) -> None:
+        """Do nothing: `counts` reads."""
+
+    def counts(self, values: Sequence[Values]) -> Steps[dict[Values, int]]:
+        """See `Probe.counts`."""
+        overlay, width = self._overlay, len(self._indices)
+        if unknown := [each for each in values if each not in self.found]:
+            found = yield from overlay.look_up(self.lookup, unknown)
+            for each in unknown:
+                overlay.locker.remember(self.found, each, found.get(each, []))
+        self._stored = {each: [hashable(row[width:]) for row in self.found[each]] for each in values}
+        return self._counted(values)

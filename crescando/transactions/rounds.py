@@ -1,0 +1,243 @@
+"""Let the lookups and commits of all locking transactions share requests.
+
+While one round is in the store, the next collects. Its lookups become one read per table and set of columns.
+Its commits become one commit, with one check and at most two writes per table: their locks keep them from
+touching the same rows. If that commit has no effect, each transaction commits on its own.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+
+from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.futures.pending import Pending
+from crescando.client.futures.promise import Promise
+from crescando.client.futures.waiting import Steps
+from crescando.engine.expressions.row_hash import hash_row
+from crescando.engine.statement.ranges import key_ranges
+from crescando.engine.statement.shape import Kind, Projection
+from crescando.errors import (
+    ClosedError,
+    ConflictError,
+    ReadCancelledError,
+    RefusedError,
+    TransactionTooLargeError,
+)
+from crescando.protocol.commits import CONFLICT_MESSAGE
+from crescando.protocol.requests import Request, SchemaChanged
+from crescando.transactions.commit import commit_request, position_of
+from crescando.transactions.layout import TableLayout, Values, hashable, projector
+from crescando.transactions.overlay import coalesced
+from crescando.transactions.reads import RecordedRead, check_shape
+from crescando.transactions.results import physical_rows
+from crescando.types import Position
+
+SHARED_MAX = 256
+"""A lookup of more values, or a commit of more rows, is sent on its own, so that it delays no round."""
+
+Found = dict[Values, list[Values]]
+"""The rows that have each combination of values."""
+
+
+class Lookup:
+    """Finds the rows of one table by their values in the columns `indices`, and returns `outputs` of them."""
+
+    def __init__(self, layout: TableLayout, indices: Sequence[int], outputs: Sequence[int]) -> None:
+        self.layout, self._indices = layout, indices
+        self._terms = [layout.refs[index] for index in outputs]
+        self._projections = tuple(Projection(str(n), term) for n, term in enumerate(self._terms))
+        project, self._positions = projector(layout, indices), list(map(outputs.index, indices))
+        self._project = project if list(outputs) == list(range(len(layout.ids))) else None
+        self._shapes: dict[Any, Any] = {}
+
+    @staticmethod
+    def of(layout: TableLayout, indices: tuple[int, ...], outputs: tuple[int, ...]) -> Lookup:
+        """Return the one instance for these columns, by which a round groups its lookups."""
+        found: Lookup | None = layout.lookups.get((indices, outputs))
+        return found or layout.lookups.setdefault((indices, outputs), Lookup(layout, indices, outputs))
+
+    def _request(self, values: Collection[Values], seed: int, *, is_check: bool) -> Request:
+        layout = self.layout
+        if not values:
+            return layout.read_nothing()
+        if len(values) == 1:  # Storage processes find a single key without a batch.
+            (parameters,), where = values, layout.equal(self._indices)
+        else:
+            where, parameters = layout.among(self._indices, list(zip(*values, strict=True)), seed)
+        key = len(values) == 1, len(parameters), is_check
+        if (shape := self._shapes.get(key)) is None:
+            shape = layout.shape(Kind.READ, where, projections=self._projections)
+            shape = self._shapes[key] = (
+                check_shape(shape, where, self._terms, len(parameters)) if is_check else shape
+            )
+        ranges = key_ranges(layout.schema, where, parameters)
+        return Request(shape, (*parameters, seed) if is_check else parameters, ranges, schema=layout.schema)
+
+    def read(self, values: Collection[Values], seed: int) -> Request:
+        """Return the request for some distinct values. Without any, it only confirms the schema version."""
+        return self._request(values, seed, is_check=False)
+
+    def check(self, expected: Found, seed: int) -> RecordedRead:
+        """Return what a commit must validate: that these values still have exactly these rows."""
+        request = self._request(expected, seed, is_check=True)
+        digest = sum([hash_row(seed, *row) for rows in expected.values() for row in rows])
+        return RecordedRead(request, request, (), (), digest=digest)
+
+    def grouped(self, sent: Pending) -> Found:
+        """Return the rows of a completed read, or raise its error."""
+        found: Found = {}
+        for row in physical_rows(sent.result()):
+            values = self._project(row) if self._project else hashable(map(row.__getitem__, self._positions))
+            found.setdefault(values, []).append(row)
+        return found
+
+
+@dataclass(slots=True, eq=False)
+class Effects:
+    """What a transaction's commit validates and changes."""
+
+    expected: list[tuple[Lookup, Found]] = field(default_factory=list)
+    rows: list[tuple[TableLayout, Mapping[Values, Values | None]]] = field(default_factory=list)
+    """The new row for each key, or None if it is deleted."""
+    inserts: list[tuple[TableLayout, list[Request]]] = field(default_factory=list)
+    """Those into tables without a primary key."""
+    done: Promise[Position | None] = field(default_factory=Promise)
+    """The position of the shared commit, or None if that has had no effect."""
+
+
+@dataclass(slots=True, eq=False)
+class _Batch:
+    values: dict[Values, None] = field(default_factory=dict)
+    sent: Pending = field(default_factory=Pending)
+    done: Promise[None] = field(default_factory=Promise)
+    """Separate from `sent`, which a cancelled statement would cancel or notify."""
+    found: Found | None = None
+
+
+class Rounds:
+    """The rounds of the sessions that share a backend. It is thread-safe."""
+
+    def __init__(self, session: Dispatcher) -> None:
+        self._backend = session.backend
+        self._seed = int.from_bytes(session.nonce()[:8], "little")
+        self._mutex = threading.Lock()
+        self._batches: dict[Lookup, _Batch] = {}
+        self._commits: list[Effects] = []
+        self._n_in_flight = 0
+        self._alone: tuple[Effects, Pending] | None = None
+        """The commit in flight, if it has one member."""
+
+    @staticmethod
+    def of(session: Dispatcher) -> Rounds:
+        """Return the rounds that a session uses."""
+        root = session.root
+        rounds: Rounds = root.shared.get(Rounds) or root.shared.setdefault(Rounds, Rounds(root.unordered))
+        return rounds
+
+    def look_up(self, lookup: Lookup, values: Sequence[Values]) -> Steps[tuple[Found, Position]]:
+        """Return the rows with some values, among those of other transactions, as of a later position."""
+        if len(values) > SHARED_MAX:
+            batch = _Batch(dict.fromkeys(values))
+            batch.sent.add_done_callback(lambda _: batch.done.set_result(None))
+            self._backend.submit_batch([lookup.read(batch.values, self._next_seed())], [batch.sent])
+        else:
+            with self._mutex:
+                batch = self._batches.get(lookup) or self._batches.setdefault(lookup, _Batch())
+                batch.values.update(dict.fromkeys(values))
+            self._send()
+        yield batch.done
+        if batch.found is None:
+            batch.found = lookup.grouped(batch.sent)
+        return batch.found, batch.sent.result().position
+
+    def commit(self, effects: Effects) -> None:
+        """Add a commit to the next round."""
+        with self._mutex:
+            self._commits.append(effects)
+        self._send()
+
+    def withdraw(self, effects: Effects) -> None:
+        """Cancel a commit unless it has been sent, or would take others with it."""
+        with self._mutex:
+            if is_waiting := effects in self._commits:
+                self._commits.remove(effects)
+            alone = self._alone
+        if is_waiting:
+            effects.done.set_exception(ReadCancelledError("the transaction was cancelled and had no effect"))
+        elif alone is not None and alone[0] is effects and not alone[1].done():
+            self._backend.cancel((alone[1],))
+
+    def _next_seed(self) -> int:
+        self._seed = seed = hash_row(self._seed)
+        return seed
+
+    def _send(self) -> None:
+        """Send what has been collected, unless a round is in flight."""
+        with self._mutex:
+            if self._n_in_flight or not (self._batches or self._commits):
+                return
+            batches, commits, self._batches, self._commits = self._batches, self._commits, {}, []
+            self._n_in_flight = len(batches) + bool(commits)
+        requests = [lookup.read(batch.values, self._next_seed()) for lookup, batch in batches.items()]
+        pendings = [batch.sent for batch in batches.values()]
+        for batch in batches.values():
+            batch.sent.add_done_callback(partial(self._on_read, batch))
+        if commits:
+            (sent := Pending()).add_done_callback(partial(self._on_commit, commits))
+            self._alone = (commits[0], sent) if len(commits) == 1 else None
+            try:
+                requests.append(self._combined(commits))
+                pendings.append(sent)
+            except (ConflictError, TransactionTooLargeError) as error:
+                sent.set_exception(error)
+        try:
+            if requests:
+                self._backend.submit_batch(requests, pendings)
+        except ClosedError as error:
+            for each in pendings:
+                each.set_exception(error)
+
+    def _combined(self, commits: Iterable[Effects]) -> Request:
+        expected: dict[Lookup, Found] = {}
+        rows: dict[TableLayout, dict[Values, Values | None]] = {}
+        inserts: dict[TableLayout, list[Request]] = {}
+        for each in commits:
+            for lookup, found in each.expected:
+                merged = expected.setdefault(lookup, {})
+                # Holders of a shared lock can have seen different rows only if another client wrote one.
+                if any(merged.setdefault(values, stored) != stored for values, stored in found.items()):
+                    raise ConflictError(CONFLICT_MESSAGE)
+            for layout, changed in each.rows:
+                rows.setdefault(layout, {}).update(changed)
+            for layout, requests in each.inserts:
+                inserts.setdefault(layout, []).extend(requests)
+        writes = [x for layout, changed in rows.items() for x in layout.replace(changed, self._next_seed())]
+        writes += (x for requests in inserts.values() for x in coalesced(requests))
+        checks = [lookup.check(found, self._next_seed()) for lookup, found in expected.items()]
+        return commit_request(checks, writes, self._backend.request_bytes_max)
+
+    def _on_read(self, batch: _Batch, _sent: Pending) -> None:
+        batch.done.set_result(None)
+        self._end_request()
+
+    def _on_commit(self, commits: Sequence[Effects], sent: Pending) -> None:
+        self._alone = None
+        for each in commits:
+            try:
+                position = position_of(sent)
+            except (ConflictError, SchemaChanged, RefusedError, TransactionTooLargeError):
+                each.done.set_result(None)
+            except Exception as error:  # noqa: BLE001  # The waiter receives it.
+                each.done.set_exception(error)
+            else:
+                each.done.set_result(position)
+        self._end_request()
+
+    def _end_request(self) -> None:
+        with self._mutex:
+            self._n_in_flight -= 1
+        self._send()

@@ -1,0 +1,293 @@
+"""Row locks and READ COMMITTED: schedules against PostgreSQL, common patterns, and holders that fail."""
+
+import random
+import time
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import ExitStack
+
+import psycopg
+import pytest
+from psycopg import errors
+from test_postgres_dialect import referee  # noqa: F401
+
+from crescando.transactions import locks
+from crescando.transactions.locks import LockTable
+from tests.scale import scaled
+
+TABLES = """
+DROP TABLE IF EXISTS child, parent;
+CREATE TABLE parent (id int PRIMARY KEY, code int UNIQUE, n int NOT NULL CHECK (n >= 0));
+CREATE TABLE child (id int, part int, parent int REFERENCES parent ON DELETE CASCADE, PRIMARY KEY (id, part))
+"""
+RESET = """
+DELETE FROM child; DELETE FROM parent;
+INSERT INTO parent VALUES (1, 1, 2), (2, 2, 1), (3, 3, 0); INSERT INTO child VALUES (1, 1, 1)
+"""
+ONE_ROW = [
+    "UPDATE parent SET n = n + 1 WHERE id = {k} RETURNING n",
+    "UPDATE parent SET n = n - 1 WHERE id = {k}",
+    "UPDATE parent SET n = n - 1 WHERE id = {k} AND n > 0",
+    "UPDATE parent SET n = n + 2 WHERE code = {k}",
+    "DELETE FROM parent WHERE id = {k}",
+    "INSERT INTO parent VALUES ({k}, NULL, 1)",
+    "INSERT INTO parent VALUES ({fresh}, {k}, 1)",
+    "INSERT INTO parent VALUES ({k}, NULL, 1) ON CONFLICT (id) DO UPDATE SET n = parent.n + 10",
+    "INSERT INTO child VALUES ({fresh}, 1, {k})",
+    "SELECT n FROM parent WHERE id = {k} FOR {strength}",
+    "SELECT n FROM parent WHERE id = {k} FOR {strength} NOWAIT",
+    "SELECT id FROM parent ORDER BY id LIMIT 1 FOR {strength} SKIP LOCKED",
+    "SELECT * FROM parent ORDER BY id",
+    "SELECT count(*) FROM child",
+    "SAVEPOINT s",
+    "ROLLBACK TO s",
+]
+SEVERAL_ROWS = [
+    "UPDATE parent SET n = n + 1 WHERE n > 0",
+    "SELECT id FROM parent WHERE n < 2 ORDER BY id FOR UPDATE",
+]
+STRENGTHS = ("UPDATE", "NO KEY UPDATE", "SHARE", "KEY SHARE")
+
+
+def outcome(connection, statement):
+    try:
+        cursor = connection.execute(statement)
+    except psycopg.Error as error:
+        return error.sqlstate
+    return cursor.fetchall() if cursor.description else cursor.statusmessage
+
+
+class Players:
+    """Connections whose statements run until they complete or wait for a lock."""
+
+    def __init__(self, stack, conninfo, n_waiting):
+        self.admin, *self.connections = (stack.enter_context(connect(conninfo)) for _ in range(5))
+        self.pool, self.n_waiting, self.running = stack.enter_context(ThreadPoolExecutor(4)), n_waiting, {}
+        self.admin.execute(TABLES)
+
+    def step(self, number, statement):
+        """Start a statement, and return the outcomes of those that then complete."""
+        self.running[number] = self.pool.submit(outcome, self.connections[number], statement)
+        end_s = time.monotonic() + 60
+        while (pending := wait(self.running.values(), 0.01).not_done) and (
+            self.n_waiting(self) != len(pending) or any(each.done() for each in pending)
+        ):
+            assert time.monotonic() < end_s, statement
+        done = [key for key, each in self.running.items() if each not in pending]
+        return {key: self.running.pop(key).result() for key in done}
+
+    def end(self):
+        for number in self.running:
+            self.connections[number].cancel_safe()
+        wait(self.running.values())
+        self.running.clear()
+        for each in self.connections:
+            each.execute("ROLLBACK")
+
+
+def connect(conninfo):
+    return psycopg.connect(conninfo, autocommit=True, prepare_threshold=None)
+
+
+def waiting_in_postgres(players):
+    """Count the waiters, unless they form a cycle, which PostgreSQL has yet to detect."""
+    query = "SELECT pid, pg_blocking_pids(pid) FROM pg_stat_activity WHERE pg_blocking_pids(pid) <> '{}'"
+    blockers = dict(players.admin.execute(query).fetchall())
+    is_cycle = any(pid in blockers.get(other, ()) for pid, others in blockers.items() for other in others)
+    time.sleep(0.03 * bool(blockers))  # Lets its deadlock check pass, so that the last waiter is the victim.
+    return -1 if is_cycle else len(blockers)
+
+
+@pytest.fixture
+def both(server, referee):  # noqa: F811
+    table = LockTable.of(server.store._dispatcher)
+    with ExitStack() as stack:
+        ours = Players(stack, server.conninfo, lambda _: sum(map(len, table.waits.copy().values())))
+        yield ours, Players(stack, f"{referee.info.dsn} options=-cdeadlock_timeout=10", waiting_in_postgres)
+
+
+def is_documented(statement, ours, theirs):
+    """Return whether one server fails at once where the other first waits."""
+    is_unique_value = statement.startswith("INSERT INTO parent") and "NULL" not in statement
+    results = list(ours.values()), list(theirs.values())
+    return results == ([], ["23514"]) or (is_unique_value and results == (["23505"], []))
+
+
+def difference(both, seed):
+    """Run one schedule, and return its steps if the servers disagree."""
+    rng, steps, is_open, may_continue = random.Random(seed), [], set(), True
+    n_players = rng.randint(2, 4)
+    for each in both:
+        each.admin.execute(RESET)
+    try:
+        for fresh in range(10, 34):
+            number = rng.choice([each for each in range(n_players) if each not in both[1].running])
+            if number in is_open and (not may_continue or rng.random() < 0.2):
+                statement = rng.choice(["COMMIT", "COMMIT", "ROLLBACK"])
+                is_open.remove(number)
+            elif not may_continue or (number not in is_open and rng.random() < 0.8):
+                statement = "BEGIN"
+                is_open.add(number)
+            else:
+                form = rng.choice(ONE_ROW + SEVERAL_ROWS)
+                statement = form.format(k=rng.randint(1, 4), fresh=fresh, strength=rng.choice(STRENGTHS))
+            ours, theirs = (each.step(number, statement) for each in both)
+            steps.append((number, statement, ours, theirs))
+            if ours != theirs:
+                return None if is_documented(statement, ours, theirs) else steps
+            # The order among several waiters is unspecified, and so is that of the rows of one statement.
+            if len(both[1].running) > 1:
+                return None
+            may_continue = not both[1].running or (may_continue and statement not in SEVERAL_ROWS)
+    finally:
+        for each in both:
+            each.end()
+    ours, theirs = (
+        [outcome(x.admin, f"SELECT * FROM {y} ORDER BY 1") for y in ("parent", "child")] for x in both
+    )
+    return None if ours == theirs else [*steps, (ours, theirs)]
+
+
+def test_random_schedules_give_the_results_of_postgresql(both):
+    for seed in range(scaled(15, 150)):
+        assert difference(both, seed) is None, seed
+
+
+def test_the_schedules_find_a_lock_that_excludes_nobody(both, monkeypatch):
+    monkeypatch.setattr(locks, "_conflict", lambda *_: False)
+    assert any(difference(both, seed) for seed in range(15))
+
+
+def read_modify_write(connection, number):
+    [(n,)] = connection.execute("SELECT n FROM parent WHERE code = 1 FOR UPDATE")
+    connection.execute("UPDATE parent SET n = %s WHERE id = 1", [n + 1])
+
+
+def get_or_create(connection, number):
+    try:
+        with connection.transaction():
+            connection.execute("INSERT INTO parent VALUES (%s, 7, 0)", [100 + number])
+    except errors.UniqueViolation:
+        pass
+    connection.execute("UPDATE parent SET n = n + 1 WHERE code = 7")
+
+
+def upsert(connection, number):
+    statement = "INSERT INTO parent VALUES (%s, 7, 1) ON CONFLICT (code) DO UPDATE SET n = parent.n + 1"
+    connection.execute(statement, [100 + number])
+
+
+def order(connection, number):
+    connection.execute("INSERT INTO child VALUES (2, %s, 3)", [number])
+    connection.execute("UPDATE parent SET n = n + 1 WHERE id = 3 AND n < 1000 RETURNING n")
+
+
+def mixed_with_autocommit(connection, number):
+    if number % 2:
+        read_modify_write(connection, number)
+    else:
+        connection.execute("COMMIT")
+        connection.execute("UPDATE parent SET n = n + 1 WHERE id = 1")
+
+
+@pytest.mark.parametrize("pattern", [read_modify_write, get_or_create, upsert, order, mixed_with_autocommit])
+def test_eight_connections_wait_instead_of_failing(server, pattern):
+    def work(first):
+        with connect(server.conninfo) as connection:
+            for number in range(first, first + 6):
+                connection.execute("BEGIN")
+                pattern(connection, number)
+                connection.execute("COMMIT")
+
+    with connect(server.conninfo) as admin, ThreadPoolExecutor(8) as pool:
+        admin.execute(TABLES)
+        admin.execute(RESET)
+        list(pool.map(work, range(0, 48, 6)))
+        assert admin.execute("SELECT sum(n) FROM parent").fetchone() == (3 + 48,)
+
+
+def test_workers_take_each_job_once(server):
+    claim = """DELETE FROM parent WHERE id = (SELECT id FROM parent ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED)
+        RETURNING id"""
+
+    def work(_):
+        with connect(server.conninfo) as connection:
+            return [row[0] for row in iter(lambda: connection.execute(claim).fetchone(), None)]
+
+    with connect(server.conninfo) as admin, ThreadPoolExecutor(4) as pool:
+        admin.execute(TABLES)
+        admin.execute("INSERT INTO parent SELECT n, n, 0 FROM generate_series(1, 24) n")
+        assert sorted(sum(pool.map(work, range(4)), [])) == list(range(1, 25))  # noqa: RUF017
+
+
+@pytest.fixture
+def holder(server):
+    with connect(server.conninfo) as connection:
+        connection.execute(TABLES)
+        connection.execute(RESET)
+        connection.execute("BEGIN")
+        connection.execute("UPDATE parent SET n = 9 WHERE id = 1")
+        yield connection
+
+
+TAKE = "UPDATE parent SET n = n + 1 WHERE id = 1 RETURNING n"
+
+
+@pytest.mark.parametrize("block", ["", "BEGIN; "])
+@pytest.mark.parametrize(("setting", "sqlstate"), [("lock_timeout", "55P03"), ("statement_timeout", "57014")])
+def test_a_wait_ends_without_effect(server, holder, block, setting, sqlstate):
+    with connect(server.conninfo) as waiter:
+        waiter.execute(f"{block}SET {setting} = 100")
+        assert outcome(waiter, TAKE) == sqlstate
+        holder.execute("COMMIT")
+    assert outcome(holder, TAKE) == [(10,)]
+
+
+def test_a_holder_that_disconnects_frees_its_locks(server, holder):
+    holder.execute("SET crescando.lock_idle_timeout = 0")
+    with connect(server.conninfo) as waiter, ThreadPoolExecutor(1) as pool:
+        taken = pool.submit(outcome, waiter, TAKE)
+        assert not wait([taken], 0.2).done
+        holder.close()
+        assert taken.result(60) == [(3,)]
+
+
+def test_an_idle_holder_loses_its_locks_to_a_waiter(server, holder):
+    holder.execute("SET crescando.lock_idle_timeout = 100")
+    with connect(server.conninfo) as waiter:
+        assert outcome(waiter, TAKE) == [(3,)]
+    assert outcome(holder, "COMMIT") == "40001"
+
+
+def test_a_join_locks_the_tables_that_it_names(server, holder):
+    query = "SELECT c.id FROM child c JOIN parent p ON p.id = c.parent FOR UPDATE {} NOWAIT"
+    with connect(server.conninfo) as other:
+        assert [outcome(other, query.format(each)) for each in ("", "OF c", "OF p")] == [
+            "55P03",
+            [(1,)],
+            "55P03",
+        ]
+        assert outcome(other, "SELECT count(*) FROM parent FOR UPDATE SKIP LOCKED") == "0A000"
+
+
+def test_a_portal_reads_as_of_its_bind_and_any_query_fixes_a_snapshot(server, holder):
+    import asyncio
+
+    import asyncpg
+
+    async def read():
+        info = psycopg.conninfo.conninfo_to_dict(server.conninfo)
+        connection = await asyncpg.connect(
+            database=info.pop("dbname"), **{x: info[x] for x in ("host", "port", "user", "password")}
+        )
+        async with connection.transaction():
+            cursor = await connection.cursor("SELECT id FROM child")
+            await connection.execute("DELETE FROM child")
+            rows = await cursor.fetch(5)
+        async with connection.transaction(isolation="repeatable_read"):
+            await connection.execute("SELECT 1")
+            holder.execute("COMMIT")
+            n = await connection.fetchval("SELECT n FROM parent WHERE id = 1")
+        await connection.close()
+        return len(rows), n
+
+    assert asyncio.run(read()) == (1, 2)

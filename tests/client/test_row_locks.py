@@ -1,0 +1,184 @@
+"""Transactions with row locks beside writers that do not see them, and the rounds that they share."""
+
+import asyncio
+import gc
+import random
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import crescando
+from crescando.errors import ConflictError, ConstraintError, DeadlockError, LockNotAvailableError
+from crescando.transactions import locking_overlay, locks, rounds
+
+
+@pytest.fixture(scope="module", params=[1, 3])
+def opened(request):
+    with crescando.open(storages=request.param) as store:
+        store.sql("CREATE TABLE accounts (id INT PRIMARY KEY, euro INT NOT NULL)")
+        store.sql("CREATE TABLE cards (id INT PRIMARY KEY, code INT UNIQUE, account INT REFERENCES accounts)")
+        yield store
+
+
+@pytest.fixture
+def store(opened):
+    opened.sql("DELETE FROM cards")
+    opened.sql("DELETE FROM accounts")
+    opened.table("accounts").insert({"id": range(8), "euro": [100] * 8}).result()
+    yield opened
+    assert not locks.LockTable.of(opened._dispatcher).holders
+
+
+def balances(store):
+    return [euro for (euro,) in store.sql("SELECT euro FROM accounts ORDER BY id")]
+
+
+async def transfer(tx, source, target):
+    for key, amount in ((source, -1), (target, 1)):
+        [(euro,)] = await tx.sql_nowait("SELECT euro FROM accounts WHERE id = ? FOR UPDATE", (key,))
+        await tx.sql_nowait("UPDATE accounts SET euro = ? WHERE id = ?", (euro + amount, key))
+
+
+def test_two_clients_lose_no_update_although_they_do_not_share_locks(store):
+    async def run(session, seed):
+        rng = random.Random(seed)
+        pairs = [rng.sample(range(8), 2) for _ in range(12)]
+        calls = [lambda tx, pair=pair: transfer(tx, *pair) for pair in pairs]
+        await asyncio.gather(*(session.run_transaction_async(x, locks=True, timeout_s=120) for x in calls))
+        return pairs
+
+    async def main():
+        with store.session("other") as other:
+            return await asyncio.gather(run(store, 1), run(other, 2))
+
+    pairs = [pair for each in asyncio.run(main()) for pair in each]
+    assert balances(store) == [100 + sum((b == key) - (a == key) for a, b in pairs) for key in range(8)]
+
+
+def commit_together(store, monkeypatch, interfere):
+    """Commit four transactions in one round after `interfere`; return their errors and the requests sent."""
+    transactions = [store.begin(locks=True) for _ in range(4)]
+    for key, each in enumerate(transactions):
+        each.sql("UPDATE accounts SET euro = euro + 1 WHERE id = ? RETURNING euro", (key,))
+        each.sql("INSERT INTO cards VALUES (?, ?, ?)", (key, key, key + 4))
+    store.sql(interfere)
+    shared, sizes, combined = rounds.Rounds.of(store._dispatcher), [], rounds.Rounds._combined
+    monkeypatch.setattr(rounds.Rounds, "_combined", lambda self, x: sizes.append(len(x)) or combined(self, x))
+
+    async def main():
+        with shared._mutex:
+            shared._n_in_flight += 1
+        commits = asyncio.gather(*(each.commit_async() for each in transactions), return_exceptions=True)
+        await asyncio.sleep(0)
+        shared._end_request()
+        return await commits
+
+    return [isinstance(each, ConflictError) for each in asyncio.run(main())], sizes
+
+
+@pytest.mark.parametrize(
+    ("interfere", "has_failed"),
+    [
+        ("UPDATE accounts SET euro = 0 WHERE id > 3", [False] * 4),
+        ("UPDATE accounts SET euro = 0 WHERE id = 1", [False, True, False, False]),
+        ("DELETE FROM accounts WHERE id = 6", [False, False, True, False]),
+        ("INSERT INTO cards VALUES (9, 3, NULL)", [False, False, False, True]),
+        ("INSERT INTO cards VALUES (0, NULL, NULL)", [True, False, False, False]),
+    ],
+)
+def test_a_round_commits_all_but_the_transactions_that_conflict(store, monkeypatch, interfere, has_failed):
+    assert commit_together(store, monkeypatch, interfere) == (has_failed, [4])
+    assert [euro == 101 for euro in balances(store)[:4]] == [not each for each in has_failed]
+
+
+def test_a_round_without_checks_is_noticed(store, monkeypatch):
+    check = rounds.Lookup.check
+    monkeypatch.setattr(rounds.Lookup, "check", lambda self, _, seed: check(self, {(-1,): []}, seed))
+    assert commit_together(store, monkeypatch, "UPDATE accounts SET euro = 0 WHERE id = 1")[0] == [False] * 4
+
+
+def test_increments_commute_with_those_of_other_clients(store):
+    with store.begin(locks=True) as tx:
+        tx.sql("UPDATE accounts SET euro = euro + 1 WHERE id = 0")
+        store.sql("UPDATE accounts SET euro = euro + 10 WHERE id = 0")
+    assert balances(store)[0] == 111
+
+
+@pytest.mark.parametrize("n_statements", [1, 20])
+def test_a_write_changes_only_the_rows_that_it_found(store, monkeypatch, n_statements):
+    monkeypatch.setattr(locking_overlay, "SHARED_MAX", 0)
+    with store.begin(locks=True) as tx:
+        for _ in range(n_statements):
+            tx.sql("UPDATE accounts SET euro = euro + 1 WHERE euro >= 100")
+        tx.sql("DELETE FROM accounts WHERE id IN (0, 8)")
+        store.sql("INSERT INTO accounts VALUES (8, 100)")
+    assert balances(store) == [100 + n_statements] * 7 + [100]
+
+
+def test_a_large_write_and_a_truncation_are_validated_as_statements(store, monkeypatch):
+    monkeypatch.setattr(locking_overlay, "LISTED_MAX", 3)
+    monkeypatch.setattr(locks, "LOCKS_MAX", 5)
+    with store.begin(locks=True) as tx:
+        tx.sql("UPDATE accounts SET euro = 1 WHERE id = 7")
+        tx.sql("UPDATE accounts SET euro = euro + 1")
+        assert len(locks.LockTable.of(store._dispatcher).holders) == 5
+    assert balances(store) == [101] * 7 + [2]
+    for statement in ("UPDATE accounts SET euro = 0", "TRUNCATE accounts, cards"):
+        tx = store.begin(locks=True)
+        tx.sql(statement)
+        store.sql("INSERT INTO accounts SELECT max(id) + 1, 0 FROM accounts")
+        with pytest.raises(ConflictError):
+            tx.commit()
+
+
+def test_a_cascade_conflicts_with_a_reference_from_another_client(store):
+    tx = store.begin(locks=True)
+    tx.sql("DELETE FROM accounts WHERE id = 1")
+    store.sql("INSERT INTO cards VALUES (1, 1, 1)")
+    with pytest.raises(ConflictError):
+        tx.commit()
+    with pytest.raises(ConstraintError), store.begin(locks=True) as tx:
+        tx.sql("DELETE FROM accounts WHERE id = 1")
+
+
+def test_the_last_waiter_of_a_deadlock_fails(store):
+    first, second = store.begin(locks=True), store.begin(locks=True)
+    update = "UPDATE accounts SET euro = euro + 1 WHERE id = ?"
+    first.sql(update, (0,))
+    second.sql(update, (1,))
+    with ThreadPoolExecutor(1) as pool:
+        waiting = pool.submit(first.sql_nowait(update, (1,)).result)
+        with pytest.raises(DeadlockError):
+            second.sql(update, (0,))
+        waiting.result()
+    first.commit()
+    assert balances(store)[:2] == [101, 101]
+
+
+@pytest.mark.parametrize("isolation", ["read committed", "serializable"])
+def test_locks_end_with_a_savepoint_or_an_abandoned_transaction(store, isolation):
+    probe = "SELECT id FROM accounts WHERE id = ? FOR UPDATE NOWAIT"
+    tx = store.begin(locks=True, isolation=isolation)
+    tx.sql("DELETE FROM accounts WHERE id = 0")
+    tx.sql("SAVEPOINT s")
+    tx.sql("DELETE FROM accounts WHERE id = 1")
+    tx.sql("ROLLBACK TO s")
+    with store.begin(locks=True) as other:
+        assert other.sql(probe, (1,)).rows() == [(1,)]
+        with pytest.raises(LockNotAvailableError):
+            other.sql(probe, (0,))
+        del tx
+        gc.collect()
+        assert other.sql(probe.removesuffix("NOWAIT"), (0,), timeout_s=5).rows() == [(0,)]
+
+
+def test_a_statement_sees_a_commit_that_was_not_awaited(store):
+    with store.subsession() as session:
+        session.locking.is_default = True
+        for n in range(1, 6):
+            session.sql("BEGIN ISOLATION LEVEL READ COMMITTED")
+            session.sql("UPDATE accounts SET euro = euro + 1 WHERE id = 0")
+            session.sql_nowait("COMMIT")
+            assert session.sql_nowait("SELECT euro FROM accounts WHERE id = 0").result().rows() == [
+                (100 + n,)
+            ]
