@@ -354,6 +354,12 @@ DROPPED = "table was dropped"
 LOCKED = "a table is locked by a schema change or a bulk load"
 """Prefix of the refusal of a write or DDL that has to wait for a lock; part of the wire protocol."""
 
+NAME_LOCKED = "another session has locked this name"
+"""The refusal of a named lock; part of the wire protocol."""
+
+NAMED_LOCKS_FULL = "the cluster cannot hold more advisory locks"
+"""Prefix of the refusal of one named lock too many; part of the wire protocol."""
+
 MEMORY_FULL = "not enough memory for this write"
 """Prefix of the refusal that clients raise as `MemoryFullError`; part of the wire protocol."""
 

@@ -16,7 +16,7 @@ from crescando.client.futures.promise import fail, resolve, then
 from crescando.errors import ClosedError
 from crescando.protocol.pins import PinId
 from crescando.roles.client.tracking.records import Completion
-from crescando.routing.control import Follow, Pin, encode_message
+from crescando.routing.control import Follow, Pin, SetLock, encode_message
 from crescando.routing.ecast.messages import ConfigState
 from crescando.routing.rubberband.messages import ConfigMessage
 from crescando.routing.store import StoreConfig, decode_config
@@ -62,6 +62,17 @@ class ConfigRequests(ClientDriver):
     def follow(self, table: int, lease: bytes, lease_s: float, keeps_all: bool) -> Future[None]:
         """Make the storage processes retain a table's changes for a feed."""
         return self.order(Follow(table, lease, lease_s, keeps_all))
+
+    @property
+    def process(self) -> ProcessId | None:
+        """The client process, or None while the cluster has expelled it."""
+        return None if self.core.is_closed else self.core.me
+
+    def set_lock(self, name: bytes, owner: int, is_exclusive: bool | None) -> Future[ProcessId]:
+        """Change a named lock; the result is the process that holds it."""
+        senders: list[ProcessId] = []
+        stable = self.order(SetLock(name, owner, is_exclusive), lambda _: senders.append(self.core.me))
+        return then(stable, lambda _: senders[-1])
 
     def pin(self, tables: tuple[int, ...], lease_s: float) -> Future[PinId]:
         """Pin a snapshot of tables; the message's sequence number identifies it."""

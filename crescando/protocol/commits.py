@@ -9,6 +9,7 @@ commit's log position; unless the digests add up to `CommitCertificate.expected`
 from __future__ import annotations
 
 from bisect import bisect_right
+from zlib import crc32
 
 import msgspec
 
@@ -28,15 +29,30 @@ CONFLICT = "conflict"
 CONFLICT_MESSAGE = "another write changed rows that the transaction had read; run it again"
 
 
+HeldLock = tuple[int, int]
+"""The `lock_stamp` of a row lock, and the position at which its row was read, or `NO_POSITION`."""
+
+
 class CommitCertificate(msgspec.Struct, frozen=True, array_like=True):
-    """The sum of the checks' digests modulo 2**64, and the key ranges of each step."""
+    """The sum of the checks' digests modulo 2**64, the key ranges of each step, and the row locks."""
 
     expected: int
     ranges: tuple[Scope, ...]
+    locks: tuple[HeldLock, ...] = ()
 
 
 encode_certificate = msgspec.msgpack.Encoder().encode
 decode_certificate = msgspec.msgpack.Decoder(CommitCertificate).decode
+
+
+def lock_stamp(name: object, strength: int) -> int:
+    """Return a hash of a lock's name, with its strength, from 0 to 3, in the lowest bits."""
+    return crc32(ascii(name).encode()) << 2 | strength
+
+
+def conflicting_stamps(stamp: int) -> range:
+    """Return the stamps of the same name whose strength adds up to at least 3 with this one's."""
+    return range(stamp ^ 3, (stamp | 3) + 1)
 
 
 def digests_of(page: Partials) -> list[int]:

@@ -40,8 +40,10 @@ from crescando.routing.control import (
     Redefine,
     RenameColumn,
     SetCounter,
+    SetLock,
 )
 from crescando.routing.loads import Loads
+from crescando.routing.named_locks import NamedLock, after_set_lock
 from crescando.routing.sequences import Counter, after_set, surviving
 from crescando.routing.views import check_views
 from crescando.schema import ColumnDef, RangePartition, TableSchema
@@ -49,12 +51,13 @@ from crescando.types import HIDDEN, ProcessId
 
 
 class Catalog(msgspec.Struct, frozen=True, array_like=True):
-    """The tables by ascending id, the next column id of each table, the next table id, and the counters."""
+    """The tables by ascending id, the next ids of their columns and of tables, counters and named locks."""
 
     tables: tuple[TableSchema, ...] = ()
     next_columns: tuple[int, ...] = ()
     next_table: int = 0
     counters: tuple[Counter, ...] = ()
+    locks: tuple[NamedLock, ...] = ()
 
     def by_id(self, table_id: int) -> TableSchema | None:
         index = bisect_left(self.tables, table_id, key=_id_of)
@@ -113,6 +116,9 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
                 released = {*(each.id for each in message.tables), *(key for key, _ in message.dropped)}
             case SetCounter(table):
                 return replace(self, counters=after_set(self.counters, message, self.by_id(table)))
+            case SetLock():
+                assert sender is not None
+                return replace(self, locks=after_set_lock(self.locks, message, sender))
         after = self._changed(tables)
         for each in self.tables:
             if each.locked_by and each.id not in released and after.by_id(each.id) != each:
@@ -125,7 +131,9 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
             replace(each, locked_by=None) if each.locked_by and each.locked_by not in members else each
             for each in self.tables
         ]
-        return self if tuple(_without_abandoned(tables)) == self.tables else self._changed(tables)
+        after = self if tuple(_without_abandoned(tables)) == self.tables else self._changed(tables)
+        locks = tuple(each for each in self.locks if each.process in members)
+        return after if locks == self.locks else replace(after, locks=locks)
 
     def _created(self, schema: TableSchema, sender: ProcessId | None) -> TableSchema:
         schema = _canonical(replace(schema, locked_by=None))
@@ -244,6 +252,7 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
             tuple(max(next_columns.get(each.id, 0), each.columns[-1].id + 1) for each in tables),
             max([self.next_table, *(each.id + 1 for each in tables)]),
             surviving(self._inherited_counters(tables), tables),
+            self.locks,
         )
 
     def _inherited_counters(self, tables: Sequence[TableSchema]) -> tuple[Counter, ...]:

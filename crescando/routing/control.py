@@ -134,6 +134,14 @@ class SetCounter(msgspec.Struct, frozen=True, array_like=True, tag="set_counter"
     version: int = 0
 
 
+class SetLock(msgspec.Struct, frozen=True, array_like=True, tag="set_lock"):
+    """Take, change or, if `is_exclusive` is None, release the sender's lock on a name; see `named_locks`."""
+
+    name: bytes
+    owner: int
+    is_exclusive: bool | None
+
+
 class Reconfigure(msgspec.Struct, frozen=True, array_like=True, tag="reconfigure"):
     """Begin a ring change: expand, contract, replace or rebalance (RB13 §6.4).
 
@@ -333,7 +341,7 @@ class Denied(msgspec.Struct, frozen=True, array_like=True, tag="denied"):
 
 
 ColumnMessage = AddColumn | DropColumn | RenameColumn
-CatalogMessage = CreateTable | DropTable | ColumnMessage | Redefine | SetCounter
+CatalogMessage = CreateTable | DropTable | ColumnMessage | Redefine | SetCounter | SetLock
 LoadMessage = (
     BeginLoad
     | RenewLoad

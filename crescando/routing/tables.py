@@ -48,6 +48,7 @@ from crescando.routing.control import (
     RenameColumn,
     SealLoad,
     SetCounter,
+    SetLock,
     Suspect,
     Sync,
     Trust,
@@ -409,8 +410,8 @@ class TableConfig:
                 return self._settled(members.withdrawn(accused, sender))
             case CreateTable():
                 return self._with(catalog=self.catalog.after(body, sender))._with_newest_placed(is_strict)
-            case SetCounter():
-                return self._with(catalog=self.catalog.after(body))
+            case SetCounter() | SetLock():
+                return self._with(catalog=self.catalog.after(body, sender))
             case DropTable() | AddColumn() | DropColumn() | RenameColumn() | Redefine():
                 after = self._with_catalog(self.catalog.after(body, sender))
                 if is_strict:

@@ -20,6 +20,7 @@ from crescando.testing.simulation.elastic import (
     draw_elastic_faults,
     run_elastic_seed,
 )
+from crescando.testing.simulation.locks import LOCK_SITUATIONS, run_lock_seed
 from crescando.testing.simulation.run import SPAN_S, run_seed
 from crescando.testing.simulation.session_runs import TRANSACTION_KINDS, draw_transaction_faults
 from crescando.testing.simulation.stages import STEPS
@@ -90,4 +91,5 @@ WORLDS: dict[str, WorldSpec] = {
     "constraints": WorldSpec(
         run_constraint_seed, draw_transaction_faults, TRANSACTION_KINDS, CONSTRAINT_SITUATIONS
     ),
+    "locks": WorldSpec(run_lock_seed, draw_transaction_faults, TRANSACTION_KINDS, LOCK_SITUATIONS),
 }

@@ -23,7 +23,7 @@ from crescando.errors import (
     ReadFailedError,
     TransactionTooLargeError,
 )
-from crescando.protocol.commits import CONFLICT_MESSAGE, CommitCertificate, encode_certificate
+from crescando.protocol.commits import CONFLICT_MESSAGE, CommitCertificate, HeldLock, encode_certificate
 from crescando.protocol.requests import BatchStep, Request, WriteOutcome
 from crescando.scopes import merged
 from crescando.transactions.layout import FEW
@@ -81,23 +81,27 @@ def commit(
     """Submit the commit and return its position. Without writes, it only validates."""
     reads = yield from _reads_to_check(sender, overlays)
     writes = writes or [overlays[0].layout.noop_write()]
-    (pending,) = sender.send([commit_request(reads, writes, sender.home.backend.request_bytes_max)])
+    locks = overlays[0].locker.listed() if overlays[0].locker else ()
+    (pending,) = sender.send([commit_request(reads, writes, locks, sender.home.backend.request_bytes_max)])
     on_sent()
     yield pending
     return position_of(pending)
 
 
-def commit_request(reads: Sequence[RecordedRead], writes: Sequence[Request], bytes_max: int) -> Request:
-    """Return the commit that applies some writes if the reads are still valid."""
+def commit_request(
+    reads: Sequence[RecordedRead], writes: Sequence[Request], locks: Sequence[HeldLock], bytes_max: int
+) -> Request:
+    """Return the commit that applies some writes if the reads and the locks are still valid."""
     steps = [*(read.check for read in reads), *writes]
     _check_size(steps, bytes_max)
     ranges = tuple([each.ranges for each in steps])
+    expected = sum(read.digest or 0 for read in reads) & WORD
     return Request(
         writes[0].shape,
         (),
         merged(chain.from_iterable(ranges)),
         steps=tuple([BatchStep(each.shape, each.parameters, each.schema) for each in steps]),
-        entry=encode_certificate(CommitCertificate(sum(read.digest or 0 for read in reads) & WORD, ranges)),
+        entry=encode_certificate(CommitCertificate(expected, ranges, tuple(locks))),
     )
 
 

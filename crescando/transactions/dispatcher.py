@@ -182,7 +182,7 @@ class TransactionDispatcher(Dispatcher):
         if home.locking.is_default and not mode.locks:
             mode = replace(mode, locks=True)
         self.mode, self._needs_snapshot = mode, mode.reads_snapshot
-        self._locker = Locker(LockTable.of(home), home.locking) if mode.locks else None
+        self._locker = Locker(LockTable.of(home), home.locking, home.party) if mode.locks else None
         self._effects: Effects | None = None
         self._is_rolled_back = False
         self._read_point = ReadPoint(self._sender, self._overlays.values())
@@ -867,6 +867,8 @@ class TransactionDispatcher(Dispatcher):
             if has_writes and (effects := self._shared(overlays)) is not None:
                 return (yield from self._commit(overlays, self._commit_shared(overlays, effects)))
             writes = [request for each in overlays for request in each.writes()] if has_writes else []
+            if not writes and has_writes and self._has_locked_rows:
+                return (yield from self._commit([], self._commit_alone(overlays, [])))
             if not writes and (self.mode.is_read_committed or self._read_point.is_found):
                 return None
             if not writes and (yield from validate_read_only(self._sender, overlays)):
@@ -886,10 +888,17 @@ class TransactionDispatcher(Dispatcher):
     def _shared(self, overlays: list[Overlay]) -> Effects | None:
         """Return the commit as a part of a round, if it can be one."""
         # The caller of an all-or-nothing write cancels what it waits for, which must be its own request.
-        if not (self.mode.locks and self.mode.is_read_committed) or self._home is self._home.unordered:
+        if not self.mode.is_read_committed or self._home is self._home.unordered:
             return None
-        effects = Effects()
-        return effects if any(x.log for x in overlays) and all(x.share(effects) for x in overlays) else None
+        if self._locker is None or not (self._has_locked_rows or any(x.log for x in overlays)):
+            return None
+        effects = Effects(self._locker.listed())
+        return effects if all(each.share(effects) for each in overlays) else None
+
+    @property
+    def _has_locked_rows(self) -> bool:
+        """Whether the commit must be sent even without writes, because other clients cannot see its locks."""
+        return self._locker is not None and bool(self._locker.rows)
 
     def _commit_shared(self, overlays: list[Overlay], effects: Effects) -> Steps[int]:
         self._sender.check_running()
@@ -904,7 +913,7 @@ class TransactionDispatcher(Dispatcher):
         assert self._locker is not None
         if self._locker.has_waiters:
             locking = (each for each in overlays if isinstance(each, LockingOverlay))
-            self._locker.close({name: row for each in locking for name, row in each.committed_rows().items()})
+            self._locker.close(dict(pair for x in locking for pair in x.committed_rows(position).items()))
         return position
 
     def _commit_alone(self, overlays: list[Overlay], writes: list[Request]) -> Steps[int]:

@@ -79,18 +79,18 @@ class LockingOverlay(KeyedOverlay):
             if key in self._locked or key in self._rows:
                 continue
             if passed is not None and passed[0] is layout:
-                self._keep(key, name, passed[1])
+                self._keep(key, name, *passed[1:])
             else:
                 unknown.append((key, name))
         if unknown:
             found = yield from self.look_up(self._by_key, [key for key, _ in unknown])
             for key, name in unknown:
-                self._keep(key, name, found[key][0] if key in found else None)
+                self._keep(key, name, found[key][0] if key in found else None, self.reads.position)
 
-    def _keep(self, key: Values, name: Name, row: Values | None) -> None:
+    def _keep(self, key: Values, name: Name, row: Values | None, position: int) -> None:
         self._base[key] = row
         self.locker.remember(self._locked, key, [] if row is None else [row])
-        self.locker.remember(self.locker.rows, name, (self.layout, row, self._rows))
+        self.locker.remember(self.locker.rows, name, (self.layout, row, self._rows, position))
 
     def lock_rows(self, keys: Sequence[Values], strength: LockStrength) -> Steps[None]:
         """See `Overlay.lock_rows`."""
@@ -283,15 +283,16 @@ class LockingOverlay(KeyedOverlay):
             effects.rows.append((self.layout, self._rows))
         return True
 
-    def committed_rows(self) -> dict[Name, tuple[TableLayout, Values | None]]:
+    def committed_rows(self, position: int) -> dict[Name, tuple[TableLayout, Values | None, int]]:
         """Return the locked rows as a commit that has validated all of them leaves them."""
         layout, keys = self.layout, list(self._locked)
         names = self._names(keys)
-        return {name: (layout, row) for name, (_, row) in zip(names, self._current(keys), strict=True)}
+        return {x: (layout, row, position) for x, (_, row) in zip(names, self._current(keys), strict=True)}
 
     def forget_lookup(self, key: Values) -> None:
         """See `KeyedOverlay.forget_lookup`."""
         self._locked.pop(key, None)
+        self.locker.rows.pop(*self._names([key]), None)
 
     def compact_reads(self) -> Steps[None]:
         """Do nothing: the lookups become reads only in `record_checks`."""

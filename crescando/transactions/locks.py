@@ -1,7 +1,7 @@
 """Row locks, which let the transactions of one session and its subsessions wait instead of conflicting.
 
 The table is in the client, where a lock costs no round trip. Other clients do not see it, so a commit still
-validates what its locks protect.
+validates what its locks protect, and lists them for `roles.storage.lock_history`.
 
 Invariants:
 
@@ -20,7 +20,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from crescando.client.execution.dispatcher import Dispatcher, LockSettings
+from crescando.client.execution.dispatcher import Dispatcher, LockSettings, Party
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
 from crescando.errors import (
@@ -30,7 +30,9 @@ from crescando.errors import (
     LockNotAvailableError,
     ReadCancelledError,
 )
+from crescando.protocol.commits import HeldLock, lock_stamp
 from crescando.sql.tree import LockStrength
+from crescando.types import NO_POSITION
 
 LOCKS_MAX = 100_000
 """Locks of one transaction. It waits for further ones without taking them, and relies on validation."""
@@ -46,6 +48,11 @@ _ABSENT: Any = object()
 
 def _conflict(first: int, second: int) -> bool:
     return first + second >= LockStrength.UPDATE
+
+
+def lock_timeout() -> LockNotAvailableError:
+    """Return the error of a wait that has lasted too long."""
+    return LockNotAvailableError("canceling statement due to lock timeout")
 
 
 @dataclass(slots=True, eq=False)
@@ -79,7 +86,7 @@ class LockTable:
         return table
 
     def unless_locked(self, tables: Iterable[int], send: Callable[[], None]) -> bool:
-        """Call `send` if no row of the tables is locked. Whoever locks one later then reads after it."""
+        """Call `send` if no row of the tables is locked. A later lock then reads after that write."""
         with self.mutex:
             if is_free := not any(map(self.counts.get, tables)):
                 send()
@@ -119,21 +126,21 @@ class LockTable:
         """Begin a wait, or raise `DeadlockError` if it could never end."""
         pending, seen = self.blockers(wait.locker, wait.name, wait.strength), set[Locker]()
         while pending:
-            if (other := pending.pop()) is wait.locker:
+            if (other := pending.pop()).party is wait.locker.party:
                 raise DeadlockError("deadlock detected; the transaction was rolled back, so run it again")
-            if other not in seen and (further := other.wait) is not None:
+            if other not in seen and (further := other.party.wait) is not None:
                 seen.add(other)
-                pending += self.blockers(other, further.name, further.strength)
+                pending += self.blockers(further.locker, further.name, further.strength)
         if not self._is_ticking:
             self.backend.call_later(TICK_S, self._tick)
             self._is_ticking = True
         self.waits.setdefault(wait.name, []).append(wait)
-        wait.locker.wait = wait
+        wait.locker.wait = wait.locker.party.wait = wait
 
     def dequeue(self, wait: _Wait) -> None:
         """End a wait."""
         (queue := self.waits[wait.name]).remove(wait)
-        wait.locker.wait = None
+        wait.locker.wait = wait.locker.party.wait = None
         if not queue:
             del self.waits[wait.name]
 
@@ -145,7 +152,7 @@ class LockTable:
             for each in expired:
                 self.dequeue(each)
             blockers = {
-                x
+                x: None
                 for each in waits
                 if each.locker.wait
                 for x in self.blockers(each.locker, each.name, each.strength)
@@ -156,7 +163,7 @@ class LockTable:
                 with suppress(ClosedError):
                     self.backend.call_later(TICK_S, self._tick)
         for each in expired:
-            each.granted.set_exception(LockNotAvailableError("canceling statement due to lock timeout"))
+            each.granted.set_exception(lock_timeout())
         for holder in idle:
             holder.close()
 
@@ -167,13 +174,14 @@ class Locker:
     Attributes
     ----------
     rows : dict
-        For some locks, the table's layout, the committed row and the transaction's own rows.
+        For some locks, the table's layout, the committed row, the transaction's own rows, and the position at
+        which that row was current.
     error : ConflictError or None
         Why it has lost its locks.
     """
 
-    def __init__(self, table: LockTable, settings: LockSettings) -> None:
-        self._table, self._settings = table, settings
+    def __init__(self, table: LockTable, settings: LockSettings, party: Party | None = None) -> None:
+        self._table, self._settings, self.party = table, settings, party or Party()
         self.held: dict[Name, LockStrength] = {}
         self.rows: dict[Name, Any] = {}
         self.wait: _Wait | None = None
@@ -199,7 +207,7 @@ class Locker:
     def expire(self, now_s: float) -> bool:
         """Abort the transaction if it has been idle for too long. The caller holds the mutex."""
         idle_s = self._settings.idle_s
-        if self._n_running or not idle_s or now_s - self.active_s < idle_s:
+        if self._n_running or not idle_s or now_s - max(self.active_s, self.party.active_s) < idle_s:
             return False
         self.error = ConflictError(
             f"the transaction was idle for {idle_s:g} s while another waited for its row locks; run it again"
@@ -210,6 +218,14 @@ class Locker:
     def has_waiters(self) -> bool:
         """Whether another transaction waits for one of the locks."""
         return any(map(self._table.waits.__contains__, self.held.copy()))
+
+    def listed(self) -> list[HeldLock]:
+        """Return the locks as a commit lists them."""
+        rows = self.rows
+        return [
+            (lock_stamp(name, strength), rows[name][3] if name in rows else NO_POSITION)
+            for name, strength in self.held.copy().items()
+        ]
 
     def count_others(self, table: int) -> int:
         """Return an upper bound on the number of a table's rows that other transactions have locked."""
@@ -253,7 +269,7 @@ class Locker:
             self._table.enqueue(wait)
         try:
             yield wait.granted
-        except Exception:  # The statement was cancelled.
+        except BaseException:  # The statement was cancelled.
             with self._table.mutex:
                 if self.wait is wait:
                     self._table.dequeue(wait)
@@ -289,6 +305,11 @@ class Locker:
             granted = table.grant(strengths)
         for each in granted:
             each.granted.set_result(rows.get(each.name) if rows else None)
+
+    def settle(self, name: Name, strength: LockStrength | None) -> None:
+        """Like `weaken`, for a holder that never calls `revert`."""
+        self._undo.clear()
+        self.weaken({name: strength})
 
     def close(self, rows: dict[Name, Any] | None = None) -> None:
         """Release all locks and end a wait; any thread may call this. `rows` are as the commit left them."""

@@ -8,7 +8,7 @@ touching the same rows. If that commit has no effect, each transaction commits o
 from __future__ import annotations
 
 import threading
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
@@ -27,7 +27,7 @@ from crescando.errors import (
     RefusedError,
     TransactionTooLargeError,
 )
-from crescando.protocol.commits import CONFLICT_MESSAGE
+from crescando.protocol.commits import CONFLICT_MESSAGE, HeldLock
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.transactions.commit import commit_request, position_of
 from crescando.transactions.layout import TableLayout, Values, hashable, projector
@@ -100,6 +100,7 @@ class Lookup:
 class Effects:
     """What a transaction's commit validates and changes."""
 
+    locks: list[HeldLock]
     expected: list[tuple[Lookup, Found]] = field(default_factory=list)
     rows: list[tuple[TableLayout, Mapping[Values, Values | None]]] = field(default_factory=list)
     """The new row for each key, or None if it is deleted."""
@@ -201,7 +202,7 @@ class Rounds:
             for each in pendings:
                 each.set_exception(error)
 
-    def _combined(self, commits: Iterable[Effects]) -> Request:
+    def _combined(self, commits: Sequence[Effects]) -> Request:
         expected: dict[Lookup, Found] = {}
         rows: dict[TableLayout, dict[Values, Values | None]] = {}
         inserts: dict[TableLayout, list[Request]] = {}
@@ -218,7 +219,10 @@ class Rounds:
         writes = [x for layout, changed in rows.items() for x in layout.replace(changed, self._next_seed())]
         writes += (x for requests in inserts.values() for x in coalesced(requests))
         checks = [lookup.check(found, self._next_seed()) for lookup, found in expected.items()]
-        return commit_request(checks, writes, self._backend.request_bytes_max)
+        writes = writes or [next(iter(expected)).layout.noop_write()]
+        return commit_request(
+            checks, writes, [x for each in commits for x in each.locks], self._backend.request_bytes_max
+        )
 
     def _on_read(self, batch: _Batch, _sent: Pending) -> None:
         batch.done.set_result(None)

@@ -145,6 +145,15 @@ class Backend(Protocol):
         """Make an identity column continue after `last`."""
         ...
 
+    @property
+    def process(self) -> ProcessId | None:
+        """The session's identity in the cluster. Its named locks have ended if this has changed."""
+        ...
+
+    def set_lock(self, name: bytes, owner: int, is_exclusive: bool | None) -> Future[ProcessId]:
+        """Take a named lock or, with None, release it; the result is `process`. A conflict is refused."""
+        ...
+
     def catalog(self) -> Mapping[str, TableSchema]:
         """Return the cached catalog. A change replaces the object, so callers can compare identities."""
         ...

@@ -156,6 +156,22 @@ class LockSettings:
     idle_s: float = 10.0
 
 
+@dataclass(slots=True, eq=False)
+class Party:
+    """Holders of locks that wait together, such as the transaction and the advisory locks of a connection.
+
+    Attributes
+    ----------
+    wait : object
+        The lock that it waits for, or None.
+    active_s : float
+        When it last ran a statement; infinite while it runs one.
+    """
+
+    wait: Any = None
+    active_s: float = 0.0
+
+
 class Dispatcher:
     """Submits a session's operations, and holds the state that its tables and handles share.
 
@@ -167,6 +183,9 @@ class Dispatcher:
 
     is_read_only = False
     """Whether this is the `home` of a subsession that refuses all changes."""
+
+    party: Party | None = None
+    """Set on the `home` of a session that runs one statement at a time."""
 
     order: WriteOrder
     """Set by the session."""

@@ -1,8 +1,9 @@
 """Decide serializable transactions by certification (SC09), pausing execution for votes where needed.
 
 `Storage` passes each delivered commit here. If every process that writes also owns all ranges that were read,
-each validates the reads alone (`validation`). Otherwise the owners log digests of their ranges as *votes*,
-and the writers pause at the commit. Votes that take longer than `vote_s` abort the transaction.
+each validates the reads alone (`validation`). Otherwise, or if replicas must judge row locks, the owners log
+digests of their ranges as *votes*, and the writers pause at the commit. Votes that take longer than `vote_s`
+abort the transaction.
 
 Invariants:
 
@@ -22,6 +23,7 @@ from crescando.engine.statement.shape import Kind, Operation, Parameter, Shape
 from crescando.engine.write_results import Count, Written
 from crescando.protocol.commits import CONFLICT, CommitCertificate, unwritable
 from crescando.roles.membership import submit_config
+from crescando.roles.storage.lock_history import LockHistory
 from crescando.roles.storage.reporting import Reporter
 from crescando.roles.storage.scheduler.admission import Admission, Admitted
 from crescando.roles.storage.validation import PendingCommit, Validation
@@ -68,6 +70,7 @@ class Certifier:
         self._abandoned = -1
         """The last position for which this process has voted to abort for lack of votes."""
         self._is_credit_lifted = False
+        self.locks = LockHistory()
         self._layout: tuple[StoreConfig, dict[ProcessId, tuple[Scope, Scope]]] | None = None
 
     @property
@@ -102,11 +105,13 @@ class Certifier:
         layout = self._layout_of(config)
         needed: Scope = ()
         owned, is_voted, is_writer = layout[self._me][0], False, True
-        if any(spans != _WHOLE for spans, _ in layout.values()):
+        if any(spans != _WHOLE for spans, _ in layout.values()) or (certificate.locks and len(layout) > 1):
             needed, changed = (merged(each for _, each in footprint) for footprint in (read, written))
             writers = {process for process, (_, wanted) in layout.items() if common(wanted, changed)}
             is_voted = not all(covers(layout[process][0], needed) for process in writers)
             is_writer = self._me in writers
+            if certificate.locks:
+                is_voted |= sum(bool(common(wanted, needed)) for _, wanted in layout.values()) > 1
         if not is_writer:
             # The client waits for every range of the message. Here, neither outcome changes a row.
             nothing = Written.of(
@@ -136,7 +141,10 @@ class Certifier:
             written,
             is_voted,
         )
-        if commit.is_waiting:
+        if certificate.locks:
+            here = merged(common(owned, needed)) if needed else owned
+            commit.has_lost_lock = self.locks.conflicts(commit, certificate.locks, here)
+        if commit.is_waiting or (is_voted and certificate.locks):
             self._vote_counts[commit.position] = commit, needed, {}
         self._last_position = commit.position
         self._waiting.put_step(commit, _COMMIT_SHAPE, n_bytes)

@@ -550,6 +550,7 @@ class Storage:
                 self.waiting.put(TableChange(before.get(table), after.get(table), at), at, 0)
             if previous is not None and table not in before and isinstance(self.config, TableConfig):
                 submit_config(self.multicast, self.me, self.config.confirmation(table))
+        self.certifier.locks.set_ranges(self.config.wanted(self.me), at)
         self.transfers.on_config(self.config, at, self._now_s)
         self.pins.on_config(message, self.config, at, self._now_s)
 

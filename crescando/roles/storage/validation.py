@@ -45,6 +45,8 @@ class PendingCommit:
         Empty if this process holds none of the written ranges and only votes.
     is_voted : bool
         Whether votes decide it. Otherwise this process holds every range that was read.
+    has_lost_lock : bool
+        Whether `lock_history` has found a conflict, which counts as a failed check.
     refusal : str or None
         Why it aborts; empty if it commits, None while undecided.
     """
@@ -59,6 +61,7 @@ class PendingCommit:
     written: Footprint
     is_voted: bool
     has_voted: bool = False
+    has_lost_lock: bool = False
     refusal: str | None = None
 
     @property
@@ -186,7 +189,7 @@ class Validation:
 
 def _evaluate(commits: Sequence[PendingCommit], engine: Engine) -> dict[PendingCommit, Digests]:
     """Execute the checks of some commits as one batch, and sum their digests by scope."""
-    checks = [(commit, check) for commit in commits for check in commit.checks]
+    checks = [(commit, check) for commit in commits if not commit.has_lost_lock for check in commit.checks]
     reads = [
         Operation(commits[0].position, _NO_PROCESS, number, *check)
         for number, (_, check) in enumerate(checks)
@@ -195,7 +198,7 @@ def _evaluate(commits: Sequence[PendingCommit], engine: Engine) -> dict[PendingC
     for results in engine.execute(reads) if reads else ():
         for page in results.partials:
             answers.update(zip(page.number.tolist(), digests_of(page), strict=True))
-    found: dict[PendingCommit, Digests] = {commit: {} for commit in commits}
+    found: dict[PendingCommit, Digests] = {each: None if each.has_lost_lock else {} for each in commits}
     for number, (commit, (_, _, scope)) in enumerate(checks):
         if number not in answers:
             found[commit] = None

@@ -29,6 +29,7 @@ from crescando.routing.control import (
     Redefine,
     RenameColumn,
     SetCounter,
+    SetLock,
     Suspect,
     Trust,
     encode_message,
@@ -89,6 +90,8 @@ def _draw_body(rng: random.Random, config: Config, sender: ProcessId) -> ConfigM
     match rng.randrange(16):
         case 13 | 14:
             return _redefinition(rng, config, sender)
+        case 15 if rng.random() < 0.3:
+            return SetLock(name.encode(), rng.randrange(2), rng.choice((None, False, True)))
         case 15:
             expected = rng.choice((None, (0, 0), (1, 1)))
             return SetCounter(rng.randrange(2 * TABLES), rng.randrange(2), rng.randrange(3), expected)

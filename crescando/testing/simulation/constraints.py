@@ -291,7 +291,9 @@ class _ConstraintRun(SessionRun):
         import_module("crescando.query.executor")  # `client_clock` covers only imported modules.
 
     def _launch(self, name: str) -> None:
-        connection = self._running[name] = SimulatedBackend(self.world, name)
+        connection = self._running[name] = SimulatedBackend(
+            self.world, name, takes_locks=self.world.seed % 5 == 4
+        )
         application = _Application(connection, self._findings)
         for program in (application.write(), application.write(), application.alter(), application.audit()):
             connection.loop.spawn(program)

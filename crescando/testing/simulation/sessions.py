@@ -47,8 +47,8 @@ from crescando.types import ProcessId
 class SimulatedBackend(ReconnectingBackend):
     """The backend of one simulated application process."""
 
-    def __init__(self, world: SessionCluster, name: str) -> None:
-        self.world, self.name = world, name
+    def __init__(self, world: SessionCluster, name: str, *, takes_locks: bool = False) -> None:
+        self.world, self.name, self.takes_locks = world, name, takes_locks
         self.loop = VirtualLoop(world.time)
         self.messages: dict[int, tuple[ProcessId, int]] = {}
         """The last message that carried each operation, by token."""
@@ -68,6 +68,7 @@ class SimulatedBackend(ReconnectingBackend):
         session = Session(cast("Any", _RecordingBackend(self, on_sent)), self.name, timeout_s)
         session._dispatcher.nonce = partial(self.rng.randbytes, 16)  # type: ignore[method-assign]
         session._dispatcher.spawn = self._spawn  # type: ignore[method-assign]
+        session.locking.is_default = self.takes_locks
         return session
 
     def _spawn(self, steps: Steps[None], name: str) -> None:

@@ -45,7 +45,9 @@ class _TransactionRun(SessionRun):
         }
 
     def _launch(self, name: str) -> None:
-        connection = self._running[name] = SimulatedBackend(self.world, name)
+        connection = self._running[name] = SimulatedBackend(
+            self.world, name, takes_locks=self.world.seed % 5 == 1
+        )
         for n in range(2):
             own = (
                 slice(2 * APPLICATIONS.index(name) + n, None, 4)

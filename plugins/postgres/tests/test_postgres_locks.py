@@ -1,10 +1,12 @@
 """Row locks and READ COMMITTED: schedules against PostgreSQL, common patterns, and holders that fail."""
 
+import asyncio
 import random
 import time
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack
 
+import asyncpg
 import psycopg
 import pytest
 from psycopg import errors
@@ -206,8 +208,8 @@ def test_eight_connections_wait_instead_of_failing(server, pattern):
 
 
 def test_workers_take_each_job_once(server):
-    claim = """DELETE FROM parent WHERE id = (SELECT id FROM parent ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED)
-        RETURNING id"""
+    claim = """DELETE FROM parent
+        WHERE id = (SELECT id FROM parent ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED) RETURNING id"""
 
     def work(_):
         with connect(server.conninfo) as connection:
@@ -270,10 +272,6 @@ def test_a_join_locks_the_tables_that_it_names(server, holder):
 
 
 def test_a_portal_reads_as_of_its_bind_and_any_query_fixes_a_snapshot(server, holder):
-    import asyncio
-
-    import asyncpg
-
     async def read():
         info = psycopg.conninfo.conninfo_to_dict(server.conninfo)
         connection = await asyncpg.connect(

@@ -5,12 +5,16 @@ from __future__ import annotations
 import re
 from datetime import UTC, datetime
 from functools import partial
+from itertools import product
+from typing import Any
 
 import crescando
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.system import Array, Functions
+from crescando_postgres.advisory import AdvisoryLocks, Request
 from crescando_postgres.catalog import builtin
 from crescando_postgres.catalog.builtin import NAMESPACES, quote_ident
+from crescando_postgres.catalog.hashing import lookup3
 from crescando_postgres.catalog.session import Session
 from crescando_postgres.errors import PgError
 
@@ -33,7 +37,6 @@ _constant("pg_client_encoding, getdatabaseencoding", "-> name", "UTF8")
 _constant("pg_is_in_recovery", "-> bool", False)
 _constant("pg_my_temp_schema", "-> oid", 0)
 _constant("pg_is_other_temp_schema, pg_relation_is_publishable", "oid -> bool", False)
-_constant("pg_advisory_unlock_all", "-> text", "")  # Pools call it on release; no such lock can be held.
 _constant("pg_tablespace_location", "oid -> text", "")
 _constant(
     """pg_type_is_visible, pg_function_is_visible, pg_collation_is_visible, pg_opclass_is_visible,
@@ -103,6 +106,50 @@ def _set_config(session: Session, name: str | None, value: str | None, is_local:
 def _sleep(session: Session, seconds: float) -> str:
     session.sleep_s += max(0.0, seconds)  # The event loop waits, so that no thread is occupied.
     return ""
+
+
+def _request(keys: tuple[int, ...], is_exclusive: bool, is_transactional: bool) -> Request:
+    if len(keys) > 1 and not all(-(1 << 31) <= each < 1 << 31 for each in keys):
+        raise PgError("42883", "an advisory lock has one bigint key or two integer keys")
+    return Request(keys, is_exclusive, is_transactional)
+
+
+def _lock(is_exclusive: bool, is_transactional: bool, session: Session, *keys: int) -> str:
+    """Wait after the query, so that a waiter occupies no thread."""
+    if session.is_write:
+        hint = "Take the lock in an earlier statement of the transaction."
+        raise PgError("0A000", "a statement that writes cannot wait for an advisory lock", hint=hint)
+    session.waits.append(partial(session.locks.acquire, _request(keys, is_exclusive, is_transactional)))
+    return ""
+
+
+def _lock_now(method: Any, is_exclusive: bool, is_transactional: bool, session: Session, *keys: int) -> Any:
+    if session.waits:
+        message = "a statement cannot try or release an advisory lock after it has asked to wait for one"
+        raise PgError("0A000", message, hint="Use separate statements.")
+    return session.locks.call(method(session.locks, _request(keys, is_exclusive, is_transactional)))
+
+
+for _mode, _scope in product(("", "_shared"), ("", "_xact")):
+    _flags = not _mode, bool(_scope)
+    _bodies = {
+        f"pg_advisory{_scope}_lock": ("text", partial(_lock, *_flags)),
+        f"pg_try_advisory{_scope}_lock": ("bool", partial(_lock_now, AdvisoryLocks.try_acquire, *_flags)),
+        "pg_advisory_unlock": ("bool", partial(_lock_now, AdvisoryLocks.release, not _mode, False)),
+    }
+    for _name, (_result, _body) in _bodies.items():
+        FUNCTIONS.add(_name + _mode, f"int8 int4? -> {_result}", _body, is_volatile=True)
+
+
+@_function("pg_advisory_unlock_all", "-> text")  # Not volatile, which is faster; pools call it all the time.
+def _unlock_all(session: Session) -> str:
+    session.waits.append(session.locks.release_all)
+    return ""
+
+
+@_function("hashtext", "text -> int4")
+def _hash_text(_: Session, value: str) -> int:
+    return lookup3(value.encode())
 
 
 @_function("format_type", "oid int4 -> text", is_strict=False)

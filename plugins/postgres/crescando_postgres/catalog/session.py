@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import threading
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property, lru_cache
 from typing import Any
@@ -15,6 +15,7 @@ from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.postgres.system import Array
 from crescando.sql.routines import SystemSession
+from crescando_postgres.advisory import AdvisoryLocks
 from crescando_postgres.catalog import builtin
 from crescando_postgres.catalog.builtin import NAMESPACES, OWNER, OWNER_OID, PROCEDURES, quote_ident
 from crescando_postgres.catalog.relations import RELATIONS, Row
@@ -59,9 +60,13 @@ class Session(SystemSession):
     pid: int
     is_read_only: bool
     take_snapshot: Callable[[], Snapshot]
+    locks: AdvisoryLocks
+    is_write: bool
     assignments: list[tuple[str, str | None, bool]] = field(default_factory=list)
     """The name of each setting to change, its value (None to reset it) and whether the change is local."""
     sleep_s: float = 0.0
+    waits: list[Callable[[], Awaitable[None]]] = field(default_factory=list)
+    """The acquisitions and releases of advisory locks."""
 
     @cached_property
     def snapshot(self) -> Snapshot:

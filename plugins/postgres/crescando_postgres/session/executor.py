@@ -5,9 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from math import inf
+from time import monotonic
 from typing import Any, cast
 
 import crescando
+from crescando.client.execution.dispatcher import Party
 from crescando.errors import CrescandoError, TableChangedError, TableInUseError
 from crescando.sql.bound import Source
 from crescando.sql.dialects import POSTGRES
@@ -16,6 +19,7 @@ from crescando.sql.parser.control import Control
 from crescando.sql.postgres.inputs import parser
 from crescando.sql.printer import quoted_name
 from crescando_postgres import catalog, messages
+from crescando_postgres.advisory import AdvisoryLocks
 from crescando_postgres.errors import PgError, concurrent_ddl, from_exception, within
 from crescando_postgres.output import Output
 from crescando_postgres.session import commands
@@ -53,10 +57,14 @@ class Executor:
         self._store, self._output, self._shared = store, output, shared
         self._is_read_only_login = is_read_only
         store.locking.is_default = True
+        self._party = store._dispatcher.party = Party()
+        self.locks = AdvisoryLocks(store._dispatcher, output.process_id, self._warn)
         self.interrupts = Interrupts()
         self.planner = Planner(store, shared, self.interrupts)
         self.settings = Settings(user, is_read_only, self._warn, store.locking)
-        self.transaction = Transaction(store, self.settings, is_read_only, self._warn, self.interrupts)
+        self.transaction = Transaction(
+            store, self.settings, is_read_only, self._warn, self.interrupts, self.locks
+        )
         self.is_in_script = False
         """Whether the current Query message has several statements, which then count as a block."""
         self.statements, self.portals = statement_registry(), portal_registry()
@@ -74,6 +82,8 @@ class Executor:
             self._output.process_id,
             self._is_read_only_login,
             lambda: self._shared.snapshots.of(self._store.schemas()),
+            self.locks,
+            plan.translated.is_write,
         )
 
     # Transactions
@@ -121,6 +131,7 @@ class Executor:
         translated, transaction = plan.translated, self.transaction
         if self.interrupts.reason:
             self.interrupts.check()
+        self.locks.check()
         if plan.command is not None:
             return await self._command(plan, parameters, is_last)
         if translated.is_write:
@@ -163,15 +174,25 @@ class Executor:
             return await self._change_schema(plan, parameters)
         self.interrupts.is_changing = translated.is_write and not self.transaction.is_open
         session = self._session(plan)
-        outcome = await self.interrupts.wait(self._submit(plan, parameters, session))
-        if session and session.sleep_s:
-            await self.interrupts.run(asyncio.sleep(session.sleep_s))
-        for assignment in session.assignments if session else ():
-            self._set(*assignment)
+        self._party.active_s = inf
+        try:
+            outcome = await self.interrupts.wait(self._submit(plan, parameters, session))
+            if session is not None:
+                await self._apply_effects(session)
+        finally:
+            self._party.active_s = monotonic()
         if translated.kind not in _WRITES:
             return Result(translated.tag, plan.fields, outcome, translated.kind == "query")
         tag = f"{'INSERT 0' if translated.kind == 'insert' else translated.tag} {outcome.affected}"
         return Result(tag) if outcome.returned is None else Result(tag, plan.fields, outcome.returned)
+
+    async def _apply_effects(self, session: catalog.Session) -> None:
+        for wait in session.waits:
+            await self.interrupts.run(wait())
+        if session.sleep_s:
+            await self.interrupts.run(asyncio.sleep(session.sleep_s))
+        for assignment in session.assignments:
+            self._set(*assignment)
 
     def _submit(
         self, plan: Plan, parameters: tuple[Any, ...], session: catalog.Session | None
@@ -271,6 +292,8 @@ class Executor:
                 return Result("SHOW", self.fields(plan), self._show(command.name))
             case commands.Reset(tag):
                 self._reset(tag)
+                if tag == "DISCARD ALL":
+                    await self.locks.release_all()
                 return Result(tag)
             case commands.Prepare():
                 await self._prepare(command, plan.text)

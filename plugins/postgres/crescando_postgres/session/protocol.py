@@ -104,6 +104,7 @@ class Session:
             await self._abort_copy()
         finally:
             self._store.close()
+            self._executor.locks.close()
 
     async def handle(self, kind: int, body: bytes) -> None:
         """Process one message, and report any error to the client."""
@@ -199,7 +200,7 @@ class Session:
     def _commit_needs_store(self) -> bool:
         """End an implicit transaction that never reached the store; return True if it did."""
         transaction = self._transaction
-        if transaction.is_explicit or transaction.is_open:
+        if transaction.is_explicit or transaction.is_open or self._executor.locks.transactional:
             return not transaction.is_explicit
         transaction.reset()
         self._executor.close_portals(True)

@@ -13,6 +13,7 @@ from typing import NamedTuple
 import crescando
 from crescando.errors import CrescandoError, OperationError
 from crescando.sql.parser.control import LEVELS
+from crescando_postgres.advisory import AdvisoryLocks
 from crescando_postgres.errors import PgError
 from crescando_postgres.session.interrupts import Interrupts
 from crescando_postgres.session.settings import DDL_COMMITS, Settings, State, boolean, invalid_value
@@ -31,6 +32,7 @@ class _Savepoint(NamedTuple):
     settings: State
     is_read_only: bool
     n_irreversible: int
+    n_locks: int
 
 
 class Transaction:
@@ -55,7 +57,9 @@ class Transaction:
         is_read_only: bool,
         warn: Callable[[PgError], None],
         interrupts: Interrupts,
+        locks: AdvisoryLocks,
     ) -> None:
+        self._locks = locks
         self._store, self._settings, self._warn, self._interrupts = store, settings, warn, interrupts
         self._is_read_only_login = is_read_only
         self._savepoints: list[_Savepoint] = []
@@ -138,6 +142,8 @@ class Transaction:
             raise
         self._savepoints.clear()
         self.reset()
+        if self._locks.transactional:
+            await self._locks.end_transaction()
 
     async def fail(self) -> None:
         """Abort the block after an error. As in PostgreSQL, this releases its locks since a savepoint."""
@@ -148,6 +154,7 @@ class Transaction:
                 if self._savepoints
                 else self._end("ROLLBACK")
             )
+        await self._locks.end_transaction(self._savepoints[-1].n_locks if self._savepoints else 0)
 
     def record_schema_change(self) -> None:
         """Make a rollback warn that a schema change remains."""
@@ -181,6 +188,7 @@ class Transaction:
         self._savepoints.clear()
         self.reset(is_commit=False)
         await self._end("ROLLBACK")
+        await self._locks.end_transaction()
 
     async def _end(self, verb: str) -> None:
         if self.is_open:
@@ -211,7 +219,8 @@ class Transaction:
             if len(stack) >= SAVEPOINTS_MAX:
                 raise PgError("54000", f"a transaction can have at most {SAVEPOINTS_MAX:,} savepoints")
             await self._if_open(f"SAVEPOINT s{len(stack)}")
-            stack.append(_Savepoint(name, self._settings.state, self.is_read_only, len(self._irreversible)))
+            counts = len(self._irreversible), len(self._locks.transactional)
+            stack.append(_Savepoint(name, self._settings.state, self.is_read_only, *counts))
             return
         depth = next((at for at in reversed(range(len(stack))) if stack[at].name == name), None)
         if depth is None:
@@ -222,6 +231,7 @@ class Transaction:
             del stack[depth:]
             return
         await self._if_open(f"ROLLBACK TO s{depth}")
+        await self._locks.end_transaction(stack[depth].n_locks)
         del stack[depth + 1 :]
         self._warn_of_irreversible(stack[depth].n_irreversible)
         self._settings.restore(stack[depth].settings)

@@ -1,0 +1,63 @@
+"""Row locks of two clients under seeded faults, and planted bugs that the audits must find."""
+
+from collections import Counter
+
+import pytest
+
+from crescando.roles.storage.lock_history import LockHistory
+from crescando.testing.runs import WORLDS
+from crescando.testing.simulation.locks import LOCK_SITUATIONS
+from crescando.transactions import locks
+from crescando.transactions.rounds import Rounds
+from tests.scale import scaled
+
+pytestmark = pytest.mark.simulation
+
+attempt = WORLDS["locks"].attempt
+
+
+def test_seeds_are_correct():
+    counted = Counter()
+    for seed in range(scaled(4, 60)):
+        verdict = attempt(seed)
+        assert verdict.is_correct, (seed, verdict.violations[:3])
+        counted.update(verdict.counted)
+    assert all(counted[name] for name in LOCK_SITUATIONS), counted
+
+
+def test_a_seed_is_deterministic():
+    assert attempt(3) == attempt(3)
+
+
+def no_exclusion(monkeypatch):
+    monkeypatch.setattr(locks, "_conflict", lambda *_: False)
+
+
+def no_history(monkeypatch):
+    monkeypatch.setattr(LockHistory, "conflicts", lambda *_: False)
+
+
+def round_checks_one_member(monkeypatch):
+    original = Rounds._combined
+
+    def combined(self, commits):
+        for each in commits[1:]:
+            each.expected = []
+        return original(self, commits)
+
+    monkeypatch.setattr(Rounds, "_combined", combined)
+
+
+PLANTS = {
+    "no exclusion": (no_exclusion, ("lock", "total"), 0),
+    "no history": (no_history, "lock", 0),
+    "round checks one member": (round_checks_one_member, ("total", "unique"), 0),
+}
+
+
+@pytest.mark.parametrize("name", scaled(["no history"], PLANTS))
+def test_a_planted_bug_is_found(name, monkeypatch):
+    plant, symptom, first = PLANTS[name]
+    plant(monkeypatch)
+    found = (each for seed in range(first, first + 200) for each in attempt(seed).violations)
+    assert any(each.startswith(symptom) for each in found)
