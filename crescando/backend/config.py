@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from concurrent.futures import Future
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, Protocol, TypeVar
 
 from crescando.backend.driver import Callback, ClientDriver, resolving
@@ -27,6 +27,9 @@ POLL_INTERVAL_S = 0.02
 
 POLL_ATTEMPTS = 50
 """One second's worth, which is longer than a new leader takes to learn its predecessor's decisions."""
+
+_decoded = lru_cache(maxsize=1)(decode_config)
+"""Most lookups find the same configuration again."""
 
 T = TypeVar("T", contravariant=True)
 
@@ -95,7 +98,7 @@ class ConfigRequests(ClientDriver):
 
         def on_reply(reply: Completion) -> None:
             if isinstance(reply.outcome, ConfigState):
-                on_config(reply.outcome.position, decode_config(reply.outcome.config))
+                on_config(reply.outcome.position, _decoded(reply.outcome.config))
             else:
                 fail(done, reply.error or ClosedError("no response was received"))
 

@@ -10,7 +10,7 @@ Invariants:
 
 from __future__ import annotations
 
-from asyncio import _get_running_loop
+from asyncio import AbstractEventLoop, _get_running_loop
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
@@ -22,7 +22,7 @@ from crescando.backend.queue import SubmissionQueue
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import fail, resolve
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT
-from crescando.engine.statement.shape import Kind
+from crescando.engine.statement.shape import Kind, Shape
 from crescando.errors import ClosedError, DeadlineError, OperationError, PluginError
 from crescando.protocol.requests import Request, RequestBatch
 from crescando.roles.client.core import Client
@@ -84,6 +84,8 @@ class ClientDriver:
         """Why the cluster cannot serve snapshot and basic reads; empty if it can."""
         self.store_failure: Callable[[], str] = str
         """Returns why the embedded store cannot work, or an empty string."""
+        self.read_directly: Callable[[Shape, Any], tuple[int, list[tuple[Any, ...]]] | None] | None = None
+        """The `SoleReplica.read` of an embedded store."""
         self.on_change: dict[int, Callable[[], None]] = {}  # By table id; wakes the table's change feed.
         self._on_closed = ended
         self._loop = loop
@@ -151,6 +153,28 @@ class ClientDriver:
             queue.linger()
         elif must_schedule:
             queue.schedule(caller_loop)
+
+    @property
+    def event_loop(self) -> AbstractEventLoop:
+        """The store's event loop."""
+        return self._loop.loop
+
+    @property
+    def last_number(self) -> int:
+        """The number of the latest operation."""
+        return self._last_token
+
+    def read_now(
+        self, shape: Shape, parameters: tuple[Any, ...], after: int | None = None
+    ) -> tuple[int, list[tuple[Any, ...]]] | None:
+        """Read by key without the log, if that is possible."""
+        if self.read_directly is None or self._closed:
+            return None
+        if after is None:
+            is_early = bool(self._operations or self._futures)
+        else:
+            is_early = after > 0 and min(self._operations, default=after + 1) <= after
+        return None if is_early else self.read_directly(shape, parameters)
 
     def throttle(self) -> None:
         """Block a thread that is far ahead of the loop."""

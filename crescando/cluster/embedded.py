@@ -31,6 +31,7 @@ from crescando.composition.assembly import Assembly
 from crescando.composition.components import Components
 from crescando.composition.durable import LocalStore
 from crescando.composition.hosting import Processes
+from crescando.composition.sole_replica import SoleReplica
 from crescando.consensus.base import ReadRounds
 from crescando.dashboard import PORT
 from crescando.dashboard.server import Dashboard
@@ -109,6 +110,8 @@ class Cluster(Administration):
             self._scanner = ScanThreads(1)  # Runs the scan cycles, with the help of `_team`.
             undo.callback(self._scanner.close, timeout_s)
             self._processes = Processes(self._loop, self._transport, self._scanner)
+            if spec.routers == spec.storages == 1:
+                self._processes.sole_replica = SoleReplica()
             undo.callback(self._loop.call, self._stop)
             self._monitor = MonitoringServer.embedded(self._loop, self._processes)
             self._dashboard = Dashboard(self._health)
@@ -156,6 +159,8 @@ class Cluster(Administration):
         backend = LoopBackend(core, self._loop, self._transport, partial(self._session_ended, core.me))
         backend.read_refusal, backend.reserves = self._read_refusal, self._reserves
         backend.store_failure = self._failure
+        if (replica := self._processes.sole_replica) is not None:
+            backend.read_directly = replica.read
         self._backends[core.me] = backend
         return backend
 

@@ -18,6 +18,7 @@ from typing import Any
 
 from crescando.composition.memory_budget import BUDGET, default_bytes
 from crescando.composition.naming import ProcessName, identify
+from crescando.composition.sole_replica import SoleReplica
 from crescando.consensus.plugin import refusal
 from crescando.engine.base import Engine
 from crescando.errors import CrescandoError, DiskError
@@ -77,6 +78,8 @@ class Processes:
         self._transport = transport
         self._scanner = scanner
         self._meter = meter
+        self.sole_replica: SoleReplica | None = None
+        """If set, the first storage process keeps it up to date."""
         self._n_scanning = 0  # Cycles submitted to the scan thread and not yet returned.
         self.on_disk_error: Callable[[DiskError], object] | None = None
         self._hosted: dict[ProcessId, HostedProcess] = {}
@@ -223,6 +226,8 @@ class Processes:
                     partial(self._on_executed, hosted, pump, 0),
                 )
                 return
+            if replica is not None:
+                replica.close()
             scan: Callable[[], CycleResult]
             if runs_inline(work):
                 # Reading the CPU clock is a system call, too expensive for a single operation.
@@ -231,16 +236,25 @@ class Processes:
                 self._finish(hosted, pump, (scan if meter is None else meter.timed_inline(scan))())
                 return
             scan = partial(work.run, hosted.engine, perf_counter, worked_s)
+            if replica is not None:
+                scan = partial(replica.timed, scan)
+                if not self._n_scanning and replica.runs_inline(work, hosted.engine):
+                    self._run_here(hosted, pump, scan if meter is None else meter.timed_inline(scan))
+                    return
             self._n_scanning += 1
             self._scanner.submit(
                 scan if meter is None else meter.timed_scan(scan), partial(self._on_executed, hosted, pump, 1)
             )
 
         def stopped(reason: str) -> None:
-            hosted.release(reason)
+            self._release(hosted, reason)
             ended()
 
-        pump = Pump(core, self._transport, self._loop.scheduler, execute=execute, stopped=stopped)
+        replica = after_turn = None
+        if self.sole_replica is not None and isinstance(core, Storage) and not self.of_role("storage"):
+            replica, after_turn = self.sole_replica, partial(self.sole_replica.update, core, engine)
+        scheduler = self._loop.scheduler
+        pump = Pump(core, self._transport, scheduler, execute=execute, after_turn=after_turn, stopped=stopped)
         hosted = self._hosted[core.me] = HostedProcess(core, pump, engine)
         pump.start()
 
@@ -276,13 +290,32 @@ class Processes:
         hosted = self._hosted[process]
         if hosted.pump is not None and hosted.pump.is_running:
             hosted.pump.stop()
-            hosted.release(reason)
+            self._release(hosted, reason)
+
+    def _release(self, hosted: HostedProcess, reason: str) -> None:
+        if self.sole_replica is not None:
+            self.sole_replica.fail()
+        hosted.release(reason)
 
     def _finish(self, hosted: HostedProcess, pump: Pump, result: CycleResult | SliceResult) -> None:
         if isinstance(result, CycleResult) and result.n_bytes and isinstance(hosted.core, Storage):
             BUDGET.update(hosted.core.memory)
         hosted.cycle_s += result.took_s
         pump.executed(result)
+
+    def _run_here(self, hosted: HostedProcess, pump: Pump, scan: Callable[[], CycleResult]) -> None:
+        try:
+            result = scan()
+        except DiskError as error:
+            self._fail(pump, error)
+        else:
+            self._finish(hosted, pump, result)
+
+    def _fail(self, pump: Pump, error: Exception) -> None:
+        """Stop a process instead of reporting a result, since replicas may not fail in the same way."""
+        if isinstance(error, DiskError) and pump.is_running and self.on_disk_error is not None:
+            self.on_disk_error(error)
+        pump.fail(error)
 
     def _on_executed(
         self, hosted: HostedProcess, pump: Pump, n_cycles: int, result: Any, error: Exception | None
@@ -294,10 +327,7 @@ class Processes:
             if error is None:
                 self._finish(hosted, pump, result)
             else:
-                # Replicas may not fail in the same way, so stop the process instead of reporting a result.
-                if isinstance(error, DiskError) and pump.is_running and self.on_disk_error is not None:
-                    self.on_disk_error(error)
-                pump.fail(error)
+                self._fail(pump, error)
 
         with suppress(CrescandoError):
             # Raised if the loop has stopped, in which case the result is not needed.

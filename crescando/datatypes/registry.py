@@ -6,6 +6,7 @@ import re
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass
 from enum import Enum
+from functools import cached_property
 from typing import Any, NamedTuple
 
 from crescando.errors import SpecError
@@ -120,47 +121,47 @@ class DataType(Enum):
     # Members are singletons, so hash by identity; Enum's own hash is Python code and slower.
     __hash__ = object.__hash__
 
-    @property
+    @cached_property
     def is_integer(self) -> bool:
         """Whether this is an integer type. Dates and timestamps are not."""
         return self.descriptor.family == "integer"
 
-    @property
+    @cached_property
     def is_float(self) -> bool:
         """Whether values are binary floating point."""
         return self.descriptor.family == "float"
 
-    @property
+    @cached_property
     def is_textual(self) -> bool:
         """Whether values are stored as strings or bytes, which are dictionary-encoded."""
         return self.descriptor.stored in (str, bytes)
 
-    @property
+    @cached_property
     def is_timestamp(self) -> bool:
         """Whether values are timestamps, with or without a time zone."""
         return self.descriptor.family == "timestamp"
 
-    @property
+    @cached_property
     def is_decimal(self) -> bool:
         """Whether this is a decimal type, stored as integer multiples of ``10**-scale``."""
         return self.descriptor.family == "decimal"
 
-    @property
+    @cached_property
     def is_exact(self) -> bool:
         """Whether values are integers or decimals, on which arithmetic is exact."""
         return self.descriptor.family in ("integer", "decimal")
 
-    @property
+    @cached_property
     def is_number(self) -> bool:
         """Whether arithmetic is defined on values."""
         return self.descriptor.family in ("integer", "decimal", "float")
 
-    @property
+    @cached_property
     def precision(self) -> int:
         """The total number of digits of a decimal; 0 for other types."""
         return self.descriptor.digits[0]
 
-    @property
+    @cached_property
     def scale(self) -> int:
         """The number of fractional digits of a decimal; 0 for other types."""
         return self.descriptor.digits[1]

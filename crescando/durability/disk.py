@@ -131,7 +131,9 @@ class LocalDisk:
     def append(self, path: str, data: bytes | bytearray, *, sync: bool) -> None:
         # Opening each time detects a log that was deleted under a running store.
         with self._writing(path):
-            descriptor = os.open(self.root / path, os.O_WRONLY | os.O_APPEND | getattr(os, "O_BINARY", 0))
+            descriptor = os.open(
+                f"{self.root}/{path}", os.O_WRONLY | os.O_APPEND | getattr(os, "O_BINARY", 0)
+            )
             try:
                 rest = memoryview(data)
                 while rest:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Iterable, Iterator
 from typing import Any
 
@@ -31,6 +32,7 @@ from crescando.engine.statement.shape import (
     Kind,
     Operation,
     Parameter,
+    Row,
     Shape,
     Term,
 )
@@ -43,11 +45,16 @@ from crescando.types import ProcessId
 REPLAYER = ProcessId("client", "recovery")
 """The sender of replayed operations."""
 
+_NO_OFFSETS = bytes(8)
+_PACKERS = {np.dtype(f"<{code}"): struct.Struct(f"<{code}").pack for code in "?bhiqfd"}
+
 Replayed = Operation | LoadStep | stored.Change
 
 
 def values_of(columns: Iterable[Column]) -> tuple[stored.Values, ...]:
     """Return columns in their logged form, sharing their memory where possible."""
+    if type(columns) is Row:
+        return tuple(map(_one_value, columns.types, columns.values))
     return tuple(
         stored.Values(
             column.type.value,
@@ -58,6 +65,16 @@ def values_of(columns: Iterable[Column]) -> tuple[stored.Values, ...]:
         )
         for column in columns
     )
+
+
+def _one_value(kind: DataType, value: Any) -> stored.Values:
+    offsets, heap = _NO_OFFSETS, b""
+    if value is not None and kind.is_textual:
+        heap, value = value if type(value) is bytes else value.encode(), 0
+        offsets += len(heap).to_bytes(8, "little")
+    data = _PACKERS[PHYSICAL[kind]](0 if value is None else value)
+    valid = memoryview(b"\0") if value is None else None
+    return stored.Values(kind.value, memoryview(data), valid, memoryview(offsets), memoryview(heap))
 
 
 def _raw(array: NDArray[Any], dtype: Any) -> memoryview:

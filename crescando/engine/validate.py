@@ -113,8 +113,13 @@ def validate_parameters(shape: Shape, schema: TableSchema, parameters: tuple[Any
     """Check an operation's parameters against its validated shape; raise `StatementError` on a mismatch."""
     if shape.kind in (Kind.INSERT, Kind.UPSERT):
         validate_rows(shape.columns, schema, parameters)
-        return
-    for parameter in parameters_of(shape):
+    else:
+        validate_scalars(shape, parameters_of(shape), parameters)
+
+
+def validate_scalars(shape: Shape, declared: tuple[Parameter, ...], parameters: tuple[Any, ...]) -> None:
+    """Like `validate_parameters` for a statement without rows, given its `parameters_of`."""
+    for parameter in declared:
         if parameter.index >= len(parameters):
             raise PredicateError(f"parameter {parameter.index} is missing")
         value = parameters[parameter.index]
@@ -191,9 +196,12 @@ def validate_rows(column_ids: tuple[int, ...], schema: TableSchema, parameters: 
     Raises `StaleShape` if a column is not in the schema, and `StatementError` for a wrong type or length.
     """
     row: object = parameters
-    if type(row) is Row and not carries_positions(schema):
+    if type(row) is Row:
         types = {column.id: column.type for column in schema.columns}
-        if row.types == tuple(map(types.get, column_ids)):
+        position = (DataType.INT64,) if carries_positions(schema) else ()
+        if row.types == (*map(types.get, column_ids), *position) and not (
+            position and row.values[-1] is None
+        ):
             return
     length = None
     if parameters and carries_positions(schema):

@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 
 from crescando.engine.base import Partials
 from crescando.engine.expressions.python_values import python_values
-from crescando.engine.statement.shape import Column
+from crescando.engine.statement.shape import Column, Shape, column_of
 from crescando.types import Scope
 
 SLICE_ROWS = 1 << 12
@@ -95,6 +95,41 @@ class ResultBlock:
             for column, dictionary in zip(columns, dictionaries, strict=True)
         ]
         return list(zip(*values, strict=True))
+
+
+class TupleBlock(ResultBlock):
+    """A few rows of physical values, which are converted to arrays only if their columns are requested."""
+
+    __slots__ = ("_columns", "_projections", "tuples")
+
+    def __init__(self, shape: Shape, rows: list[Row]) -> None:
+        self.names = tuple([each.name for each in shape.projections])
+        self._projections, self.tuples = shape.projections, rows
+        self._columns: tuple[Column, ...] = ()
+
+    @property
+    def columns(self) -> tuple[Column, ...]:  # type: ignore[override]
+        """The rows as columns."""
+        self._columns = self._columns or tuple(
+            [
+                column_of(x.term.type, [row[at] for row in self.tuples])
+                for at, x in enumerate(self._projections)
+            ]
+        )
+        return self._columns
+
+    def __len__(self) -> int:
+        return len(self.tuples)
+
+    def rows(self, start: int, stop: int) -> list[Row]:
+        """See `ResultBlock.rows`."""
+        converters = [each.term.type.descriptor.to_python for each in self._projections]
+        if not any(converters):
+            return self.tuples[start:stop]
+        return [
+            tuple([x if x is None or f is None else f(x) for f, x in zip(converters, row, strict=True)])
+            for row in self.tuples[start:stop]
+        ]
 
 
 class GroupBlock:

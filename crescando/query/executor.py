@@ -52,7 +52,7 @@ from crescando.query.literals import lift
 from crescando.query.locking import LockingQuery, plan_locking
 from crescando.query.one_position import run_at_one_position
 from crescando.query.plans import PlanContext, RequestPlan, SqlPlan
-from crescando.query.running import PlannedFor, StatementHandle, StatementRun, verified
+from crescando.query.running import COMPLETED, PlannedFor, StatementHandle, StatementRun, verified
 from crescando.query.writes import WritePlan
 from crescando.schema import DataType, TableSchema
 from crescando.sql.bound import Bound, Source, parsed_from
@@ -336,10 +336,8 @@ class Executor:
             return self._defer_commit(ending, action)
         if self._queued:
             return self._defer(self._dispatcher, self._queue, self._queued, lambda _: action())
-        done = Future[None]()
         action()
-        done.set_result(None)
-        return StatementHandle(StatementRun(self._dispatcher, 0.0), done)
+        return StatementHandle(StatementRun(self._dispatcher, 0.0), COMPLETED)
 
     def _defer_commit(
         self, transaction: TransactionDispatcher, commit: Callable[[], None]
@@ -378,7 +376,8 @@ class Executor:
             pending = self._queued if transaction.mode.locks else {}
             pending[done] = run
             self._commits.add(done)
-            done.add_done_callback(lambda _: (self._commits.discard(done), pending.pop(done)))
+            done.add_done_callback(self._commits.discard)
+            done.add_done_callback(pending.pop)
             resume_after(awaited)
             return StatementHandle(run, done)
 

@@ -26,8 +26,9 @@ from crescando.client.data.intake import TypedRows, fillable
 from crescando.client.data.lengths import fitted_column
 from crescando.client.data.sources import is_generated
 from crescando.client.execution.batches import combine_writes
-from crescando.client.execution.defaults import supplied_error, with_defaults
-from crescando.client.execution.inserts import insert_shape, load_requests, row_plan
+from crescando.client.execution.clauses import BoundTerms
+from crescando.client.execution.defaults import default_expression, supplied_error, with_defaults
+from crescando.client.execution.inserts import RowPlan, insert_shape, load_requests, row_plan
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.expressions.expression import Call, ColumnName, Expr, Placeholder
 from crescando.client.expressions.parameters import NOW, current_time
@@ -99,17 +100,27 @@ class InsertPlan(WritePlan):
         self._shape = (
             with_name_check(shape, self.schema) if names_all else msgspec.structs.replace(shape, names=-1)
         )
-        self._row_plan = None
-        omitted = [x for x, index in zip(self._columns, self._indexes, strict=True) if index is None]
-        is_filled = self._has_default or any(map(is_generated, omitted))
-        if len(self._rows) == 1 and self._update is None and self._arbiters is None and not is_filled:
-            self._row_plan = row_plan(self._shape, self.schema, self._columns, self._bytes_max)
-            self._row = [None if index is None else self._rows[0][index] for index in self._indexes]
-            keys: list[Any] = [cell.key if isinstance(cell, Placeholder) else None for cell in self._row]
-            # If the row consists of exactly the statement's parameters, it is a selection of them.
-            self._row_keys = keys if set(keys) == set(self.keys) else []
-            self._key_set = set(self.keys)
-            self._n_positional = len(self.keys) if self._key_set == set(range(len(self.keys))) else -1
+        self._row_plan: RowPlan | None = None
+        self._bound: BoundTerms = {}
+        if len(self._rows) == 1 and self._update is None and self._arbiters is None:
+            self._plan_row()
+
+    def _plan_row(self) -> None:
+        """Prepare the conversion of a single row without arrays."""
+        cells = [_DEFAULT if index is None else self._rows[0][index] for index in self._indexes]
+        omitted = {at: x for at, x in enumerate(self._columns) if cells[at] is _DEFAULT and is_generated(x)}
+        if omitted and self._kind is not Kind.INSERT:
+            return
+        for at, column in omitted.items():
+            cells[at] = None if column.identity else default_expression(column)
+        generated = [at for at, column in omitted.items() if column.identity]
+        self._row_plan = row_plan(self._shape, self.schema, self._columns, self._bytes_max, generated)
+        self._row = cells
+        keys: list[Any] = [cell.key if isinstance(cell, Placeholder) else None for cell in cells]
+        # If the row consists of exactly the statement's parameters, it is a selection of them.
+        self._row_keys = keys if set(keys) == set(self.keys) else []
+        self._key_set = set(self.keys)
+        self._n_positional = len(self.keys) if self._key_set == set(range(len(self.keys))) else -1
 
     def _identities(self, overriding: str) -> None:
         """Refuse or, with OVERRIDING USER VALUE, ignore the values that identity columns must not take."""
@@ -219,7 +230,7 @@ class InsertPlan(WritePlan):
         values.setdefault(NOW.key, current_time())
         if plan is not None:
             row = [
-                _cell(cell, column.type, values)
+                _cell(cell, column.type, values, self._bound)
                 for cell, column in zip(self._row, self._columns, strict=True)
             ]
             if (request := plan.request(row)) is not None:
@@ -355,9 +366,9 @@ class InsertPlan(WritePlan):
         return [f"{what} {rows} into {self.schema.name} at one log position", *super().explain(run, params)]
 
 
-def _cell(cell: Any, kind: DataType, values: ParamValues) -> Any:
+def _cell(cell: Any, kind: DataType, values: ParamValues, bound: BoundTerms | None = None) -> Any:
     if isinstance(cell, Expr):
-        value = constant(cell, values, "VALUES")
+        value = constant(cell, values, "VALUES", bound)
         # now() fits both timestamp types, as it does in SET.
         is_instant = (
             kind is DataType.TIMESTAMP_NTZ and isinstance(cell, Call) and getattr(value, "tzinfo", None)

@@ -11,13 +11,12 @@ import numpy as np
 
 from crescando.client.binder.normalize import Uncacheable
 from crescando.client.binder.template import Params, Prepared, Template
-from crescando.client.execution.clauses import RowEvaluator
+from crescando.client.execution.clauses import BoundTerms, RowEvaluator
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.merge import Finish
 from crescando.client.expressions.expression import Expr, Literal, Placeholder
 from crescando.client.expressions.parameters import bindings
 from crescando.client.prepared import shared_plan
-from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.shape import Column, Shape
 from crescando.errors import StatementError, TableChangedError
 from crescando.protocol.requests import Explanations, Request
@@ -195,13 +194,13 @@ class Binding:
         return msgspec.structs.replace(request, shape=shapes[1])
 
 
-def constant(expression: Expr, values: ParamValues, clause: str) -> Any:
+def constant(expression: Expr, values: ParamValues, clause: str, bound: BoundTerms | None = None) -> Any:
     """Evaluate an expression that has no columns."""
     if isinstance(expression, Literal):
         return expression.value
     if isinstance(expression, Placeholder):
         return values[expression.key]
-    return python_values(RowEvaluator([""], ONE_ROW, clause, values).compute(expression))[0]
+    return RowEvaluator([""], ONE_ROW, clause, values, bound).scalar(expression)
 
 
 def access_paths(run: StatementRun, request: Request) -> list[str]:

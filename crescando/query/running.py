@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Mapping
+from collections.abc import Generator, Mapping
 from concurrent.futures import Future
 from typing import Any
 
@@ -20,6 +20,11 @@ PlannedFor = Mapping[str, TableSchema | None]
 _CANCELLED = "the statement was cancelled"
 
 _log = logging.getLogger(__name__)
+
+
+COMPLETED = Future[None]()
+"""The future of every statement that has completed at once and has no result."""
+COMPLETED.set_result(None)
 
 
 def verified(catalog: Catalog, planned_for: PlannedFor | None) -> Catalog:
@@ -114,7 +119,7 @@ class StatementHandle(_Handle[Any]):
     def __init__(self, run: StatementRun, future: Future[Any]) -> None:
         # The future yields the result, or the handle of the statement's last step.
         self._dispatcher, self._run, self._future = run.dispatcher, run, future
-        self._is_read = False
+        self._is_read = future is COMPLETED
 
     def __del__(self) -> None:
         if not self._is_read and not self._dispatcher.is_forked:
@@ -134,6 +139,11 @@ class StatementHandle(_Handle[Any]):
         if not future.done() or future.cancelled() or future.exception() is not None:
             return future.done()
         return not isinstance(future.result(), _Handle) or bool(future.result().done())
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        if self._future is not COMPLETED:
+            return (yield from super().__await__())
+        return None
 
     def _steps(self) -> Steps[Any]:
         yield self._future

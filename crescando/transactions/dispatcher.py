@@ -601,8 +601,9 @@ class TransactionDispatcher(Dispatcher):
         overlay = self._overlays.get(schema.name)
         if self._sender.snapshot is None and not (overlay and overlay.is_used):
             layout = layout_of(self, schema)
-            if self.mode.locks:
-                yield from Rounds.of(self._home).look_up(Lookup.of(layout, (0,), (0,)), ())
+            if self._locker is not None:
+                after = self._locker.read_after(schema.id)
+                yield from Rounds.of(self._home).look_up(Lookup.of(layout, (0,), (0,)), (), after)
             else:
                 yield from ReadSet.run_unrecorded(self._sender, [layout.read_nothing()])
 

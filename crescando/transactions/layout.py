@@ -10,7 +10,7 @@ import math
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from itertools import chain, product, repeat
 from operator import itemgetter
-from typing import Any
+from typing import Any, cast
 
 from crescando.client.binder.key_ranges import RangeResolver
 from crescando.client.execution.dispatcher import Dispatcher
@@ -20,7 +20,7 @@ from crescando.client.integrity.checks import BoundCheck
 from crescando.constraints import Check
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.row_hash import hash_rows
-from crescando.engine.statement.partition import carries_positions, with_positions
+from crescando.engine.statement.partition import carries_positions, position_of, with_positions
 from crescando.engine.statement.ranges import key_constant, key_ranges, number_of, ranges_of_positions
 from crescando.engine.statement.shape import (
     Apply,
@@ -32,6 +32,7 @@ from crescando.engine.statement.shape import (
     Row,
     Shape,
     Term,
+    column_of,
 )
 from crescando.protocol.requests import Request
 from crescando.schema import DataType, TableSchema
@@ -59,10 +60,19 @@ class TableLayout:
         self.indices = {column: index for index, column in enumerate(self.ids)}
         self.key_indices = [schema.column_names.index(name) for name in schema.primary_key]
         self.placing_indices = frozenset(self.indices_of(schema.key_columns))
+        self._partition = schema.column_names.index(schema.partition_key) if schema.partition_key else 0
+        self._constrained = frozenset(
+            schema.column(name).id
+            for names in (
+                schema.key_columns,
+                *(x.columns for x in schema.enforced if not isinstance(x, Check)),
+            )
+            for name in names
+        )
         self.refs = refs = list(map(ColumnRef, self.ids, self.types))
         self._key = [refs[index] for index in self.key_indices]
         self._all_columns = tuple(map(Projection, schema.column_names, refs))
-        self._key_cache: dict[int, tuple[Shape, list[Parameter], Term | None]] = {}
+        self._key_cache: dict[int, tuple[Shape, list[Parameter], Term | None, list[int]]] = {}
         self._by_key = self.shape(
             Kind.READ, conjunction(_tests("=", self._key)), projections=self._all_columns
         )
@@ -103,11 +113,9 @@ class TableLayout:
 
     def changes_keys(self, shape: Shape) -> bool:
         """Return whether an update or delete may change a key, a unique value or a reference."""
-        schema = self.schema
         if shape.kind is Kind.DELETE:
-            return bool(schema.referenced_by)
-        keys = schema.key_columns.union(*(x.columns for x in schema.enforced if not isinstance(x, Check)))
-        return any(schema.columns[self.indices[each.column]].name in keys for each in shape.assignments)
+            return bool(self.schema.referenced_by)
+        return not self._constrained.isdisjoint([each.column for each in shape.assignments])
 
     def key_of(self, row: Values) -> Values:
         """Return a row's primary key."""
@@ -119,8 +127,8 @@ class TableLayout:
         """Return the `locks.Name` of some values. A foreign key may list the columns in any order."""
         if (found := self._lock_columns.get(columns := tuple(columns))) is None:
             ids = [self.ids[index] for index in self.indices_of(columns)]
-            order = itemgetter(*map(ids.index, sorted(ids))) if ids != sorted(ids) else None
-            found = self._lock_columns[columns] = tuple(sorted(ids)), order
+            getter = itemgetter(*map(ids.index, sorted(ids))) if ids != sorted(ids) else None
+            found = self._lock_columns[columns] = tuple(sorted(ids)), getter
         table, (ordered, order) = self.schema.id, found
         return [(table, ordered, order(each) if order else each) for each in values]
 
@@ -141,8 +149,13 @@ class TableLayout:
         if found is None:
             if len(self._key_cache) >= _KEY_CACHE_MAX:
                 self._key_cache.clear()
-            found = self._key_cache[id(shape)] = shape, *self._split(shape.where)
-        _, constants, rest = found
+            constants, rest = self._split(shape.where)
+            is_plain = all(map(_is_key_value, self._key, constants))
+            found = shape, constants, rest, [each.index for each in constants if is_plain]
+            self._key_cache[id(shape)] = found
+        _, constants, rest, plain = found
+        if plain and None not in (key := tuple(map(values.__getitem__, plain))):
+            return [key], rest
         lists = [values[each.index] if each.many else (values[each.index],) for each in constants]
         if not lists or math.prod(map(len, lists)) > FEW or any(None in each for each in lists):
             return None, shape.where
@@ -219,12 +232,15 @@ class TableLayout:
 
     def write(self, kind: Kind, rows: Sequence[Values]) -> Request:
         """Return a request that inserts or upserts complete rows."""
-        schema, columns = self.schema, Row.join([Row(self.types, row) for row in rows])
+        schema, shape = self.schema, self.shared_shape(kind, None, columns=self.ids)
+        if len(rows) == 1 and not carries_positions(schema):
+            position = position_of(schema, rows[0][self._partition])
+            return Request(
+                shape, cast("Any", Row(self.types, rows[0])), (KeyRange(position, position),), schema=schema
+            )
+        columns = tuple(map(column_of, self.types, zip(*rows, strict=True)))
         positions = place_rows(schema, schema.column_names, columns)
-        shape, sent = (
-            self.shared_shape(kind, None, columns=self.ids),
-            with_positions(schema, columns, positions),
-        )
+        sent = with_positions(schema, columns, positions)
         return Request(shape, sent, ranges_of_positions(positions), schema=schema)
 
     def replace(self, rows: Mapping[Values, Values | None], seed: int) -> list[Request]:
@@ -248,6 +264,12 @@ def layout_of(dispatcher: Dispatcher, schema: TableSchema) -> TableLayout:
     if layout is None:
         dispatcher.cache(("layout", id(schema)), layout := TableLayout(schema))
     return layout
+
+
+def _is_key_value(column: ColumnRef, parameter: Parameter) -> bool:
+    """Return whether a parameter is one value that can be looked up without a conversion."""
+    is_same = parameter.type is column.type or (parameter.type.is_integer and column.type.is_integer)
+    return is_same and not (parameter.many or column.type.is_float)
 
 
 def _tests(op: str, columns: Sequence[ColumnRef]) -> list[Term]:

@@ -50,7 +50,8 @@ class LockingOverlay(KeyedOverlay):
 
     def look_up(self, lookup: Lookup, values: Sequence[Values]) -> Steps[Found]:
         """Read some rows in the next round, which can return further ones."""
-        found, self.reads.position = yield from self._rounds.look_up(lookup, values)
+        after = self.locker.read_after(self.layout.schema.id)
+        found, self.reads.position = yield from self._rounds.look_up(lookup, values, after)
         return found
 
     # Locks.
@@ -145,14 +146,18 @@ class LockingOverlay(KeyedOverlay):
         return False
 
     def read_unrecorded(self, sender: Sender, parts: Iterable[Sequence[Request]]) -> Steps[list[ReadOutcome]]:
-        """See `Overlay.read_unrecorded`. A locked row needs no read."""
+        """See `Overlay.read_unrecorded`. A locked row needs no read, and other keys share a round."""
         outcomes = []
         for (request,) in parts:
             keys, where = self.layout.named_keys(request)
-            if keys and all(map(self.has_read, keys)):
-                outcomes.append(self._combine(request, where, self._current(keys), None))
-            else:
+            if not keys:
                 outcomes += yield from super().read_unrecorded(sender, [(request,)])
+                continue
+            rows = dict(self._current(filter(self.has_read, keys)))
+            if unknown := [key for key in keys if key not in rows]:
+                found = yield from self.look_up(self._by_key, unknown)
+                rows.update((key, found[key][0]) for key in unknown if key in found)
+            outcomes.append(self._combine(request, where, rows.items(), None))
         return outcomes
 
     def _current(self, keys: Iterable[Values]) -> LocalRows:
@@ -292,7 +297,7 @@ class LockingOverlay(KeyedOverlay):
     def forget_lookup(self, key: Values) -> None:
         """See `KeyedOverlay.forget_lookup`."""
         self._locked.pop(key, None)
-        self.locker.rows.pop(*self._names([key]), None)
+        self.locker.rows.pop(self._names([key])[0], None)
 
     def compact_reads(self) -> Steps[None]:
         """Do nothing: the lookups become reads only in `record_checks`."""

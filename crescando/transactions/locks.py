@@ -15,7 +15,7 @@ from __future__ import annotations
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
@@ -74,6 +74,10 @@ class LockTable:
         self.counts = Counter[int]()
         """The number of locked names in each table."""
         self.backend = session.backend
+        self.writers: dict[Locker, None] = {}
+        """The transactions that hold locks and have not begun to commit."""
+        self.unlocked_writes: dict[int, int] = {}
+        """By table, the number of the last operation that `unless_locked` has sent."""
         self._is_ticking = False
 
     @staticmethod
@@ -85,12 +89,18 @@ class LockTable:
         )
         return table
 
-    def unless_locked(self, tables: Iterable[int], send: Callable[[], None]) -> bool:
+    def unless_locked(self, tables: Collection[int], send: Callable[[], None]) -> bool:
         """Call `send` if no row of the tables is locked. A later lock then reads after that write."""
         with self.mutex:
             if is_free := not any(map(self.counts.get, tables)):
                 send()
+                self.unlocked_writes.update(dict.fromkeys(tables, self.backend.last_number))
             return is_free
+
+    def has_active(self, since_s: float) -> bool:
+        """Return whether one of the `writers` has run a statement since a time, and does not wait."""
+        with self.mutex:
+            return any(each.active_s > since_s and each.wait is None for each in self.writers)
 
     def blockers(self, locker: Locker, name: Name, strength: LockStrength) -> list[Locker]:
         """Return the other holders of a name whose locks conflict with a request."""
@@ -141,6 +151,7 @@ class LockTable:
         """End a wait."""
         (queue := self.waits[wait.name]).remove(wait)
         wait.locker.wait = wait.locker.party.wait = None
+        wait.locker.active_s = time.monotonic()
         if not queue:
             del self.waits[wait.name]
 
@@ -182,6 +193,7 @@ class Locker:
 
     def __init__(self, table: LockTable, settings: LockSettings, party: Party | None = None) -> None:
         self._table, self._settings, self.party = table, settings, party or Party()
+        self._is_in_party = party is not None
         self.held: dict[Name, LockStrength] = {}
         self.rows: dict[Name, Any] = {}
         self.wait: _Wait | None = None
@@ -220,12 +232,18 @@ class Locker:
         return any(map(self._table.waits.__contains__, self.held.copy()))
 
     def listed(self) -> list[HeldLock]:
-        """Return the locks as a commit lists them."""
+        """Return the locks for the commit."""
+        with self._table.mutex:
+            self._table.writers.pop(self, None)
         rows = self.rows
         return [
             (lock_stamp(name, strength), rows[name][3] if name in rows else NO_POSITION)
             for name, strength in self.held.copy().items()
         ]
+
+    def read_after(self, table: int) -> int | None:
+        """Return the `after` of `Backend.read_now` for a lookup in a table."""
+        return self._table.unlocked_writes.get(table, 0) if self._is_in_party else None
 
     def count_others(self, table: int) -> int:
         """Return an upper bound on the number of a table's rows that other transactions have locked."""
@@ -244,6 +262,7 @@ class Locker:
         """Record a lock that no other conflicts with. The caller holds the mutex."""
         if len(self.held) < LOCKS_MAX or name in self.held:
             self._undo.append((self.held, name, self.held.get(name)))
+            self._table.writers[self] = None
             self._table.assign(self, name, strength)
 
     def try_acquire(self, name: Name, strength: LockStrength) -> bool:
@@ -309,12 +328,15 @@ class Locker:
     def settle(self, name: Name, strength: LockStrength | None) -> None:
         """Like `weaken`, for a holder that never calls `revert`."""
         self._undo.clear()
+        with self._table.mutex:
+            self._table.writers.pop(self, None)
         self.weaken({name: strength})
 
     def close(self, rows: dict[Name, Any] | None = None) -> None:
         """Release all locks and end a wait; any thread may call this. `rows` are as the commit left them."""
         with self._table.mutex:
             self._is_closed = True
+            self._table.writers.pop(self, None)
             if (wait := self.wait) is not None:
                 self._table.dequeue(wait)
             names: dict[Name, LockStrength | None] = dict.fromkeys(self.held)

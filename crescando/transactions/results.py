@@ -13,10 +13,10 @@ import numpy as np
 from crescando.engine.base import Partials
 from crescando.engine.expressions.aggregate import accumulator_of
 from crescando.engine.expressions.constants import as_value
-from crescando.engine.expressions.python_values import python_value
 from crescando.engine.expressions.values import normalise_zero, to_column
 from crescando.engine.statement.shape import Column, Shape, Term
-from crescando.protocol.requests import GroupBlock, GroupsPage, ReadOutcome, ResultBlock, SinglePageRead
+from crescando.protocol.requests import GroupBlock, GroupsPage, ReadOutcome, SinglePageRead
+from crescando.protocol.result_block import TupleBlock
 from crescando.schema import DataType
 from crescando.transactions.layout import Values, hashable
 from crescando.types import Position
@@ -32,7 +32,7 @@ def outputs_of(shape: Shape) -> list[Term]:
 def outcome_of(shape: Shape, rows: list[Values], position: Position) -> ReadOutcome:
     """Return the outcome of a read, given the values of `outputs_of` for each matching row."""
     if shape.projections:
-        return SinglePageRead((), _TupleBlock(shape, rows), 0, len(rows), position)
+        return SinglePageRead((), TupleBlock(shape, rows), 0, len(rows), position)
     index = len(shape.group_by)
     numbers: dict[Values, int] = {} if index else {(): 0}
     groups = np.array([numbers.setdefault(hashable(row[:index]), len(numbers)) for row in rows], np.int64)
@@ -57,7 +57,9 @@ def physical_rows(outcome: ReadOutcome) -> list[Values]:
     """Return the rows of a read as physical values."""
     rows: list[Values] = []
     for page in outcome.pages:
-        if any(each.type.descriptor.to_python for each in page.block.columns):
+        if type(page.block) is TupleBlock:
+            rows += page.block.tuples[page.start : page.stop]
+        elif any(each.type.descriptor.to_python for each in page.block.columns):
             rows += zip(*map(Column.to_list, page.columns), strict=True)
         else:
             rows += page.rows()
@@ -67,23 +69,3 @@ def physical_rows(outcome: ReadOutcome) -> list[Values]:
 def columns_of(types: Iterable[DataType], rows: Sequence[Sequence[Any]]) -> tuple[Column, ...]:
     """Transpose rows into columns."""
     return tuple(to_column(as_value([row[at] for row in rows], kind)) for at, kind in enumerate(types))
-
-
-class _TupleBlock(ResultBlock):
-    """A result block of tuples, converted to arrays only if its columns are requested."""
-
-    __slots__ = ("_tuples", "_types")
-
-    def __init__(self, shape: Shape, rows: list[Values]) -> None:
-        self.names, self.columns = tuple([each.name for each in shape.projections]), ()
-        self._types, self._tuples = [each.term.type for each in shape.projections], rows
-
-    def __len__(self) -> int:
-        return len(self._tuples)
-
-    def slice(self, start: int, stop: int) -> tuple[Column, ...]:
-        self.columns = self.columns or columns_of(self._types, self._tuples)
-        return super().slice(start, stop)
-
-    def rows(self, start: int, stop: int) -> list[Values]:
-        return [tuple(map(python_value, self._types, row)) for row in self._tuples[start:stop]]

@@ -8,18 +8,21 @@ touching the same rows. If that commit has no effect, each transaction commits o
 from __future__ import annotations
 
 import threading
-from collections.abc import Collection, Mapping, Sequence
+import time
+from asyncio import AbstractEventLoop, _get_running_loop
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
+from crescando.client.binder.key_ranges import RangeResolver
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
 from crescando.engine.expressions.row_hash import hash_row
 from crescando.engine.statement.ranges import key_ranges
-from crescando.engine.statement.shape import Kind, Projection
+from crescando.engine.statement.shape import Kind, Projection, Shape
 from crescando.errors import (
     ClosedError,
     ConflictError,
@@ -30,14 +33,18 @@ from crescando.errors import (
 from crescando.protocol.commits import CONFLICT_MESSAGE, HeldLock
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.transactions.commit import commit_request, position_of
-from crescando.transactions.layout import TableLayout, Values, hashable, projector
+from crescando.transactions.layout import FEW, TableLayout, Values, hashable, projector
+from crescando.transactions.locks import LockTable
 from crescando.transactions.overlay import coalesced
 from crescando.transactions.reads import RecordedRead, check_shape
 from crescando.transactions.results import physical_rows
-from crescando.types import Position
+from crescando.types import NO_POSITION, Position
 
 SHARED_MAX = 256
 """A lookup of more values, or a commit of more rows, is sent on its own, so that it delays no round."""
+
+DELAY_S, BUSY_S = 0.02, 0.002
+"""A commit waits up to `DELAY_S` for others, as long as one has run a statement within `BUSY_S`."""
 
 Found = dict[Values, list[Values]]
 """The rows that have each combination of values."""
@@ -52,6 +59,8 @@ class Lookup:
         self._projections = tuple(Projection(str(n), term) for n, term in enumerate(self._terms))
         project, self._positions = projector(layout, indices), list(map(outputs.index, indices))
         self._project = project if list(outputs) == list(range(len(layout.ids))) else None
+        self._equal, self._nothing = layout.equal(indices), layout.read_nothing()
+        self._resolver = RangeResolver(layout.schema, self._equal)
         self._shapes: dict[Any, Any] = {}
 
     @staticmethod
@@ -60,12 +69,15 @@ class Lookup:
         found: Lookup | None = layout.lookups.get((indices, outputs))
         return found or layout.lookups.setdefault((indices, outputs), Lookup(layout, indices, outputs))
 
-    def _request(self, values: Collection[Values], seed: int, *, is_check: bool) -> Request:
+    def statement(
+        self, values: Collection[Values], seed: int, *, is_check: bool = False
+    ) -> tuple[Shape, Values]:
+        """Return the read or check of distinct values. Without any, it only confirms the schema version."""
         layout = self.layout
         if not values:
-            return layout.read_nothing()
-        if len(values) == 1:  # Storage processes find a single key without a batch.
-            (parameters,), where = values, layout.equal(self._indices)
+            return self._nothing.shape, self._nothing.parameters
+        if len(values) == 1:
+            (parameters,), where = values, self._equal
         else:
             where, parameters = layout.among(self._indices, list(zip(*values, strict=True)), seed)
         key = len(values) == 1, len(parameters), is_check
@@ -74,23 +86,27 @@ class Lookup:
             shape = self._shapes[key] = (
                 check_shape(shape, where, self._terms, len(parameters)) if is_check else shape
             )
-        ranges = key_ranges(layout.schema, where, parameters)
-        return Request(shape, (*parameters, seed) if is_check else parameters, ranges, schema=layout.schema)
+        return shape, (*parameters, seed) if is_check else parameters
 
-    def read(self, values: Collection[Values], seed: int) -> Request:
-        """Return the request for some distinct values. Without any, it only confirms the schema version."""
-        return self._request(values, seed, is_check=False)
+    def read(self, values: Collection[Values], seed: int, *, is_check: bool = False) -> Request:
+        """Return the request of a `statement`."""
+        if not values:
+            return self._nothing
+        (shape, parameters), schema = self.statement(values, seed, is_check=is_check), self.layout.schema
+        if len(values) == 1:
+            return Request(shape, parameters, self._resolver.ranges_of(parameters), schema=schema)
+        return Request(shape, parameters, key_ranges(schema, shape.where, parameters), schema=schema)
 
     def check(self, expected: Found, seed: int) -> RecordedRead:
         """Return what a commit must validate: that these values still have exactly these rows."""
-        request = self._request(expected, seed, is_check=True)
+        request = self.read(expected, seed, is_check=True)
         digest = sum([hash_row(seed, *row) for rows in expected.values() for row in rows])
         return RecordedRead(request, request, (), (), digest=digest)
 
-    def grouped(self, sent: Pending) -> Found:
-        """Return the rows of a completed read, or raise its error."""
+    def grouped(self, rows: Iterable[Values]) -> Found:
+        """Return the rows of a read by their values."""
         found: Found = {}
-        for row in physical_rows(sent.result()):
+        for row in rows:
             values = self._project(row) if self._project else hashable(map(row.__getitem__, self._positions))
             found.setdefault(values, []).append(row)
         return found
@@ -117,6 +133,8 @@ class _Batch:
     done: Promise[None] = field(default_factory=Promise)
     """Separate from `sent`, which a cancelled statement would cancel or notify."""
     found: Found | None = None
+    position: int = NO_POSITION
+    after: int | None = 0
 
 
 class Rounds:
@@ -129,6 +147,8 @@ class Rounds:
         self._batches: dict[Lookup, _Batch] = {}
         self._commits: list[Effects] = []
         self._n_in_flight = 0
+        self._is_collecting = False
+        self._locks = LockTable.of(session)
         self._alone: tuple[Effects, Pending] | None = None
         """The commit in flight, if it has one member."""
 
@@ -139,8 +159,17 @@ class Rounds:
         rounds: Rounds = root.shared.get(Rounds) or root.shared.setdefault(Rounds, Rounds(root.unordered))
         return rounds
 
-    def look_up(self, lookup: Lookup, values: Sequence[Values]) -> Steps[tuple[Found, Position]]:
-        """Return the rows with some values, among those of other transactions, as of a later position."""
+    def look_up(
+        self, lookup: Lookup, values: Sequence[Values], after: int | None
+    ) -> Steps[tuple[Found, Position]]:
+        """Return the rows with some distinct values, among those of other transactions, and their position.
+
+        `after` is as for `Backend.read_now`.
+        """
+        if len(values) <= FEW and (
+            now := self._backend.read_now(*lookup.statement(values, self._seed), after)
+        ):
+            return lookup.grouped(now[1]), Position(now[0])
         if len(values) > SHARED_MAX:
             batch = _Batch(dict.fromkeys(values))
             batch.sent.add_done_callback(lambda _: batch.done.set_result(None))
@@ -149,17 +178,19 @@ class Rounds:
             with self._mutex:
                 batch = self._batches.get(lookup) or self._batches.setdefault(lookup, _Batch())
                 batch.values.update(dict.fromkeys(values))
-            self._send()
+                batch.after = None if after is None or batch.after is None else max(after, batch.after)
+            self._send_soon()
         yield batch.done
         if batch.found is None:
-            batch.found = lookup.grouped(batch.sent)
-        return batch.found, batch.sent.result().position
+            outcome = batch.sent.result()
+            batch.position, batch.found = outcome.position, lookup.grouped(physical_rows(outcome))
+        return batch.found, Position(batch.position)
 
     def commit(self, effects: Effects) -> None:
         """Add a commit to the next round."""
         with self._mutex:
             self._commits.append(effects)
-        self._send()
+        self._send_soon()
 
     def withdraw(self, effects: Effects) -> None:
         """Cancel a commit unless it has been sent, or would take others with it."""
@@ -176,13 +207,35 @@ class Rounds:
         self._seed = seed = hash_row(self._seed)
         return seed
 
+    def _send_soon(self) -> None:
+        """In the store's own loop, let the other tasks that are ready join the round."""
+        loop = _get_running_loop()
+        if loop is None or loop is not self._backend.event_loop:
+            self._send()
+        elif not (self._n_in_flight or self._is_collecting):
+            self._is_collecting = True
+            loop.call_soon(self._collect, loop, time.monotonic() + DELAY_S)
+
+    def _collect(self, loop: AbstractEventLoop, end_s: float) -> None:
+        """Delay commits while other transactions are busy, since those are about to commit too."""
+        now_s = time.monotonic()
+        if now_s < end_s and not self._batches and self._locks.has_active(now_s - BUSY_S):
+            loop.call_later(BUSY_S / 2, self._collect, loop, end_s)
+        else:
+            self._is_collecting = False
+            self._send()
+
     def _send(self) -> None:
         """Send what has been collected, unless a round is in flight."""
         with self._mutex:
             if self._n_in_flight or not (self._batches or self._commits):
                 return
             batches, commits, self._batches, self._commits = self._batches, self._commits, {}, []
-            self._n_in_flight = len(batches) + bool(commits)
+            self._n_in_flight = len(batches) + bool(commits) + 1
+        # The previous round may have kept the store's replica busy.
+        answered = [
+            batches.pop(lookup) for lookup, batch in list(batches.items()) if self._read_now(lookup, batch)
+        ]
         requests = [lookup.read(batch.values, self._next_seed()) for lookup, batch in batches.items()]
         pendings = [batch.sent for batch in batches.values()]
         for batch in batches.values():
@@ -201,6 +254,15 @@ class Rounds:
         except ClosedError as error:
             for each in pendings:
                 each.set_exception(error)
+        for batch in answered:
+            batch.done.set_result(None)
+        self._end_requests(len(answered) + 1)
+
+    def _read_now(self, lookup: Lookup, batch: _Batch) -> bool:
+        now = self._backend.read_now(*lookup.statement(batch.values, self._seed), batch.after)
+        if now is not None:
+            batch.position, batch.found = now[0], lookup.grouped(now[1])
+        return now is not None
 
     def _combined(self, commits: Sequence[Effects]) -> Request:
         expected: dict[Lookup, Found] = {}
@@ -226,7 +288,7 @@ class Rounds:
 
     def _on_read(self, batch: _Batch, _sent: Pending) -> None:
         batch.done.set_result(None)
-        self._end_request()
+        self._end_requests(1)
 
     def _on_commit(self, commits: Sequence[Effects], sent: Pending) -> None:
         self._alone = None
@@ -239,9 +301,10 @@ class Rounds:
                 each.done.set_exception(error)
             else:
                 each.done.set_result(position)
-        self._end_request()
+        self._end_requests(1)
 
-    def _end_request(self) -> None:
+    def _end_requests(self, n: int) -> None:
         with self._mutex:
-            self._n_in_flight -= 1
-        self._send()
+            self._n_in_flight -= n
+        if self._batches or self._commits:
+            self._send_soon()

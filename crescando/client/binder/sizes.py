@@ -51,6 +51,8 @@ def are_all_short(columns: Sequence[Sequence[object]]) -> bool:
 
 def bytes_of(parameter: object) -> int:
     """Estimate the encoded size of a parameter; a single number counts as 0."""
+    if type(parameter) is int:
+        return 0
     if isinstance(parameter, Column):
         n_valid = 0 if parameter.valid is None else parameter.valid.nbytes
         return parameter.values.nbytes + n_valid + parameter.strings.n_bytes

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from asyncio import AbstractEventLoop
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from typing import Any, Protocol
@@ -9,6 +10,7 @@ from typing import Any, Protocol
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
+from crescando.engine.statement.shape import Shape
 from crescando.protocol.pins import PinCommand, PinId, PinReplicas, PinResponse
 from crescando.protocol.requests import Explanation, LoadBegin, Request
 from crescando.schema import ColumnDef, TableSchema
@@ -75,6 +77,26 @@ class Backend(Protocol):
         event loop iteration, or while the calling thread keeps submitting. `flush` ends that wait.
 
         Raises `ClosedError` if the session or store is closed.
+        """
+        ...
+
+    @property
+    def event_loop(self) -> AbstractEventLoop:
+        """The store's event loop, in which nothing may block."""
+        ...
+
+    @property
+    def last_number(self) -> int:
+        """The number of the latest operation."""
+        ...
+
+    def read_now(
+        self, shape: Shape, parameters: tuple[Any, ...], after: int | None = None
+    ) -> tuple[int, list[tuple[Any, ...]]] | None:
+        """Read by key in this thread; return the last position reflected, and the rows as physical values.
+
+        Return None if the read needs the log, or if a request that it must follow is in flight: any one, or
+        an operation up to the number `after`.
         """
         ...
 

@@ -21,7 +21,9 @@ from crescando.client.data.columns import take
 from crescando.client.expressions.expression import ColumnName, Expr, Ordering
 from crescando.client.expressions.parameters import NOW, Rebind, Slot, fill
 from crescando.engine.expressions.evaluate import matches
+from crescando.engine.expressions.python_values import python_value
 from crescando.engine.expressions.values import from_column, sort_keys, to_column
+from crescando.engine.scalar.terms import compile_term
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import read_failed
 from crescando.engine.statement.shape import Column, Term
@@ -171,6 +173,14 @@ class RowEvaluator(ColumnRows):
         self._raise_if_failed(value.error)
         return to_column(value)
 
+    def scalar(self, expression: Expr) -> Any:
+        """Return the Python value of an expression without columns."""
+        term, parameters = self._term(expression, is_predicate=False)
+        value = compile_term(term, {}, parameters)(())
+        if type(value) is Cause:
+            raise read_failed(value.message, f", in {self._clause}")
+        return python_value(term.type, value)
+
     def _term(self, expression: Expr, is_predicate: bool) -> tuple[Term, tuple[Any, ...]]:
         """Return a bound expression and its parameters."""
         bound, values = self._bound, self._parameters
@@ -183,7 +193,9 @@ class RowEvaluator(ColumnRows):
         ]
         binder = _binder(definitions, self._parameters)
         term: Term = binder.predicate(expression) if is_predicate else binder.projection(expression)
-        is_reusable = binder.is_reusable and not any(slot.source is NOW for slot in binder.slots)
+        is_reusable = binder.is_reusable and (
+            NOW.key in values or all(x.source is not NOW for x in binder.slots)
+        )
         if bound is not None and is_reusable and len(bound) < BOUND_MAX:
             bound[key] = term, binder.slots
         return term, tuple(slot.stored for slot in binder.slots)

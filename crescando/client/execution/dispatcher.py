@@ -17,6 +17,7 @@ from __future__ import annotations
 import os
 import threading
 import time
+from asyncio import _get_running_loop
 from collections import OrderedDict
 from collections.abc import Hashable, Sequence
 from concurrent.futures import Future
@@ -47,8 +48,10 @@ from crescando.errors import (
     StatementError,
     UnknownTableError,
 )
-from crescando.protocol.requests import Request, RequestBatch, SchemaChanged
+from crescando.protocol.requests import Request, RequestBatch, SchemaChanged, SinglePageRead
+from crescando.protocol.result_block import TupleBlock
 from crescando.schema import TableSchema
+from crescando.types import Position
 
 RENEWALS_PER_LEASE = 3
 """Renewals per lease period, so that one late or lost renewal does not let the lease expire."""
@@ -349,12 +352,29 @@ class Dispatcher:
         if self._is_closed or self._generation != _forks.generation:
             self.check_usable()
         sent = SentOperation(source, inputs, self)
-        if request.shape.kind is not _READ and _has_rules(request):
+        if request.shape.kind is _READ:
+            # Tasks share batches, and one that never waited would keep the others from running.
+            is_direct = self.party is not None or _get_running_loop() is None
+            if is_direct and self._read_now(request, sent):
+                return sent
+        elif _has_rules(request):
             sent.shape = request.shape
             self.order.submit(request, sent)
-        else:
-            self.backend.submit_batch((request,), (sent,), may_defer=True)
+            return sent
+        self.backend.submit_batch((request,), (sent,), may_defer=True)
         return sent
+
+    def _read_now(self, request: Request, sent: Pending) -> bool:
+        if request.isolation != "sequential" or request.pin is not None:
+            return False
+        if found := self.backend.read_now(
+            request.shape, request.parameters, None if self.party is None else 0
+        ):
+            position, rows = found
+            sent.source = sent.inputs = None
+            block = TupleBlock(request.shape, rows)
+            sent.fulfil(SinglePageRead(request.ranges, block, 0, len(rows), Position(position + 1)))
+        return found is not None
 
     def send_together(self, requests: Sequence[Request]) -> Any:
         """Return a `ConsistentReads` for reads that must see one state; see `handles.read_together`."""

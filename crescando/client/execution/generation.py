@@ -20,11 +20,12 @@ from crescando.client.execution.claims import (
 from crescando.client.execution.defaults import filled
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
-from crescando.engine.statement.partition import ring_positions, with_positions
+from crescando.engine.statement.partition import position_of, ring_positions, with_positions
 from crescando.engine.statement.ranges import ranges_of_positions
 from crescando.engine.statement.shape import Row
 from crescando.protocol.requests import Request
 from crescando.schema import ColumnDef, TableSchema
+from crescando.types import KeyRange
 
 
 class Generation:
@@ -82,6 +83,9 @@ class Generation:
         writes = list(self._writes)
         for (step, schema, column, _, _), promise in zip(self._wanted, self.start(), strict=True):
             write = writes[step]
+            if type(write.parameters) is Row:
+                writes[step] = _with_value(write, write.parameters, schema, column, promise.result()[0])
+                continue
             index, columns, ranges = write.shape.columns.index(column.id), [*write.parameters], write.ranges
             columns[index] = filled(columns[index], promise.result())
             if column.name == schema.partition_key:
@@ -100,6 +104,14 @@ class Generation:
         """Settle the claims: keep the values up to those `used`, by column id, and return the others."""
         claims, self._claims = self._claims, []
         return [claim.settle((used or {}).get(column.id)) for column, claim in claims]
+
+
+def _with_value(write: Request, row: Row, schema: TableSchema, column: ColumnDef, value: int) -> Request:
+    values, ranges = list(row.values), write.ranges
+    values[write.shape.columns.index(column.id)] = value
+    if column.name == schema.partition_key:
+        ranges = (KeyRange(position := position_of(schema, value), position),)
+    return replace(write, parameters=Row(row.types, tuple(values)), ranges=ranges)
 
 
 def _n_missing(write: Request, column: ColumnDef) -> int:

@@ -2,13 +2,13 @@
 
 Each request is one atomic operation. An input above `ROWS_MAX` rows or the request size limit is split by
 ring position, so that each operation involves few storage processes. Rows with equal positions keep their
-order. Single rows take a fast path, `_RowPlan`.
+order. Single rows take a fast path, `RowPlan`.
 """
 
 from __future__ import annotations
 
 import secrets
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain, islice
@@ -93,7 +93,7 @@ def submit_rows(
     )
     if key is not None and key not in dispatcher.statements and not carries_positions(schema):
         # The column names are now known to be valid.
-        dispatcher.cache(key, _RowPlan(source, shape, bytes_max))
+        dispatcher.cache(key, RowPlan(source, shape, bytes_max))
     operations = dispatcher.send(requests, [source] * len(requests), [each.parameters for each in requests])
     return dispatcher.track(WriteHandle(dispatcher.home, schema, shape.returning, operations))
 
@@ -123,10 +123,12 @@ def _single_row(rows: Any) -> Any:
     return rows if is_row else None
 
 
-class _RowPlan:
+class RowPlan:
     """Converts single rows with the same columns to requests, without building arrays."""
 
-    def __init__(self, source: _InsertSource, shape: Shape, bytes_max: int) -> None:
+    def __init__(
+        self, source: _InsertSource, shape: Shape, bytes_max: int, generated: Container[int] = ()
+    ) -> None:
         (schema,), columns = source.schemas, source.definitions
         self.source, self._schema, self._shape = source, schema, shape
         self._names = [column.name for column in columns]
@@ -140,6 +142,7 @@ class _RowPlan:
                 *INTEGER_RANGE.get(x.type, (0, min(x.max_length or most, most))),
             )
             for index, x in enumerate(columns)
+            if index not in generated
         ]
         """For each column, the Python type that needs no conversion, and the range of values or lengths."""
         self._key = None
@@ -183,11 +186,22 @@ class _RowPlan:
 
 
 def row_plan(
-    shape: Shape, schema: TableSchema, columns: tuple[ColumnDef, ...], bytes_max: int
-) -> _RowPlan | None:
-    """Return the fast path for single rows, if the table has one. The caller supplies the `Rebindable`."""
+    shape: Shape,
+    schema: TableSchema,
+    columns: tuple[ColumnDef, ...],
+    bytes_max: int,
+    generated: Container[int] = (),
+) -> RowPlan | None:
+    """Return the fast path for single rows, if the table has one. The caller supplies the `Rebindable`.
+
+    The identity columns at the indexes `generated` take None.
+    """
     source = _InsertSource(shape.kind, (schema,), columns, (), False)
-    return None if isinstance(schema.partition, CustomPartition) else _RowPlan(source, shape, bytes_max)
+    return (
+        None
+        if isinstance(schema.partition, CustomPartition)
+        else RowPlan(source, shape, bytes_max, generated)
+    )
 
 
 def insert_shape(

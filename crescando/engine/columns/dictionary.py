@@ -168,10 +168,13 @@ class Dictionary:
         group = self._offsets[at : at + anchor + code % GROUP].tobytes()
         return int.from_bytes(group[:anchor], "little") + sum(group[anchor:])
 
-    def take_one(self, code: int) -> StringArray:
-        """Return a copy of one string."""
+    def string(self, code: int, bytes_max: int) -> StrOrBytes | None:
+        """Return one string, or None if it is longer than `bytes_max`."""
         start, stop = self._start(code), self._start(code + 1)
-        return StringArray(self._heap[start:stop].copy(), np.array((0, stop - start), np.uint32), self.binary)
+        if stop - start > bytes_max:
+            return None
+        data = self._heap[start:stop].tobytes()
+        return data if self.binary else data.decode()
 
     def take(self, codes: NDArray[Any]) -> StringArray:
         """Return a copy of the strings with the given codes."""

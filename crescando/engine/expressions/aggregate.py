@@ -115,6 +115,15 @@ def column_bytes(column: Column | None) -> int:
     return int(column.values.nbytes + strings.heap.nbytes + strings.offsets.nbytes)
 
 
+def integer_sum(numbers: Sequence[int]) -> States:
+    """Return the state of one group's sum of a few int64 values."""
+    total = sum(numbers)
+    digits = {0: total & _MASK, 1: total >> _LIMB, _COUNT: len(numbers)}
+    limbs = [limb for limb, digit in digits.items() if digit]
+    entries = np.array(limbs, np.uint8), np.array([digits[limb] for limb in limbs], np.int64)
+    return States("sum", DataType.INT64, np.zeros(len(limbs), np.int64), *entries)
+
+
 class Accumulator:
     """Computes one aggregate for many groups, from rows or from partial states.
 

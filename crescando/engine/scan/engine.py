@@ -108,7 +108,7 @@ class ScanEngine(OldEngineMethods):
         self._plans: dict[tuple[bytes, int], ShapePlan | Exception] = {}
         self._plans_by_id: dict[int, tuple[Shape, int, ShapePlan | Exception]] = {}
         self._evaluator = Evaluator()
-        self._key_executor = KeyExecutor(self._evaluator)
+        self._key_executor = KeyExecutor()
         self._executed = int(NO_POSITION)
         self._counters = dict.fromkeys(_COUNTERS, 0)
         self._main: ScanEngine | None = None
@@ -246,6 +246,13 @@ class ScanEngine(OldEngineMethods):
             return self.execute(operations, cancelled)
         return self._execute(operations, cancelled, defers=True)
 
+    def read_keys(self, shape: Shape, parameters: tuple[Any, ...]) -> list[tuple[Any, ...]] | None:
+        """Return the physical rows of a valid read by a few keys, or None for any other read."""
+        table = self._tables.get(shape.table)
+        rows = None if table is None else self._key_executor.read(table, shape, parameters)
+        self._counters["operations"] += rows is not None
+        return rows
+
     def defers_all(self, operations: Sequence[Entry]) -> bool:
         """Whether `execute_or_defer` would return at once, having deferred every operation."""
         plain = [each for each in operations if isinstance(each, Operation)]
@@ -366,6 +373,16 @@ class ScanEngine(OldEngineMethods):
                 sizes[id(each.shape)] = self._bytes_max(each.shape)
             n_bytes += sizes[id(each.shape)]
         return n_bytes <= _BRIEF_BYTES and not self._to_compact
+
+    def are_by_key(self, shapes: Iterable[Shape | None]) -> bool:
+        """Whether statements only insert rows or name their keys, and no table is due for slow upkeep."""
+        tables = {}
+        for shape in shapes:
+            table = None if shape is None else self._tables.get(shape.table)
+            if shape is None or table is None or self._key_executor.prepared(shape, table) is None:
+                return False
+            tables[shape.table] = table
+        return not (self._to_compact or any(x.staged or x.needs_upkeep for x in tables.values()))
 
     def _bytes_max(self, shape: Shape) -> float:
         table = self._tables.get(shape.table)

@@ -322,7 +322,7 @@ class Row(Sequence[Column]):
     @staticmethod
     def join(rows: Sequence[Row]) -> tuple[Column, ...]:
         """Convert rows with the same types to columns."""
-        return tuple(map(_column_of, rows[0].types, zip(*[row.values for row in rows], strict=True)))
+        return tuple(map(column_of, rows[0].types, zip(*[row.values for row in rows], strict=True)))
 
     def __len__(self) -> int:
         return len(self.types)
@@ -339,7 +339,8 @@ class Row(Sequence[Column]):
         return f"Row({self.types!r}, {self.values!r})"
 
 
-def _column_of(kind: DataType, values: Sequence[Any]) -> Column:
+def column_of(kind: DataType, values: Sequence[Any]) -> Column:
+    """Convert a few physical values, with None for NULL, to a column."""
     valid = np.array([value is not None for value in values]) if None in values else None
     codes: dict[Any, int] = {}
     if kind in _TEXTUAL:

@@ -111,7 +111,11 @@ class Locator:
 
     def find_one(self, segment: SegmentData, key: Sequence[int], hashed: int) -> int:
         """Return the live row with this key, or -1. The key has no floats; `hashed` is its `hash_key`."""
-        if segment.n_rows != self._n_rows:
+        if segment.n_rows == self._n_rows + 1 and not self.needs_rebuild(segment.n_rows):
+            new = hash_key([segment.data[column].item(self._n_rows) for column in self.key_ids])
+            self._tail = np.concatenate((self._tail, np.array([new & 0xFFFF], np.uint16)))
+            self._n_rows += 1
+        elif segment.n_rows != self._n_rows:
             self._update(segment)
         bucket, fingerprint = hashed >> self._bucket_shift, hashed & 0xFF
         at, end = self._starts.item(bucket) - 1, self._starts.item(bucket + 1)

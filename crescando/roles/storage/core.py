@@ -208,6 +208,11 @@ class Storage:
         )
 
     @property
+    def is_current(self) -> bool:
+        """Whether the engine reflects every delivered message and is not in use. Deferred scans may run."""
+        return not (self._is_busy or self.waiting or self.certifier.held) and self.follower.is_joined
+
+    @property
     def held(self) -> Scope:
         """The ranges in the engine; valid only while idle."""
         return self._transfer_worker.held
@@ -575,7 +580,8 @@ class Storage:
 
     def _next_cycle(self) -> Execution:
         admitted, validation = self.certifier.admit(self.executed, self._now_s)
-        is_light = validation is None and not self.feeds.followed and self._is_light(admitted)
+        is_small = self._is_small(admitted)
+        is_light = is_small and validation is None and self._is_light(admitted)
         self._cycle_budget = admitted.budget
         self._cycle_bytes += admitted.n_bytes
         upto = max(self.executed, admitted.upto)
@@ -608,21 +614,26 @@ class Storage:
             is_light and not measures,
             validation,
             self._now_s,
+            is_small=is_small
+            and not measures
+            and pin_work.is_empty
+            and all(type(x) is list for x in admitted.steps),
         )
 
-    def _is_light(self, admitted: Admitted[Any]) -> bool:
-        """Whether the cycle is a few cheap operations, with no disk access or other work."""
-        budget, steps = admitted.budget, admitted.steps
+    def _is_small(self, admitted: Admitted[Any]) -> bool:
+        """Whether the cycle has a few cheap entries, and no other work."""
+        budget = admitted.budget
         if budget.n > LIGHT_OPERATIONS or admitted.n_bytes > LIGHT_BYTES or budget.expected_s > LIGHT_S:
             return False
-        if self._has_slow_work or self._transfer_worker:
-            return False
-        for step in steps:
+        is_writing = self.persistence is not None and self.persistence.status.is_writing
+        return not (self._has_slow_work or self._transfer_worker or self.feeds.followed or is_writing)
+
+    def _is_light(self, admitted: Admitted[Any]) -> bool:
+        """Whether a small cycle has only plain operations, and no disk access."""
+        for step in admitted.steps:
             if not (set(map(type, step)) == {Operation} if type(step) is list else _is_plain(step)):
                 return False
-        return self.persistence is None or not (
-            any(admitted.written_bytes) or self.persistence.status.is_writing
-        )
+        return self.persistence is None or not any(admitted.written_bytes)
 
     def _transfer_work(self) -> TransferWork:
         exports, imports = ((), ()) if self.transfers.is_idle else self.transfers.take_work()

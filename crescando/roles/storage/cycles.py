@@ -34,7 +34,7 @@ from crescando.roles.storage.bulk.migration_worker import (
 from crescando.roles.storage.bulk.pin_worker import PinResult, PinWork, TakePin
 from crescando.roles.storage.feeds import FeedStep
 from crescando.roles.storage.persistence import Journal, JournalStatus, JournalStep
-from crescando.roles.storage.validation import Validation
+from crescando.roles.storage.validation import PendingCommit, Validation
 from crescando.types import ProcessId, Scope
 
 
@@ -112,6 +112,8 @@ class Execution:
     now_s: float = 0.0
     defers: bool = True
     """Whether an engine that can defer long reads does so."""
+    is_small: bool = False
+    """Like `is_light`, but it may have commits and append to the log on disk."""
 
     @property
     def has_only_operations(self) -> bool:
@@ -122,6 +124,17 @@ class Execution:
     def operations(self) -> list[Entry]:
         """The operations of all steps."""
         return [entry for step in self.steps if type(step) is list for entry in step]
+
+    @property
+    def shapes(self) -> list[Shape | None]:
+        """The shapes of all operations, checks included; None stands for an entry of any other kind."""
+        shapes: list[Shape | None] = []
+        for each in self.operations:
+            if isinstance(each, PendingCommit):
+                shapes += [check[0] for check in each.checks] + [write.shape for write in each.writes]
+            else:
+                shapes.append(getattr(each, "shape", None))
+        return shapes
 
     def run(
         self,

@@ -58,7 +58,7 @@ class LockHistory:
     def set_ranges(self, wanted: Scope, position: int) -> None:
         """Record the ranges that the process owns or is receiving."""
         if wanted != self._wanted and (gained := subtract(wanted, self._wanted)):
-            self._gains.append((position, gained))
+            self._gains.append((position, tuple(gained)))
             if len(self._gains) > GAINS_MAX:
                 self._floor = max(self._floor, self._gains.popleft()[0])
         self._wanted = wanted
@@ -90,9 +90,7 @@ class LockHistory:
         while self._undecided and self._undecided[0][0].refusal is not None:
             commit, locks = self._undecided.popleft()
             if not commit.refusal:
-                stamps = self._by_client[commit.sender] = (
-                    self._by_client.pop(commit.sender, None) or _Stamps()
-                )
+                stamps = self._by_client[commit.sender] = self._by_client.pop(commit.sender, _Stamps())
                 stamps.add(commit.position, locks)
                 if len(self._by_client) > CLIENTS_MAX:
                     self._floor = max(self._floor, self._by_client.pop(next(iter(self._by_client))).latest)

@@ -154,6 +154,9 @@ class SessionOrder:
         """See `Backend.submit_batch`."""
         self._enqueue(_Held(partial(self._backend.submit_batch, requests, pendings), pendings))
 
+    def read_now(self, *_: object) -> None:
+        """See `Backend.read_now`. No read overtakes what is held."""
+
     def cancel(self, pendings: tuple[Pending, ...]) -> None:
         """See `Backend.cancel`. A held read is cancelled once it has been sent, a held write at its turn."""
         if (running := self._running) is not None:

@@ -10,17 +10,21 @@ import os
 import signal
 import sys
 from collections.abc import Sequence
+from concurrent.futures import Future
 from contextlib import closing
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import crescando
+from crescando.client.futures.promise import resolve
 from crescando.errors import ClosedError, CrescandoError, SpecError
+from crescando.runtime.loop import LoopThread
 from crescando_postgres import auth
 from crescando_postgres.endpoint import DEFAULT_ADDRESS, Endpoint
 from crescando_postgres.limits import MIB, Limits
-from crescando_postgres.server import Server, connection_url, new_event_loop
+from crescando_postgres.server import Server, connection_url
 
 PROGRAM = "crescando-postgres"
 PASSWORD_VARIABLE = "CRESCANDO_PASSWORD"
@@ -28,6 +32,7 @@ READ_ONLY_PASSWORD_VARIABLE = "CRESCANDO_READONLY_PASSWORD"
 
 _PASSWORD_BYTES = 1024
 _STORE_DESCRIPTORS = 128
+_STOP_S = 5.0
 _SIGNALS = signal.SIGINT, signal.SIGTERM
 
 _log = logging.getLogger("crescando_postgres")
@@ -165,21 +170,32 @@ def _open_store(args: argparse.Namespace) -> crescando.Store[Any]:
     return store
 
 
-async def _serve(server: Server, announcement: str) -> None:
-    loop, stop = asyncio.get_running_loop(), asyncio.Event()
+def _serve(server: Server, announcement: str, *, is_embedded: bool) -> None:
+    stop = Future[None]()
 
     def request_stop(*_: object) -> None:
         for number in _SIGNALS:
             signal.signal(number, signal.SIG_DFL)  # A second signal ends the process at once.
-        loop.call_soon_threadsafe(stop.set)
+        resolve(stop, None)
 
-    server.on_store_stopped = stop.set
-    async with server:
-        for number in _SIGNALS:
-            signal.signal(number, request_stop)
-        crescando.tune_interpreter()
-        print(announcement, flush=True)
-        await stop.wait()
+    async def serve() -> None:
+        stopped = asyncio.wrap_future(stop)
+        server.on_store_stopped = partial(resolve, stop, None)
+        async with server:
+            crescando.tune_interpreter()
+            print(announcement, flush=True)
+            await stopped
+
+    for number in _SIGNALS:
+        signal.signal(number, request_stop)
+    # One loop saves two changes of thread per statement. A cluster's client needs its own, to answer pings
+    # while a large statement is evaluated.
+    loop = server.store.cluster._loop if is_embedded else LoopThread("crescando-postgres")
+    try:
+        asyncio.run_coroutine_threadsafe(serve(), loop.loop).result()
+    finally:
+        if not is_embedded:
+            loop.stop(_STOP_S)
     if reason := server.store.stop_reason:
         raise ClosedError(reason)
 
@@ -204,11 +220,11 @@ def _run(args: argparse.Namespace) -> None:
     )
     endpoint.bind()
     url = connection_url(endpoint, auth.USER, password if given is None else None)
-    with closing(endpoint), _open_store(args) as store, asyncio.Runner(loop_factory=new_event_loop) as runner:
+    with closing(endpoint), _open_store(args) as store:
         server = Server(
             store, endpoint, password=password, read_only_password=read_only_password, limits=limits
         )
-        runner.run(_serve(server, f"listening on {url}"))
+        _serve(server, f"listening on {url}", is_embedded="://" not in args.db)
 
 
 def main(argv: Sequence[str] | None = None) -> int:

@@ -47,6 +47,9 @@ _HEADER = struct.Struct("!Bi")
 _KINDS = frozenset(b"BCDEFHPQSXcdf")
 _FLUSHING_KINDS = frozenset(b"QS")  # Their responses must not wait for the rest of a pipeline.
 _TERMINATE = messages.message(b"X")
+_EXECUTE_AND_SYNC = messages.message(b"E", bytes(5)) + messages.message(b"S")
+_AFTER_BIND = _EXECUTE_AND_SYNC, messages.message(b"D", b"P\0") + _EXECUTE_AND_SYNC
+"""The messages with which drivers run the unnamed portal, without and with a Describe."""
 _HANGUP = getattr(select, "POLLRDHUP", 0)
 
 
@@ -372,7 +375,13 @@ class Connection(asyncio.BufferedProtocol):
             elif size < len(buffer):
                 body = bytes(buffer[5 : size + 1])
                 del buffer[: size + 1]
-                await session.handle(kind, body)
+                if kind == messages.BIND and buffer.startswith(_AFTER_BIND) and session.is_between_statements:
+                    describes = buffer[0] == messages.DESCRIBE
+                    del buffer[: len(_AFTER_BIND[describes])]
+                    await session.handle_statement(body, describes)
+                    kind = messages.SYNC
+                else:
+                    await session.handle(kind, body)
                 del body  # An idle connection must not keep it.
             else:
                 await self._wait_for_input()
@@ -419,7 +428,8 @@ class Connection(asyncio.BufferedProtocol):
         return data
 
     async def _wait_for_input(self) -> None:
-        self._output.flush()
+        if self._output.n_bytes:
+            self._output.flush()
         if self._is_at_eof:
             raise EOFError
         if self._is_paused:

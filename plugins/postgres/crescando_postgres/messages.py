@@ -8,6 +8,7 @@ functions and the byte constants give complete backend messages.
 from __future__ import annotations
 
 import struct
+from functools import lru_cache
 from typing import TYPE_CHECKING, NamedTuple
 
 from crescando_postgres.errors import PgError
@@ -103,7 +104,7 @@ def parse_parse(body: bytes) -> Parse:
 
 
 def parse_bind(body: bytes) -> Bind:
-    portal, offset = _string(body, 0, "Bind")
+    portal, offset = ("", 1) if body[:1] == b"\0" else _string(body, 0, "Bind")
     statement, offset = _string(body, offset, "Bind")
     parameters: list[bytes | None] = []
     try:
@@ -227,6 +228,7 @@ def parameter_status(name: str, value: str) -> bytes:
     return message(b"S", _terminated(name) + _terminated(value))
 
 
+@lru_cache(maxsize=256)
 def command_complete(tag: str) -> bytes:
     return message(b"C", tag.encode() + b"\0")
 

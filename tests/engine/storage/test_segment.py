@@ -91,4 +91,4 @@ def test_single_strings_in_a_large_dictionary(kernel_set):
     strings = ["17", "", "é", *("x\0" * n for n in range(1, 40))]
     codes = list(map(pool.intern_one, strings))
     assert codes == [17, *range(5_000, 5_041)] == list(map(pool.find, strings))
-    assert [pool.take_one(code)[0] for code in codes] == strings
+    assert [pool.string(code, 1 << 20) for code in codes] == strings

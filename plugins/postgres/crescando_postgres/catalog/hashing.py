@@ -26,4 +26,4 @@ def lookup3(data: bytes) -> int:
     a, b, c = (a + x) & _MASK, (b + y) & _MASK, (c + (z << 8)) & _MASK
     for bits in _FINAL_ROTATIONS:
         a, b, c = b, ((c ^ b) - _rotated(b, bits)) & _MASK, a
-    return b - (b >> 31 << 32)
+    return int(b - (b >> 31 << 32))

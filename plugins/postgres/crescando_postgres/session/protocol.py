@@ -24,7 +24,7 @@ from crescando.sql.scripts import Piece, located_statements
 from crescando_postgres import messages
 from crescando_postgres.copy import CopyIn, CopyOut
 from crescando_postgres.errors import PgError, from_exception, within
-from crescando_postgres.output import Output
+from crescando_postgres.output import CHUNK_BYTES, Output
 from crescando_postgres.session.executor import Executor
 from crescando_postgres.session.planner import SHORT_LENGTH, Shared
 from crescando_postgres.session.settings import REPORTED, State
@@ -131,21 +131,7 @@ class Session:
                     await self._commit()
                 self._ready()
             elif kind == messages.BIND:
-                self._is_extended = True
-                bind = messages.parse_bind(body)
-                plan = self._executor.statements.get(bind.statement)
-                if self._transaction.is_failed:
-                    self._executor.check_not_failed(plan.text)
-                if plan.schemas is not self._store.schemas():
-                    plan = await self._statement(bind.statement)
-                try:
-                    self._bind(bind, plan, len(body))
-                except PgError as error:
-                    if not await self._executor.planner.may_be_outdated(plan, error):
-                        raise
-                    self._bind(bind, await self._statement(bind.statement), len(body))
-                if bind.portal:
-                    await self._fix_rows(self._executor.portals.get(bind.portal))
+                await self._bind_message(body)
             elif kind == messages.EXECUTE:
                 self._is_extended = True
                 name, n_rows = messages.parse_execute(body)
@@ -161,6 +147,51 @@ class Session:
             await self._fail(error, kind)
         finally:
             self._is_handling = False
+
+    @property
+    def is_between_statements(self) -> bool:
+        """Whether no earlier message has left work, or an error, for the next one."""
+        return not (self._is_skipping or self._copy or self._deferred or self._undescribed)
+
+    async def handle_statement(self, bind: bytes, describes: bool) -> None:
+        """Process Bind, an optional Describe, Execute and Sync at once, which saves a third of the work."""
+        self._is_handling, kind = True, messages.EXECUTE
+        try:
+            await self._bind_message(bind)
+            portal = self._executor.portals.get("")
+            if describes:
+                self._describe_portal(portal)
+            if self._can_run_now("", portal, 0) or self._deferred:
+                self._deferred = None
+                await self._run_portal(portal, 0, True)
+            if self._copy is None and self._undescribed is None:
+                kind = messages.SYNC
+                if self._commit_needs_store():
+                    await self._commit()
+                self._ready()
+        except Exception as error:  # noqa: BLE001  # As in `handle`.
+            await self._fail(error, kind)
+        finally:
+            self._is_handling = False
+        if kind != messages.SYNC:
+            await self.handle(messages.SYNC, b"")
+
+    async def _bind_message(self, body: bytes) -> None:
+        self._is_extended = True
+        bind = messages.parse_bind(body)
+        plan = self._executor.statements.get(bind.statement)
+        if self._transaction.is_failed:
+            self._executor.check_not_failed(plan.text)
+        if plan.schemas is not self._store.schemas():
+            plan = await self._statement(bind.statement)
+        try:
+            self._bind(bind, plan, len(body))
+        except PgError as error:
+            if not await self._executor.planner.may_be_outdated(plan, error):
+                raise
+            self._bind(bind, await self._statement(bind.statement), len(body))
+        if bind.portal:
+            await self._fix_rows(self._executor.portals.get(bind.portal))
 
     async def _other_message(self, kind: int, body: bytes) -> None:
         if kind in _COPY_KINDS:
@@ -287,13 +318,14 @@ class Session:
         return indexes[FIRST_SLICE_ROWS:]
 
     async def _stream_rows(self, result: Result, indexes: range, formats: tuple[int, ...]) -> None:
-        step = FIRST_SLICE_ROWS
+        step, n_bytes = FIRST_SLICE_ROWS, self._output.n_bytes
         while indexes:
-            step = max(1, min(step * SLICE_BYTES // self._output.n_bytes, 8 * step, SLICE_ROWS_MAX))
-            await self._output.drain()
+            step = max(1, min(step * SLICE_BYTES // n_bytes, 8 * step, SLICE_ROWS_MAX))
+            if self._output.n_bytes >= CHUNK_BYTES:
+                await self._output.drain()
             self._interrupts.check()
-            self._output.write(_data_rows(result.rows, indexes[:step], result.fields, formats))
-            indexes = indexes[step:]
+            self._output.write(data := _data_rows(result.rows, indexes[:step], result.fields, formats))
+            indexes, n_bytes = indexes[step:], len(data)
 
     # The extended protocol
 
@@ -366,7 +398,9 @@ class Session:
             self._output.write(messages.parameter_description(plan.parameter_oids))
             self._write_description(executor.fields(plan), ())
             return
-        portal = executor.portals.get(name)
+        self._describe_portal(executor.portals.get(name))
+
+    def _describe_portal(self, portal: Portal) -> None:
         self._undescribed = portal
         if portal.source is None or portal.result is not None or not portal.plan.fields:
             self._answer_describe()

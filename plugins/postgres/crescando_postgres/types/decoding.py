@@ -25,7 +25,10 @@ def decoder(oid: int, is_binary: bool) -> Callable[[bytes], Any]:
     """Return the function that decodes the text or binary form of a type."""
     if is_binary:
         return _UNPACKERS.get(oid) or partial(refuse_type, oid)
-    return _from_utf8(parser(oid))
+    decode = _from_utf8(parser(oid))
+    if oid in (oids.INT4, oids.INT8):
+        return lambda data: int(data) if len(data) < 10 and data.isdigit() else decode(data)
+    return decode
 
 
 def _from_utf8(parse: Callable[[str], Any]) -> Callable[[bytes], Any]:

@@ -42,7 +42,7 @@ def encoder(oid: int, typmod: int, is_binary: bool) -> Encoder:
             return lambda value: numbers.pack_numeric(_numeric_text(value, typmod))
         return lambda value: _numeric_text(value, typmod).encode()
     if oid == oids.BPCHAR:
-        return lambda value: _string(value).ljust(typmod - oids.HEADER).encode()
+        return lambda x: (x if type(x) is str else _string(x)).ljust(typmod - oids.HEADER).encode()
     if oid in _FORMS:
         return _FORMS[oid][is_binary]
     if (kind := DESCRIBED.get(oid)) and not (is_binary and kind.is_textual):

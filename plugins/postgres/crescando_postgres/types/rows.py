@@ -27,9 +27,10 @@ def data_rows(
 
     As in a Bind message, `formats` is empty for text, or has one code for all fields, or one for each.
     """
-    if start or (stop is not None and stop < len(answer)):
-        answer = answer.slice(start, stop)
-    if len(answer) < VECTOR_ROWS_MIN or not fields:
+    n_rows = len(answer)
+    if start or (stop is not None and stop < n_rows):
+        n_rows = len(answer := answer.slice(start, stop))
+    if n_rows < VECTOR_ROWS_MIN or not fields:
         return data_rows_of(answer.rows(), fields, formats)
     columns = map(vectors.encode_column, answer.to_arrow().columns, fields, _are_binary(len(fields), formats))
     return vectors.framed(b"D", vectors.tuples(list(columns)))
@@ -38,18 +39,15 @@ def data_rows(
 def data_rows_of(rows: Iterable[Sequence[Any]], fields: Sequence[Field], formats: Sequence[int]) -> bytes:
     """Return the DataRow messages for rows of Python values."""
     encoders = _encoders(tuple(fields), tuple(formats))
-    messages: list[bytes] = []
-    for row in rows:
-        parts = []
-        for encode, value in zip(encoders, row, strict=False):
-            if value is None:
-                parts.append(_NULL)
-            else:
-                data = encode(value)
-                parts.append(_length(len(data)) + data)
-        body = b"".join(parts)
-        messages += (_header(b"D", len(body) + 6, len(parts)), body)
-    return b"".join(messages)
+    if not encoders:
+        return b"".join([_header(b"D", 6, 0) for _ in rows])
+    columns = [
+        [_NULL if value is None else _length(len(data := encode(value))) + data for value in column]
+        for encode, column in zip(encoders, zip(*rows, strict=True), strict=False)
+    ]
+    width = len(columns)
+    bodies = map(b"".join, zip(*columns, strict=True))
+    return b"".join([_header(b"D", len(body) + 6, width) + body for body in bodies])
 
 
 def _are_binary(count: int, formats: Sequence[int]) -> list[bool]:
