@@ -119,6 +119,10 @@ CONSTRAINT_SEEDS ?= 1000
 soak-constraints: $(READY) ## Simulate racing writes and loads on constrained tables (CONSTRAINT_SEEDS=1000)
 	$(BIN)/python -m crescando.testing soak --world constraints --seeds $(CONSTRAINT_SEEDS)
 
+LOCK_SEEDS ?= 1000
+soak-locks: $(READY) ## Simulate the row locks of two clients under faults (LOCK_SEEDS=1000)
+	$(BIN)/python -m crescando.testing soak --world locks --seeds $(LOCK_SEEDS)
+
 ROUNDS ?= 200
 soak-elastic: $(READY) ## Simulate a crash at each stage of each ring change (ROUNDS=200)
 	$(BIN)/python -m crescando.testing soak-elastic --rounds $(ROUNDS)

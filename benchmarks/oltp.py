@@ -114,6 +114,12 @@ def _sysbench(server: Server, size: Size, *options: object) -> str:
     return _run("sysbench", "--db-driver=pgsql", *settings, f"--table-size={size.n_rows}", *options)
 
 
+def load(server: Server, size: Size) -> None:
+    """Create and fill the tables of both programs."""
+    _pgbench(server, "-i", "-q", "-s", size.scale)
+    _sysbench(server, size, "oltp_read_write", "prepare")
+
+
 def _balances(server: Server) -> list[int]:
     sums = {"accounts": "abalance", "tellers": "tbalance", "branches": "bbalance", "history": "delta"}
     with psycopg.connect(server.url, autocommit=True) as connection:
@@ -148,8 +154,7 @@ def compare(size: Size) -> str:
         servers = [stack.enter_context(each()) for each in (crescando_server, postgres_server)]
         progress("loading")
         for each in servers:
-            _pgbench(each, "-i", "-q", "-s", size.scale)
-            _sysbench(each, size, "oltp_read_write", "prepare")
+            load(each, size)
         results = {}
         for script, counts in PGBENCH.items():
             for n in counts:

@@ -40,6 +40,7 @@ from crescando.schema import ColumnDef, DataType, HashPartition, RangePartition,
 from crescando.session.interactive import SerializableTransaction
 from crescando.session.pinned_snapshot import Pinned
 from crescando.session.store import Session, Store
+from crescando.transactions.advisory import AdvisoryLocks
 
 if TYPE_CHECKING:
     from crescando.cluster.embedded import open
@@ -50,6 +51,7 @@ if TYPE_CHECKING:
 __version__ = "0.3.0"
 
 __all__ = [
+    "AdvisoryLocks",
     "Answer",
     "ChangeBatch",
     "Check",

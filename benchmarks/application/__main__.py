@@ -17,7 +17,7 @@ from benchmarks.peers.databases.postgres_server import unavailable
 from benchmarks.report import markdown, progress
 
 ROOT = Path(__file__).parents[2]
-RELEASE = "103f4d4"
+RELEASE = "964656b"
 Results = dict[str, dict[str, dict[str, Any]]]
 
 TRANSACTIONAL = [name for name in WORKLOADS if name.startswith(("key", "two", "mix"))]
@@ -87,7 +87,7 @@ def report(results: Results, large: dict[str, dict[str, Any]]) -> None:
             )
     slower = ", ".join(f"{name} {rate(ours[name]) / rate(large[name]):.1f}x" for name in SCALED)
     print(f"\ntime at ten times the rows: {slower}")
-    for name, other in (("at ten times the rows", large), ("of 0.1.0", results.get(RELEASE))):
+    for name, other in (("at ten times the rows", large), ("of 0.2.0", results.get(RELEASE))):
         if other:
             print(f"memory {name}: {other['key-insert']['bytes'] / ours['key-insert']['bytes']:.2f}x")
 
@@ -114,7 +114,7 @@ def compare_release(release: Path, size: list[str], pairs: int) -> None:
         medians.append(statistics.median(ratios))
         rows.append([name, *rates, f"{medians[-1]:.2f}", f"{min(ratios):.2f}–{max(ratios):.2f}"])
     rows.append(["Geometric mean", "", "", f"{statistics.geometric_mean(medians):.2f}", ""])
-    print(markdown(("Workload", "Per second", "Version 0.1.0", "Ratio", "Range of pairs"), rows))
+    print(markdown(("Workload", "Per second", "Version 0.2.0", "Ratio", "Range of pairs"), rows))
 
 
 def draw(results: Results, path: Path) -> None:

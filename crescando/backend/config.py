@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from concurrent.futures import Future
-from functools import lru_cache, partial
+from functools import cached_property, lru_cache, partial
 from typing import Any, Protocol, TypeVar
 
 from crescando.backend.driver import Callback, ClientDriver, resolving
@@ -75,7 +75,16 @@ class ConfigRequests(ClientDriver):
         """Change a named lock; the result is the process that holds it."""
         senders: list[ProcessId] = []
         stable = self.order(SetLock(name, owner, is_exclusive), lambda _: senders.append(self.core.me))
-        return then(stable, lambda _: senders[-1])
+
+        def record(_: None) -> ProcessId:
+            (self._named_locks.discard if is_exclusive is None else self._named_locks.add)((name, owner))
+            return senders[-1]
+
+        return then(stable, record)
+
+    @cached_property
+    def _named_locks(self) -> set[tuple[bytes, int]]:
+        return set()
 
     def pin(self, tables: tuple[int, ...], lease_s: float) -> Future[PinId]:
         """Pin a snapshot of tables; the message's sequence number identifies it."""

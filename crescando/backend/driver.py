@@ -160,9 +160,20 @@ class ClientDriver:
         return self._loop.loop
 
     @property
+    def has_replica(self) -> bool:
+        """Whether `read_now` can ever succeed."""
+        return self.read_directly is not None
+
+    @property
     def last_number(self) -> int:
         """The number of the latest operation."""
         return self._last_token
+
+    def take_number(self) -> int:
+        """Return the number of an operation that is not submitted."""
+        with self._loop.lock:
+            number = self._last_token = self._last_token + 1
+        return number
 
     def read_now(
         self, shape: Shape, parameters: tuple[Any, ...], after: int | None = None
@@ -236,9 +247,7 @@ class ClientDriver:
 
     def _register(self, callback: Callback) -> int:
         """Return a new token for a control request, whose completion is passed to `callback`."""
-        with self._loop.lock:
-            token = self._last_token = self._last_token + 1
-        self._callbacks[token] = callback
+        self._callbacks[token := self.take_number()] = callback
         return token
 
     # Results, in the loop's thread.

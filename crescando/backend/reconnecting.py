@@ -310,6 +310,12 @@ class ReconnectingBackend(LoopBackend):
         self._pump = self._pump_for(self.core)
         self._pump.start()
         self._after_turn(core)
+        if self._named_locks:  # The held work may rely on them.
+            self._named_locks.clear()
+            for work in self._take_held():
+                self._reject(
+                    work, NoQuorumError("the client was expelled, and lost its advisory locks", "no")
+                )
         self._await_join(self.core)
 
     def _await_join(self, core: FencedClient, pause_s: float = POLL_INTERVAL_S / 8) -> None:

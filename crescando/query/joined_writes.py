@@ -46,7 +46,7 @@ from crescando.protocol.requests import Request
 from crescando.query.analytic import FUNCTIONS
 from crescando.query.analytic.extracts import KEYS_MAX
 from crescando.query.correlation import outer_column
-from crescando.query.locking import refuse_waiting_options
+from crescando.query.locking import LockedSubqueries
 from crescando.query.plans import Binding, ParamValues, PlanContext, SqlPlan, indented
 from crescando.query.running import StatementRun
 from crescando.query.select import plan_query
@@ -213,7 +213,7 @@ class JoinedWrite(WritePlan):
         scope = WriteScope(context, table, Subqueries(None))
         self.schema, self._kind = scope.schema, Kind(node.key)
         self._check(scope, node)
-        refuse_waiting_options(context, node)
+        self._locked = LockedSubqueries(context, node)
         constants: dict[str, Expr] = {}
         self._selected: list[tuple[tuple[str, ...], Node]] = []
         for names, value in scope.set_list(node) if self._kind is Kind.UPDATE else ():
@@ -323,6 +323,9 @@ class JoinedWrite(WritePlan):
         return retrying(home, attempt, run.left_s)
 
     def _execute(self, run: StatementRun, params: Params, *, has_own_transaction: bool) -> WriteResult:
+        if (node := self._locked.restricted(run, params)) is not None:
+            plan = JoinedWrite(self._planned[0], node)
+            return plan._execute(run, params, has_own_transaction=has_own_transaction)
         dispatcher: Dispatcher = run.dispatcher
         values = self.with_coerced(params)
         restricted = self._join_keys and self._join_keys.restricted(self._tree, run, params)

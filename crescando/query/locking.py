@@ -8,7 +8,7 @@ does one whose rows have no keys to lock, as those of a view or a group.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from itertools import count
 from typing import Any
@@ -20,6 +20,7 @@ from crescando.client.data.answer import Answer
 from crescando.client.data.columns import take
 from crescando.client.execution.handles import StepsHandle
 from crescando.client.expressions.expression import Literal
+from crescando.errors import StatementError
 from crescando.query.plans import ParamValues, PlanContext, SqlPlan
 from crescando.query.running import StatementRun
 from crescando.query.select import plan_query, row_bounds
@@ -66,7 +67,7 @@ class LockingQuery(SqlPlan):
         )
         self._bounds = offset, limit
         keys = [column(label, name) for label, schema in self._tables for name in schema.primary_key]
-        outputs = [Node("alias", this=each, alias=identifier(f"\0{n}")) for n, each in enumerate(keys)]
+        outputs = [_aliased(each, str(n)) for n, each in enumerate(keys)]
         bound = Node("limit", expression=Node("placeholder", -1, _LIMIT))
         keyed = node.copy(expressions=[*node.expressions, *outputs], limit=bound, offset=None)
         parsed = replace(context.parsed, keys=(*self.keys, _LIMIT))
@@ -130,12 +131,58 @@ class LockingQuery(SqlPlan):
         return self.query.explain(run, params)
 
 
+class LockedSubqueries:
+    """The locking queries inside a write with a join, which is otherwise evaluated as a whole.
+
+    Each must read one table with a key of one column. It runs first, and is then restricted to its keys.
+    """
+
+    def __init__(self, context: PlanContext, node: Node) -> None:
+        self._node, self._queries = node, list[tuple[Node, SqlPlan]]()
+        common = {each.alias.lower() for each in node.walk() if each.key == "cte"}
+        queries = locking_queries(node) if context.parsed.locks else []
+        with suppress(StatementError):  # A correlated one cannot run alone.
+            for each in queries:
+                if not common.isdisjoint(x.name.lower() for x in each.walk() if x.key == "table"):
+                    break
+                match _locked_tables(context, each):
+                    case [(label, schema)] if len(schema.primary_key) == 1 and locking_queries(each) == [
+                        each
+                    ]:
+                        key = column(label, schema.primary_key[0])
+                        keyed = each.copy(expressions=[*each.expressions, _aliased(key, "key")])
+                        self._queries.append((key, plan_locking(context, keyed)))
+        if len(self._queries) < len(queries):
+            self._queries.clear()
+            refuse_waiting_options(context, node)
+
+    def restricted(self, run: StatementRun, params: Params) -> Node | None:
+        """Lock the rows and return the write without locking clauses, or None if no row can be locked."""
+        transaction = run.dispatcher
+        if not (self._queries and isinstance(transaction, TransactionDispatcher) and transaction.mode.locks):
+            return None
+        node = self._node.copy()
+        for query, (key, plan) in zip(locking_queries(node), self._queries, strict=True):
+            with transaction.not_writing():
+                keys = tuple(row[-1] for row in plan.run(run, params))
+            condition = Node("in", this=key.copy(), expressions=[Node("constants", -1, keys or (None,))])
+            if where := query.args.get("where"):
+                condition = Node("and", expressions=[where.this, condition])
+            query.args.update(where=Node("where", this=condition), limit=None, offset=None)
+            query.value = None
+        return node.linked()
+
+
+def _aliased(node: Node, name: str) -> Node:
+    return Node("alias", this=node, alias=identifier(f"\0{name}"))
+
+
 def refuse_waiting_options(context: PlanContext, node: Node) -> None:
     """Refuse NOWAIT and SKIP LOCKED where no row can be locked. The store's dialect ignores them."""
     for each in locking_queries(node) if context.parsed.source else ():
         if option := each.value.wait:
             problem = (
-                "it needs a query on tables with primary keys, at the top of a statement or of its subquery"
+                "it needs a query on tables with primary keys, at the top of a statement or inside a write"
             )
             raise context.parsed.unsupported(each, f"{option.upper()} is not supported here; {problem}")
 

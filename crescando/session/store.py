@@ -10,8 +10,8 @@ from __future__ import annotations
 import inspect
 import threading
 import time
-from asyncio import _get_running_loop
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from asyncio import _get_running_loop, run_coroutine_threadsafe
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
@@ -37,7 +37,7 @@ from crescando.client.bulk.tickets import (
 from crescando.client.data.answer import Answer
 from crescando.client.data.inference import schema_from
 from crescando.client.execution.backend import Backend
-from crescando.client.execution.dispatcher import Catalog, Dispatcher, LockSettings
+from crescando.client.execution.dispatcher import Catalog, Dispatcher, LockSettings, Party
 from crescando.client.execution.handles import ControlHandle, WriteBatchHandle, WriteHandle
 from crescando.client.execution.sql_types import SqlHandle, SqlResult
 from crescando.client.execution.subsessions import ReadOnlyDispatcher, SubsessionDispatcher, refuse_change
@@ -56,6 +56,7 @@ from crescando.schema import DataType, Partition, TableSchema
 from crescando.session.executors import Executors
 from crescando.session.interactive import SerializableTransaction
 from crescando.session.pinned_snapshot import Pinned
+from crescando.transactions.advisory import AdvisoryLocks
 from crescando.transactions.atomic.order import SessionOrder
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.mode import Mode
@@ -128,6 +129,7 @@ class Session:
         read_only: bool = False,
         atomic_statements: bool = True,
         dialect: str | None = None,
+        sequential: bool = False,
     ) -> Session:
         """Open a lightweight session over this session's connection, for example one per client of a server.
 
@@ -148,6 +150,9 @@ class Session:
             Whether a SQL statement that fails changes nothing.
         dialect : {"crescando", "postgres"}, optional
             Its SQL dialect. Defaults to this session's.
+        sequential : bool
+            Whether the caller promises to await each statement before it submits the next. Reads by key can
+            then bypass the log in an event loop too, and deadlocks through its advisory locks are found.
 
         Examples
         --------
@@ -161,6 +166,7 @@ class Session:
         """
         kind = ReadOnlyDispatcher if read_only or self._dispatcher.is_read_only else SubsessionDispatcher
         dispatcher = kind(self._dispatcher.root, checked_timeout(timeout_s, self._dispatcher.timeout_s))
+        dispatcher.party = Party() if sequential else None
         opened = _Subsession(
             self, dispatcher, checked_atomic(atomic_statements), checked_dialect(dialect, self._dialect)
         )
@@ -173,6 +179,24 @@ class Session:
     def locking(self) -> LockSettings:
         """The settings of this session's row locks, which can be changed in place."""
         return self._dispatcher.locking
+
+    def advisory_locks(self) -> AdvisoryLocks:
+        """Return a new holder of locks on keys of your choice, which exclude all clients of the cluster.
+
+        Its locks last until they are released, it is closed, or the session's client leaves the cluster.
+
+        Examples
+        --------
+        >>> import asyncio, crescando
+        >>> async def compete(first, second):
+        ...     await first.acquire((7,))
+        ...     return await second.try_acquire((7,))
+        >>> with crescando.open() as store:
+        ...     asyncio.run(compete(store.advisory_locks(), store.advisory_locks()))
+        False
+        """
+        self._dispatcher.check_usable()
+        return AdvisoryLocks(self._dispatcher)
 
     # SQL.
     def sql(self, text: str, params: Params = (), *, timeout_s: float | None = None) -> SqlResult:
@@ -1027,6 +1051,14 @@ class Store(Session, Generic[C]):
         self._description = description
         self._sessions: dict[str, Session] = {}
         self._sessions_lock = threading.Lock()
+
+    def run_in_loop(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
+        """Run a coroutine in the store's own event loop, which saves two changes of thread per operation.
+
+        This is for servers. The coroutine must never block, and must end before the store is closed.
+        """
+        self._dispatcher.check_usable()
+        return run_coroutine_threadsafe(coroutine, self._dispatcher.unordered.backend.event_loop)
 
     @property
     def cluster(self) -> C:

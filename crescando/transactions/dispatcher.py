@@ -51,7 +51,7 @@ from crescando.errors import (
 from crescando.protocol.commits import unwritable
 from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
-from crescando.sql.tree import RowLock
+from crescando.sql.tree import LockStrength, RowLock
 from crescando.transactions.blind_updates import BlindUpdates
 from crescando.transactions.commit import commit, leave_snapshot, validate_read_only
 from crescando.transactions.conflicts import depends_on_rows, write_resolving
@@ -60,9 +60,10 @@ from crescando.transactions.layout import Values, layout_of
 from crescando.transactions.locking_overlay import LockingOverlay
 from crescando.transactions.locks import Locker, LockTable
 from crescando.transactions.mode import DEFAULT_MODE, Mode
-from crescando.transactions.overlay import KeyedOverlay, KeylessOverlay, Mark, Overlay
+from crescando.transactions.overlay import KeyedOverlay, KeylessOverlay, Mark, Overlay, are_same
 from crescando.transactions.read_point import ReadPoint, Repeats
 from crescando.transactions.reads import ReadSet
+from crescando.transactions.results import physical_rows
 from crescando.transactions.rounds import Effects, Lookup, Rounds
 from crescando.transactions.savepoints import Savepoints
 from crescando.transactions.sender import Sender
@@ -294,6 +295,15 @@ class TransactionDispatcher(Dispatcher):
         finally:
             self._n_writing -= 1
 
+    @contextmanager
+    def not_writing(self) -> Iterator[None]:
+        """Suspend `writing`, for reads whose rows are locked instead."""
+        n_writing, self._n_writing = self._n_writing, 0
+        try:
+            yield
+        finally:
+            self._n_writing = n_writing
+
     def may_bypass(self) -> bool:
         """See `Dispatcher.may_bypass`. Until it writes, READ COMMITTED reads as its session does."""
         self.check_usable()
@@ -441,11 +451,25 @@ class TransactionDispatcher(Dispatcher):
         try:
             for overlay, listed in keys.items():
                 yield from overlay.lock_rows(listed, lock.strength)
+                if self._sender.snapshot is not None:
+                    yield from self._require_unchanged(overlay, listed, lock.strength)
                 overlay.is_used = True
         except (SchemaChanged, RefusedError) as error:
             yield from self._raise_change(error, keys)
             raise
         return [chosen]
+
+    def _require_unchanged(self, overlay: Overlay, keys: list[Values], strength: LockStrength) -> Steps[None]:
+        """Raise `ConflictError` if locked rows have changed since the snapshot, as PostgreSQL does."""
+        layout, keys = overlay.layout, list(dict.fromkeys(keys))
+        indices = tuple(layout.key_indices)
+        outputs = indices if strength is LockStrength.KEY_SHARE else tuple(range(len(layout.ids)))
+        lookup = Lookup.of(layout, indices, outputs)
+        (outcome,) = yield from ReadSet.run_unrecorded(self._sender, [lookup.read(keys, self._sender.seed())])
+        before = lookup.grouped(physical_rows(outcome))
+        now, _ = yield from Rounds.of(self._home).look_up(lookup, keys, None)
+        if not are_same(list(map(before.get, keys)), list(map(now.get, keys))):
+            raise ConflictError("a locked row has changed since the transaction's snapshot; run it again")
 
     def _check_schema(self, request: Request) -> None:
         """Raise `SchemaChanged` if the snapshot has another version of a request's table."""
@@ -663,11 +687,17 @@ class TransactionDispatcher(Dispatcher):
             outcomes = yield from self._run_statement(overlay, parts, sources)
         except RowsRejectedError:
             if self._sender.snapshot is None:
-                yield from validate_read_only(self._sender, [overlay])
+                yield from self._validate(overlay)
             raise
         if parts[0][0].shape.kind is Kind.UPDATE and not overlay.log and self._sender.snapshot is None:
-            yield from validate_read_only(self._sender, [overlay])
+            yield from self._validate(overlay)
         return outcomes
+
+    def _validate(self, overlay: Overlay) -> Steps[None]:
+        if isinstance(overlay, LockingOverlay):
+            yield from overlay.validate_probes()
+        else:
+            yield from validate_read_only(self._sender, [overlay])
 
     def _run_statement(
         self, overlay: Overlay, parts: list[list[Request]], sources: Sequence[Rebindable]

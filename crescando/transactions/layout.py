@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
-from itertools import chain, product, repeat
+from itertools import chain, groupby, product, repeat
 from operator import itemgetter
 from typing import Any, cast
+
+from msgspec.structs import replace
 
 from crescando.client.binder.key_ranges import RangeResolver
 from crescando.client.execution.dispatcher import Dispatcher
@@ -21,7 +23,14 @@ from crescando.constraints import Check
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.row_hash import hash_rows
 from crescando.engine.statement.partition import carries_positions, position_of, with_positions
-from crescando.engine.statement.ranges import key_constant, key_ranges, number_of, ranges_of_positions
+from crescando.engine.statement.ranges import (
+    key_constant,
+    key_ranges,
+    merge_neighbours,
+    number_of,
+    ranges_of_positions,
+    union,
+)
 from crescando.engine.statement.shape import (
     Apply,
     Column,
@@ -320,3 +329,23 @@ def conjunction(terms: Iterable[Term]) -> Term | None:
     """Return the AND of some terms, or None if there are none."""
     args = tuple(terms)
     return condition("and", *args) if len(args) > 1 else args[0] if args else None
+
+
+def coalesced(log: list[Request]) -> list[Request]:
+    """Merge consecutive inserts of the same columns, and drop RETURNING, which the client has evaluated."""
+    writes: list[Request] = []
+    for (_, columns), group in groupby(log, lambda each: (each.shape.kind, each.shape.columns)):
+        run = list(group)
+        if columns and len(run) > 1:
+            parts: list[Any] = []
+            for kind, same_type in groupby([each.parameters for each in run], type):
+                rows = list(same_type)
+                parts += [Row.join(rows)] if kind is Row else rows
+            ranges = merge_neighbours(union(tuple(chain.from_iterable(each.ranges for each in run)), ()))
+            run = [
+                replace(run[0], parameters=tuple(map(Column.join, zip(*parts, strict=True))), ranges=ranges)
+            ]
+        writes += run
+    return [
+        replace(x, shape=replace(x.shape, returning=(), names=-1)) if x.shape.returning else x for x in writes
+    ]

@@ -12,6 +12,8 @@ from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.ranges import key_ranges
 from crescando.engine.statement.shape import Kind, Projection, Term
 from crescando.engine.write_results import Count
+from crescando.errors import ConflictError
+from crescando.protocol.commits import CONFLICT_MESSAGE
 from crescando.protocol.requests import ReadOutcome, Request
 from crescando.sql.tree import LockStrength
 from crescando.transactions.layout import TableLayout, Values, hashable
@@ -277,6 +279,14 @@ class LockingOverlay(KeyedOverlay):
     def _expected(self) -> list[tuple[Lookup, Found]]:
         pairs = ((self._by_key, self._locked), *((each.lookup, each.found) for each in self.probes.values()))
         return [(lookup, found) for lookup, found in pairs if found]
+
+    def validate_probes(self) -> Steps[None]:
+        """Raise `ConflictError` if another client has changed what the probes have found."""
+        for probe in self.probes.values():
+            values = list(probe.found)
+            found = yield from self.look_up(probe.lookup, values)
+            if any(len(found.get(each, ())) != len(probe.found[each]) for each in values):
+                raise ConflictError(CONFLICT_MESSAGE)
 
     def share(self, effects: Effects) -> bool:
         """See `Overlay.share`."""

@@ -219,7 +219,7 @@ class Locker:
     def expire(self, now_s: float) -> bool:
         """Abort the transaction if it has been idle for too long. The caller holds the mutex."""
         idle_s = self._settings.idle_s
-        if self._n_running or not idle_s or now_s - max(self.active_s, self.party.active_s) < idle_s:
+        if self._n_running or not idle_s or now_s - max(self.active_s, self._settings.active_s) < idle_s:
             return False
         self.error = ConflictError(
             f"the transaction was idle for {idle_s:g} s while another waited for its row locks; run it again"

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from itertools import chain, count, groupby
+from itertools import count
 from typing import TYPE_CHECKING, Any
 
 from msgspec.msgpack import encode
@@ -22,15 +22,14 @@ from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.futures.waiting import Steps
 from crescando.engine.scalar.terms import cast_for_column, compile_term, smallest_cause
 from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.ranges import merge_neighbours, union
 from crescando.engine.statement.row_errors import read_failed, rows_rejected
-from crescando.engine.statement.shape import Column, Kind, Row, Shape, Term
+from crescando.engine.statement.shape import Kind, Shape, Term
 from crescando.engine.write_results import Count, Rejection
 from crescando.errors import ConflictError, TransactionTooLargeError
 from crescando.protocol.commits import CONFLICT_MESSAGE
 from crescando.protocol.requests import MultiPartRead, ReadOutcome, Request
 from crescando.sql.tree import LockStrength
-from crescando.transactions.layout import FEW, Predicate, TableLayout, Values, excluding, projector
+from crescando.transactions.layout import FEW, Predicate, TableLayout, Values, coalesced, excluding, projector
 from crescando.transactions.locks import Locker
 from crescando.transactions.reads import ReadSet, RecordedRead
 from crescando.transactions.results import columns_of, outcome_of, outputs_of, physical_rows
@@ -446,7 +445,7 @@ class KeyedOverlay(Overlay):
         """Read several rows at one position, even if earlier statements have read some of them."""
         found = yield from self._finish_lookup(self._start_lookup(keys))
         for key in keys:
-            if not _are_same(self._base.setdefault(key, found.get(key)), found.get(key)):
+            if not are_same(self._base.setdefault(key, found.get(key)), found.get(key)):
                 self._is_stale = True
                 if key in self._rows:
                     raise ConflictError(CONFLICT_MESSAGE)
@@ -565,7 +564,7 @@ class KeyedOverlay(Overlay):
         if len(lookups) > FEW:
             keys = list(dict.fromkeys(key for each in lookups for key in each.keys))
             found = yield from self._finish_lookup(self._start_lookup(keys))
-            if self._is_stale or not _are_same(list(map(found.get, keys)), list(map(self._base.get, keys))):
+            if self._is_stale or not are_same(list(map(found.get, keys)), list(map(self._base.get, keys))):
                 raise ConflictError(CONFLICT_MESSAGE)
             replaced = set(lookups)
             self.reads.completed = [each for each in self.reads.completed if each not in replaced]
@@ -642,7 +641,7 @@ def _reads_several(request: Request, keys: Sequence[Values]) -> bool:
     return len(keys) > 1 and request.shape.kind is Kind.READ
 
 
-def _are_same(first: object, second: object) -> bool:
+def are_same(first: object, second: object) -> bool:
     """Compare rows in encoded form, in which NaN equals itself and the two zeros differ."""
     return encode(first) == encode(second)
 
@@ -653,23 +652,3 @@ def exclude(request: Request, skipped: list[Predicate]) -> Request:
         return request
     where, parameters = excluding(request, skipped)
     return replace(request, shape=replace(request.shape, where=where), parameters=parameters)
-
-
-def coalesced(log: list[Request]) -> list[Request]:
-    """Merge consecutive inserts of the same columns, and drop RETURNING, which the client has evaluated."""
-    writes: list[Request] = []
-    for (_, columns), group in groupby(log, lambda each: (each.shape.kind, each.shape.columns)):
-        run = list(group)
-        if columns and len(run) > 1:
-            parts: list[Any] = []
-            for kind, same_type in groupby([each.parameters for each in run], type):
-                rows = list(same_type)
-                parts += [Row.join(rows)] if kind is Row else rows
-            ranges = merge_neighbours(union(tuple(chain.from_iterable(each.ranges for each in run)), ()))
-            run = [
-                replace(run[0], parameters=tuple(map(Column.join, zip(*parts, strict=True))), ranges=ranges)
-            ]
-        writes += run
-    return [
-        replace(x, shape=replace(x.shape, returning=(), names=-1)) if x.shape.returning else x for x in writes
-    ]

@@ -33,9 +33,8 @@ from crescando.errors import (
 from crescando.protocol.commits import CONFLICT_MESSAGE, HeldLock
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.transactions.commit import commit_request, position_of
-from crescando.transactions.layout import FEW, TableLayout, Values, hashable, projector
+from crescando.transactions.layout import FEW, TableLayout, Values, coalesced, hashable, projector
 from crescando.transactions.locks import LockTable
-from crescando.transactions.overlay import coalesced
 from crescando.transactions.reads import RecordedRead, check_shape
 from crescando.transactions.results import physical_rows
 from crescando.types import NO_POSITION, Position

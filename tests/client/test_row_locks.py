@@ -4,6 +4,7 @@ import asyncio
 import gc
 import random
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 
 import pytest
 
@@ -70,7 +71,7 @@ def commit_together(store, monkeypatch, interfere):
             shared._n_in_flight += 1
         commits = asyncio.gather(*(each.commit_async() for each in transactions), return_exceptions=True)
         await asyncio.sleep(0)
-        shared._end_request()
+        shared._end_requests(1)
         return await commits
 
     return [isinstance(each, ConflictError) for each in asyncio.run(main())], sizes
@@ -182,3 +183,38 @@ def test_a_statement_sees_a_commit_that_was_not_awaited(store):
             assert session.sql_nowait("SELECT euro FROM accounts WHERE id = 0").result().rows() == [
                 (100 + n,)
             ]
+
+
+def test_an_upsert_that_races_with_another_client_conflicts_instead_of_violating(store, monkeypatch):
+    upsert = "INSERT INTO cards VALUES (?, 7, 0) ON CONFLICT (code) DO UPDATE SET account = cards.account + 1"
+    original = locking_overlay.LockingOverlay._found
+
+    def found_after_insert(self, *arguments):
+        monkeypatch.undo()
+        other.sql(upsert, (1,))
+        return original(self, *arguments)
+
+    with store.session("other") as other:
+        monkeypatch.setattr(locking_overlay.LockingOverlay, "_found", found_after_insert)
+        store.run_transaction(lambda tx: tx.sql(upsert, (2,)), locks=True)
+    assert store.sql("SELECT * FROM cards").rows() == [(1, 7, 1)]
+
+
+@pytest.mark.parametrize(("strength", "conflicts"), [("UPDATE", True), ("SHARE", False)])
+@pytest.mark.parametrize("n_storages", [1, 2])
+def test_a_lock_of_another_client_counts_although_it_changes_nothing(n_storages, strength, conflicts):
+    with (
+        crescando.open(storages=n_storages, replication=n_storages) as store,
+        store.session("other") as other,
+    ):
+        store.sql("CREATE TABLE rooms (id INT PRIMARY KEY)")
+        store.sql("INSERT INTO rooms VALUES (1), (2)")
+        first, second, third = store.begin(locks=True), other.begin(locks=True), other.begin(locks=True)
+        for tx, key in ((first, 1), (second, 1), (third, 2)):
+            tx.sql(f"SELECT * FROM rooms WHERE id = {key} FOR {strength}")
+        first.commit()
+        third.commit()
+        with pytest.raises(ConflictError) if conflicts else nullcontext():
+            second.commit()
+        with other.begin(locks=True) as later:
+            later.sql("SELECT * FROM rooms WHERE id = 1 FOR UPDATE")

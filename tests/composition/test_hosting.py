@@ -5,6 +5,7 @@ import threading
 import pytest
 
 import crescando
+from crescando.composition import sole_replica
 from crescando.engine.kv import KvEngine
 from crescando.engine.scan import ScanEngine
 from crescando.roles.storage import core
@@ -52,16 +53,20 @@ def threads(store, inline):
 
 @pytest.mark.parametrize(("engine", "expected"), [("scan", True), ("kv", False), (plugin, False)])
 def test_only_the_scan_engine_runs_in_the_event_loop(inline, engine, expected):
-    with crescando.open(spec=ClusterSpec(storages=1, replication=1, engine=engine)) as store:
+    with crescando.open(spec=ClusterSpec(storages=2, replication=2, engine=engine)) as store:
         assert threads(store, inline) == (expected, expected)
 
 
-def test_logged_writes_never_run_in_the_event_loop(inline, tmp_path):
-    with crescando.open(tmp_path / "data") as store:
-        assert threads(store, inline) == (True, False)
+@pytest.mark.parametrize(("n", "limit_s", "expected"), [(2, 1e9, False), (1, 1e9, True), (1, 0.0, False)])
+def test_only_the_sole_replica_logs_in_the_event_loop_and_only_while_that_is_quick(
+    inline, tmp_path, monkeypatch, n, limit_s, expected
+):
+    monkeypatch.setattr(sole_replica, "INLINE_S", limit_s)
+    with crescando.open(tmp_path / "data", storages=n, replication=n) as store:
+        assert threads(store, inline)[1] == expected
 
 
 def test_the_engine_can_refuse_the_event_loop(inline, monkeypatch):
     monkeypatch.setattr(ScanEngine, "is_brief", lambda *_: False)
-    with crescando.open() as store:
+    with crescando.open(storages=2, replication=2) as store:
         assert threads(store, inline) == (False, False)

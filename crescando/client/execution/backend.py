@@ -90,6 +90,10 @@ class Backend(Protocol):
         """The number of the latest operation."""
         ...
 
+    def take_number(self) -> int:
+        """Return the number of an operation that is not submitted."""
+        ...
+
     def read_now(
         self, shape: Shape, parameters: tuple[Any, ...], after: int | None = None
     ) -> tuple[int, list[tuple[Any, ...]]] | None:

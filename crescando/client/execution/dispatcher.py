@@ -152,27 +152,21 @@ class LockSettings:
         The longest wait for one lock, after which the statement raises `LockNotAvailableError`; 0 for none.
     idle_s : float
         How long a transaction can be idle before it loses its locks to a waiter; 0 for no limit.
+    active_s : float
+        The `time.monotonic` until which the session does not count as idle, even without a statement.
     """
 
     is_default: bool = False
     timeout_s: float = 0.0
     idle_s: float = 10.0
+    active_s: float = 0.0
 
 
 @dataclass(slots=True, eq=False)
 class Party:
-    """Holders of locks that wait together, such as the transaction and the advisory locks of a connection.
-
-    Attributes
-    ----------
-    wait : object
-        The lock that it waits for, or None.
-    active_s : float
-        When it last ran a statement; infinite while it runs one.
-    """
+    """Holders of locks that wait together, such as the transaction and the advisory locks of a connection."""
 
     wait: Any = None
-    active_s: float = 0.0
 
 
 class Dispatcher:
@@ -354,7 +348,7 @@ class Dispatcher:
         sent = SentOperation(source, inputs, self)
         if request.shape.kind is _READ:
             # Tasks share batches, and one that never waited would keep the others from running.
-            is_direct = self.party is not None or _get_running_loop() is None
+            is_direct = self._has_replica and (self.party is not None or _get_running_loop() is None)
             if is_direct and self._read_now(request, sent):
                 return sent
         elif _has_rules(request):
@@ -364,6 +358,10 @@ class Dispatcher:
         self.backend.submit_batch((request,), (sent,), may_defer=True)
         return sent
 
+    @cached_property
+    def _has_replica(self) -> bool:
+        return getattr(self.backend, "has_replica", False) is True
+
     def _read_now(self, request: Request, sent: Pending) -> bool:
         if request.isolation != "sequential" or request.pin is not None:
             return False
@@ -371,7 +369,7 @@ class Dispatcher:
             request.shape, request.parameters, None if self.party is None else 0
         ):
             position, rows = found
-            sent.source = sent.inputs = None
+            sent.number, sent.source, sent.inputs = self.backend.take_number(), None, None
             block = TupleBlock(request.shape, rows)
             sent.fulfil(SinglePageRead(request.ranges, block, 0, len(rows), Position(position + 1)))
         return found is not None

@@ -91,9 +91,16 @@ class Locator:
             hashes[start - first : stop - first] = hash_keys(words)
         if needs_rebuild:
             self._build(segment, hashes)
+            self._n_rows = n_rows
         else:
-            self._tail = np.concatenate((self._tail, hashes.astype(np.uint16)))
-        self._n_rows = n_rows
+            self._extend_tail(hashes.astype(np.uint16))
+
+    def _extend_tail(self, fingerprints: Any) -> None:
+        # One assignment, because an application's thread may run this and be interrupted.
+        self._tail, self._n_rows = (
+            np.concatenate((self._tail, fingerprints)),
+            self._n_rows + len(fingerprints),
+        )
 
     def _build(self, segment: SegmentData, hashes: Any) -> None:
         bits = min(max(len(hashes).bit_length() - 5, 0), 16)
@@ -113,8 +120,7 @@ class Locator:
         """Return the live row with this key, or -1. The key has no floats; `hashed` is its `hash_key`."""
         if segment.n_rows == self._n_rows + 1 and not self.needs_rebuild(segment.n_rows):
             new = hash_key([segment.data[column].item(self._n_rows) for column in self.key_ids])
-            self._tail = np.concatenate((self._tail, np.array([new & 0xFFFF], np.uint16)))
-            self._n_rows += 1
+            self._extend_tail(np.array([new & 0xFFFF], np.uint16))
         elif segment.n_rows != self._n_rows:
             self._update(segment)
         bucket, fingerprint = hashed >> self._bucket_shift, hashed & 0xFF

@@ -34,7 +34,10 @@ from crescando.routing.store import StoreConfig
 from crescando.scopes import common, covers, merged
 from crescando.types import FULL_RING, KeyRange, ProcessId, Scope
 
-UNCHECKED = "the transaction's reads could not be validated in time, or failed; run it again"
+UNCHECKED = (
+    "another client has committed a lock on the transaction's rows, or its reads could not be validated in "
+    "time; run it again"
+)
 
 _COMMIT_SHAPE = Shape(Kind.UPDATE, -1, 0)
 """The shape under which the scheduler learns the cost of commits."""

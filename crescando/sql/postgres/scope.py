@@ -108,7 +108,7 @@ class Query(Struct):
 
     outputs: list[Value]
     build: Callable[[Sequence[Value]], Node]
-    keys: set[int] = set()  # noqa: RUF012  # A Struct copies an empty default.
+    keys: set[int] = set()  # A Struct copies an empty default.
     """The indexes of the outputs whose values decide which rows it returns, or their order."""
     scope: Scope | None = None
     """The scope of a SELECT."""

@@ -520,6 +520,7 @@ def check_rest(world: ElasticCluster, facts: Reference) -> Violations:
         if not owned and engine.statistics()["rows"]:
             violations.append(f"rest: {process} owns no range but has {engine.statistics()['rows']} rows")
     for process, peer in world.network.connections():
-        if process.role == peer.role == "storage" and not config.changes:
+        # The chunks of an open load may still be fetched from a peer.
+        if process.role == peer.role == "storage" and not (config.changes or config.loads.open):
             violations.append(f"rest: {process} and {peer} are still connected")
     return violations

@@ -10,21 +10,18 @@ import os
 import signal
 import sys
 from collections.abc import Sequence
-from concurrent.futures import Future
-from contextlib import closing
+from concurrent.futures import Future, InvalidStateError
+from contextlib import closing, suppress
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 import crescando
-from crescando.client.futures.promise import resolve
 from crescando.errors import ClosedError, CrescandoError, SpecError
-from crescando.runtime.loop import LoopThread
 from crescando_postgres import auth
 from crescando_postgres.endpoint import DEFAULT_ADDRESS, Endpoint
 from crescando_postgres.limits import MIB, Limits
-from crescando_postgres.server import Server, connection_url
+from crescando_postgres.server import Server, connection_url, new_event_loop
 
 PROGRAM = "crescando-postgres"
 PASSWORD_VARIABLE = "CRESCANDO_PASSWORD"
@@ -32,7 +29,6 @@ READ_ONLY_PASSWORD_VARIABLE = "CRESCANDO_READONLY_PASSWORD"
 
 _PASSWORD_BYTES = 1024
 _STORE_DESCRIPTORS = 128
-_STOP_S = 5.0
 _SIGNALS = signal.SIGINT, signal.SIGTERM
 
 _log = logging.getLogger("crescando_postgres")
@@ -173,14 +169,18 @@ def _open_store(args: argparse.Namespace) -> crescando.Store[Any]:
 def _serve(server: Server, announcement: str, *, is_embedded: bool) -> None:
     stop = Future[None]()
 
+    def end() -> None:
+        with suppress(InvalidStateError):
+            stop.set_result(None)
+
     def request_stop(*_: object) -> None:
         for number in _SIGNALS:
             signal.signal(number, signal.SIG_DFL)  # A second signal ends the process at once.
-        resolve(stop, None)
+        end()
 
     async def serve() -> None:
         stopped = asyncio.wrap_future(stop)
-        server.on_store_stopped = partial(resolve, stop, None)
+        server.on_store_stopped = end
         async with server:
             crescando.tune_interpreter()
             print(announcement, flush=True)
@@ -190,12 +190,11 @@ def _serve(server: Server, announcement: str, *, is_embedded: bool) -> None:
         signal.signal(number, request_stop)
     # One loop saves two changes of thread per statement. A cluster's client needs its own, to answer pings
     # while a large statement is evaluated.
-    loop = server.store.cluster._loop if is_embedded else LoopThread("crescando-postgres")
-    try:
-        asyncio.run_coroutine_threadsafe(serve(), loop.loop).result()
-    finally:
-        if not is_embedded:
-            loop.stop(_STOP_S)
+    if is_embedded:
+        server.store.run_in_loop(serve()).result()
+    else:
+        with asyncio.Runner(loop_factory=new_event_loop) as runner:
+            runner.run(serve())
     if reason := server.store.stop_reason:
         raise ClosedError(reason)
 

@@ -344,7 +344,7 @@ class Connection(asyncio.BufferedProtocol):
         is_read_only = parameters["user"] == auth.READ_ONLY_USER
         # The server translates statements itself, whatever the dialect of the store.
         subsession = server.store.subsession(
-            timeout_s=_STORE_TIMEOUT_S, read_only=is_read_only, dialect="crescando"
+            timeout_s=_STORE_TIMEOUT_S, read_only=is_read_only, dialect="crescando", sequential=True
         )
         try:
             self._session = Session(subsession, output, parameters, is_read_only, server.shared)

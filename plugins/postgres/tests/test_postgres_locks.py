@@ -207,10 +207,18 @@ def test_eight_connections_wait_instead_of_failing(server, pattern):
         assert admin.execute("SELECT sum(n) FROM parent").fetchone() == (3 + 48,)
 
 
-def test_workers_take_each_job_once(server):
-    claim = """DELETE FROM parent
-        WHERE id = (SELECT id FROM parent ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED) RETURNING id"""
+NEXT = "SELECT id FROM parent WHERE n < 1 ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED"
 
+
+@pytest.mark.parametrize(
+    "claim",
+    [
+        f"DELETE FROM parent WHERE id = ({NEXT}) RETURNING id",
+        f"WITH j AS ({NEXT}) UPDATE parent SET n = n + 1 FROM j WHERE parent.id = j.id RETURNING parent.id",
+        f"DELETE FROM parent p USING ({NEXT}) j WHERE p.id = j.id RETURNING j.id",
+    ],
+)
+def test_workers_take_each_job_once(server, claim):
     def work(_):
         with connect(server.conninfo) as connection:
             return [row[0] for row in iter(lambda: connection.execute(claim).fetchone(), None)]
@@ -258,6 +266,15 @@ def test_an_idle_holder_loses_its_locks_to_a_waiter(server, holder):
     with connect(server.conninfo) as waiter:
         assert outcome(waiter, TAKE) == [(3,)]
     assert outcome(holder, "COMMIT") == "40001"
+
+
+@pytest.mark.parametrize(("strength", "result"), [("UPDATE", "40001"), ("KEY SHARE", [(2,)])])
+def test_a_snapshot_cannot_lock_a_row_that_has_changed(server, holder, strength, result):
+    with connect(server.conninfo) as other:
+        other.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT * FROM child")
+        holder.execute("COMMIT")
+        assert outcome(other, "SELECT n FROM parent WHERE id = 2 FOR UPDATE") == [(1,)]
+        assert outcome(other, f"SELECT n FROM parent WHERE id = 1 FOR {strength}") == result
 
 
 def test_a_join_locks_the_tables_that_it_names(server, holder):

@@ -42,9 +42,8 @@ from crescando.engine.statement.shape import (
     Term,
     column_of,
 )
-from crescando.engine.storage.locator import hash_key
+from crescando.engine.storage.locator import TAIL_ROWS, hash_key
 from crescando.engine.storage.segment import Segment
-from crescando.engine.storage.segment_set import SMALL_ROWS
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.validate import StaleShape, fits, validate_parameters, validate_scalars
 from crescando.engine.write_batches import STEP_ROWS
@@ -228,7 +227,7 @@ class _KeyStatement:
         ranges, dictionaries, found = table.ranges, table.dictionaries, []
         for segments in () if may_index else table.segments:
             for each in segments:
-                if each.n_rows > SMALL_ROWS and not each.is_indexed:
+                if each.n_rows > TAIL_ROWS and not each.is_indexed:
                     return None
         is_whole = len(ranges) == 1 and (scope is None or coverage(scope, ranges[0]) == WHOLE)
         for key in keys:

@@ -108,34 +108,31 @@ def _sleep(session: Session, seconds: float) -> str:
     return ""
 
 
-def _request(keys: tuple[int, ...], is_exclusive: bool, is_transactional: bool) -> Request:
+def _request(keys: tuple[int, ...], is_shared: bool, is_transactional: bool) -> Request:
     if len(keys) > 1 and not all(-(1 << 31) <= each < 1 << 31 for each in keys):
         raise PgError("42883", "an advisory lock has one bigint key or two integer keys")
-    return Request(keys, is_exclusive, is_transactional)
+    return Request(keys, is_shared, is_transactional)
 
 
-def _lock(is_exclusive: bool, is_transactional: bool, session: Session, *keys: int) -> str:
+def _lock(is_shared: bool, is_transactional: bool, session: Session, *keys: int) -> str:
     """Wait after the query, so that a waiter occupies no thread."""
-    if session.is_write:
-        hint = "Take the lock in an earlier statement of the transaction."
-        raise PgError("0A000", "a statement that writes cannot wait for an advisory lock", hint=hint)
-    session.waits.append(partial(session.locks.acquire, _request(keys, is_exclusive, is_transactional)))
+    session.waits.append(partial(session.locks.acquire, _request(keys, is_shared, is_transactional)))
     return ""
 
 
-def _lock_now(method: Any, is_exclusive: bool, is_transactional: bool, session: Session, *keys: int) -> Any:
+def _lock_now(method: Any, is_shared: bool, is_transactional: bool, session: Session, *keys: int) -> Any:
     if session.waits:
         message = "a statement cannot try or release an advisory lock after it has asked to wait for one"
         raise PgError("0A000", message, hint="Use separate statements.")
-    return session.locks.call(method(session.locks, _request(keys, is_exclusive, is_transactional)))
+    return session.locks.call(method(session.locks, _request(keys, is_shared, is_transactional)))
 
 
 for _mode, _scope in product(("", "_shared"), ("", "_xact")):
-    _flags = not _mode, bool(_scope)
+    _flags = bool(_mode), bool(_scope)
     _bodies = {
         f"pg_advisory{_scope}_lock": ("text", partial(_lock, *_flags)),
         f"pg_try_advisory{_scope}_lock": ("bool", partial(_lock_now, AdvisoryLocks.try_acquire, *_flags)),
-        "pg_advisory_unlock": ("bool", partial(_lock_now, AdvisoryLocks.release, not _mode, False)),
+        "pg_advisory_unlock": ("bool", partial(_lock_now, AdvisoryLocks.release, bool(_mode), False)),
     }
     for _name, (_result, _body) in _bodies.items():
         FUNCTIONS.add(_name + _mode, f"int8 int4? -> {_result}", _body, is_volatile=True)

@@ -61,7 +61,6 @@ class Session(SystemSession):
     is_read_only: bool
     take_snapshot: Callable[[], Snapshot]
     locks: AdvisoryLocks
-    is_write: bool
     assignments: list[tuple[str, str | None, bool]] = field(default_factory=list)
     """The name of each setting to change, its value (None to reset it) and whether the change is local."""
     sleep_s: float = 0.0

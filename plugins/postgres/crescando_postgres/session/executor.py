@@ -10,7 +10,6 @@ from time import monotonic
 from typing import Any, cast
 
 import crescando
-from crescando.client.execution.dispatcher import Party
 from crescando.errors import CrescandoError, TableChangedError, TableInUseError
 from crescando.sql.bound import Source
 from crescando.sql.dialects import POSTGRES
@@ -57,8 +56,8 @@ class Executor:
         self._store, self._output, self._shared = store, output, shared
         self._is_read_only_login = is_read_only
         store.locking.is_default = True
-        self._party = store._dispatcher.party = Party()
-        self.locks = AdvisoryLocks(store._dispatcher, output.process_id, self._warn)
+        self._locking = store.locking
+        self.locks = AdvisoryLocks(store, self._warn)
         self.interrupts = Interrupts()
         self.planner = Planner(store, shared, self.interrupts)
         self.settings = Settings(user, is_read_only, self._warn, store.locking)
@@ -83,7 +82,6 @@ class Executor:
             self._is_read_only_login,
             lambda: self._shared.snapshots.of(self._store.schemas()),
             self.locks,
-            plan.translated.is_write,
         )
 
     # Transactions
@@ -174,13 +172,13 @@ class Executor:
             return await self._change_schema(plan, parameters)
         self.interrupts.is_changing = translated.is_write and not self.transaction.is_open
         session = self._session(plan)
-        self._party.active_s = inf
+        self._locking.active_s = inf
         try:
             outcome = await self.interrupts.wait(self._submit(plan, parameters, session))
             if session is not None:
                 await self._apply_effects(session)
         finally:
-            self._party.active_s = monotonic()
+            self._locking.active_s = monotonic()
         if translated.kind not in _WRITES:
             return Result(translated.tag, plan.fields, outcome, translated.kind == "query")
         tag = f"{'INSERT 0' if translated.kind == 'insert' else translated.tag} {outcome.affected}"

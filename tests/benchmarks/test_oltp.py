@@ -1,0 +1,23 @@
+import shutil
+
+import pytest
+
+from benchmarks import oltp
+from benchmarks.peers.databases.postgres_server import program_folder
+
+SIZE = oltp.Size(scale=1, n_rows=1000, seconds=1)
+
+
+@pytest.mark.skipif(not (program_folder() and shutil.which("sysbench")), reason="needs pgbench and sysbench")
+def test_unchanged_clients_run_without_conflicts_and_a_wrong_balance_is_noticed(monkeypatch):
+    with oltp.crescando_server() as server:
+        oltp.load(server, SIZE)
+        rate, n_failed = oltp.pgbench_rate(server, "tpcb-like", 8, SIZE)
+        assert rate > 0
+        assert n_failed == 0
+        assert oltp.sysbench_rate(server, "oltp_read_write", SIZE._replace(seconds=2))[0] > 0
+
+        totals = iter([[0, 0, 0, 0], [5, 5, 5, 4]])
+        monkeypatch.setattr(oltp, "_balances", lambda _: next(totals))
+        with pytest.raises(RuntimeError, match="changed the balances"):
+            oltp.pgbench_rate(server, "tpcb-like", 1, SIZE)
