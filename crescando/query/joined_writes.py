@@ -26,6 +26,7 @@ from crescando.client.data.lengths import fitted_column
 from crescando.client.execution.clauses import RowEvaluator
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
+from crescando.client.execution.local_rows import hashable
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.expressions.expression import ColumnName, Expr, resolve
 from crescando.engine.expressions.constants import as_value
@@ -63,7 +64,7 @@ from crescando.schema import DataType
 from crescando.sql import tree
 from crescando.sql.tree import QUERIES, Node, identifier, literal, table_alias
 from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.layout import TableLayout, condition, hashable, shifted
+from crescando.transactions.layout import TableLayout, condition, shifted
 from crescando.transactions.overlay import CHANGED_MAX
 from crescando.transactions.retry import retrying
 from crescando.types import FULL_RING

@@ -19,6 +19,7 @@ from crescando.client.binder.template import Params
 from crescando.client.data.answer import Answer
 from crescando.client.data.columns import take
 from crescando.client.execution.handles import StepsHandle
+from crescando.client.execution.local_rows import hashable
 from crescando.client.expressions.expression import Literal
 from crescando.errors import StatementError
 from crescando.query.plans import ParamValues, PlanContext, SqlPlan
@@ -28,7 +29,7 @@ from crescando.query.translate import AGGREGATES, TableScope, named_table
 from crescando.schema import TableSchema
 from crescando.sql.tree import Node, RowLock, column, identifier
 from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.layout import Values, hashable
+from crescando.transactions.layout import Values
 
 _LIMIT = "\0locked rows"
 

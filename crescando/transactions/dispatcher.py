@@ -24,6 +24,7 @@ from crescando.client.execution.claims import Claims, identities_of, keys_by_id,
 from crescando.client.execution.dispatcher import Catalog, Dispatcher, Rebindable
 from crescando.client.execution.generation import Generation
 from crescando.client.execution.handles import ReadHandle, WriteHandle
+from crescando.client.execution.local_rows import physical_rows
 from crescando.client.execution.merge import Resent
 from crescando.client.execution.subsessions import refuse_change
 from crescando.client.futures.pending import Pending
@@ -63,7 +64,6 @@ from crescando.transactions.mode import DEFAULT_MODE, Mode
 from crescando.transactions.overlay import KeyedOverlay, KeylessOverlay, Mark, Overlay, are_same
 from crescando.transactions.read_point import ReadPoint, Repeats
 from crescando.transactions.reads import ReadSet
-from crescando.transactions.results import physical_rows
 from crescando.transactions.rounds import Effects, Lookup, Rounds
 from crescando.transactions.savepoints import Savepoints
 from crescando.transactions.sender import Sender

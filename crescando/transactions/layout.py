@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from crescando.client.binder.key_ranges import RangeResolver
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.inserts import place_rows
+from crescando.client.execution.local_rows import hashable
 from crescando.client.expressions.parameters import literal_type
 from crescando.client.integrity.checks import BoundCheck
 from crescando.constraints import Check
@@ -291,11 +292,6 @@ def projector(layout: TableLayout, indices: Sequence[int]) -> Callable[[Values],
     if any(layout.types[index].is_float for index in indices):
         return lambda row: hashable(map(row.__getitem__, indices))
     return itemgetter(*indices) if len(indices) > 1 else itemgetter(slice(indices[0], indices[0] + 1))
-
-
-def hashable(values: Iterable[Any]) -> Values:
-    """Return values as a dict key. Each NaN becomes `math.nan`, which matches itself by identity."""
-    return tuple([each if each == each else math.nan for each in values])
 
 
 def excluding(request: Request, others: Iterable[Predicate]) -> Predicate:

@@ -12,12 +12,13 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from crescando.client.execution.local_rows import hashable
 from crescando.client.execution.merge import rows_answer
 from crescando.client.expressions.parameters import literal_type
 from crescando.engine.statement.shape import ColumnRef, Parameter, Projection, Shape, Term
 from crescando.protocol.requests import MultiPartRead, ReadOutcome, Request, ResultPage
 from crescando.schema import TableSchema
-from crescando.transactions.layout import Values, condition, conjunction, hashable
+from crescando.transactions.layout import Values, condition, conjunction
 
 KEYS_MAX = 40
 """The most columns that a bound compares; each nests its predicate two levels deeper."""

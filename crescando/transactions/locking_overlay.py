@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 
+from crescando.client.execution.local_rows import hashable, physical_rows
 from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.ranges import key_ranges
 from crescando.engine.statement.shape import Kind, Projection, Term
@@ -16,12 +17,11 @@ from crescando.errors import ConflictError
 from crescando.protocol.commits import CONFLICT_MESSAGE
 from crescando.protocol.requests import ReadOutcome, Request
 from crescando.sql.tree import LockStrength
-from crescando.transactions.layout import TableLayout, Values, hashable
+from crescando.transactions.layout import TableLayout, Values
 from crescando.transactions.locks import Locker, Name
 from crescando.transactions.overlay import KeyedOverlay, LocalRows, RowChange, exclude
 from crescando.transactions.probes import Probe
 from crescando.transactions.reads import ReadSet
-from crescando.transactions.results import physical_rows
 from crescando.transactions.rounds import SHARED_MAX, Effects, Found, Lookup, Rounds
 from crescando.transactions.sender import Sender
 

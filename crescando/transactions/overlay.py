@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from crescando.client.execution.batches import rows_of
 from crescando.client.execution.claims import furthest_keys
+from crescando.client.execution.local_rows import columns_of, outcome_of, outputs_of, physical_rows
 from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.futures.waiting import Steps
 from crescando.engine.scalar.terms import cast_for_column, compile_term, smallest_cause
@@ -32,7 +33,6 @@ from crescando.sql.tree import LockStrength
 from crescando.transactions.layout import FEW, Predicate, TableLayout, Values, coalesced, excluding, projector
 from crescando.transactions.locks import Locker
 from crescando.transactions.reads import ReadSet, RecordedRead
-from crescando.transactions.results import columns_of, outcome_of, outputs_of, physical_rows
 from crescando.transactions.sender import Sender
 from crescando.types import FULL_RING
 

@@ -9,16 +9,16 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
+from crescando.client.execution.local_rows import hashable, physical_rows
 from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.ranges import key_ranges
 from crescando.engine.statement.shape import Kind, Projection
 from crescando.errors import ConflictError
 from crescando.protocol.commits import CONFLICT_MESSAGE
 from crescando.protocol.requests import Request
-from crescando.transactions.layout import FEW, Values, hashable
+from crescando.transactions.layout import FEW, Values
 from crescando.transactions.overlay import Overlay
 from crescando.transactions.reads import RecordedRead
-from crescando.transactions.results import physical_rows
 
 
 class Probe:

@@ -14,6 +14,7 @@ from typing import Any
 import numpy as np
 from msgspec.structs import replace
 
+from crescando.client.execution.local_rows import outcome_of, outputs_of, physical_rows
 from crescando.client.execution.together import ATTEMPTS, SCATTERED, are_consecutive
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
@@ -26,7 +27,6 @@ from crescando.protocol.requests import ReadOutcome, Request
 from crescando.schema import DataType
 from crescando.transactions.layout import Values
 from crescando.transactions.limits import KEYS_MAX, LimitedShape
-from crescando.transactions.results import outcome_of, outputs_of, physical_rows
 from crescando.transactions.sender import Sender
 from crescando.types import FULL_RING, Position
 

@@ -17,6 +17,7 @@ from typing import Any
 
 from crescando.client.binder.key_ranges import RangeResolver
 from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.local_rows import hashable, physical_rows
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
@@ -33,10 +34,9 @@ from crescando.errors import (
 from crescando.protocol.commits import CONFLICT_MESSAGE, HeldLock
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.transactions.commit import commit_request, position_of
-from crescando.transactions.layout import FEW, TableLayout, Values, coalesced, hashable, projector
+from crescando.transactions.layout import FEW, TableLayout, Values, coalesced, projector
 from crescando.transactions.locks import LockTable
 from crescando.transactions.reads import RecordedRead, check_shape
-from crescando.transactions.results import physical_rows
 from crescando.types import NO_POSITION, Position
 
 SHARED_MAX = 256

@@ -7,12 +7,12 @@ from collections.abc import Sequence
 
 from crescando.client.bulk.snapshot import Snapshot, take_snapshot
 from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.local_rows import outcome_of
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
 from crescando.engine.expressions.row_hash import hash_row
 from crescando.errors import ReadCancelledError
 from crescando.protocol.requests import Request
-from crescando.transactions.results import outcome_of
 
 
 class Sender:

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.local_rows import physical_rows
 from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
@@ -26,7 +27,6 @@ from crescando.transactions.guarded import Guard
 from crescando.transactions.infallible import conjuncts, is_total
 from crescando.transactions.layout import TableLayout, Values
 from crescando.transactions.reads import digest_of
-from crescando.transactions.results import physical_rows
 
 
 class UpdateGuard:

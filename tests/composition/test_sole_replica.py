@@ -1,6 +1,7 @@
 """Reads by key that bypass the log: when they do, and that they never miss a write."""
 
 import datetime as dt
+import random
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from decimal import Decimal
@@ -97,3 +98,38 @@ def test_reads_take_the_log_once_there_is_another_storage_process_or_a_failure(s
     with crescando.open(storages=2) as larger:
         larger.sql("CREATE TABLE t (k INT PRIMARY KEY)")
         assert not is_direct(larger)
+
+
+def test_random_reads_of_keys_and_intervals_equal_those_of_a_scan(store):
+    rng = random.Random(0)
+    rows = [
+        (k, rng.choice((None, "a", f"é{k}")), Decimal(k % 7), None, rng.choice((None, k % 5)), k / 4, b"")
+        for k in rng.sample(range(-300, 1), 200) + rng.sample(range(2, 900), 600)
+    ]
+    store.sql_many("INSERT INTO t VALUES (?, ?, ?, ?, ?, ?, ?)", rows)
+    assert is_direct(store, "SELECT sum(n) FROM t WHERE k BETWEEN 1 AND 256")
+    assert not is_direct(store, "SELECT sum(n) FROM t WHERE k BETWEEN 1 AND 257")
+    queries = (
+        "SELECT * FROM t WHERE {} ORDER BY k",
+        "SELECT s, n + 1 FROM t WHERE {} AND n > 1 ORDER BY 1 DESC, 2 LIMIT 5 OFFSET 1",
+        "SELECT count(*) FROM t WHERE {}",
+        "SELECT count(*), sum(d), avg(f), min(s), count(DISTINCT n) FROM t WHERE {}",
+        "SELECT DISTINCT s, n FROM t WHERE {} ORDER BY 1, 2",
+        "SELECT n, max(k) FROM t WHERE {} GROUP BY n HAVING count(*) > 1 ORDER BY 1 LIMIT 3",
+    )
+    for _ in range(150):
+        low, keys = (
+            rng.randrange(-320, 920),
+            ", ".join(str(rng.randrange(900)) for _ in range(rng.choice((3, 90)))),
+        )
+        high = low + rng.choice((-1, 0, 5, 200))
+        bounds = f"{{k}} {rng.choice(('>', '>='))} {low} AND {{k}} {rng.choice(('<', '<='))} {high}"
+        where, query = rng.choice((bounds, f"{{k}} IN ({keys}, NULL)")), rng.choice(queries)
+        direct, scanned = (store.sql(query.format(where.format(k=each))) for each in ("k", "k + 0"))
+        assert (direct.rows(), direct.types) == (scanned.rows(), scanned.types), (query, where)
+        if rng.random() < 0.2:
+            store.sql(
+                rng.choice(("DELETE FROM t WHERE {}", "UPDATE t SET n = n + 1 WHERE {}")).format(
+                    f"k IN ({keys}) AND n = 1"
+                )
+            )

@@ -31,6 +31,7 @@ from crescando.client.execution.backend import Backend, OperationFuture
 from crescando.client.execution.batches import BatchSource, combine_writes
 from crescando.client.execution.batches import Catalog as Catalog
 from crescando.client.execution.batches import Rebindable as Rebindable
+from crescando.client.execution.local_rows import outcome_of
 from crescando.client.execution.merge import Finish, Resent
 from crescando.client.execution.together import ConsistentReads
 from crescando.client.execution.unread import UnreadWrites
@@ -48,8 +49,7 @@ from crescando.errors import (
     StatementError,
     UnknownTableError,
 )
-from crescando.protocol.requests import Request, RequestBatch, SchemaChanged, SinglePageRead
-from crescando.protocol.result_block import TupleBlock
+from crescando.protocol.requests import Request, RequestBatch, SchemaChanged
 from crescando.schema import TableSchema
 from crescando.types import Position
 
@@ -370,8 +370,7 @@ class Dispatcher:
         ):
             position, rows = found
             sent.number, sent.source, sent.inputs = self.backend.take_number(), None, None
-            block = TupleBlock(request.shape, rows)
-            sent.fulfil(SinglePageRead(request.ranges, block, 0, len(rows), Position(position + 1)))
+            sent.fulfil(outcome_of(request.shape, rows, Position(position + 1)))
         return found is not None
 
     def send_together(self, requests: Sequence[Request]) -> Any:

@@ -247,7 +247,7 @@ class ScanEngine(OldEngineMethods):
         return self._execute(operations, cancelled, defers=True)
 
     def read_keys(self, shape: Shape, parameters: tuple[Any, ...]) -> list[tuple[Any, ...]] | None:
-        """Return the physical rows of a valid read by a few keys, or None for any other read."""
+        """Return the outputs for each row of a valid read by a few keys; None for any other read."""
         table = self._tables.get(shape.table)
         rows = None if table is None else self._key_executor.read(table, shape, parameters)
         self._counters["operations"] += rows is not None

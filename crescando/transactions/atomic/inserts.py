@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.local_rows import hashable
 from crescando.constraints import ForeignKey, Unique
 from crescando.engine.statement.ranges import key_ranges
 from crescando.engine.statement.shape import Kind, Row
@@ -14,7 +15,7 @@ from crescando.protocol.requests import Request
 from crescando.transactions.enforcement import verify_inserted
 from crescando.transactions.guarded import Guard
 from crescando.transactions.infallible import has_invalid_values
-from crescando.transactions.layout import TableLayout, hashable, layout_of
+from crescando.transactions.layout import TableLayout, layout_of
 from crescando.types import FULL_RING
 
 _ROUTED_MAX = 64

@@ -7,6 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from crescando.client.bulk.snapshot import Snapshot
+from crescando.client.execution.local_rows import physical_rows
 from crescando.engine.statement.shape import Apply, Parameter
 from crescando.roles.storage import change_log, validation
 from crescando.routing.ecast.application import Application
@@ -17,7 +18,6 @@ from crescando.transactions import commit
 from crescando.transactions.limits import LimitedShape
 from crescando.transactions.read_point import ReadPoint
 from crescando.transactions.reads import ReadSet
-from crescando.transactions.results import physical_rows
 from tests.scale import scaled
 
 pytestmark = pytest.mark.simulation

@@ -11,10 +11,10 @@ batch, so the writes of those are validated before any is executed.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Mapping, Sequence
-from itertools import chain, compress, product
+from collections.abc import Callable, Collection, Container, Mapping, Sequence
+from itertools import chain, compress, product, repeat
 from math import prod
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -24,7 +24,7 @@ from crescando.engine.columns.system_columns import HIDDEN_ORDINAL, HIDDEN_POSIT
 from crescando.engine.expressions.aggregate import integer_sum
 from crescando.engine.plan import ShapePlan, make_plan
 from crescando.engine.scalar.terms import cast_for_column, compile_term, smallest_cause
-from crescando.engine.scan.match.keys import compare_physically
+from crescando.engine.scan.match.keys import FEW_KEYS, compare_physically, locate
 from crescando.engine.scan.read import paging
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.operations import DataEntry
@@ -55,8 +55,11 @@ from crescando.types import RING_MAX, ProcessId, Scope
 OPERATIONS_MAX = 8
 """More operations per table are cheaper in one cycle."""
 
-ROWS_MAX, VALUES_MAX = 64, 400
+ROWS_MAX, VALUES_MAX = 256, 400
 """So are the reads of more keys, and the inserts of several rows with more values."""
+
+ONE_BY_ONE_MAX = 64
+"""Only a key of one integer column is looked up in arrays. Of any other, more are cheaper in a cycle."""
 
 STRING_BYTES_MAX = 1 << 14
 """A row with a longer string is left to a cycle, which limits the work on strings and the size of pages."""
@@ -115,6 +118,10 @@ class KeyExecutor:
 
     def prepared(self, shape: Shape, table: ScanTable) -> _Statement | None:
         """Return the cached statement, or None if the shape needs a cycle."""
+        statement = self._cached(shape, table)
+        return statement if statement is not None and statement.has_result else None
+
+    def _cached(self, shape: Shape, table: ScanTable) -> _Statement | None:
         found = self._statements.get(id(shape))
         if found is None or found[1] is not table.schema:
             if len(self._statements) >= _STATEMENTS_MAX:
@@ -123,23 +130,20 @@ class KeyExecutor:
         return found[2]
 
     def read(self, table: ScanTable, shape: Shape, parameters: Values) -> list[Values] | None:
-        """Return the rows of a valid read by key in all ranges, or None if it needs more than a lookup."""
-        statement = self.prepared(shape, table)
-        if type(statement) is not _KeyStatement or shape.aggregates or shape.kind is not Kind.READ:
+        """Return the outputs of a valid read by key for each row, before any aggregation or limit."""
+        statement = self._cached(shape, table)
+        if type(statement) is not _KeyStatement or shape.kind is not Kind.READ:
             return None
         found = statement.matching(table, parameters, None, may_index=False)
         return None if found is None else statement.outputs(found, parameters)
 
 
 def _prepare(shape: Shape, table: ScanTable) -> _Statement | None:
-    """Return None for shapes that need a cycle, such as those with RETURNING or grouping."""
+    """Return None for shapes that do not name their keys, have RETURNING or compute long values."""
     schema = table.schema
     if (
         shape.returning
-        or (shape.is_grouped and not _is_integer_sum(shape))
-        or any(
-            each.term.type.is_textual and not isinstance(each.term, ColumnRef) for each in shape.projections
-        )
+        or any(x.type.is_textual and not isinstance(x, ColumnRef) for x in _read_outputs(shape))
         or (carries_positions(schema) and schema.primary_key)
         or any(schema.column(name).type.is_float for name in schema.key_columns)
     ):
@@ -161,9 +165,37 @@ def _prepare(shape: Shape, table: ScanTable) -> _Statement | None:
                 key[column] = given
             case _:
                 rest.append(term)
-    if len(key) < len(table.key_ids):
-        return None
-    return _KeyStatement(table, plan, [key[column] for column in table.key_ids], tuple(rest))
+    if len(key) == len(table.key_ids):
+        return _KeyStatement(table, plan, [key[column] for column in table.key_ids], tuple(rest))
+    for path in plan.comparisons:
+        bounds = {op[0]: (op, given) for op, given in path.comparisons if given.type.is_integer}
+        is_key = (path.column,) == table.key_ids and table.types[path.column].is_integer
+        if is_key and len(path.comparisons) == 2 and bounds.keys() == {"<", ">"}:
+            return _KeyStatement(table, plan, [_Interval(*bounds[">"], *bounds["<"])], path.rest)
+    return None
+
+
+def _read_outputs(shape: Shape) -> list[Term]:
+    return [x.term for x in shape.projections] or [
+        *shape.group_by,
+        *(x.term for x in shape.aggregates if x.term),
+    ]
+
+
+class _Interval(NamedTuple):
+    """The comparisons that bound an integer key."""
+
+    low_op: str
+    low: Parameter
+    high_op: str
+    high: Parameter
+
+    def values(self, parameters: Values) -> Sequence[int]:
+        low, high = parameters[self.low.index], parameters[self.high.index]
+        if low is None or high is None:
+            return ()
+        # One value beyond the limit suffices to reject it.
+        return range(low + (self.low_op == ">"), high + (self.high_op == "<="))[: ROWS_MAX + 1]
 
 
 def _are_few(operations: Sequence[DataEntry]) -> bool:
@@ -190,18 +222,21 @@ def _is_integer_sum(shape: Shape) -> bool:
 class _KeyStatement:
     """A read, update or delete whose predicate lists the values of each key column.
 
-    Without `key`, the predicate is a parameter, and only FALSE is handled.
+    Without `key`, the predicate is a parameter, and only FALSE is handled. Unless it `has_result`, it serves
+    only `KeyExecutor.read`.
     """
 
     def __init__(
-        self, table: ScanTable, plan: ShapePlan, key: list[Parameter], rest: tuple[Term, ...]
+        self, table: ScanTable, plan: ShapePlan, key: Sequence[Parameter | _Interval], rest: tuple[Term, ...]
     ) -> None:
         shape, schema = plan.shape, table.schema
         self._shape, self._declared, self._key = shape, plan.parameters, key
         self._partition = schema.primary_key.index(schema.partition_key) if key else 0
         self._rest = Apply("and", rest, DataType.BOOL) if len(rest) > 1 else rest[0] if rest else None
-        self._outputs = [x.term for x in shape.projections] + [x.term for x in shape.assignments]
-        self._outputs += [each.term for each in shape.aggregates if each.term]
+        self._outputs = _read_outputs(shape) + [each.term for each in shape.assignments]
+        is_listed = all(isinstance(each, Parameter) for each in key)
+        self.has_result = is_listed and (not shape.is_grouped or _is_integer_sum(shape))
+        self._is_integer = len(key) == 1 and table.types[table.key_ids[0]].is_integer
         self._are_plain = not rest and all(isinstance(each, ColumnRef) for each in self._outputs)
         self._columns: list[int] = [x.column for x in self._outputs if isinstance(x, ColumnRef)]
         if not self._are_plain:
@@ -211,12 +246,24 @@ class _KeyStatement:
         self._names = tuple(each.name for each in shape.projections)
         self.may_orphan_strings = shape.may_grow or shape.kind is Kind.DELETE
 
-    def _keys(self, parameters: Values) -> Iterable[Values] | None:
+    def _keys(self, parameters: Values) -> Collection[Values] | None:
         if not self._key:
             assert isinstance(self._shape.where, Parameter)
             return () if parameters[self._shape.where.index] is False else None
-        lists = [parameters[x.index] if x.many else (parameters[x.index],) for x in self._key]
-        return None if prod(map(len, lists)) > ROWS_MAX else dict.fromkeys(product(*lists))
+        lists = [
+            x.values(parameters)
+            if isinstance(x, _Interval)
+            else parameters[x.index]
+            if x.many
+            else (parameters[x.index],)
+            for x in self._key
+        ]
+        n_keys = prod(map(len, lists))
+        return (
+            None
+            if n_keys > (ROWS_MAX if self._is_integer else ONE_BY_ONE_MAX)
+            else dict.fromkeys(product(*lists))
+        )
 
     def matching(
         self, table: ScanTable, parameters: Values, scope: Scope | None, *, may_index: bool = True
@@ -224,12 +271,30 @@ class _KeyStatement:
         """Return the matching rows in a scope. Without `may_index`, give up rather than index many rows."""
         if (keys := self._keys(parameters)) is None:
             return None
-        ranges, dictionaries, found = table.ranges, table.dictionaries, []
         for segments in () if may_index else table.segments:
             for each in segments:
                 if each.n_rows > TAIL_ROWS and not each.is_indexed:
                     return None
+        ranges = table.ranges
         is_whole = len(ranges) == 1 and (scope is None or coverage(scope, ranges[0]) == WHOLE)
+        if is_whole and self._is_integer and len(keys) > FEW_KEYS:
+            found = self._gathered(table, [key for (key,) in keys if key is not None])
+        else:
+            found = self._one_by_one(table, keys, scope, is_whole=is_whole)
+        if found is None:
+            return None
+        if self._rest is None or not found:
+            return found
+        test = compile_term(self._rest, self._indices, parameters)
+        truths = [test(values) for _, _, values in found]
+        return None if smallest_cause(truths) is not None else list(compress(found, truths))
+
+    def _one_by_one(
+        self, table: ScanTable, keys: Collection[Values], scope: Scope | None, *, is_whole: bool
+    ) -> list[_Match] | None:
+        if len(keys) > ONE_BY_ONE_MAX:
+            return None
+        dictionaries, found = table.dictionaries, []
         for key in keys:
             if None in key or (index := 0 if is_whole else self._range_index(table, key, scope)) < 0:
                 continue
@@ -238,13 +303,19 @@ class _KeyStatement:
                 if _LONG in values:
                     return None
                 found.append((*location, tuple(values)))
-        if self._shape.limit is not None and len(found) > min(1, parameters[self._shape.limit.index]):
-            return None
-        if self._rest is None or not found:
-            return found
-        test = compile_term(self._rest, self._indices, parameters)
-        truths = [test(values) for _, _, values in found]
-        return None if smallest_cause(truths) is not None else list(compress(found, truths))
+        return found
+
+    def _gathered(self, table: ScanTable, keys: list[int]) -> list[_Match] | None:
+        found: list[_Match] = []
+        for segment, (rows, _) in locate(table, [np.array(keys, np.int64)]).items():
+            if len(rows):
+                columns = [_values(segment, rows, x, table.dictionaries.get(x)) for x in self._columns]
+                if _LONG in columns:
+                    return None
+                found += zip(
+                    repeat(segment), rows.tolist(), zip(*columns, strict=True) if columns else repeat(())
+                )
+        return found
 
     def _range_index(self, table: ScanTable, key: Values, scope: Scope | None) -> int:
         """Return the key range to search, or -1 if the key is elsewhere or outside the scope."""
@@ -271,6 +342,8 @@ class _KeyStatement:
             return None
         found = self.matching(table, parameters, operation.scope if shape.kind is Kind.READ else None)
         if found is None or (rows := self.outputs(found, parameters)) is None:
+            return None
+        if shape.limit is not None and len(rows) > min(1, parameters[shape.limit.index]):
             return None
         if shape.kind is Kind.READ:
             return self._result(operation, rows)
@@ -304,7 +377,7 @@ class _KeyStatement:
 class _RowInsert:
     """An insert or upsert of a few rows."""
 
-    may_orphan_strings = True
+    may_orphan_strings = has_result = True
 
     def __init__(self, table: ScanTable, shape: Shape) -> None:
         schema = table.schema
@@ -387,6 +460,22 @@ def _value(segment: Segment, row: int, column: int, dictionary: Dictionary | Non
         return value
     string = dictionary.string(value, STRING_BYTES_MAX)
     return _LONG if string is None else string
+
+
+def _values(segment: Segment, rows: Any, column: int, dictionary: Dictionary | None) -> Any:
+    """Like `_value`, for many rows."""
+    data, bits = segment.data[column][rows], segment.valid.get(column)
+    valid = None if bits is None else bits[rows]
+    if dictionary is None:
+        values = data.tolist()
+    else:
+        codes = data if valid is None else np.where(valid, data, 0)
+        if dictionary.longest > STRING_BYTES_MAX and dictionary.bytes_of(codes) > STRING_BYTES_MAX:
+            return _LONG
+        values = dictionary.take(codes).to_list()
+    return (
+        values if valid is None else [x if y else None for x, y in zip(values, valid.tolist(), strict=True)]
+    )
 
 
 def _interned(table: ScanTable, values: dict[int, Any]) -> dict[int, Any]:

@@ -1,10 +1,11 @@
-"""Build read outcomes from a transaction's local rows.
+"""Build read outcomes from rows that the client has, such as a transaction's own.
 
 They have the format that storage processes send, so the usual merge combines local and stored results.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Sequence
 from typing import Any
 
@@ -18,8 +19,14 @@ from crescando.engine.statement.shape import Column, Shape, Term
 from crescando.protocol.requests import GroupBlock, GroupsPage, ReadOutcome, SinglePageRead
 from crescando.protocol.result_block import TupleBlock
 from crescando.schema import DataType
-from crescando.transactions.layout import Values, hashable
 from crescando.types import Position
+
+Values = tuple[Any, ...]
+
+
+def hashable(values: Iterable[Any]) -> Values:
+    """Return values as a dict key. Each NaN becomes `math.nan`, which matches itself by identity."""
+    return tuple([each if each == each else math.nan for each in values])
 
 
 def outputs_of(shape: Shape) -> list[Term]:
