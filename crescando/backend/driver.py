@@ -169,6 +169,10 @@ class ClientDriver:
         """The number of the latest operation."""
         return self._last_token
 
+    def is_in_flight(self, number: int) -> bool:
+        """Return whether an operation has been submitted and has no result."""
+        return number in self._operations
+
     def take_number(self) -> int:
         """Return the number of an operation that is not submitted."""
         with self._loop.lock:

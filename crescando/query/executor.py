@@ -163,6 +163,11 @@ class _LiftedPlan(SqlPlan):
                 return self._plan.submit_atomic(dispatcher, self._literals)
         return self.as_written(dispatcher).submit_atomic(dispatcher, params)
 
+    def try_submit(self, dispatcher: Dispatcher, params: Any) -> Any:
+        with suppress(StatementError):
+            return None if params else self._plan.try_submit(dispatcher, self._literals)
+        return None
+
     def run(self, run: StatementRun, params: Any) -> Any:
         if self.is_immediate and not (run.is_atomic and self.is_write):
             return super().run(run, params)
@@ -410,6 +415,8 @@ class Executor:
                 if plan.is_immediate and not dispatcher.atomic_statements:
                     return plan.submit(dispatcher, params)
                 if plan.is_immediate and (handle := plan.submit_atomic(dispatcher, params)) is not None:
+                    return handle
+                if (handle := plan.try_submit(dispatcher, params)) is not None:
                     return handle
                 # In a transaction, a query must not see the writes that follow it.
                 if not plan.is_write and dispatcher.home is dispatcher:

@@ -283,7 +283,8 @@ class InsertPlan(WritePlan):
             elif answer is None:
                 if self._has_default and any(is_default := [row[index] is _DEFAULT for row in self._rows]):
                     omitted[column.name] = np.array(is_default * len(sets))
-                cells = [_cell(row[index], column.type, values) for values in sets for row in self._rows]
+                bound = self._bound if len(self._rows) == 1 else None
+                cells = [_cell(x[index], column.type, values, bound) for values in sets for x in self._rows]
                 columns.append(column_from_list(cells, fillable(column, column.name in omitted)))
             else:
                 columns.append(coerced_column(answer._columns[index], fillable(column, False)))

@@ -18,13 +18,14 @@ import numpy as np
 from crescando.client.binder.template import Params
 from crescando.client.data.answer import Answer
 from crescando.client.data.columns import take
-from crescando.client.execution.handles import StepsHandle
+from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.handles import ReadHandle, StepsHandle
 from crescando.client.execution.local_rows import hashable
 from crescando.client.expressions.expression import Literal
 from crescando.errors import StatementError
 from crescando.query.plans import ParamValues, PlanContext, SqlPlan
 from crescando.query.running import StatementRun
-from crescando.query.select import plan_query, row_bounds
+from crescando.query.select import TableQuery, plan_query, row_bounds
 from crescando.query.translate import AGGREGATES, TableScope, named_table
 from crescando.schema import TableSchema
 from crescando.sql.tree import Node, RowLock, column, identifier
@@ -58,6 +59,10 @@ class LockingQuery(SqlPlan):
         super().__init__(context)
         self.query, self._lock = query.guard_names(), node.value
         self._tables = _locked_tables(context, node) if locking_queries(node) == [node] else []
+        # Only a plan that its caller can repeat may fail with `TableChangedError` in flight.
+        self._is_plain = (
+            bool(self._tables) and context.is_exact and not (self._lock.wait or node.args.get("offset"))
+        )
         if not self._tables:
             refuse_waiting_options(context, node)
             return
@@ -76,6 +81,18 @@ class LockingQuery(SqlPlan):
             plan_query(replace(context, parsed=parsed), keyed).guard_names(),
             len(keys),
         )
+
+    def try_submit(self, dispatcher: Dispatcher, params: Params) -> Any:
+        """See `SqlPlan.try_submit`. A query of one row by key is a single statement of the transaction."""
+        if not (
+            self._is_plain
+            and isinstance(dispatcher, TransactionDispatcher)
+            and isinstance(self.query, TableQuery)
+        ):
+            return None
+        request, finish = self.query.bind(params)
+        flight = dispatcher.read_locked(request, self._lock.strength)
+        return flight and ReadHandle(dispatcher.home, finish, flight)  # type: ignore[arg-type]
 
     def run(self, run: StatementRun, params: Params) -> Any:
         """Execute the query."""

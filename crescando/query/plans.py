@@ -75,6 +75,10 @@ class SqlPlan:
         """Like `submit`, but all-or-nothing. Send nothing and return None if that needs a worker."""
         return self.submit(dispatcher, params)
 
+    def try_submit(self, dispatcher: Dispatcher, params: Any) -> Any:
+        """Like `submit` for a plan that is not immediate; return None if this execution needs a worker."""
+        return None
+
     def run(self, run: StatementRun, params: Any) -> Any:
         """Execute the statement and return its result."""
         run.check(is_change=self.is_write)

@@ -89,7 +89,7 @@ def plan_query(context: PlanContext, node: Node) -> SqlPlan:
         return _ConstantQuery(context, node)
     with suppress(UnmergeableError):
         select = _merged(context, node) if kinds else Select(context, node)
-        return (_SystemQuery if is_system_table(select.schema) else _TableQuery)(context, node, select)
+        return (_SystemQuery if is_system_table(select.schema) else TableQuery)(context, node, select)
     return AnalyticPlan(context, node)
 
 
@@ -485,7 +485,7 @@ def _depends_on(term: Expr, known: set[str]) -> bool:
     return not is_input and all(_depends_on(child, known) for child in term.children())
 
 
-class _TableQuery(RequestPlan):
+class TableQuery(RequestPlan):
     """A SELECT on one table."""
 
     def __init__(self, context: PlanContext, node: Node, select: Select | None = None) -> None:
@@ -531,7 +531,8 @@ class _TableQuery(RequestPlan):
             return partial(count_row_answer, self._groups.names)
         return partial(self._groups.finish, values, offset, limit)
 
-    def _bind(self, params: Params) -> tuple[Request, Finish[Answer]]:
+    def bind(self, params: Params) -> tuple[Request, Finish[Answer]]:
+        """Return the request, and the function that builds its result."""
         if self._finish is not None:
             return self._binding.request(params), self._finish
         values = self.values(params)
@@ -540,7 +541,7 @@ class _TableQuery(RequestPlan):
         return self._binding.request(values), self._finisher(values, offset, limit)
 
     def submit(self, dispatcher: Dispatcher, params: Params) -> ReadHandle[Answer]:
-        request, finish = self._bind(params)
+        request, finish = self.bind(params)
         return dispatcher.track(ReadHandle(self._home, finish, dispatcher.send_one(request, self, params)))  # type: ignore[arg-type]
 
     def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, Finish[Answer]]:
@@ -548,12 +549,12 @@ class _TableQuery(RequestPlan):
             new = self.replanned(catalog)
             # A view may now read another table. The dispatcher looks up the old one for a further resend.
             if self.schema.name in catalog and not is_system_table(new.schema):
-                return new._bind(inputs)
+                return new.bind(inputs)
         raise TableChangedError
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         what = "Read" if self._groups is None else "Aggregate"
-        return [f"{what} {self.schema.name} (native, shared scan)", *access_paths(run, self._bind(params)[0])]
+        return [f"{what} {self.schema.name} (native, shared scan)", *access_paths(run, self.bind(params)[0])]
 
 
 def _rows_needed(offset: int, limit: int | None) -> int:

@@ -415,6 +415,32 @@ class TransactionDispatcher(Dispatcher):
         """Return an upper bound on the number of a table's rows that other transactions have locked."""
         return self._locker.count_others(table.id) if self._locker else 0
 
+    def read_locked(self, request: Request, strength: LockStrength) -> _StatementFlight | None:
+        """Queue a read of one key that locks its row; return None if it needs the general way."""
+        schema = request.schema
+        if schema is None or not (self.mode.locks and self.mode.is_read_committed and schema.primary_key):
+            return None
+        if (
+            len(layout_of(self, schema).named_keys(request)[0] or ()) != 1
+            or strength is LockStrength.KEY_SHARE
+        ):
+            return None
+        self.check_usable()
+        self._check_writable()
+        return self._enqueue(self._read_locked(request, strength), False)
+
+    def _read_locked(self, request: Request, strength: LockStrength) -> Steps[list[Any]]:
+        self._blind.clear()
+        overlay = self._overlay(request)
+        assert isinstance(overlay, LockingOverlay)
+        try:
+            outcome = yield from overlay.read_locked(request, strength)
+        except (SchemaChanged, RefusedError) as error:
+            yield from self._raise_change(error, [overlay])
+            raise
+        overlay.is_used = True
+        return [outcome]
+
     def lock_rows(
         self, rows: Sequence[Sequence[tuple[TableSchema, Values]]], lock: RowLock, n_wanted: int | None
     ) -> _StatementFlight:
@@ -918,8 +944,7 @@ class TransactionDispatcher(Dispatcher):
 
     def _shared(self, overlays: list[Overlay]) -> Effects | None:
         """Return the commit as a part of a round, if it can be one."""
-        # The caller of an all-or-nothing write cancels what it waits for, which must be its own request.
-        if not self.mode.is_read_committed or self._home is self._home.unordered:
+        if not self.mode.is_read_committed:
             return None
         if self._locker is None or not (self._has_locked_rows or any(x.log for x in overlays)):
             return None
@@ -945,7 +970,7 @@ class TransactionDispatcher(Dispatcher):
         if self._locker.has_waiters:
             locking = (each for each in overlays if isinstance(each, LockingOverlay))
             self._locker.close(dict(pair for x in locking for pair in x.committed_rows(position).items()))
-        return position
+        return int(position)
 
     def _commit_alone(self, overlays: list[Overlay], writes: list[Request]) -> Steps[int]:
         if writes:

@@ -162,6 +162,16 @@ class LockingOverlay(KeyedOverlay):
             outcomes.append(self._combine(request, where, rows.items(), None))
         return outcomes
 
+    def read_locked(self, request: Request, strength: LockStrength) -> Steps[ReadOutcome]:
+        """Execute a read of one key, and keep its row locked if it matches."""
+        keys, where = self.layout.named_keys(request)
+        keys = yield from self._worth_waiting_for(keys or [], where, request.parameters)
+        yield from self.claim(keys, strength)
+        rows = self._current(keys)
+        if self._matching(where, request.parameters, rows):
+            self._tentative.clear()
+        return self._combine(request, where, rows, None)
+
     def _current(self, keys: Iterable[Values]) -> LocalRows:
         return [(key, self._rows[key] if key in self._rows else self._base[key]) for key in keys]
 

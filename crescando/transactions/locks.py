@@ -97,6 +97,10 @@ class LockTable:
                 self.unlocked_writes.update(dict.fromkeys(tables, self.backend.last_number))
             return is_free
 
+    def is_being_written(self, table: int) -> bool:
+        """Return whether a table has locked rows, or a write from `unless_locked` in flight."""
+        return bool(self.counts[table]) or self.backend.is_in_flight(self.unlocked_writes.get(table, 0))
+
     def has_active(self, since_s: float) -> bool:
         """Return whether one of the `writers` has run a statement since a time, and does not wait."""
         with self.mutex:

@@ -121,7 +121,7 @@ class Effects:
     """The new row for each key, or None if it is deleted."""
     inserts: list[tuple[TableLayout, list[Request]]] = field(default_factory=list)
     """Those into tables without a primary key."""
-    done: Promise[Position | None] = field(default_factory=Promise)
+    done: Pending = field(default_factory=Pending)
     """The position of the shared commit, or None if that has had no effect."""
 
 

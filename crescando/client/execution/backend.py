@@ -90,6 +90,10 @@ class Backend(Protocol):
         """The number of the latest operation."""
         ...
 
+    def is_in_flight(self, number: int) -> bool:
+        """Return whether an operation has been submitted and has no outcome."""
+        ...
+
     def take_number(self) -> int:
         """Return the number of an operation that is not submitted."""
         ...

@@ -384,6 +384,15 @@ class Dispatcher:
 
     def spawn(self, steps: Steps[None], name: str) -> None:
         """Run steps in the background. They must end when the session closes."""
+        if self.party is not None and self._has_replica:  # A thread per write would cost a server too much.
+            loop = self.backend.event_loop
+
+            def resume() -> None:
+                if (promise := next((each for each in steps if not each.done()), None)) is not None:
+                    promise.add_done_callback(lambda _: loop.call_soon_threadsafe(resume))
+
+            loop.call_soon_threadsafe(resume)
+            return
 
         def run() -> None:
             for promise in steps:
@@ -416,6 +425,7 @@ class _Unordered(Dispatcher):
         super().__init__(session.backend, session.timeout_s)
         self._session, self.statements, self.lock = session, session.statements, session.lock
         self.unread, self.renewals, self.locking = session.unread, session.renewals, session.locking
+        self.party = session.party
 
     @property
     def root(self) -> Dispatcher:

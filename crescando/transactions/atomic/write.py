@@ -106,6 +106,10 @@ def send_unless_locked(session: Dispatcher, request: Request, send: Callable[[],
     return LockTable.of(session).unless_locked(tables, send)
 
 
+def _is_crowded(session: Dispatcher, schema: TableSchema) -> bool:
+    return session.locking.is_default and LockTable.of(session).is_being_written(schema.id)
+
+
 class AtomicWrite:
     """A write and the promise of its outcome. `dispatcher` must bypass the session's order.
 
@@ -125,6 +129,7 @@ class AtomicWrite:
         self.pending = pending
         self.sent: Pending | None = None
         self._woken: Promise[None] | None = None
+        self._transaction: TransactionDispatcher | None = None
         self._dispatcher, self._source, self._inputs = dispatcher, pending.source, pending.inputs
         self._generation = generation
         self._returns: list[Promise[None]] = []
@@ -161,7 +166,9 @@ class AtomicWrite:
         if self.is_plain:
             self._direct: Request | None = completed(request, writes)
             return
-        if (guards := self._guards()) is not None:
+        # Guarded writes to one table are validated one by one, whereas transactions share a round.
+        is_crowded = dispatcher.party is not None and _is_crowded(dispatcher, _schema(request))
+        if not is_crowded and (guards := self._guards()) is not None:
             self.commit = checked_size(guarded_write(guards, writes), dispatcher.backend.request_bytes_max)
         self._direct = self.commit
 
@@ -270,6 +277,8 @@ class AtomicWrite:
                     continue
                 if self.is_cancelled and not awaited.done():
                     self._dispatcher.backend.cancel((awaited,))
+                    if self._transaction is not None:
+                        self._transaction.cancel()
                 yield awaited
                 error = awaited.exception()
                 has_effect |= may_have_applied(error) if error else isinstance(awaited.result(), WriteOutcome)
@@ -380,6 +389,7 @@ class AtomicWrite:
 
     def _in_transaction(self, *, commits: bool) -> Steps[WriteOutcome]:
         transaction = TransactionDispatcher(self._dispatcher, self._dispatcher.timeout_s, None, _MODE)
+        self._transaction = transaction
         try:
             outcomes: list[WriteOutcome] = []
             for _, group in groupby(zip(*self._parts(), strict=True), lambda each: each[0][0].shape.table):
@@ -387,6 +397,7 @@ class AtomicWrite:
                 outcomes += yield from transaction.write_steps(list(parts), sources)
             position = yield from transaction.commit_steps() if commits else transaction.verify_deferred()
         finally:
+            self._transaction = None
             transaction.rollback()
         return _combined(outcomes, position)
 

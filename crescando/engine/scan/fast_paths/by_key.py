@@ -47,7 +47,7 @@ from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.validate import StaleShape, fits, validate_parameters, validate_scalars
 from crescando.engine.write_batches import STEP_ROWS
-from crescando.engine.write_results import Written
+from crescando.engine.write_results import Remark, Written
 from crescando.errors import StatementError
 from crescando.schema import DataType, TableSchema
 from crescando.types import RING_MAX, ProcessId, Scope
@@ -70,6 +70,8 @@ _LONG = object()
 
 Values = tuple[Any, ...]
 _Match = tuple[Segment, int, Values]
+_Change = tuple[int, dict[int, Any], dict[int, Any]]
+"""A row's key range, and the columns that RETURNING needs from before and after a write."""
 _Location = tuple[Segment, int]
 _Outcome = tuple[Rows | Partials | Written, int] | None
 """The result and the number of stored rows changed; or None, having changed no row, if a cycle is needed."""
@@ -139,10 +141,10 @@ class KeyExecutor:
 
 
 def _prepare(shape: Shape, table: ScanTable) -> _Statement | None:
-    """Return None for shapes that do not name their keys, have RETURNING or compute long values."""
+    """Return None for shapes that do not name their keys, or that compute strings."""
     schema = table.schema
     if (
-        shape.returning
+        (shape.returning and shape.kind is Kind.UPSERT)
         or any(x.type.is_textual and not isinstance(x, ColumnRef) for x in _read_outputs(shape))
         or (carries_positions(schema) and schema.primary_key)
         or any(schema.column(name).type.is_float for name in schema.key_columns)
@@ -237,10 +239,12 @@ class _KeyStatement:
         is_listed = all(isinstance(each, Parameter) for each in key)
         self.has_result = is_listed and (not shape.is_grouped or _is_integer_sum(shape))
         self._is_integer = len(key) == 1 and table.types[table.key_ids[0]].is_integer
-        self._are_plain = not rest and all(isinstance(each, ColumnRef) for each in self._outputs)
+        self._are_plain = not (rest or shape.returning) and all(
+            isinstance(each, ColumnRef) for each in self._outputs
+        )
         self._columns: list[int] = [x.column for x in self._outputs if isinstance(x, ColumnRef)]
         if not self._are_plain:
-            self._columns = sorted(plan.used)
+            self._columns = sorted(plan.used.union(each.column.column for each in shape.returning))
         self._indices = {column: index for index, column in enumerate(self._columns)}
         self._assigned = [x for each in shape.assignments for x in schema.columns if x.id == each.column]
         self._names = tuple(each.name for each in shape.projections)
@@ -347,20 +351,25 @@ class _KeyStatement:
             return None
         if shape.kind is Kind.READ:
             return self._result(operation, rows)
-        if shape.kind is Kind.UPDATE and not self._update(table, found, rows):
-            return None
-        for segment, row, _ in found if shape.kind is Kind.DELETE else ():
-            segment.mark_deleted(np.array([row]))
-        return _written(table, operation, *[segment.range_index for segment, _, _ in found]), len(found)
+        return self._write(table, operation, found, rows)
 
-    def _update(self, table: ScanTable, found: list[_Match], rows: list[Values]) -> bool:
-        kinds = [each.type for each in self._outputs]
+    def _write(
+        self, table: ScanTable, operation: Operation, found: list[_Match], rows: list[Values]
+    ) -> _Outcome:
+        kinds, changes = [each.type for each in self._outputs], list[_Change]()
         stored = [list(map(cast_for_column, self._assigned, row, kinds)) for row in rows]
         if Cause in map(type, chain.from_iterable(stored)):
-            return False
-        for (segment, row, _), values in zip(found, stored, strict=True):
-            segment.put(row, _interned(table, {x.id: y for x, y in zip(self._assigned, values, strict=True)}))
-        return True
+            return None
+        for (segment, row, values), new in zip(found, stored, strict=True):
+            before = dict(zip(self._columns, values, strict=True)) if self._shape.returning else {}
+            if self._shape.kind is Kind.DELETE:
+                changes.append((segment.range_index, before, {}))
+                segment.mark_deleted(np.array([row]))
+            else:
+                assigned = {column.id: value for column, value in zip(self._assigned, new, strict=True)}
+                changes.append((segment.range_index, before, before | assigned))
+                segment.put(row, _interned(table, assigned))
+        return _written(table, operation, changes), len(found)
 
     def _result(self, operation: Operation, rows: list[Values]) -> _Outcome:
         n_rows = 1 if self._shape.aggregates else len(rows)
@@ -441,10 +450,11 @@ class _RowInsert:
             }
             segment.put(row, _interned(table, changed))
         for range_index, position, values in new:
-            complete = dict.fromkeys(table.types) | _interned(table, values)
+            complete = _interned(table, dict.fromkeys(table.types) | values)
             table.writable_segment(range_index, 1).append(complete, position)
-        indices = [each[0].range_index for each in existing] + [each[0] for each in new]
-        return _written(table, operation, *indices), len(existing)
+        changes: list[_Change] = [(segment.range_index, {}, values) for segment, _, values in existing]
+        changes += [(range_index, {}, values) for range_index, _, values in new]
+        return _written(table, operation, changes), len(existing)
 
 
 _Statement = _KeyStatement | _RowInsert
@@ -506,10 +516,19 @@ def _find(table: ScanTable, range_index: int, key: Sequence[Any]) -> _Location |
     return None
 
 
-def _written(table: ScanTable, operation: Operation, *range_indices: int) -> Written:
-    """Report one affected row in each of these key ranges."""
-    cells = np.zeros(3 + len(table.ranges), np.int64)
-    cells[0], cells[1], cells[2] = operation.number, operation.position, max(operation.step, 0)
-    for each in range_indices:
-        cells[3 + each] += 1
-    return Written(cells[:1], cells[1:2], cells[2:3], table.ranges, cells[3:])
+def _written(table: ScanTable, operation: Operation, changes: Sequence[_Change]) -> Written:
+    cells = [operation.number, operation.position, max(operation.step, 0), *[0] * len(table.ranges)]
+    for range_index, _, _ in changes:
+        cells[3 + range_index] += 1
+    remarks = []
+    for range_index in sorted({each[0] for each in changes}) if operation.shape.returning else ():
+        rows = [each for each in changes if each[0] == range_index]
+        columns = [
+            column_of(
+                x.column.type, [(old if x.is_before else new).get(x.column.column) for _, old, new in rows]
+            )
+            for x in operation.shape.returning
+        ]
+        remarks.append(Remark(0, range_index, 0, None, tuple(columns)))
+    array = np.array(cells, np.int64)
+    return Written(array[:1], array[1:2], array[2:3], table.ranges, array[3:], tuple(remarks))
