@@ -949,7 +949,7 @@ class TransactionDispatcher(Dispatcher):
         if self._locker is None or not (self._has_locked_rows or any(x.log for x in overlays)):
             return None
         effects = Effects(self._locker.listed())
-        return effects if all(each.share(effects) for each in overlays) else None
+        return effects if all(each.share(effects) for each in overlays) and not effects.is_empty else None
 
     @property
     def _has_locked_rows(self) -> bool:

@@ -124,6 +124,11 @@ class Effects:
     done: Pending = field(default_factory=Pending)
     """The position of the shared commit, or None if that has had no effect."""
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether there is nothing to validate or change, as after writes that were all undone."""
+        return not (self.expected or self.rows or any(requests for _, requests in self.inserts))
+
 
 @dataclass(slots=True, eq=False)
 class _Batch:

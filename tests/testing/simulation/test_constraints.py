@@ -32,6 +32,10 @@ def test_seeds_are_correct():
     assert {name for name in CONSTRAINT_SITUATIONS if not counted[name]} <= too_rare
 
 
+def test_a_commit_whose_writes_were_all_undone_takes_no_round():
+    assert attempt(279).violations == []
+
+
 def without_guards(is_dropped):
     def plant(monkeypatch):
         original = inserts._guard
