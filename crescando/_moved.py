@@ -27,7 +27,7 @@ MOVED: dict[str, tuple[str, ...]] = {
         "client.serializable",
         "transactions",
         "blind_updates commit conflicts dispatcher enforcement guarded infallible layout limits mode "
-        "overlay probes read_point reads results retry savepoints sender update_guards",
+        "overlay probes read_point reads retry savepoints sender update_guards",
     ),
     **_package(
         "client.atomic",
@@ -46,6 +46,7 @@ MOVED: dict[str, tuple[str, ...]] = {
         "joins.rounds joins.scheduler joins.states literals one_position plans quantified running "
         "select translate views writes",
     ),
+    "client.serializable.results": ("client.execution.local_rows",),
     "client.description": ("query.description",),
     "client.interactive": ("session.interactive",),
     "client.pinned_snapshot": ("session.pinned_snapshot",),
