@@ -135,6 +135,11 @@ class WriterApplication:
             statements.append(self._random_statement(READS, key))
         raises, attempts = rng.random() < 0.05, list[Attempt]()
         level = rng.choice((None, None, None, "repeatable read", "read committed"))
+        searches = any(each.verb in WRITES and each.column != "k" for each in statements)
+        if level == "read committed" and searches and self._session.locking.is_default:
+            level = (
+                None  # With row locks, such a write ignores the rows that come to match before the commit.
+            )
         undone = (
             [self._random_statement(WRITES, key)] if level != "read committed" and rng.random() < 0.2 else []
         )
