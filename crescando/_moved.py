@@ -42,8 +42,8 @@ MOVED: dict[str, tuple[str, ...]] = {
         "analytic.scope analytic.terms conflict correlation ddl ddl.alter ddl.changes "
         "ddl.create ddl.drop ddl.expressions ddl.ignored ddl.indexes "
         "ddl.rendering ddl.statements describe executor expansion inference "
-        "insert joined_writes joins joins.dimension joins.layout joins.merge joins.plan joins.query "
-        "joins.rounds joins.scheduler joins.states literals one_position plans quantified running "
+        "insert joined_writes joins joins.plan joins.query "
+        "joins.rounds joins.scheduler literals one_position plans quantified running "
         "select translate views writes",
     ),
     "client.serializable.results": ("client.execution.local_rows",),

@@ -195,6 +195,8 @@ class Processes:
         if isinstance(core, Storage) and not core.memory.is_limited:
             BUDGET.join(core.memory, default_bytes(n_local))
             self._track_budget(core.memory)
+        if isinstance(core, Storage) and (limit_memory := getattr(type(engine), "limit_memory", None)):
+            limit_memory(engine, core.memory.limit_bytes // 2)
         meter = self._meter
         if meter is not None:
             meter_layers(meter, core)

@@ -21,7 +21,7 @@ from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.columns.string_heap import StringArray, offsets_of
 from crescando.engine.kernels.strings import gather_slices
-from crescando.engine.statement.shape import Column, Kind, Shape
+from crescando.engine.statement.shape import Column, JoinShape, Kind, Shape
 from crescando.engine.validate import parameters_of
 from crescando.errors import TypeMismatchError
 from crescando.schema import DataType
@@ -221,7 +221,7 @@ def _words_at(data: U8, offset: I64) -> NDArray[np.uint64]:
 
 def parameter_types(shape: Shape) -> tuple[DataType, ...] | None:
     """Return a shape's parameter types by index, or None if it cannot be decoded into columns."""
-    if shape.kind in (Kind.INSERT, Kind.UPSERT):
+    if shape.kind in (Kind.INSERT, Kind.UPSERT) or type(shape) is JoinShape:
         return None
     parameters = parameters_of(shape)
     if any(each.many for each in parameters) or len(parameters) > PARAMETERS_MAX:

@@ -30,7 +30,8 @@ from crescando.engine.base import (
 from crescando.engine.changes import ChangeCapture
 from crescando.engine.parallel import Workers
 from crescando.engine.statement.load_steps import LoadStep
-from crescando.engine.statement.operations import Entry
+from crescando.engine.statement.operations import Entry, is_join
+from crescando.engine.statement.relations import NO_JOINS
 from crescando.engine.statement.shape import Operation, Shape
 from crescando.errors import PluginError, StatementError
 from crescando.registry import Plugin
@@ -81,6 +82,11 @@ def create_engine(plugin: Plugin, workers: Workers, node: str, *, durable: bool 
     return cast("Engine", adapter)
 
 
+def _refused(entry: Operation | LoadStep, kind: str, message: str) -> Results:
+    failed = Failed(entry.number, entry.position, entry.scope, kind, (), message)
+    return Results(ProcessId("", ""), entry.sender, entry.position, failed=(failed,))
+
+
 class _PluginProxy:
     """Forwards calls to a plug-in's object and converts its exceptions to a `PluginError` that names it."""
 
@@ -93,6 +99,11 @@ class _PluginProxy:
         return partial(self._call, name) if callable(member) else member
 
     def _call(self, name: str, *arguments: Any) -> Any:
+        if name in ("execute", "execute_or_defer") and any(map(is_join, arguments[0])):
+            # Joins are not part of the plug-in contract. An engine could mistake one for a read of one table.
+            others = [each for each in arguments[0] if not is_join(each)]
+            refused = [_refused(each, "unsupported", NO_JOINS) for each in arguments[0] if is_join(each)]
+            return [*(self._call(name, others, *arguments[1:]) if others else ()), *refused]
         try:
             result = getattr(self._inner, implemented_name(self._inner, name))(*arguments)
         except Exception as error:
@@ -137,9 +148,7 @@ class _EngineAdapter(_PluginProxy):
         return results
 
     def _refuse(self, step: LoadStep) -> Results:
-        message = self._refusal("bulk load", "an atomic load")
-        failed = Failed(step.number, step.position, step.scope, "invalid", (), message)
-        return Results(ProcessId("", ""), step.sender, step.position, failed=(failed,))
+        return _refused(step, "invalid", self._refusal("bulk load", "an atomic load"))
 
     def statistics(self) -> dict[str, int]:
         return {"pinned_bytes": 0, "staged_rows": 0, "loads": 0, **self._call("statistics")}

@@ -39,11 +39,15 @@ class TableVersions(Generic[V]):
     Attributes
     ----------
     current : dict
-        By table id, the versions that equal the live table. Writes need no attention while it is empty.
+        By table id, the versions that equal the live table. Writes need no attention while this and
+        `stamps` are empty.
+    stamps : dict
+        By table id, a list that holds the table's stamp once it has one; see `JoinShape`. A change drops it.
     """
 
     def __init__(self) -> None:
         self.current: dict[int, weakref.ref[V]] = {}
+        self.stamps: dict[int, list[int]] = {}
         self._outdated: dict[int, weakref.ref[V]] = {}
 
     def acquire(self, table: int, create: Callable[[int], V]) -> V:
@@ -66,7 +70,8 @@ class TableVersions(Generic[V]):
 
     def before_change(self, tables: Iterable[int] | None = None) -> None:
         """Preserve the current versions of tables, by default all, whose rows or schema will change."""
-        for table in list(self.current if tables is None else tables):
+        for table in [*self.current, *self.stamps] if tables is None else tables:
+            self.stamps.pop(table, None)
             if table in self.current and (version := self.current.pop(table)()) is not None:
                 version.freeze()
                 self._outdated[id(version)] = weakref.ref(version)
@@ -79,8 +84,10 @@ class TableVersions(Generic[V]):
             elif isinstance(entry, LoadStep):
                 if not isinstance(entry.work, (Begin, Stage)):
                     self.before_change()
-            elif entry.shape.kind is not Kind.READ and entry.shape.table in self.current:
-                self.before_change((entry.shape.table,))
+            elif entry.shape.kind is not Kind.READ and (
+                (table := entry.shape.table) in self.current or table in self.stamps
+            ):
+                self.before_change((table,))
 
     def pinned(self) -> list[V]:
         """Return all versions that pins refer to; any thread may call this."""

@@ -22,7 +22,18 @@ from crescando.engine.expressions.constants import is_float32, validate_column
 from crescando.engine.statement.functions import CAST, LOOKUP, aggregate_type, is_assignable, result_type
 from crescando.engine.statement.load_steps import Begin, LoadWrite
 from crescando.engine.statement.partition import carries_positions
-from crescando.engine.statement.shape import Apply, Column, ColumnRef, Kind, Parameter, Row, Shape, Term
+from crescando.engine.statement.relations import NO_JOINS
+from crescando.engine.statement.shape import (
+    Apply,
+    Column,
+    ColumnRef,
+    JoinShape,
+    Kind,
+    Parameter,
+    Row,
+    Shape,
+    Term,
+)
 from crescando.errors import (
     InvariantError,
     KeyUpdateError,
@@ -63,6 +74,8 @@ def validate_shape(shape: Shape, schema: TableSchema) -> None:
     StatementError
         If it is malformed under any schema.
     """
+    if type(shape) is JoinShape:
+        raise StatementError(NO_JOINS)
     if shape.table != schema.id:
         raise StaleShape(f"the statement refers to table {shape.table}, not {schema.id}")
     _ShapeValidator(schema).shape(shape)

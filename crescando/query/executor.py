@@ -497,7 +497,8 @@ class Executor:
                     PlanContext(self._dispatcher.home, parsed_from(lifted[0]), catalog, is_exact)
                 ).guard_names()
                 inner = shared.query if isinstance(shared, LockingQuery) else shared
-                if isinstance(shared, SharedJoin) or (isinstance(inner, RequestPlan) and inner.is_immediate):
+                is_join = isinstance(shared, SharedJoin) and not shared.query.has_output_subquery
+                if is_join or (isinstance(inner, RequestPlan) and inner.is_immediate):
                     entry.plan = shared
             entry.is_planned = True
         if entry.plan is None:

@@ -173,18 +173,13 @@ class Select(TableScope):
     def _sources(self, node: Node) -> tuple[str, ...]:
         """Translate what the query reads, and return the names of the further clauses that this took."""
         if self.schema.view:
-            self._terms = self._merge(self.schema, _single_table, node)[1]
+            self._terms = self._merge(self.schema, self._translated(self.schema, _single_table), node)
         if self.view is not None:
             self.schema = self.view.schema
         return ()
 
-    def _merge(
-        self, view: TableSchema, translate: Callable[[PlanContext, Node], S], node: Node
-    ) -> tuple[S, dict[str, Expr]]:
-        """Return the query of a view that `node` reads, and the expression behind each column.
-
-        Raises `UnmergeableError` if `node` cannot take over the view's clauses.
-        """
+    def _translated(self, view: TableSchema, translate: Callable[[PlanContext, Node], S]) -> S:
+        """Return the query of a view."""
         with opened(view, self._context.catalog) as (parsed, catalog):
             if parsed.tree.key != "select" or not parsed.tree.args.get("from_"):
                 raise UnmergeableError
@@ -192,6 +187,13 @@ class Select(TableScope):
             query = translate(PlanContext(self._context.dispatcher, parsed, catalog), tree)
         if query.is_distinct and not query.is_grouped:
             query.group_by, query.is_grouped, query.is_distinct = [x for _, x in query.items], True, False
+        return query
+
+    def _merge(self, view: TableSchema, query: Select, node: Node) -> dict[str, Expr]:
+        """Return the expression behind each column of a view that `node` reads, given its query.
+
+        Raises `UnmergeableError` if `node` cannot take over the view's clauses.
+        """
         is_alone = _is_single(node)
         is_plain = is_alone and _keeps_rows(node)
         is_projection = is_plain and not any(map(node.args.get, ("where", "order", "limit", "offset")))
@@ -199,13 +201,11 @@ class Select(TableScope):
             query.is_distinct
             or (query.is_grouped and not is_plain)
             or ((query.has_limit or query.has_offset) and not is_projection)
-            or not all(_is_small(term) for _, term in query.items)
         ):
             raise UnmergeableError
         if is_alone:
             self.view = query
-        pairs = zip(view.columns, query.items, strict=True)
-        return query, {column.name: _typed(term, column.type) for column, (_, term) in pairs}
+        return view_columns(view, [term for _, term in query.items])
 
     def reference(self, qualifier: str, name: str) -> Expr:
         """Return a column of the table, or the expression behind a column of the view."""
@@ -254,7 +254,7 @@ class Select(TableScope):
             term = call("case", condition, term, None)
         if has_aggregate(term):
             raise self._error(node, "aggregates cannot be nested", "42803")
-        return call(_AGGREGATE + name, term)
+        return aggregate(name, term)
 
     def column(self, qualifier: str, identifier: Node) -> Expr:
         """Return a column of the table, or else an output."""
@@ -321,6 +321,13 @@ def _keeps_rows(node: Node) -> bool:
     return not has_calls and not any(map(node.args.get, ("distinct", "group", "having")))
 
 
+def view_columns(view: TableSchema, terms: Sequence[Expr]) -> dict[str, Expr]:
+    """Return the expression that replaces each column of a view, given the outputs of its query."""
+    if not all(map(_is_small, terms)):
+        raise UnmergeableError
+    return {column.name: _typed(term, column.type) for column, term in zip(view.columns, terms, strict=True)}
+
+
 def _typed(term: Expr, kind: DataType) -> Expr:
     """Keep the constants in a view's column from adapting to the expression around it.
 
@@ -360,10 +367,19 @@ def _sees_rows(node: Node) -> bool:
     return node.key in ("where", "group") or (node.key == "function" and node.this in AGGREGATES)
 
 
+def aggregate(function: str, term: Expr) -> Expr:
+    """Return an aggregate as it appears in an expression of a `Select`."""
+    return call(_AGGREGATE + function, term)
+
+
+def is_aggregate(term: Expr) -> bool:
+    """Return whether an expression of a `Select` is an aggregate."""
+    return isinstance(term, Call) and term.op.startswith(_AGGREGATE)
+
+
 def has_aggregate(term: Expr) -> bool:
     """Return whether an expression of a `Select` contains an aggregate."""
-    is_aggregate = isinstance(term, Call) and term.op.startswith(_AGGREGATE)
-    return is_aggregate or any(map(has_aggregate, term.children()))
+    return is_aggregate(term) or any(map(has_aggregate, term.children()))
 
 
 def row_bounds(terms: tuple[Expr, Expr], values: ParamValues) -> tuple[int, int | None]:
@@ -481,7 +497,7 @@ class GroupClauses:
 def _depends_on(term: Expr, known: set[str]) -> bool:
     if repr(term) in known:
         return True
-    is_input = isinstance(term, ColumnName) or (isinstance(term, Call) and term.op.startswith(_AGGREGATE))
+    is_input = isinstance(term, ColumnName) or is_aggregate(term)
     return not is_input and all(_depends_on(child, known) for child in term.children())
 
 
@@ -498,7 +514,7 @@ class TableQuery(RequestPlan):
         if groups is None:
             template = self._rows_template(select)
             if select.has_limit:
-                wanted = Literal(_rows_needed(offset, limit)) if is_fixed else _LIMIT
+                wanted = Literal(rows_needed(offset, limit)) if is_fixed else _LIMIT
                 template = replace(template, order=self._order, limit=wanted)
         else:
             template = Template(
@@ -537,7 +553,7 @@ class TableQuery(RequestPlan):
             return self._binding.request(params), self._finish
         values = self.values(params)
         offset, limit = row_bounds(self._bounds, values)
-        values[_LIMIT.key] = _rows_needed(offset, limit)
+        values[_LIMIT.key] = rows_needed(offset, limit)
         return self._binding.request(values), self._finisher(values, offset, limit)
 
     def submit(self, dispatcher: Dispatcher, params: Params) -> ReadHandle[Answer]:
@@ -557,7 +573,8 @@ class TableQuery(RequestPlan):
         return [f"{what} {self.schema.name} (native, shared scan)", *access_paths(run, self.bind(params)[0])]
 
 
-def _rows_needed(offset: int, limit: int | None) -> int:
+def rows_needed(offset: int, limit: int | None) -> int:
+    """Return the limit of a read whose first `offset` rows the client skips."""
     return INT64_MAX if limit is None else min(offset + limit, INT64_MAX)
 
 

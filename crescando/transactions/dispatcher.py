@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -18,6 +18,7 @@ from typing import Any, TypeVar
 
 from msgspec import structs
 
+from crescando.client.bulk.snapshot import Snapshot
 from crescando.client.execution.backend import OperationFuture
 from crescando.client.execution.batches import statements_of, writes_of
 from crescando.client.execution.claims import Claims, identities_of, keys_by_id, logged_keys, may_have_applied
@@ -315,6 +316,22 @@ class TransactionDispatcher(Dispatcher):
     def begin_query(self) -> _StatementFlight | None:
         """See `Dispatcher.begin_query`. With locks, as in PostgreSQL, any first query takes the snapshot."""
         return self._enqueue(_no_steps(), False) if self._needs_snapshot and self.mode.locks else None
+
+    def begin_join(self, tables: Collection[str]) -> Steps[tuple[Snapshot | None, bool] | None]:
+        """Begin a query that will read `tables` by itself, or return None if the transaction has written one.
+
+        Return the snapshot to read, if any, and whether the query's inputs must be recorded for the commit.
+        """
+        self.check_usable()
+        self._has_begun = True
+        if self._needs_snapshot or self._queue:
+            yield from self._enqueue(_no_steps(), False).outcome_steps()
+        if self._n_writing or any(self._overlays[each].log for each in tables if each in self._overlays):
+            return None
+        snapshot = self._sender.snapshot
+        return snapshot, not (
+            self.mode.is_read_committed or (self.mode.is_read_only and snapshot is not None)
+        )
 
     def _enqueue(self, steps: Steps[list[Any]], is_write: bool) -> _StatementFlight:
         with self.lock:

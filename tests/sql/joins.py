@@ -1,19 +1,22 @@
-"""Generates star joins, and compares the shared path with the one through DuckDB.
+"""Generates joins and subqueries, and compares the shared path with the one through DuckDB.
 
 python -m tests.sql.joins --statements 5000
 """
 
 import argparse
 import random
+import re
 import sys
 from collections import Counter
-from contextlib import contextmanager
-from unittest.mock import patch
+from contextlib import ExitStack, contextmanager
+from unittest.mock import Mock, patch
 
 import crescando
+from crescando.engine.scan.joins import execution, index, rows
+from crescando.engine.scan.match import query_sets
 from crescando.errors import CrescandoError
 from crescando.query import analytic
-from crescando.query.joins import layout
+from crescando.query.joins import scheduler
 
 STATEMENTS_PER_LOAD = 15
 
@@ -82,30 +85,55 @@ def _aggregate(rng, tables):
 
 def _semi_join(rng, outer, t):
     negation, conditions = rng.choice(["", "NOT "]), [_filter(rng, t)] * rng.randrange(2)
-    if rng.random() < 0.5:
+    source = t + f" JOIN b c ON c.k = {t}.k AND c.q > {rng.randrange(3)}" * (rng.random() < 0.25)
+    form = rng.randrange(3)
+    if form == 0 or (form == 1 and rng.random() < 0.7):
         conditions.append(rng.choice(_KEYS).format(outer, t))
-        return f"{negation}EXISTS (SELECT {rng.choice('1*')} FROM {t} WHERE {' AND '.join(conditions)})"
-    column, where = rng.choice(["k", "s", "m", "day"]), "".join(f" WHERE {each}" for each in conditions)
-    return f"{outer}.{column} {negation}IN (SELECT {column} FROM {t}{where})"
+    if form == 0:
+        conditions += [f"{t}.id <> {outer}.id + {rng.randrange(2)}"] * (rng.random() < 0.4)
+        return f"{negation}EXISTS (SELECT {rng.choice('1*')} FROM {source} WHERE {' AND '.join(conditions)})"
+    where = f" WHERE {' AND '.join(conditions)}" * bool(conditions)
+    if form == 1:
+        value = rng.choice(
+            ["count(*)", f"max({t}.k)", f"0.5 * avg({t}.id)", f"sum({t}.m) - 1", f"min({t}.x)"]
+        )
+        return f"{outer}.k {rng.choice(['=', '<', '>='])} (SELECT {value} FROM {source}{where})"
+    column = f"{t}.{rng.choice(['k', 's', 'm', 'day'])}"
+    groups = f" GROUP BY {column} HAVING count(*) > {rng.randrange(3)}" * (rng.random() < 0.3)
+    return f"{outer}{column[1:]} {negation}IN (SELECT {column} FROM {source}{where}{groups})"
+
+
+def _grouped(rng, t):
+    """Return a grouped subquery that has the columns of a table."""
+    number, key = _NUMBER[t], rng.choice(["id", "k"])
+    other = "count(DISTINCT s) AS k" if key == "id" else "count(*) AS id"
+    columns = f"{key}, {other}, max(m) AS m, sum({number}) AS {number}, min(s) AS s, max(day) AS day, avg(x) AS x, ok"
+    return f"(SELECT {columns} FROM {t} WHERE {_filter(rng, t)} GROUP BY {key}, ok) {t}"
 
 
 def _source(rng):
     """Return a FROM clause with its WHERE clause, and the visible tables."""
     first, *others = rng.choice(["fa", "fa", "fb", "af", "fab", "fba", "afb"])
-    sql, tables, where, reachable = first, [first], [], [first]
+    sql, tables, where, reachable = (
+        first if rng.random() < 0.9 else _grouped(rng, first),
+        [first],
+        [],
+        [first],
+    )
     for t in others:
-        form, on = rng.randrange(8), rng.choice(_KEYS).format(rng.choice(reachable), t)
-        if form < 2:
+        form, on = rng.randrange(10), rng.choice(_KEYS).format(rng.choice(reachable), t)
+        if form < 3:
             where.append(_semi_join(rng, rng.choice(tables), t))
             continue
-        if form == 2:
+        if form == 9:
             sql, reachable = f"{sql}, {t}", []
             where.append(on)
         elif form == 3 and len(tables) == 1:
             sql += f" {rng.choice(['', 'LEFT '])}JOIN {t} USING ({rng.choice(['k', 's', 'day, k'])})"
         else:
             condition = " AND ".join([on, *[_filter(rng, t)] * rng.randrange(2)])
-            sql += f" {'LEFT' if form == 4 else 'INNER'} JOIN {t} ON {condition}"
+            source = t if rng.random() < 0.8 else _grouped(rng, t)
+            sql += f" {'LEFT' if form < 6 else 'INNER'} JOIN {source} ON {condition}"
         tables.append(t)
         reachable.append(t)
     where += [_filter(rng, t) for t in tables if rng.random() < 0.4]
@@ -156,6 +184,28 @@ def duckdb_runs():
         yield run
 
 
+SMALL_LIMITS = [
+    (execution, "BLOCK_ROWS_MIN", 16),
+    (execution, "BLOCK_ROWS_MAX", 32),
+    (execution, "TASK_ROWS_MIN", 8),
+    (execution, "FILTERED_ROWS_MIN", 1),
+    (execution, "FILTER_RATIO", 0),
+    (index, "SPAN_MAX", 0),
+    (index, "DIRECT_MAX", 0),
+    (index, "PAIRS_MAX", 7),
+    (rows, "PAIRS_MAX", 7),
+    (rows, "REORDERED_MAX", 0),
+    (query_sets, "ROWS_MIN", 1),
+]
+"""With these, small tables take the paths of large ones."""
+
+
+def variants(sql, rng):
+    """Return a statement, and others that differ in their constants."""
+    others = [re.sub(r"(?<=[<>] )\d\b(?!\.)", lambda _: str(rng.randrange(6)), sql) for _ in range(3)]
+    return list(dict.fromkeys([sql, *others]))
+
+
 def compare(seeds, storages=3):
     """Return the number of statements by path, and the differences."""
     counts, differences, loaded = Counter(), [], None
@@ -166,22 +216,35 @@ def compare(seeds, storages=3):
             if seed // STATEMENTS_PER_LOAD != loaded:
                 loaded = seed // STATEMENTS_PER_LOAD
                 load(store, random.Random(f"tables {loaded}"))
-            sql, is_ordered = statement(seed)
-            # Vary whether keys are sent, and whether the cached dimensions are out of date.
-            with patch.object(layout, "FEW_KEYS", 2 if seed % 3 == 0 else layout.FEW_KEYS):
-                if seed % 2:
-                    outcome(lambda sql=sql: store.sql(sql))
-                    _change(store, random.Random(seed))
+            (first, is_ordered), rng = statement(seed), random.Random(f"paths {seed}")
+            batch = variants(first, rng) if seed % 3 else [first]
+            with ExitStack() as limits:
+                for limit in (each for each in SMALL_LIMITS if rng.random() < 0.5):
+                    limits.enter_context(patch.object(*limit))
+                if seed % 2:  # Leave copies of the tables that are out of date.
+                    outcome(lambda first=first: store.sql(first))
+                    _change(store, rng)
                 run.reset_mock()
-                found = outcome(lambda sql=sql: store.sql_nowait(sql).result(), is_ordered)
+                limits.enter_context(patch.object(scheduler, "LINGER_S", 60))
+                handles = [outcome_later(store, sql) for sql in batch]
+                results = [outcome(each, is_ordered) for each in handles]
             is_shared = not run.called
             counts["shared" if is_shared else "duckdb"] += 1
-            counts["with_rows"] += len(found) == 3 and bool(found[2])
-            expected = outcome(lambda sql=sql: store.sql(in_duckdb(sql)), is_ordered)
-            # Which rows a failing expression meets depends on the plan.
-            if found != expected and not (expected[1] == "division by zero" and is_shared):
-                differences.append(f"seed {seed}: {sql}\n  shared: {found}\n  duckdb: {expected}")
+            counts["with_rows"] += len(results[0]) == 3 and bool(results[0][2])
+            for sql, found in zip(batch, results, strict=True):
+                expected = outcome(lambda sql=sql: store.sql(in_duckdb(sql)), is_ordered)
+                # Which rows a failing expression meets depends on the plan.
+                if found != expected and not (expected[1] == "division by zero" and len(found) == 3):
+                    differences.append(f"seed {seed}: {sql}\n  shared: {found}\n  duckdb: {expected}")
     return counts, differences
+
+
+def outcome_later(store, sql):
+    """Submit a statement, and return the function that waits for its result or raises its error."""
+    try:
+        return store.sql_nowait(sql).result
+    except CrescandoError as error:
+        return Mock(side_effect=error)
 
 
 def main():

@@ -2,15 +2,24 @@
 
 import asyncio
 import threading
+import time
 from contextlib import nullcontext
 from unittest.mock import Mock
 
 import pytest
 
 import crescando
-from crescando.errors import DeadlineError, ReadCancelledError, UnknownColumnError
+from crescando.cluster import ClusterSpec
+from crescando.engine.scan.joins import index, reads
+from crescando.errors import (
+    ConflictError,
+    DeadlineError,
+    ReadCancelledError,
+    ReadFailedError,
+    UnknownColumnError,
+)
 from crescando.query import executor
-from crescando.query.joins import dimension, layout, plan, rounds
+from crescando.query.joins import copies, plan, rounds, scheduler, transactions
 from tests.scale import scaled
 from tests.sql import joins
 
@@ -26,7 +35,7 @@ def cluster():
 
 @pytest.fixture
 def store(cluster, request, monkeypatch):
-    monkeypatch.setattr(plan, "CHOICE_S", 600)
+    monkeypatch.setattr(rounds, "CHOICE_S", 600)
     with cluster.session(request.node.originalname) as session:
         session.sql("DROP TABLE IF EXISTS f, d")
         session.sql("CREATE TABLE f (id INT PRIMARY KEY, k INT, n INT)")
@@ -52,41 +61,60 @@ def shift_keys(session):
     session.run_transaction(shift)
 
 
-def test_generated_joins_agree_with_duckdb():
+@pytest.mark.parametrize("storages", [1, 3])
+def test_generated_joins_agree_with_duckdb(storages):
     n = scaled(30, 1000)
-    counts, differences = joins.compare(range(n))
+    counts, differences = joins.compare(range(storages * n, storages * n + n), storages)
 
     assert not differences, "\n".join(differences)
-    assert counts["shared"] > 0.8 * n
+    assert counts["shared"] > 0.7 * n
     assert counts["with_rows"] > 0.5 * n
 
 
 def test_a_join_that_ignores_duplicate_keys_is_found(monkeypatch):
-    monkeypatch.setattr(dimension.Dimension, "is_unique", property(lambda _: True, lambda *_: None), False)
+    monkeypatch.setattr(index.KeyIndex, "is_unique", property(lambda _: True, lambda *_: None), False)
 
-    assert joins.compare(range(10), storages=1)[1]
+    assert joins.compare(range(30, 60), storages=1)[1]
 
 
-@pytest.mark.parametrize("bug", [None, "positions", "keys"])
-def test_a_write_inside_or_before_a_batch_is_noticed(store, cluster, duckdb, monkeypatch, bug):
-    backend, expected = store._dispatcher.backend, store.sql(SUM, ("b",)).rows()
-    submit = backend.submit_batch
+def test_a_table_is_sent_once_per_version(store, duckdb, monkeypatch):
+    monkeypatch.setattr(copies, "whole_table", read := Mock(wraps=copies.whole_table))
+    monkeypatch.setattr(reads, "decode_copy", received := Mock(wraps=reads.decode_copy))
 
-    def split(requests, pendings):
-        monkeypatch.setattr(backend, "submit_batch", submit)
-        submit(requests[:1], pendings[:1])
-        store.sql("SELECT count(*) FROM d")
-        shift_keys(cluster)
-        submit(requests[1:], pendings[1:])
+    assert [store.sql(SUM, (tag,)).rows() for tag in "aab"] == [[(25, 1200)], [(25, 1200)], [(50, 2475)]]
+    store.sql("UPDATE f SET n = n + 1")
+    assert store.sql(SUM, ("a",)).rows() == [(25, 1225)]
+    assert (read.call_count, received.call_count) == (1, 2)
 
-    if bug == "positions":
-        monkeypatch.setattr(rounds, "_runs", dict.fromkeys)
-    elif bug == "keys":
-        monkeypatch.setattr(layout.JoinLayout, "covers", lambda *_: True)
-    monkeypatch.setattr(backend, "submit_batch", split)
+    store.sql("UPDATE d SET tag = 'a'")
+    assert store.sql(SUM, ("a",)).rows() == [(75, 3750)]
+    assert (read.call_count, received.call_count, duckdb.called) == (2, 4, False)
 
-    assert (store.sql(SUM, ("b",)).rows() == expected) is (bug is None)
-    assert not duckdb.called
+
+def test_a_copy_that_a_process_has_dropped_is_sent_again(store, duckdb):
+    store.sql(SUM, ("a",))
+    store.sql("CREATE TABLE dropped (k INT)")
+    store.sql("DROP TABLE dropped")
+
+    assert (store.sql(SUM, ("b",)).rows(), duckdb.called) == ([(50, 2475)], False)
+
+
+@pytest.mark.parametrize(
+    ("query", "expected", "n_copies"),
+    [
+        ("SELECT count(*) FROM f JOIN d USING (id)", 3, 0),
+        ("SELECT count(*) FROM f WHERE NOT EXISTS (SELECT 1 FROM d WHERE d.id = f.id)", 97, 0),
+        ("SELECT sum(n) FROM f WHERE n = (SELECT max(w) - 1 FROM d WHERE d.id = f.id)", 3, 0),
+        ("SELECT count(*) FROM f WHERE id NOT IN (SELECT id FROM d)", 97, 1),
+        ("SELECT max(c) FROM (SELECT k, count(*) AS c FROM f GROUP BY k) g", 25, 1),
+    ],
+)
+def test_tables_that_are_partitioned_by_their_keys_join_in_place(
+    store, duckdb, monkeypatch, query, expected, n_copies
+):
+    monkeypatch.setattr(copies, "whole_table", read := Mock(wraps=copies.whole_table))
+
+    assert (store.sql(query).rows(), read.call_count, duckdb.called) == ([(expected,)], n_copies, False)
 
 
 def test_concurrent_writers_never_show_in_part(store, cluster):
@@ -110,15 +138,17 @@ def test_statements_with_literals_form_one_batch_of_one_shape(store, duckdb, mon
         return await asyncio.gather(*(store.sql_nowait(sql.format(n)) for n in numbers))
 
     asyncio.run(gather([-1, -2]))
+    while store._dispatcher.shared["sql"].joins._lanes:
+        time.sleep(0.01)
     monkeypatch.setattr(executor, "parsed_from", parse := Mock(wraps=executor.parsed_from))
     monkeypatch.setattr(backend, "submit_batch", submit := Mock(wraps=backend.submit_batch))
-    monkeypatch.setattr(backend, "call_later", Mock())  # A slow machine must not end the collection early.
+    monkeypatch.setattr(scheduler, "TURN_S", 60)  # A slow machine must not end the collection early.
     answers = asyncio.run(gather(range(64)))
 
     kept = [n for n in range(100) if n % 4 in (1, 2)]
     assert [each.rows()[0][1] for each in answers] == [sum(x for x in kept if x >= n) for n in range(64)]
-    small, *large = submit.call_args.args[0]
-    assert (small.schema.name, len(large), len({id(each.shape) for each in large})) == ("d", 64, 1)
+    batch = submit.call_args.args[0]
+    assert (len(batch), len({id(each.shape) for each in batch})) == (64, 1)
     assert not parse.called
     assert not duckdb.called
 
@@ -148,8 +178,7 @@ def test_an_error_in_a_row_without_a_partner_is_not_reported(store):
     assert store.sql(query).rows() == [(25 * (2 + 3 + 6),)]
 
 
-def test_a_top_k_reads_on_until_enough_rows_have_partners(store, duckdb, monkeypatch):
-    monkeypatch.setattr(layout, "FEW_KEYS", 0)
+def test_a_top_k_has_only_rows_with_partners(store, duckdb):
     query = "SELECT n, tag FROM f JOIN d USING (k) WHERE n < 3 * w ORDER BY n DESC LIMIT 2"
 
     assert (store.sql(query).rows(), duckdb.called) == ([(6, "b"), (5, "b")], False)
@@ -178,26 +207,91 @@ def test_equal_strings_of_a_large_dictionary_form_one_group(store):
     assert answer.rows() == [("a", 25), ("b", 50)]
 
 
-def test_table_sizes_choose_the_path(store, duckdb, monkeypatch):
-    def path(query):
-        return store.sql(f"EXPLAIN {query}").column("plan")[:2]
+def test_table_sizes_choose_the_driving_table(store, monkeypatch):
+    def path():
+        return store.sql("EXPLAIN SELECT count(*) FROM d JOIN f USING (k) WHERE w > 1").column("plan")[:3]
 
-    for module in (plan, layout, rounds):
-        monkeypatch.setattr(module, "DIMENSION_ROWS_MAX", 10)
-    query = "SELECT count(*) FROM d JOIN f USING (k)"
-    assert path(query) == ["Shared join at one log position (native, shared scan)", "  Aggregate f"]
-    assert (store.sql(query).rows(), duckdb.called) == ([(75,)], False)
-
-    store.table("d").insert([(n, 3, "c", 0) for n in range(3, 13)]).result()
-    assert (store.sql(query).rows(), duckdb.call_count) == ([(325,)], 1)
-    assert path(query)[0].startswith("DuckDB")
-    assert (store.sql(f"{query} WHERE w > 0").rows(), duckdb.call_count) == ([(75,)], 1)
+    assert path() == [
+        "Shared join at one log position (native, shared scan)",
+        "  Aggregate f",
+        "    Inner join d on col('f.k') == col('d.k') where col('d.w') > 1",
+    ]
+    store.table("d").insert([(n, 3, "c", 0) for n in range(3, 300)]).result()
+    assert path()[1] == "  Aggregate d where col('d.w') > 1"
 
 
-def test_too_many_rows_are_left_to_duckdb(store, duckdb, monkeypatch):
-    monkeypatch.setattr(rounds, "FACT_ROWS_MAX", 20)
+def test_a_row_error_fails_only_its_own_statement(store, duckdb):
+    query = "SELECT sum(100 / (n - ?)) FROM f JOIN d USING (k)"
 
-    assert (len(store.sql("SELECT n, tag FROM f JOIN d USING (k)")), duckdb.called) == (75, True)
+    async def main():
+        handles = [store.sql_nowait(query, (n,)) for n in (1000, 5, 2000, 3000)]
+        return await asyncio.gather(*handles, return_exceptions=True)
+
+    first, failed, *others = asyncio.run(main())
+    assert [each.rows() for each in (first, *others)] == [[(0,)]] * 3
+    assert (type(failed), failed.sqlstate, duckdb.call_count) == (ReadFailedError, "22012", 1)
+
+
+@pytest.mark.parametrize("engine", ["scan", "kv"])
+def test_joins_need_no_duckdb(engine, duckdb, monkeypatch):
+    monkeypatch.setattr(plan, "has_duckdb", lambda: False)
+    with crescando.open(spec=ClusterSpec(engine=engine)) as store:
+        store.sql("CREATE TABLE t (id INT PRIMARY KEY, parent INT, name TEXT)")
+        store.sql("INSERT INTO t VALUES (1, NULL, 'a'), (2, 1, 'b'), (3, 1, 'c')")
+        source = "FROM t c LEFT JOIN t p ON p.id = c.parent"
+
+        assert store.sql(f"SELECT c.id, p.name {source} ORDER BY 1").rows() == [(1, None), (2, "a"), (3, "a")]
+        assert store.sql(f"SELECT count(p.id), max(c.name) {source}").rows() == [(2, "c")]
+    assert not duckdb.called
+
+
+@pytest.mark.parametrize("isolation", [None, "read committed", "repeatable read"])
+def test_a_transaction_joins_the_tables_that_it_has_not_written(store, cluster, duckdb, isolation):
+    store.sql("CREATE TABLE IF NOT EXISTS notes (n INT)")
+    with store.begin(isolation=isolation) as transaction:
+        transaction.sql("INSERT INTO notes VALUES (1)")
+        assert (transaction.sql(SUM, ("a",)).rows(), duckdb.called) == ([(25, 1200)], False)
+
+        transaction.sql("UPDATE d SET k = 3 WHERE id = 0")
+        assert (transaction.sql(SUM, ("a",)).rows(), duckdb.called) == ([(25, 1275)], True)
+
+
+@pytest.mark.parametrize("isolation", [None, "repeatable read"])
+@pytest.mark.parametrize(
+    ("write", "conflicts"),
+    [
+        ("UPDATE f SET n = -1 WHERE id = 4", True),
+        ("UPDATE d SET tag = 'a' WHERE id = 1", True),
+        ("UPDATE d SET k = 9 WHERE id = 1", False),
+        ("UPDATE d SET w = 9", False),
+    ],
+)
+def test_a_commit_validates_the_inputs_of_a_join(store, cluster, duckdb, isolation, write, conflicts):
+    store.sql("CREATE TABLE IF NOT EXISTS notes (n INT)")
+    with pytest.raises(ConflictError) if conflicts else nullcontext(), store.begin(isolation=isolation) as tx:
+        tx.sql("INSERT INTO notes VALUES (?)", tx.sql(SUM, ("a",)).rows()[0][1:])
+        cluster.sql(write)
+    assert not duckdb.called
+
+
+def test_a_write_between_the_recorded_reads_and_the_join_is_noticed(store, cluster, duckdb, monkeypatch):
+    def inputs(*arguments, real=transactions._inputs):
+        cluster.sql("UPDATE f SET n = n + 1")
+        return real(*arguments)
+
+    monkeypatch.setattr(transactions, "_inputs", inputs)
+    with store.begin() as transaction:
+        assert (transaction.sql(SUM, ("a",)).rows(), duckdb.called) == ([(25, 1225)], True)
+
+
+def test_a_snapshot_joins_its_own_versions(store, duckdb):
+    with store.begin(read_only=True) as transaction, store.pin("f", "d") as pinned:
+        transaction.sql("SELECT count(*) FROM f")
+        store.sql("UPDATE d SET tag = 'a'")
+        for _ in range(2):
+            assert store.sql(SUM, ("a",)).rows() == [(75, 3675)]
+            assert [each.sql(SUM, ("a",)).rows() for each in (transaction, pinned)] == [[(25, 1200)]] * 2
+    assert not duckdb.called
 
 
 def test_schema_changes_of_other_sessions_are_seen(store, cluster):

@@ -25,7 +25,7 @@ class PinnedDispatcher(Dispatcher):
 
     def __init__(self, home: Dispatcher, snapshot: Snapshot) -> None:
         super().__init__(cast("Backend", _PinnedBackend(home.backend, snapshot)), home.timeout_s)
-        self._home = home
+        self._home, self.snapshot = home, snapshot
 
     @property
     def home(self) -> Dispatcher:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Mapping, Sequence
 from contextlib import suppress
+from functools import lru_cache
 from typing import Any
 
 import numpy as np
@@ -22,7 +23,7 @@ from crescando.client.expressions.expression import ColumnName, Expr, Ordering
 from crescando.client.expressions.parameters import NOW, Rebind, Slot, fill
 from crescando.engine.expressions.evaluate import matches
 from crescando.engine.expressions.python_values import python_value
-from crescando.engine.expressions.values import from_column, sort_keys, to_column
+from crescando.engine.expressions.values import Value, from_column, sort_keys, to_column
 from crescando.engine.scalar.terms import compile_term
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import read_failed
@@ -30,6 +31,9 @@ from crescando.engine.statement.shape import Column, Term
 from crescando.errors import TypeMismatchError
 from crescando.protocol.result_block import FEW_ROWS
 from crescando.schema import ColumnDef, DataType, TableSchema
+
+RANKED_MAX = 1_024
+"""Up to this many distinct strings are sorted faster by Python than by the engine's kernels."""
 
 
 def sort_and_slice(
@@ -56,13 +60,43 @@ def sort_and_slice(
             )
             for each in columns
         )
-    words = [
-        word
-        for column, is_descending in keys
-        for word in sort_keys(from_column(column), is_descending=is_descending)
-    ]
-    rows = np.lexsort(words[::-1])[offset:stop]
+    rows = _order_of_many(keys, stop)[offset:stop]
     return tuple(take(column, rows) for column in columns)
+
+
+def _order_of_many(keys: Sequence[tuple[Column, bool]], stop: int | None) -> np.ndarray:
+    """Return at least the first `stop` rows in order, reading only as many keys as it takes to break ties."""
+    rows = np.arange(len(keys[0][0]))
+    runs = np.zeros(len(rows), np.int64)
+    for column, is_descending in keys:
+        words = sort_keys(_comparable(column, rows), is_descending=is_descending)
+        if stop and 4 * stop < len(rows) and len(words) == 1 and not runs[-1]:
+            kept = (words[0] <= np.partition(words[0], stop - 1)[stop - 1]).nonzero()[0]
+            rows, runs, words = rows[kept], runs[kept], [words[0][kept]]
+        order = np.lexsort([*words[::-1], runs])
+        rows, ordered = rows[order], np.array([runs, *words])[:, order]
+        differs = (ordered[:, 1:] != ordered[:, :-1]).any(axis=0)
+        if differs[:stop].all():
+            break
+        runs = np.append(0, differs.cumsum())
+    return rows
+
+
+def _comparable(column: Column, rows: np.ndarray) -> Value:
+    """Return some rows of a column, with the strings of a small dictionary replaced by their ranks."""
+    if len(column.dictionary) > RANKED_MAX:
+        return from_column(take(column, rows))
+    values, valid = column.values[rows], None if column.valid is None else column.valid[rows]
+    if not column.type.is_textual:
+        return Value(column.type, values, valid)
+    return Value(DataType.INT64, _ranks(tuple(column.strings.to_list())).take(values, mode="clip"), valid)
+
+
+@lru_cache(maxsize=16)
+def _ranks(strings: tuple[Any, ...]) -> np.ndarray:
+    """Return the rank of each string, and one more for NULL. The results of a batch share their strings."""
+    rank_of = {string: rank for rank, string in enumerate(sorted(set(strings)))}
+    return np.array([*map(rank_of.__getitem__, strings), 0])
 
 
 def _order_of_few(keys: Sequence[tuple[Column, bool]]) -> list[int]:

@@ -102,9 +102,13 @@ def groups_answer(names: Sequence[str], clauses: Clauses) -> Finish[Answer]:
 
 def merged_groups(outcome: ReadOutcome) -> list[Column]:
     """Return the keys and then the aggregates of a grouped read."""
-    pages = [each.block.partials.of_read(each.index) for each in _groups(outcome)]
-    n_groups, keys, states = pages[0] if len(pages) == 1 else merge_groups(pages)
-    return [*keys, *(finish(each, n_groups) for each in states)]
+    pages: list[Any] = [each.block.partials.of_read(each.index) for each in _groups(outcome)]
+    # The pages of one scope have no group in common.
+    scopes = {each.scope for each in outcome.groups}
+    if len(pages) > 1 and (len(scopes) > 1 or () in scopes or not pages[0][1]):
+        pages = [merge_groups(pages)]
+    parts = [[*keys, *(finish(each, n_groups) for each in states)] for n_groups, keys, states in pages]
+    return parts[0] if len(parts) == 1 else list(map(concatenate, zip(*parts, strict=True)))
 
 
 def count_row_answer(names: tuple[str, ...], outcome: ReadOutcome) -> Answer:

@@ -48,6 +48,9 @@ _CARRY_MIN = 1 << 40
 _ROWS_EXACT = 1 << 20
 """This many 32-bit digits can be summed in a float64 without rounding."""
 
+_FEW_GROUPS = 32
+"""Up to this many sums are finished faster with Python's integers."""
+
 _PENDING_MIN = 1 << 16
 
 _INT64_MIN, _INT64_MAX = -(1 << 63), (1 << 63) - 1
@@ -425,6 +428,13 @@ def finish(states: States, n_groups: int) -> Column:
     if states.function == "count":
         return Column(kind, count)
     valid = count > 0
+    if not states.type.is_float and (sums := _small_totals(states, n_groups)) is not None:
+        if states.function == "sum":
+            return Column(kind, sums, None if valid.all() else valid)
+        # With exact operands, the quotient is rounded once.
+        if max(int(np.abs(sums).max(initial=0)), int(count.max(initial=1)) * 10**states.type.scale) < 1 << 53:
+            means = sums / (np.maximum(count, 1) * 10**states.type.scale)
+            return Column(kind, means, None if valid.all() else valid)
     if states.type.is_float:
         numbers = _float_totals(states, n_groups)
     else:
@@ -456,6 +466,16 @@ def _extremes(states: States, n_groups: int, kind: DataType) -> Column:
     valid = np.zeros(n_groups, np.bool_)
     valid[states.group] = True
     return Column(kind, data, None if valid.all() else valid, states.values.dictionary)
+
+
+def _small_totals(states: States, n_groups: int) -> I64 | None:
+    """Return the exact sums of many groups, if all are certain to have at most 18 digits."""
+    if n_groups <= _FEW_GROUPS or np.count_nonzero((states.limb > 1) & (states.limb < _COUNT)):
+        return None
+    low, high = _counter(states, 0, n_groups), _counter(states, 1, n_groups)
+    if int(np.abs(low).max()) + (int(np.abs(high).max()) << _LIMB) > UNITS_MAX:
+        return None
+    return low + (high << _LIMB)
 
 
 def _integer_totals(states: States, n_groups: int) -> list[int]:

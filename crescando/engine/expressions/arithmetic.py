@@ -16,14 +16,15 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import Mask
 from crescando.engine.expressions.values import Errors, errors_where
+from crescando.engine.kernels import reducing
 from crescando.engine.statement.functions import Cause
 
 Checked = tuple[NDArray[Any], Errors | None]
 Array = NDArray[Any]
 
-_SAFE_FACTOR = 1 << 31
 _NEAR_LIMIT = (2.0**63 * (1 - 2.0**-50), 2.0**63 * (1 + 2.0**-50))
 """Bounds around 2**63 that allow for the three roundings, of 2**-53 each, in a float64 product."""
 
@@ -35,6 +36,13 @@ _EXACT_TENS = np.array([float(10**n) for n in range(23)])
 def widen(array: Array, is_float: bool) -> Array:
     """Return an operand as int64 or float64."""
     return array.astype(np.float64 if is_float else np.int64, copy=False)
+
+
+def magnitude(array: Array) -> int:
+    """Return a bound on the absolute values of integers, which is at most twice the greatest."""
+    if array.dtype == np.int64 and array.ndim == 1 and array.flags.c_contiguous and len(array) > 1:
+        return kernels.selected(reducing.magnitude)(array)
+    return max(int(array.max(initial=0)), -int(array.min(initial=0)))
 
 
 def add(left: Array, right: Array, is_float: bool) -> Checked:
@@ -61,20 +69,16 @@ def multiply(left: Array, right: Array, is_float: bool) -> Checked:
     product = a * b
     if is_float:
         return product, None
-    if _is_small(left) and _is_small(right):
+    if magnitude(left) * magnitude(right) < 1 << 63:
         return product, None
     # The float product detects overflow, except very near the limit, where rows are checked exactly.
-    magnitude = np.abs(a.astype(np.float64) * b.astype(np.float64))
-    overflow = magnitude > _NEAR_LIMIT[1]
-    close = (magnitude >= _NEAR_LIMIT[0]) & ~overflow
+    estimate = np.abs(a.astype(np.float64) * b.astype(np.float64))
+    overflow = estimate > _NEAR_LIMIT[1]
+    close = (estimate >= _NEAR_LIMIT[0]) & ~overflow
     a, b = np.broadcast_to(a, product.shape), np.broadcast_to(b, product.shape)
     for row in close.nonzero()[0].tolist():
         overflow[row] = int(a[row]) * int(b[row]) != int(product[row])
     return product, errors_where(overflow, Cause.OVERFLOW)
-
-
-def _is_small(array: Array) -> bool:
-    return bool(array.max(initial=0) < _SAFE_FACTOR and array.min(initial=0) > -_SAFE_FACTOR)
 
 
 def divide(left: Array, right: Array, is_float: bool) -> Checked:

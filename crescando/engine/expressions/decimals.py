@@ -27,7 +27,15 @@ from crescando.engine.columns.scaled import (
     to_floats,
 )
 from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.arithmetic import Checked, add, divide, division_errors, multiply, subtract
+from crescando.engine.expressions.arithmetic import (
+    Checked,
+    add,
+    divide,
+    division_errors,
+    magnitude,
+    multiply,
+    subtract,
+)
 from crescando.engine.expressions.values import Value, errors_where
 from crescando.engine.statement.functions import Cause
 from crescando.schema import DataType
@@ -50,8 +58,14 @@ def binary(op: str, target: DataType, left: Value, right: Value) -> Checked:
     return _BINARY[op](target, left, right)
 
 
-def _sum(function: Callable[[Array, Array, bool], Checked]) -> Callable[[DataType, Value, Value], Checked]:
+def _sum(
+    function: Callable[[Array, Array, bool], Checked], unchecked: np.ufunc
+) -> Callable[[DataType, Value, Value], Checked]:
     def run(target: DataType, left: Value, right: Value) -> Checked:
+        operands = [(each.data, 10 ** (target.scale - each.type.scale)) for each in (left, right)]
+        if sum(magnitude(units) * factor for units, factor in operands) < 10**target.precision:
+            scaled = [x if factor == 1 else np.multiply(x, factor, dtype=np.int64) for x, factor in operands]
+            return unchecked(*scaled, dtype=np.int64), None
         # At most one operand is scaled up. If it overflows int64, the other cannot bring the sum into range.
         a, a_over = _scaled_up(left, target.scale)
         b, b_over = _scaled_up(right, target.scale)
@@ -65,6 +79,8 @@ def _sum(function: Callable[[Array, Array, bool], Checked]) -> Callable[[DataTyp
 
 
 def _multiply(target: DataType, left: Value, right: Value) -> Checked:
+    if magnitude(left.data) * magnitude(right.data) < 10**target.precision:
+        return np.multiply(left.data, right.data, dtype=np.int64), None
     product, error = multiply(left.data, right.data, False)
     overflow = exceeds_precision(product, target)
     return product, errors_where(overflow if error is None else overflow | (error != 0), Cause.OVERFLOW)
@@ -117,8 +133,7 @@ def _remainder(target: DataType, left: Value, right: Value) -> Checked:
     def divided(x: int, y: int) -> int:
         if y == 0:
             return 0
-        magnitude = abs(x) % abs(y)
-        return -magnitude if x < 0 else magnitude
+        return -(-x % abs(y)) if x < 0 else x % abs(y)
 
     _recompute_rows(rest, a_over | b_over, left, right, target.scale, divided, large)
     causes = division_errors(
@@ -128,8 +143,8 @@ def _remainder(target: DataType, left: Value, right: Value) -> Checked:
 
 
 _BINARY: dict[str, Callable[[DataType, Value, Value], Checked]] = {
-    "+": _sum(add),
-    "-": _sum(subtract),
+    "+": _sum(add, np.add),
+    "-": _sum(subtract, np.subtract),
     "*": _multiply,
     "div": _true_divide,
     "truediv": _true_divide,

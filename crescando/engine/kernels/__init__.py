@@ -7,7 +7,7 @@ a direct call always runs the NumPy version.
 Invariants:
 
 - A kernel depends only on its arguments, and both versions return bit-identical results. `crescando.warming`
-  may therefore switch to the compiled set at any moment, even between two blocks of one scan.
+  may therefore switch in a compiled module at any moment, even between two blocks of one scan.
 - Compiled kernels declare their signatures, so they are compiled at import and never during a scan.
   They release the GIL.
 """
@@ -22,6 +22,8 @@ from crescando.engine.kernels.base import F
 KernelSet = Literal["numpy", "numba"]
 
 _active: KernelSet = "numpy"
+_early: set[str] = set()
+"""The modules whose compiled kernels are in use before the whole set is."""
 _compiled: dict[Any, Any] = {}
 """The compiled version of each NumPy kernel, filled on first use."""
 
@@ -35,11 +37,17 @@ def use(kernel_set: KernelSet) -> None:
     """Switch the kernel set. ``numba`` requires that all ``*_compiled`` modules have been imported."""
     global _active
     _active = kernel_set
+    _early.clear()
+
+
+def switch_in(compiled_module: str) -> None:
+    """Use the kernels of one ``*_compiled`` module that has been imported, whatever the set in use."""
+    _early.add(compiled_module.removesuffix("_compiled"))
 
 
 def selected(kernel: F) -> F:
     """Return the version of a NumPy kernel that belongs to the set in use."""
-    if _active == "numpy":
+    if _active == "numpy" and kernel.__module__ not in _early:
         return kernel
     try:
         found: F = _compiled[kernel]

@@ -115,7 +115,8 @@ def pack_bytes(values: NDArray[Any], valid: Mask, base: int, scale: int, into: U
                 # The following numbers overwrite the excess bytes.
                 copy_word(packed, at, words, 8 * i)
             else:
-                packed[at : at + width] = words[8 * i : 8 * i + width]
+                for byte in range(width):
+                    packed[at + byte] = words[8 * i + byte]
     return True
 
 

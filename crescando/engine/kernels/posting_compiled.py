@@ -8,6 +8,7 @@ import numpy as np
 from numba import njit, types
 
 from crescando.engine.kernels.base import I32, I64, U64
+from crescando.engine.kernels.jit import inlined
 from crescando.engine.kernels.simd import count_bits
 
 _ONE, _SIXTY_THREE = np.uint64(1), np.uint64(63)
@@ -17,7 +18,7 @@ _tuple: Any = types.Tuple  # numba has no type stubs.
 _RESULT = _tuple((types.uint64[::1], types.int32[::1], _INTS, _INTS, _INTS))
 
 
-@njit(cache=True, nogil=True, inline="always")
+@inlined
 def rank_of(offset: Any, bits: U64, heads: I32) -> Any:
     """Return the number of set bits before bit `offset`."""
     word = offset >> 6

@@ -14,11 +14,10 @@ from __future__ import annotations
 from typing import Any
 
 import numpy as np
-from numba import njit
 from numpy.typing import NDArray
 
 from crescando.engine.kernels.base import I32, I64, U64, Mask
-from crescando.engine.kernels.jit import compiled
+from crescando.engine.kernels.jit import compiled, inlined
 from crescando.engine.kernels.posting_compiled import rank_of
 from crescando.engine.kernels.probing import FEW, GOLDEN, HASH_HIGH, HASH_LOW
 from crescando.engine.kernels.simd import (
@@ -56,30 +55,37 @@ def _signatures(result: str, arguments: str) -> list[str]:
 _PAIR = "UniTuple(int64[::1], 2)"
 
 
+@inlined
+def _copy(into: Any, source: Any, start: Any, stop: Any) -> None:
+    """Copy a range to the front of an array. An assignment of slices takes seconds to compile."""
+    for i in range(stop - start):
+        into[i] = source[start + i]
+
+
 @compiled("int64[::1](int64[::1], int64, int64)")
 def _reserve(array: I64, used: int, extra: int) -> I64:
     """Return the array, or a larger copy if `extra` more elements do not fit."""
     if used + extra <= array.size:
         return array
     larger = np.empty(max(2 * array.size, used + extra), np.int64)
-    larger[:used] = array[:used]
+    _copy(larger, array, 0, used)
     return larger
 
 
-@njit(cache=True, nogil=True, inline="always")
+@inlined
 def _hash(key: Any, right_shift: Any) -> Any:
     wide = np.uint64(key)
     mixed = (wide & _LOW_HALF) * HASH_LOW + (wide >> _THIRTY_TWO) * HASH_HIGH
     return (mixed & _LOW_HALF) >> right_shift
 
 
-@njit(cache=True, nogil=True, inline="always")
+@inlined
 def _low_bits(count: Any) -> Any:
     """Return a word whose lowest `count` bits are set; `count` is below 64."""
     return (_ONE << np.uint64(count)) - _ONE
 
 
-@njit(cache=True, nogil=True, inline="always")
+@inlined
 def _prefetch_keys(keys: Any, at: Any) -> None:
     """Prefetch upcoming keys, because the gathers keep the processor from running ahead to load them."""
     prefetch(keys, at + _PREFETCH)
@@ -117,7 +123,7 @@ def find_few(keys: NDArray[Any], constants: I64) -> tuple[I64, I64]:
             if word:
                 survivors = append_rows(word, at, chunk, survivors)
         if n_full < part.size:
-            tail[: part.size - n_full] = part[n_full:]
+            _copy(tail, part, n_full, part.size)
             word = np.uint64(0)
             for i in range(0, n_wanted, 4):
                 word |= test_few(tail, 0, wanted[i], wanted[i + 1], wanted[i + 2], wanted[i + 3])
@@ -156,7 +162,7 @@ def find_between(keys: NDArray[Any], low: int, high: int) -> I64:
             if word:
                 survivors = append_rows(word, at, chunk, survivors)
         if n_full < part.size:
-            tail[: part.size - n_full] = part[n_full:]
+            _copy(tail, part, n_full, part.size)
             word = test_between(tail, 0, low, span) & _low_bits(part.size - n_full)
             survivors = append_rows(word, n_full, chunk, survivors)
         rows = _reserve(rows, found, survivors)
@@ -184,7 +190,7 @@ def find_direct(keys: NDArray[Any], base: int, bits: U64, heads: I32) -> tuple[I
             word = test_direct(part, at, base, span, bits)
             survivors = append_rows(word, at, chunk, survivors)
         if n_full < part.size:
-            tail[: part.size - n_full] = part[n_full:]
+            _copy(tail, part, n_full, part.size)
             word = test_direct(tail, 0, base, span, bits) & _low_bits(part.size - n_full)
             survivors = append_rows(word, n_full, chunk, survivors)
         rows = _reserve(rows, found, survivors)
@@ -213,7 +219,7 @@ def find_hashed(keys: NDArray[Any], shift: int, bits: U64, heads: I64, constants
             _prefetch_keys(part, at)
             survivors = append_rows(test_hashed(part, at, shift, bits), at, chunk, survivors)
         if n_full < part.size:
-            tail[: part.size - n_full] = part[n_full:]
+            _copy(tail, part, n_full, part.size)
             word = test_hashed(tail, 0, shift, bits) & _low_bits(part.size - n_full)
             survivors = append_rows(word, n_full, chunk, survivors)
         rows = _reserve(rows, found, survivors)
@@ -252,7 +258,7 @@ def find_intervals(
             word = test_buckets(part, at, base, shift, last, bits)
             survivors = append_rows(word, at, chunk, survivors)
         if n_full < part.size:
-            tail[: part.size - n_full] = part[n_full:]
+            _copy(tail, part, n_full, part.size)
             word = test_buckets(tail, 0, base, shift, last, bits) & _low_bits(part.size - n_full)
             survivors = append_rows(word, n_full, chunk, survivors)
         rows = _reserve(rows, found, survivors)

@@ -14,10 +14,11 @@ from numba.extending import intrinsic
 from numpy.typing import NDArray
 
 from crescando.engine.kernels.base import I32, I64, U8, U32, U64
+from crescando.engine.kernels.jit import OPTIONS
 from crescando.engine.kernels.query_sets import HASH_KEY, HASH_PARENT, NO_MINIMUM
 from crescando.engine.kernels.simd import count_bits
 
-_kernel = partial(njit, cache=True, nogil=True, boundscheck=False, error_model="numpy")
+_kernel = partial(njit, cache=True, **OPTIONS)
 _intrinsic: Callable[[Any], Any] = intrinsic
 _variable: Any = cgutils.alloca_once_value
 _ONE = np.uint64(1)
@@ -104,6 +105,13 @@ def _transpose(bitmaps: U64, sets: U64) -> None:
         for i in range(n_words):
             for bit in range(64):
                 sets[np.uint64(64 * (first + i) + bit)] = tile[np.uint64(bit * _TILE + i)]
+
+
+def transpose(bitmaps: U64) -> U64:
+    """Turn bitmaps into one word per row; see `query_sets.transpose`."""
+    sets = np.empty(64 * bitmaps.shape[1], np.uint64)
+    _transpose(bitmaps, sets)
+    return sets
 
 
 @_kernel(["(uint64[::1], int64[::1], int64[::1], boolean, int64, int64)"])

@@ -90,3 +90,10 @@ def unpack_triples(packed: U8) -> I32:
 def look_up(table: I32, codes: NDArray[Any], offset: int) -> I32:
     """Return ``table[codes + offset]``; the result is arbitrary where that lies outside the table."""
     return table.take(codes.astype(np.int64) + offset, mode="clip")
+
+
+@kernel
+def magnitude(numbers: I64) -> int:
+    """Return a bound on the absolute values, which is at most twice the greatest."""
+    low, high = int(numbers.min(initial=0)), int(numbers.max(initial=0))
+    return 1 << max(~low, high).bit_length()

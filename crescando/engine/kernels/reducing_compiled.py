@@ -6,13 +6,14 @@ from functools import partial
 from typing import Any
 
 import numpy as np
-from numba import njit
+from numba import njit, types
 from numpy.typing import NDArray
 
 from crescando.engine.kernels.base import I32, I64, U8, Mask
+from crescando.engine.kernels.jit import OPTIONS, readable
 from crescando.engine.kernels.reducing import FLOAT_LIMBS, Cells
 
-_kernel = partial(njit, cache=True, nogil=True, boundscheck=False, error_model="numpy")
+_kernel = partial(njit, cache=True, **OPTIONS)
 _BY_CELL = [f"(uint16[::1], int{bits}[::1], int64)" for bits in (8, 16, 32)]
 _WIDENED = [(wide, f"int{bits}[::1]") for wide in (16, 32, 64) for bits in (8, 16, 32) if bits < wide]
 
@@ -112,3 +113,16 @@ def look_up(table: I32, codes: NDArray[Any], offset: int) -> I32:
     for i in range(codes.size):
         found[i] = table[min(np.uint64(codes[i] + offset), last)]
     return found
+
+
+@_kernel([(readable(types.int64),)])
+def _all_bits(numbers: I64) -> Any:
+    bits = np.int64(0)
+    for i in range(numbers.size):
+        bits |= numbers[i] ^ numbers[i] >> 63
+    return bits
+
+
+def magnitude(numbers: I64) -> int:
+    """Bound the absolute values; see `reducing.magnitude`."""
+    return 1 << int(_all_bits(numbers)).bit_length()

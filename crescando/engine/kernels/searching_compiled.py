@@ -13,6 +13,7 @@ from numba import njit, types
 from numpy.typing import NDArray
 
 from crescando.engine.kernels.base import I32, I64, U8, U64, Mask
+from crescando.engine.kernels.jit import OPTIONS, inlined
 from crescando.engine.kernels.string_offsets_compiled import length_of, start_of
 from crescando.engine.kernels.unaligned import load_bytes, load_word, prefetch
 
@@ -32,10 +33,10 @@ def _read(kind: Any) -> Any:
 
 
 def _compile(*signatures: Any) -> Callable[[Callable[..., Any]], Any]:
-    return njit(list(signatures), cache=True, nogil=True, boundscheck=False, error_model="numpy")
+    return njit(list(signatures), cache=True, **OPTIONS)
 
 
-@njit(cache=True, nogil=True, inline="always")
+@inlined
 def _byteswap(word: Any) -> Any:
     """Reverse the bytes of a word, so that integer order equals byte order."""
     word = ((word >> _EIGHT) & _BYTES_1) | ((word & _BYTES_1) << _EIGHT)
@@ -43,7 +44,7 @@ def _byteswap(word: Any) -> Any:
     return (word >> _THIRTY_TWO) | (word << _THIRTY_TWO)
 
 
-@njit(cache=True, nogil=True, inline="always")
+@inlined
 def _prefix(heap: U8, at: Any, length: Any) -> Any:
     """Load up to eight bytes as a zero-padded big-endian integer."""
     if length == 0:
@@ -51,7 +52,7 @@ def _prefix(heap: U8, at: Any, length: Any) -> Any:
     return _byteswap(load_bytes(heap, at, min(length, np.int64(8))))
 
 
-@njit(cache=True, nogil=True, inline="always")
+@inlined
 def _compare(left: U8, a: Any, n: Any, right: U8, b: Any, m: Any) -> Any:
     """Compare two slices whose zero-padded first eight bytes are equal; return -1, 0 or 1."""
     shorter = min(n, m)
@@ -68,7 +69,7 @@ def _compare(left: U8, a: Any, n: Any, right: U8, b: Any, m: Any) -> Any:
     return np.int64(n > m) - np.int64(n < m)
 
 
-@njit(cache=True, nogil=True)
+@inlined
 def _count_below(prefixes: U64, words: U64, counts: I64) -> None:
     """Set `counts` to the number of sorted `prefixes` below each word."""
     for first in range(0, words.size, _LOCKSTEP):
@@ -87,7 +88,7 @@ def _count_below(prefixes: U64, words: U64, counts: I64) -> None:
                 bases[j] += np.int64(prefixes[bases[j]] < subset[j])
 
 
-@njit(cache=True, nogil=True)
+@inlined
 def _bisect(
     heap: U8,
     offsets: NDArray[Any],

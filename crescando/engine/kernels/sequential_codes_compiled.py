@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 import numpy as np
-from numba import njit, types
+from numba import types
 
 from crescando.engine.kernels.base import I32, I64, U64, Mask
-from crescando.engine.kernels.jit import compiled, readable
+from crescando.engine.kernels.jit import compiled, inlined, readable
 
 _ONE, _THREE, _EIGHT, _SIXTY_THREE = np.uint64(1), np.uint64(3), np.uint64(8), np.uint64(63)
 _BYTE = np.uint64(0xFF)
@@ -21,7 +21,7 @@ _CODES, _MASK = readable(types.int32), readable(types.boolean)
 _WORDS, _BASES, _ROWS = types.uint64[::1], types.int32[::1], readable(types.int64)
 
 
-@njit(cache=True, nogil=True, inline="always")
+@inlined
 def _popcount(word: Any) -> Any:
     word -= (word >> _ONE) & np.uint64(0x5555_5555_5555_5555)
     word = (word & np.uint64(0x3333_3333_3333_3333)) + (
@@ -130,7 +130,7 @@ def take_sequential(words: U64, bases: I32, exception_rows: I32, exception_codes
     return codes
 
 
-@njit(cache=True, nogil=True, inline="always")
+@inlined
 def _nth_set_bit(word: Any, count: Any) -> Any:
     """Return the position of a word's `count`-th set bit, counting from 1."""
     for _ in range(count - 1):

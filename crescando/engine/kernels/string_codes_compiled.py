@@ -9,7 +9,7 @@ from numba import njit, types
 from numpy.typing import NDArray
 
 from crescando.engine.kernels.base import I32, I64, U8, Mask
-from crescando.engine.kernels.jit import compiled, readable
+from crescando.engine.kernels.jit import compiled, inlined, readable
 from crescando.engine.kernels.unaligned import load_bytes, load_word
 
 _INITIAL_BITS = 8
@@ -45,7 +45,7 @@ def check_strings(heap: U8, offsets: NDArray[Any]) -> int:
     return 1 if combined & _HIGH_BITS else 0
 
 
-@njit(cache=True, nogil=True)
+@inlined
 def _hash_long(heap: Any, start: Any, length: Any) -> Any:
     """Hash a string of more than eight bytes. Not inlining it into the main loop measured faster."""
     state, at, last = _ZERO, start, start + length - 8
@@ -57,7 +57,7 @@ def _hash_long(heap: Any, start: Any, length: Any) -> Any:
     return (state ^ load_word(heap, last)) * _MIX
 
 
-@njit(cache=True, nogil=True)
+@inlined
 def _equal_long(heap: Any, one: Any, other: Any, length: Any) -> Any:
     """Return whether two strings of the same length, more than eight bytes, are equal."""
     last = length - 8
@@ -67,7 +67,7 @@ def _equal_long(heap: Any, one: Any, other: Any, length: Any) -> Any:
     return load_word(heap, one + last) == load_word(heap, other + last)
 
 
-@njit(cache=True, nogil=True, inline="always")
+@inlined
 def _first_slot(key: Any, length: Any, shift: Any) -> Any:
     return ((key ^ np.uint64(length)) * _GOLDEN) >> shift
 

@@ -8,11 +8,11 @@ from __future__ import annotations
 from typing import Any
 
 import numpy as np
-from numba import njit, types
+from numba import types
 from numpy.typing import NDArray
 
 from crescando.engine.kernels.base import I32, I64
-from crescando.engine.kernels.jit import compiled, readable
+from crescando.engine.kernels.jit import compiled, inlined, readable
 from crescando.engine.kernels.unaligned import load_word, prefetch
 
 _ONE, _EIGHT = np.uint64(1), np.uint64(8)
@@ -24,12 +24,12 @@ OFFSET_TYPES = types.uint32, types.int64, types.uint8
 """The element types of a dictionary's offsets."""
 
 
-@njit(cache=True, nogil=True, inline="always")
+@inlined
 def _group(code: Any) -> Any:
     return (np.int64(code) >> 4) * 20
 
 
-@njit(cache=True, nogil=True, inline="always")
+@inlined
 def start_of(offsets: Any, code: Any) -> Any:
     """Return the heap offset at which a string starts."""
     if offsets.itemsize > 1:
@@ -46,7 +46,7 @@ def start_of(offsets: Any, code: Any) -> Any:
     return np.int64(load_word(offsets, at) & _LOWER) + np.int64((pairs * _SUM_LANES) >> _TOP)
 
 
-@njit(cache=True, nogil=True, inline="always")
+@inlined
 def length_of(offsets: Any, code: Any) -> Any:
     """Return a string's length in bytes."""
     if offsets.itemsize > 1:
@@ -54,7 +54,7 @@ def length_of(offsets: Any, code: Any) -> Any:
     return np.int64(offsets[_group(code) + 4 + (np.int64(code) & 15)])
 
 
-@njit(cache=True, nogil=True, inline="always")
+@inlined
 def write_offset(offsets: Any, code: Any, end: Any, length: Any) -> Any:
     """Record the offset of a new string, given its end and its length."""
     if offsets.itemsize > 1:
@@ -67,7 +67,7 @@ def write_offset(offsets: Any, code: Any, end: Any, length: Any) -> Any:
             offsets[at + 20 + i] = (end >> (8 * i)) & 255
 
 
-@njit(cache=True, nogil=True, inline="always")
+@inlined
 def prefetch_offset(offsets: Any, code: Any) -> Any:
     """Prefetch the offset entry of a string."""
     if offsets.itemsize > 1:

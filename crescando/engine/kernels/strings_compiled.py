@@ -8,11 +8,11 @@ from __future__ import annotations
 from typing import Any
 
 import numpy as np
-from numba import njit, types
+from numba import types
 from numpy.typing import NDArray
 
 from crescando.engine.kernels.base import I32, I64, U8, U32, U64, Mask
-from crescando.engine.kernels.jit import compiled, readable
+from crescando.engine.kernels.jit import compiled, inlined, readable
 from crescando.engine.kernels.string_offsets_compiled import (
     OFFSET_TYPES,
     length_of,
@@ -56,14 +56,14 @@ def _take_signature(offsets: Any) -> Any:
     return result((types.uint8[::1], types.int64[::1]))(_BYTES, readable(offsets), _INTS)
 
 
-@njit(cache=True, nogil=True, inline="always")
+@inlined
 def _mix(word: Any) -> Any:
     word = (word ^ (word >> _THIRTY)) * _MIX_1
     word = (word ^ (word >> _TWENTY_SEVEN)) * _MIX_2
     return word ^ (word >> _THIRTY_ONE)
 
 
-@njit(cache=True, nogil=True, inline="always")
+@inlined
 def _equal(left: Any, a: Any, right: Any, b: Any, length: Any) -> Any:
     """Return whether two byte ranges are equal."""
     done = np.int64(0)
@@ -136,7 +136,7 @@ def equal_slices(
     return equal
 
 
-@njit(cache=True, nogil=True, inline="always")
+@inlined
 def _copy(target: Any, to: Any, source: Any, start: Any, length: Any) -> Any:
     """Copy bytes in steps of `WIDE`, which may write past `length` but stay inside both arrays."""
     done = np.int64(0)
@@ -218,7 +218,7 @@ def take_slices(heap: U8, offsets: NDArray[Any], indices: I64) -> tuple[U8, I64]
     return copied[:total], out_offsets
 
 
-@njit(cache=True, nogil=True, inline="always")
+@inlined
 def _copy_exactly(target: Any, to: Any, source: Any, start: Any, length: Any) -> Any:
     """Copy exactly `length` bytes, in steps of which the last may overlap the previous one."""
     if length >= WIDE:
@@ -280,18 +280,18 @@ def partition_slices(heap: U8, offsets: NDArray[Any], indices: I64, part: U8, n_
     return copied, out_offsets
 
 
-@njit(cache=True, nogil=True, inline="always")
+@inlined
 def _slot(hashed: Any, size: Any) -> Any:
     return np.int64(((hashed >> _THIRTY_TWO) * np.uint64(size)) >> _THIRTY_TWO)
 
 
-@njit(cache=True, nogil=True, inline="always")
+@inlined
 def _has_tag(word: Any, hashed: Any, shift: Any) -> Any:
     """Return whether a slot holds a hash's tag."""
     return (np.uint64(word) >> shift) == ((hashed & _LOWER) >> shift)
 
 
-@njit(cache=True, nogil=True, inline="always")
+@inlined
 def _next_candidate(table: Any, hashed: Any, shift: Any, slot: Any) -> Any:
     """Return the first slot from `slot` on that is free or holds the hash's tag."""
     while table[slot] and not _has_tag(table[slot], hashed, shift):
@@ -301,12 +301,12 @@ def _next_candidate(table: Any, hashed: Any, shift: Any, slot: Any) -> Any:
     return slot
 
 
-@njit(cache=True, nogil=True, inline="always")
+@inlined
 def _code(word: Any, shift: Any) -> Any:
     return np.int64(np.uint64(word) & ((_ONE << shift) - _ONE)) - 1
 
 
-@njit(cache=True, nogil=True, inline="always")
+@inlined
 def _slot_word(hashed: Any, code: Any, shift: Any) -> Any:
     return np.uint32((((hashed & _LOWER) >> shift) << shift) | np.uint64(code + 1))
 

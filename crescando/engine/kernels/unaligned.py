@@ -10,8 +10,10 @@ from typing import Any
 
 import numpy as np
 from llvmlite import ir
-from numba import njit, types
+from numba import types
 from numba.extending import intrinsic
+
+from crescando.engine.kernels.jit import inlined
 
 _ONES, _EIGHT = np.uint64(0xFFFF_FFFF_FFFF_FFFF), np.uint64(8)
 
@@ -74,7 +76,7 @@ copy_wide, copy_word, copy_half = map(_copy_of, (WIDE, 8, 4))
 prefetch: Any = intrinsic(_prefetch)
 
 
-@njit(cache=True, nogil=True, inline="always")
+@inlined
 def load_bytes(heap: Any, at: Any, count: Any) -> Any:
     """Read one to eight bytes as a little-endian word."""
     if at + 8 <= heap.size:

@@ -8,7 +8,10 @@ validated first, and an invalid one fails alone, or with its transaction.
 from __future__ import annotations
 
 import weakref
+from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from functools import partial
+from itertools import groupby
 from math import inf
 from operator import attrgetter
 from typing import Any
@@ -22,6 +25,7 @@ from crescando.engine.columns.sort_keys import Mask
 from crescando.engine.digest import digest_columns
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.fused import Evaluator
+from crescando.engine.join_plan import JoinPlan
 from crescando.engine.parallel import SERIAL, Workers
 from crescando.engine.plan import ShapePlan, make_plan
 from crescando.engine.scan.bulk.range_snapshot import ScanRangeSnapshot, load_chunk
@@ -30,9 +34,10 @@ from crescando.engine.scan.cycle import Cycle
 from crescando.engine.scan.fast_paths import single_read
 from crescando.engine.scan.fast_paths.by_key import KeyExecutor
 from crescando.engine.scan.generations import LONG_ROWS, Generation, Generations
+from crescando.engine.scan.joins.reads import JoinReads, JoinRefusedError, read_stamp, refusal_kind
 from crescando.engine.scan.match.explain import explain
 from crescando.engine.scan.match.group import ShapeGroup
-from crescando.engine.scan.match.sampling import TableSample
+from crescando.engine.scan.match.sampling import SampledTable, TableSample
 from crescando.engine.scan.pins import ScanPin, ScanVersion
 from crescando.engine.scan.read.collector import Collector
 from crescando.engine.scan.results import ResultBuilder
@@ -47,8 +52,10 @@ from crescando.engine.statement.operations import (
     OperationArrays,
     Operations,
     by_shape,
+    is_join,
     last_position,
     merge,
+    singles,
 )
 from crescando.engine.statement.owned_ranges import check_owned, checked_ranges
 from crescando.engine.statement.shape import Column, Kind, Operation, Row, Shape
@@ -94,7 +101,7 @@ class ScanEngine(OldEngineMethods):
     workers : Workers, optional
         The threads that scan; by default the calling thread.
     long_rows : int, optional
-        `execute_or_defer` defers the scans of tables with at least this many rows.
+        `execute_or_defer` defers joins, and the scans of tables with at least this many rows.
     """
 
     def __init__(
@@ -109,6 +116,7 @@ class ScanEngine(OldEngineMethods):
         self._plans_by_id: dict[int, tuple[Shape, int, ShapePlan | Exception]] = {}
         self._evaluator = Evaluator()
         self._key_executor = KeyExecutor()
+        self._joins = JoinReads(self._evaluator, workers)
         self._executed = int(NO_POSITION)
         self._counters = dict.fromkeys(_COUNTERS, 0)
         self._main: ScanEngine | None = None
@@ -187,19 +195,23 @@ class ScanEngine(OldEngineMethods):
         """Pin the current state of whole tables; see `Engine.pin`."""
 
         def create(table: int) -> ScanVersion:
-            return ScanVersion(self._tables[table])
+            return ScanVersion(self._tables[table], self._versions.stamps.setdefault(table, []))
 
         acquire = self._versions.acquire
         return ScanPin(self, {x: acquire(x, create) for x in dict.fromkeys(tables) if x in self._tables})
 
-    def _reader_of(self, table: ScanTable | None) -> ScanEngine:
-        """Return an engine that reads a table's snapshot, and shares this one's caches and counters."""
+    def _new_reader(self) -> ScanEngine:
+        """Return an engine for the snapshots of tables, which shares this one's caches and counters."""
         reader = ScanEngine(self._block_rows, self._workers, self._long_rows)
         reader._plans, reader._plans_by_id, reader._counters = self._plans, self._plans_by_id, self._counters
         reader._evaluator, reader._key_executor = self._evaluator, self._key_executor
-        if table is not None:
-            reader._tables[table.schema.id], reader._ranges = table, table.ranges
+        reader._joins = self._joins
         return reader
+
+    def _attach(self, version: ScanVersion) -> None:
+        """Let a reader see a version of a table."""
+        table = self._tables[version.schema.id] = version.snapshot.table
+        self._ranges, self._versions.stamps[version.schema.id] = table.ranges, version.stamp
 
     def _before_change(self, tables: Iterable[int] | None = None) -> None:
         """Prepare deferred reads and pins for a change that is not an ordinary write."""
@@ -220,6 +232,7 @@ class ScanEngine(OldEngineMethods):
     def drop_table(self, table: int) -> None:
         """Drop a table and free its rows."""
         self._before_change((table,))
+        self._joins.forget_copies()
         self._tables.pop(table, None)
         self._samples.pop(table, None)
 
@@ -242,7 +255,7 @@ class ScanEngine(OldEngineMethods):
     ) -> list[Results]:
         """Execute all operations but long reads; see `DeferringEngine`."""
         plain = [each for each in operations if isinstance(each, (Operation, Operations))]
-        if not self._generations.lanes(plain, self._plan):
+        if not (self._generations.lanes(plain, self._plan) or any(map(is_join, plain))):
             return self.execute(operations, cancelled)
         return self._execute(operations, cancelled, defers=True)
 
@@ -274,17 +287,64 @@ class ScanEngine(OldEngineMethods):
     ) -> list[Results]:
         if not operations:
             return []
-        if self._versions.current:
+        results: list[Results] = []
+        if any(map(is_join, operations)):
+            for are_joins, run in groupby(operations, is_join):
+                execute = self._execute_joins if are_joins else self._execute
+                results += execute(list(run), cancelled, defers=defers)
+            return results
+        if self._versions.current or self._versions.stamps:
             self._versions.before_executing(operations)
         if self._to_compact:
             self._compact_table(self._to_compact.pop())
-        results: list[Results] = []
         for plain, load_outcomes in self._slices(operations):
             if not (defers or self._generations.tracks_writes):
                 results += self._execute_slice(plain, load_outcomes, cancelled).results(self._executed)
                 continue
             results += self._execute_logged(plain, load_outcomes, cancelled, defers=defers)
         return results
+
+    def _execute_joins(
+        self, entries: Sequence[Any], cancelled: Cancelled | None, *, defers: bool
+    ) -> list[Results]:
+        """Answer the reads of stamps, and execute or defer the joins."""
+        builder, by_plan = ResultBuilder(each.sender for each in entries), dict[JoinPlan, list[Operation]]()
+        for shape, members in groupby(singles(entries), attrgetter("shape")):
+            schemas = {x: self._tables[x].schema for x in shape.tables if x in self._tables}
+            plan = None
+            for each in members:
+                try:
+                    if shape.relation:
+                        plan = plan or self._joins.plan(shape, schemas)
+                        by_plan.setdefault(plan, []).append(self._joins.admit(plan, each, self._ranges))
+                    else:
+                        builder.add(each.sender, read_stamp(each, schemas, self._versions.stamps))
+                except (StaleShape, StatementError, JoinRefusedError) as error:
+                    builder.fail_all(by_shape([each])[0][1], refusal_kind(error), str(error))
+        for plan, joins in by_plan.items():
+            if defers:
+                for each in joins:
+                    self._generations.add_join(plan, plan.schemas, each, partial(self._run_joins, plan))
+                continue
+            self._count(len(joins))
+            tables = {x: SampledTable(self._tables[x], self._sample(self._tables[x])) for x in plan.schemas}
+            with np.errstate(all="ignore"):
+                deque(self._joins.run(plan, joins, tables, builder, bool, cancelled or tuple), 0)
+        self._executed = max(self._executed, last_position(entries[-1]))
+        return builder.take(self._executed)
+
+    def _run_joins(self, plan: JoinPlan, generation: Generation, builder: ResultBuilder) -> Iterator[bool]:
+        """Execute a generation of joins; see `generations.Runner`."""
+        self._count(generation.n_reads)
+        self._counters["rows_scanned"] += sum(each.table.n_stored for each in generation.tables.values())
+        joins, tables = singles(generation.entries), generation.tables
+        return self._joins.run(
+            plan, joins, tables, builder, generation.must_pause, lambda: generation.cancelled
+        )
+
+    def limit_memory(self, n_bytes: int) -> None:
+        """Lower the memory that one pass of joins can hold; 0 changes nothing."""
+        self._joins.bytes_max = min(self._joins.bytes_max, n_bytes or self._joins.bytes_max)
 
     def _execute_logged(
         self,
@@ -308,11 +368,9 @@ class ScanEngine(OldEngineMethods):
         generations.log(entries, lanes, early, builder.transactions.refused, n_dirty, self._run_generation)
         return builder.results(self._executed)
 
-    def _run_generation(
-        self, generation: Generation, sample: TableSample, builder: ResultBuilder
-    ) -> Iterator[bool]:
+    def _run_generation(self, generation: Generation, builder: ResultBuilder) -> Iterator[bool]:
         """Execute a generation on its snapshot; see `generations.Runner`."""
-        table, entries = generation.cached.snapshot.table, generation.entries
+        ((table, sample),), entries = generation.tables.values(), generation.entries
         self._count(generation.n_reads)
         self._counters["rows_scanned"] += table.n_stored
         if len(entries) == 1 and isinstance(only := entries[0], Operation):
@@ -501,6 +559,7 @@ class ScanEngine(OldEngineMethods):
     def reclaim(self) -> None:
         """Free the memory of deleted rows and unused strings; see `ReclaimingEngine`."""
         self._generations.release_unused()
+        self._joins.forget_copies()
         for table_id, table in self._tables.items():
             if table.reclaim():
                 self._samples.pop(table_id, None)
@@ -550,7 +609,9 @@ class ScanEngine(OldEngineMethods):
             "rows": sum(table.n_rows for table in tables),
             "staged_rows": sum(table.n_staged for table in tables),
             "loads": self._loads.n_open,
-            "bytes": sum(table.n_bytes for table in tables) + self._retained_bytes(snapshots),
+            "bytes": sum(x.n_bytes for x in tables)
+            + self._retained_bytes(snapshots)
+            + self._joins.copy_bytes,
             "pinned_bytes": self._retained_bytes(pins),
             **self._counters,
             "compactions": sum(table.n_compactions for table in tables),

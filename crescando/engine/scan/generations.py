@@ -4,6 +4,7 @@ A *generation* is a snapshot of one table, the long reads that arrived since it 
 between those reads. One resumable cycle executes it. That cycle replays the writes on row images and
 discards them, so reads at different log positions share a scan and each sees exactly the writes before it.
 A *lane* is a pair (table id, slow on strings), and has at most one open generation, which new reads join.
+The joins of one shape have a lane of their own. They read snapshots of several tables and replay nothing.
 
 Invariants:
 
@@ -15,7 +16,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -25,7 +26,7 @@ from crescando.engine.base import Results
 from crescando.engine.expressions import string_cost
 from crescando.engine.plan import ShapePlan
 from crescando.engine.scan.cycle import LONG_STRING
-from crescando.engine.scan.match.sampling import TableSample
+from crescando.engine.scan.match.sampling import SampledTable, TableSample
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.statement.operations import DataEntry, Operations, last_position
 from crescando.engine.statement.shape import Apply, Column, Kind, Operation, Row, Shape
@@ -48,6 +49,8 @@ WRITTEN_ROWS_MAX = 16_384
 
 _PLANS_MAX = 4_096
 
+Lane = tuple[Hashable, bool]
+
 ReadIds = Collection[tuple[ProcessId, int]]
 
 
@@ -64,7 +67,7 @@ class CachedSnapshot:
 class Runner(Protocol):
     """Executes a generation, and yields wherever it can be suspended."""
 
-    def __call__(self, generation: Generation, sample: TableSample, builder: ResultBuilder) -> Iterator[bool]:
+    def __call__(self, generation: Generation, builder: ResultBuilder) -> Iterator[bool]:
         """Yield True if the results so far must be delivered before the next step."""
         ...
 
@@ -78,10 +81,12 @@ class Generation:
         The reads and the logged writes, in log order.
     cancelled : frozenset
         The reads that were cancelled after the scan began.
+    tables : dict
+        By id, the tables of the snapshots, once the scan has begun.
     """
 
-    def __init__(self, owner: Generations, lane: tuple[int, bool], cached: CachedSnapshot) -> None:
-        self.lane, self.cached = lane, cached
+    def __init__(self, owner: Generations, lane: Lane, snapshots: dict[int, CachedSnapshot]) -> None:
+        self.lane, self.snapshots = lane, snapshots
         self.entries: list[DataEntry] = []
         self.n_written = 0
         self.cancelled: frozenset[tuple[ProcessId, int]] = frozenset()
@@ -109,12 +114,14 @@ class Generation:
         self._owner.close(self)
         while self.entries[-1].shape.kind is not Kind.READ:
             self.entries.pop()
-        cached = self.cached
-        cached.snapshot.freeze_dictionaries()
-        if cached.sample is None or not cached.sample.is_fresh():
-            cached.sample = TableSample(cached.snapshot.table)
+        self.tables: dict[int, SampledTable] = {}
+        for table, cached in self.snapshots.items():
+            cached.snapshot.freeze_dictionaries()
+            if cached.sample is None or not cached.sample.is_fresh():
+                cached.sample = TableSample(cached.snapshot.table)
+            self.tables[table] = SampledTable(cached.snapshot.table, cached.sample)
         self._builder = ResultBuilder(each.sender for each in self.entries)
-        self._steps = self._run(self, cached.sample, self._builder)
+        self._steps = self._run(self, self._builder)
 
     def must_pause(self) -> bool:
         """Whether the current `resume` should return."""
@@ -168,7 +175,7 @@ class Generations:
         self._tables, self._long_rows = tables, long_rows
         self.pending: list[Generation] = []
         self.on_removed: Callable[[], None] | None = None
-        self._open: dict[tuple[int, bool], Generation] = {}
+        self._open: dict[Lane, Generation] = {}
         self._current: dict[int, list[CachedSnapshot]] = {}
         self._string_work: dict[int, tuple[ShapePlan, bool, list[int]]] = {}
         """By plan id: the plan, whether it can lengthen strings, and the string columns of its functions."""
@@ -181,7 +188,7 @@ class Generations:
     @property
     def snapshots(self) -> list[TableSnapshot]:
         """The snapshots that are being scanned or will be."""
-        return [each.cached.snapshot for each in list(self.pending)]
+        return [cached.snapshot for each in list(self.pending) for cached in each.snapshots.values()]
 
     def lanes(
         self, entries: Sequence[DataEntry], plan_of: Callable[[Shape, ScanTable], ShapePlan | Exception]
@@ -268,7 +275,7 @@ class Generations:
             if lane[0] in written:
                 generation.n_written += n_changed
                 is_full = generation.n_written > WRITTEN_ROWS_MAX and lane[0] not in early
-                if is_full or _reserves_keys(self._tables[lane[0]]):
+                if is_full or any(_reserves_keys(self._tables[x]) for x in generation.snapshots):
                     self.close(generation)
         for each in entries:
             shape = each.shape
@@ -288,18 +295,32 @@ class Generations:
             if generation.n_reads >= READS_MAX or generation.n_written > WRITTEN_ROWS_MAX:
                 self.close(generation)
 
+    def add_join(self, plan: Hashable, tables: Iterable[int], join: Operation, run: Runner) -> None:
+        """Add a join to the open generation of its plan, unless one of its tables has changed since."""
+        generation = self._open.get((plan, False))
+        if generation is None or not all(each.is_current for each in generation.snapshots.values()):
+            generation = self._new_generation((plan, False), tables)
+        generation.add_read(join, run)
+        if generation.n_reads >= READS_MAX:
+            self.close(generation)
+
     def _open_generation(self, lane: tuple[int, bool]) -> Generation:
-        if lane not in self._open:
-            current = self._current.setdefault(lane[0], [])
-            cached = next((each for each in current if not each.is_used), None)
-            if cached is None:
-                table = self._tables[lane[0]]
-                table.compact()
-                current.append(cached := CachedSnapshot(TableSnapshot(table)))
-            cached.is_used = True
-            self._open[lane] = Generation(self, lane, cached)
-            self.pending.append(self._open[lane])
-        return self._open[lane]
+        return self._open.get(lane) or self._new_generation(lane, lane[:1])
+
+    def _new_generation(self, lane: Lane, tables: Iterable[int]) -> Generation:
+        generation = self._open[lane] = Generation(self, lane, {x: self._use_snapshot(x) for x in tables})
+        self.pending.append(generation)
+        return generation
+
+    def _use_snapshot(self, table_id: int) -> CachedSnapshot:
+        current = self._current.setdefault(table_id, [])
+        cached = next((each for each in current if not each.is_used), None)
+        if cached is None:
+            table = self._tables[table_id]
+            table.compact()
+            current.append(cached := CachedSnapshot(TableSnapshot(table)))
+        cached.is_used = True
+        return cached
 
     def close(self, generation: Generation) -> None:
         """Let no further reads join a generation."""
@@ -326,9 +347,10 @@ class Generations:
         """Remove a generation that is complete or cancelled."""
         self.pending.remove(generation)
         self.close(generation)
-        generation.cached.is_used = False
-        if not generation.cached.is_current:
-            generation.cached.snapshot.close()
+        for cached in generation.snapshots.values():
+            cached.is_used = False
+            if not cached.is_current:
+                cached.snapshot.close()
         if self.on_removed is not None:
             self.on_removed()
 

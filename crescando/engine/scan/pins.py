@@ -9,8 +9,8 @@ compactions do not affect it.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any, Protocol
+from collections.abc import Callable, Sequence
+from typing import Any, Protocol, cast
 
 from crescando.engine.base import Cancelled, Results
 from crescando.engine.expressions.fused import Evaluator
@@ -21,7 +21,7 @@ from crescando.engine.scan.bulk.pinned import ScanPinnedRead
 from crescando.engine.scan.generations import Generation, Generations
 from crescando.engine.statement.operations import DataEntry
 from crescando.engine.statement.owned_ranges import NONE, coverage
-from crescando.engine.statement.shape import Operation, Shape
+from crescando.engine.statement.shape import JoinShape, Operation, Shape
 from crescando.engine.storage.snapshot import TableSnapshot
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.table_versions import TableVersion, TableVersions
@@ -31,9 +31,11 @@ from crescando.types import KeyRange, Scope
 
 
 class SnapshotReader(Protocol):
-    """A read-only engine over the snapshot of one table."""
+    """A read-only engine over the snapshots of tables."""
 
     _generations: Generations
+
+    def _attach(self, version: ScanVersion) -> None: ...
 
     def execute(self, operations: Sequence[DataEntry], cancelled: Cancelled | None) -> list[Results]:
         """Execute reads."""
@@ -51,8 +53,8 @@ class SnapshotReader(Protocol):
 class ScanVersion(TableVersion):
     """A version of a table, with its snapshot and the engine that reads it once they are needed."""
 
-    def __init__(self, live: ScanTable) -> None:
-        self.schema = live.schema
+    def __init__(self, live: ScanTable, stamp: list[int]) -> None:
+        self.schema, self.stamp = live.schema, stamp
         self._source: ScanTable | TableSnapshot = live
         self.reader: SnapshotReader | None = None
 
@@ -73,18 +75,25 @@ class ScanVersion(TableVersion):
         return source.array_bytes() if isinstance(source, TableSnapshot) else {}
 
     def close(self) -> None:
-        if self.reader is not None:
-            generations = self.reader._generations
-            generations.close_all()
-            if generations.pending:
-                # Another thread may be scanning the arrays, so writes must keep copying them until it stops.
-                for each in generations.pending:
-                    each.abort()
-                generations.on_removed = self.close
-                return
-            generations.on_removed = self.reader = None
-        if isinstance(self._source, TableSnapshot):
-            self._source.close()
+        if _stop(self.reader, self.close):
+            self.reader = None
+            if isinstance(self._source, TableSnapshot):
+                self._source.close()
+
+
+def _stop(reader: SnapshotReader | None, again: Callable[[], None]) -> bool:
+    """Abort a reader's scans, and return whether none is left; otherwise call `again` when one has ended.
+
+    Another thread may be scanning the arrays, so writes must keep copying them until it stops.
+    """
+    if reader is None:
+        return True
+    generations = reader._generations
+    generations.close_all()
+    for each in generations.pending:
+        each.abort()
+    generations.on_removed = again if generations.pending else None
+    return not generations.pending
 
 
 class PinSource(Protocol):
@@ -96,7 +105,7 @@ class PinSource(Protocol):
 
     def _plan(self, shape: Shape, table: ScanTable) -> ShapePlan | Exception: ...
 
-    def _reader_of(self, table: ScanTable | None) -> SnapshotReader: ...
+    def _new_reader(self) -> SnapshotReader: ...
 
 
 class ScanPin:
@@ -104,6 +113,7 @@ class ScanPin:
 
     def __init__(self, engine: PinSource, versions: dict[int, ScanVersion]) -> None:
         self._engine, self._versions = engine, versions
+        self._join_reader: SnapshotReader | None = None
         self.schemas: tuple[TableSchema, ...] = tuple([each.schema for each in versions.values()])
 
     def weigh(self, table: int, scope: Scope) -> tuple[int, int]:
@@ -136,7 +146,8 @@ class ScanPin:
 
     def deferred(self) -> list[Generation]:
         """Return the scans that are not released, which pins with the same version of a table share."""
-        return [scan for each in self._versions.values() if each.reader for scan in each.reader.deferred()]
+        readers = [self._join_reader, *(each.reader for each in self._versions.values())]
+        return [scan for reader in readers if reader for scan in reader.deferred()]
 
     def is_brief(self, reads: Sequence[DataEntry]) -> bool:
         """Whether a few reads should take only milliseconds; see `ScanEngine.is_brief`."""
@@ -146,6 +157,16 @@ class ScanPin:
         self, reads: Sequence[DataEntry], cancelled: Cancelled | None, *, defers: bool
     ) -> list[Results]:
         results: list[Results] = []
+        if joins := [each for each in reads if isinstance(each.shape, JoinShape)]:
+            reads = [each for each in reads if not isinstance(each.shape, JoinShape)]
+            reader = self._join_reader = self._join_reader or self._engine._new_reader()
+            for table in {
+                x for each in joins for x in cast("JoinShape", each.shape).tables
+            } & self._versions.keys():
+                reader._attach(self._versions[table])
+            results += (
+                reader.execute_or_defer(joins, cancelled) if defers else reader.execute(joins, cancelled)
+            )
         for table, own in _by_table(reads).items():
             reader = self._reader(table)
             results += reader.execute_or_defer(own, cancelled) if defers else reader.execute(own, cancelled)
@@ -157,17 +178,24 @@ class ScanPin:
         """Return the engine that reads a table. For a table that is not pinned, it reports the error."""
         version = self._versions.get(table)
         if version is None:
-            return self._engine._reader_of(None)
+            return self._engine._new_reader()
         version.snapshot.share_locators()
         if version.reader is None:
-            version.reader = self._engine._reader_of(version.snapshot.table)
+            version.reader = self._engine._new_reader()
+            version.reader._attach(version)
         return version.reader
 
     def close(self) -> None:
         """Release the tables."""
         versions, self._versions = self._versions, {}
-        for table, version in versions.items():
-            self._engine._versions.release(table, version)
+        reader, self._join_reader = self._join_reader, None
+
+        def release() -> None:
+            if _stop(reader, release):
+                for table, version in versions.items():
+                    self._engine._versions.release(table, version)
+
+        release()
 
 
 def _by_table(reads: Sequence[DataEntry]) -> dict[int, list[DataEntry]]:

@@ -65,7 +65,7 @@ class MemoryGuard:
 
     def check(self, collectors: Iterable[Collector], n_tasks: int) -> None:
         """Raise `MemoryExceeded` if one of `n_tasks` scan tasks exceeds its share."""
-        if self._is_active and n_tasks * sum(map(_held_bytes, collectors)) > self._bytes_max:
+        if self._is_active and n_tasks * sum(map(held_bytes, collectors)) > self._bytes_max:
             raise MemoryExceeded
 
 
@@ -76,7 +76,8 @@ def _grows(shape: Shape) -> bool:
     return shape.limit is None
 
 
-def _held_bytes(collector: Collector) -> int:
+def held_bytes(collector: Collector) -> int:
+    """Return the estimated memory of what a collector holds."""
     n_entries, n_values = collector.usage
     return n_entries * (ENTRY_BYTES + VALUE_BYTES * n_values)
 

@@ -18,7 +18,7 @@ import numpy as np
 
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.statement.load_steps import LoadStep
-from crescando.engine.statement.shape import Column, Operation, Shape
+from crescando.engine.statement.shape import Column, JoinShape, Operation, Shape
 from crescando.errors import StatementError
 from crescando.types import ProcessId, Scope
 
@@ -121,6 +121,11 @@ def singles(entries: Iterable[DataEntry | Interleaved]) -> list[Operation]:
         else:
             found.extend(entry.split())
     return found
+
+
+def is_join(entry: Entry) -> bool:
+    """Return whether an entry has a `JoinShape`. Joins are never decoded into `Operations`."""
+    return type(entry) is Operation and type(entry.shape) is JoinShape
 
 
 def last_position(entry: Entry) -> int:

@@ -9,6 +9,9 @@ from crescando.engine.statement.shape import Apply, Shape
 from crescando.errors import ReadFailedError, RowsRejectedError, ValueTooLongError
 from crescando.schema import LENGTH_CHECK, ColumnDef, TableSchema
 
+JOIN_TOO_LARGE = "the join needs more than"
+"""How the message of a join that exceeds its memory limit begins."""
+
 _SQLSTATES = {
     Cause.DIVISION_BY_ZERO: "22012",
     Cause.OVERFLOW: "22003",
@@ -26,7 +29,7 @@ _BY_MESSAGE = {cause.message: sqlstate for cause, sqlstate in _SQLSTATES.items()
 
 def sqlstate_of(cause: str) -> str:
     """Return the code for the message of a `Cause`; that of a data exception for an engine's own message."""
-    return _BY_MESSAGE.get(cause, "22000")
+    return "53200" if cause.startswith(JOIN_TOO_LARGE) else _BY_MESSAGE.get(cause, "22000")
 
 
 def read_failed(cause: str, location: str) -> ReadFailedError:

@@ -203,11 +203,33 @@ class Shape(msgspec.Struct, frozen=True, array_like=True):
             raise msgspec.DecodeError(
                 f"a statement can have at most {SHAPE_BYTES_MAX} bytes, not {len(data)}"
             )
-        return _SHAPE_DECODER.decode(data)
+        return (_JOIN_DECODER if data.startswith(_JOIN_HEADER) else _SHAPE_DECODER).decode(data)
 
     def digest(self) -> bytes:
         """Return the shape's id: the 128-bit digest of its canonical encoding."""
         return hashlib.blake2b(self.encode(), digest_size=16).digest()
+
+
+class JoinShape(Shape, frozen=True, array_like=True):
+    """A read of several tables, whose output clauses apply to the joined rows; `table` is the driving one.
+
+    Without a `relation`, it returns the *stamp* of `table`: a number that stays the same until the table's
+    rows change. The first such read after a change supplies that number as its parameter.
+
+    Attributes
+    ----------
+    relation : bytes
+        The encoded `relations.Relation`.
+    tables : tuple of int
+        The ids of all its tables.
+    copies : tuple of int
+        The tables that the client supplies. The parameters end with two for each: a token that names the
+        copy, and its `relations.encode_copy`, or None if that has been sent before.
+    """
+
+    relation: bytes = b""
+    tables: tuple[int, ...] = ()
+    copies: tuple[int, ...] = ()
 
 
 if TYPE_CHECKING:
@@ -453,6 +475,9 @@ def _accept_array(_type: Any, value: Any) -> Any:
 
 _ENCODER = msgspec.msgpack.Encoder(enc_hook=_encode_array, order="deterministic")
 _SHAPE_DECODER = msgspec.msgpack.Decoder(Shape)
+_JOIN_DECODER = msgspec.msgpack.Decoder(JoinShape)
+_JOIN_HEADER = _ENCODER.encode([None] * len(JoinShape.__struct_fields__))[:3]
+"""A join is recognized by its number of fields, so that all other shapes keep their encoding."""
 _CONSTANTS_DECODER = msgspec.msgpack.Decoder(tuple[Any, ...], ext_hook=_decode_array)
 _COLUMNS_DECODER = msgspec.msgpack.Decoder(tuple[Column, ...], ext_hook=_decode_array, dec_hook=_accept_array)
 

@@ -30,7 +30,7 @@ from crescando.query.analytic import routines
 from crescando.query.analytic.aggregates import QUOTIENT, quotient
 from crescando.query.analytic.cancellation import Cancellation
 from crescando.query.analytic.compiler import Program
-from crescando.query.analytic.extracts import Pages
+from crescando.query.analytic.extracts import KeptPages, Pages
 from crescando.query.analytic.terms import Callback, sql_type
 from crescando.schema import ColumnDef, DataType
 from crescando.types import Position
@@ -120,8 +120,6 @@ class Database:
 
     def run(self, program: Program, tables: list[Pages], cancellation: Cancellation) -> list[Column]:
         """Run a query over the pages of its extracts and return the result columns."""
-        import pyarrow as pa
-
         with _lock:
             for callback in program.bindings.callbacks - self._callbacks:
                 self._register(callback)
@@ -133,8 +131,7 @@ class Database:
                 ended.clear()
                 for n, (names, pages) in enumerate(zip(program.inputs, tables, strict=True)):
                     cancellation.check()
-                    parts = [_to_arrow(names, page._columns) for page in pages]
-                    connection.register(f"t{n}", pa.concat_tables(parts, promote_options="permissive"))
+                    connection.register(f"t{n}", _table_of(names, pages))
                 cancellation.check()
                 result = connection.sql(program.sql, params=program.parameters or None).to_arrow_table()
             except self._duckdb.Error as error:
@@ -196,6 +193,17 @@ def _interrupt(connection: Any, ended: threading.Event) -> None:
         while not ended.is_set() and time.monotonic() < end_s:
             connection.interrupt()
             ended.wait(_INTERRUPT_S)
+
+
+def _table_of(names: Sequence[str], pages: Pages) -> Any:
+    """Return an extract as an Arrow table. One that is kept is converted only once."""
+    import pyarrow as pa
+
+    known = pages.arrow if isinstance(pages, KeptPages) else []
+    if not known:
+        parts = [_to_arrow(names, page._columns) for page in pages]
+        known[:] = [pa.concat_tables(parts, promote_options="permissive")]
+    return known[0].rename_columns(list(names))
 
 
 def _to_arrow(names: Sequence[str], columns: Sequence[Column]) -> Any:

@@ -7,9 +7,10 @@ tables are read first, and the join keys of a small one filter the tables after 
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import Any
 
 from crescando.client.binder.arguments import read_template
 from crescando.client.bulk.pin import pin, read_pinned
@@ -27,6 +28,7 @@ from crescando.query.plans import Binding
 from crescando.schema import TableSchema
 from crescando.sql.information_schema import TABLES, rows_of
 from crescando.sql.routines import SystemSession
+from crescando.types import Position
 
 LEASE_S = 60.0
 """Reading renews the lease, so it only bounds how long the pin of a failed client remains."""
@@ -36,6 +38,18 @@ KEYS_MAX, KEY_BYTES_MAX = 4096, 1 << 18
 
 Pages = list[Answer]
 """The rows of one extract; there is at least one page."""
+
+
+class KeptPages(list[Answer]):
+    """Pages that several queries share, with the Arrow table that the first of them makes."""
+
+    def __init__(self, pages: Iterable[Answer], arrow: list[Any] | None = None) -> None:
+        super().__init__(pages)
+        self.arrow = [] if arrow is None else arrow
+
+    def at(self, position: Position) -> KeptPages:
+        """Return the same rows as of a later log position."""
+        return KeptPages((Answer.of(position, each.names, each._columns) for each in self), self.arrow)
 
 
 def system_columns(
@@ -58,6 +72,11 @@ class TableExtract:
     where: Expr | None
     partners: tuple[tuple[str, str, str], ...] = ()
     """Each column that must equal a column of another extract, with that one's table and name."""
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether it always has all rows."""
+        return self.where is None and not self.partners
 
     def restricted(self, known: Mapping[str, Pages]) -> Expr | None:
         """Return the predicate, restricted to the join keys of the small extracts among `known`."""
@@ -98,7 +117,7 @@ class ExtractFetch:
 
     def by_reads(self, dispatcher: Dispatcher) -> list[Pages]:
         """Use one ordinary read per table, at consecutive log positions."""
-        left_s, handle = self._left_s(), read_together(dispatcher, self.requests(dispatcher.home))
+        left_s, handle = self.left_s(), read_together(dispatcher, self.requests(dispatcher.home))
         with self.cancellation.calling(handle.cancel):
             return self.pages(handle.only_result(left_s))
 
@@ -118,7 +137,7 @@ class ExtractFetch:
         return [[rows_answer()(outcome)] for outcome in outcomes]
 
     def _by_pin(self, dispatcher: Dispatcher) -> list[Pages]:
-        pinned = pin(dispatcher, [extract.schema.name for extract in self.extracts], LEASE_S, self._left_s())
+        pinned = pin(dispatcher, [extract.schema.name for extract in self.extracts], LEASE_S, self.left_s())
         try:
             tables: dict[str, Pages] = {}
             for extract in sorted(self.extracts, key=lambda each: each.where is None):
@@ -126,7 +145,7 @@ class ExtractFetch:
                 where, pages = extract.restricted(tables), []
                 for part in pinned.parts(extract.schema.name, 1):
                     for page in read_pinned(
-                        dispatcher, pinned.ticket, part, extract.columns, where, (), self._left_s()
+                        dispatcher, pinned.ticket, part, extract.columns, where, (), self.left_s()
                     ):
                         self.cancellation.check()
                         pages.append(page)
@@ -136,6 +155,7 @@ class ExtractFetch:
             with suppress(CrescandoError):  # The lease ends it too.
                 pinned.close(timeout_s=0)
 
-    def _left_s(self) -> float:
+    def left_s(self) -> float:
+        """Return the time until the deadline, or raise if the query has been cancelled."""
         self.cancellation.check()
         return max(0.0, self.end_s - time.monotonic())

@@ -33,6 +33,7 @@ from crescando.query.analytic.cancellation import Cancellation
 from crescando.query.analytic.compiler import Program, QueryCompiler
 from crescando.query.analytic.database import database
 from crescando.query.analytic.extracts import ExtractFetch, system_columns
+from crescando.query.analytic.shared_extracts import SharedExtracts
 from crescando.query.running import PlannedFor, verified
 from crescando.sql.information_schema import is_system_table
 from crescando.sql.tree import Node, Parsed
@@ -103,7 +104,11 @@ class AnalyticQuery:
         def execute(program: Program) -> Answer:
             duck = database()
             stored = [each for each in program.extracts if not is_system_table(each.schema)]
-            fetched = dispatcher.fetch_tables(ExtractFetch(stored, end_s, worker)) if stored else []
+            fetch, fetched = ExtractFetch(stored, end_s, worker), []
+            if stored and dispatcher.home is dispatcher:
+                fetched = SharedExtracts.of(dispatcher).fetch(dispatcher, fetch)
+            elif stored:
+                fetched = dispatcher.fetch_tables(fetch)
             position, known = (
                 fetched[0][0].position if fetched else Position(0),
                 dict(zip(stored, fetched, strict=True)),

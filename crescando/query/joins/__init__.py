@@ -1,11 +1,8 @@
-"""Shared joins: one large table, the *fact*, joined to small ones, the *dimensions*, by ordinary reads.
+"""Shared joins: a query on several tables becomes one read, which storage executes in its shared scan.
 
-A filter on a dimension becomes a list of keys in the fact's read, and grouping by a dimension's columns
-becomes grouping by the join key. The client joins the resulting groups or rows to the dimensions' rows.
-
-`query` resolves names, and `layout` derives the reads for a choice of the fact, which `plan` makes.
-`scheduler` collects statements, `rounds` sends their reads as one batch, and `merge` and `states` build
-each result. A statement that does not fit, or that fails, runs in DuckDB instead.
+`query` resolves names, `tree` arranges the tables around the largest, and `binding` makes the request.
+`scheduler` collects statements, and `rounds` sends them as one batch, with the `copies` of tables that
+storage processes lack. A statement that does not fit, or that fails, runs in DuckDB instead (`plan`).
 """
 
 from crescando.query.joins.plan import SharedJoin, plan_select

@@ -1,35 +1,37 @@
-"""Recognizes the queries that can be shared joins, and chooses their fact, the large table, by counting rows.
-
-The fact is the only table above `DIMENSION_ROWS_MAX` rows, if necessary after filters, or else the largest.
-If several stay above it, or the large one is not an inner-join table, the query runs in DuckDB.
-"""
+"""Recognizes the queries that can be shared joins, and runs them in another way if storage cannot."""
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Sequence
+from collections.abc import Iterator
 from contextlib import suppress
 from copy import copy
+from importlib.util import find_spec
 from typing import Any
 
 from crescando.client.binder.template import Params
-from crescando.client.execution.dispatcher import Dispatcher
-from crescando.client.execution.merge import count_answer
-from crescando.client.expressions.expression import Expr
-from crescando.client.futures.pending import Pending
-from crescando.client.futures.waiting import Steps, wait
-from crescando.errors import ReadFailedError, ReadLostError, RefusedError, StatementError
-from crescando.protocol.requests import Request, SchemaChanged
-from crescando.query.joins.layout import DIMENSION_ROWS_MAX, JoinLayout, binding, count_template
-from crescando.query.joins.query import JoinQuery, JoinTable, UnshareableError, tables_of
+from crescando.client.expressions.expression import ColumnName, Expr, connect
+from crescando.client.expressions.parameters import NOW, current_time
+from crescando.client.futures.waiting import wait
+from crescando.errors import (
+    PluginError,
+    ReadFailedError,
+    ReadLostError,
+    RefusedError,
+    SnapshotExpiredError,
+    StatementError,
+)
+from crescando.protocol.requests import SchemaChanged
+from crescando.query.joins.binding import JoinTemplate
+from crescando.query.joins.local import run_locally
+from crescando.query.joins.query import Body, JoinQuery, UnshareableError, split_name, with_columns
+from crescando.query.joins.reader import Reader
+from crescando.query.joins.rounds import Statistics
+from crescando.query.joins.tree import Branch
 from crescando.query.merging import UnmergeableError, with_anonymous_views
 from crescando.query.plans import ParamValues, PlanContext, SqlPlan, indented
 from crescando.query.running import StatementRun
 from crescando.query.select import AnalyticPlan, plan_query
 from crescando.sql.bound import Source, parsed_from
-
-CHOICE_S = 5.0
-"""How long the choice of the fact, or of DuckDB, holds before the tables are counted again."""
 
 FALLBACK_ERRORS = (
     UnshareableError,
@@ -37,12 +39,11 @@ FALLBACK_ERRORS = (
     ReadFailedError,
     ReadLostError,
     RefusedError,
+    PluginError,
     SchemaChanged,
+    SnapshotExpiredError,
 )
 """Errors after which DuckDB runs the query. It reports them in the user's terms, or skips the row."""
-
-Read = Callable[[Sequence[Request]], Steps[Sequence[Pending]]]
-"""Sends reads as one batch and waits for all of them."""
 
 
 def plan_select(context: PlanContext) -> SqlPlan:
@@ -52,78 +53,16 @@ def plan_select(context: PlanContext) -> SqlPlan:
     if plan.needs_duckdb:
         with suppress(UnshareableError, UnmergeableError, StatementError):
             query = JoinQuery(context, with_anonymous_views(parsed, context.catalog, parsed.tree))
-            return SharedJoin(context, LayoutChooser(context.dispatcher, query), plan)
+            return SharedJoin(context, JoinTemplate(query), plan)
     return plan
 
 
-class LayoutChooser:
-    """The layout of a query for each possible fact, and the current choice among them."""
-
-    def __init__(self, dispatcher: Dispatcher, query: JoinQuery) -> None:
-        self._dispatcher, self._query = dispatcher, query
-        self._layouts: dict[JoinTable, JoinLayout] = {}
-        for table in query.tables:
-            if table.kind == "inner":
-                with suppress(UnshareableError):
-                    self._layouts[table] = JoinLayout(dispatcher, query, table)
-        if not self._layouts:
-            raise UnshareableError
-        # The layout (None: DuckDB) and when the choice expires.
-        self._choice: tuple[JoinLayout | None, float] = None, 0.0
-
-    @property
-    def is_declined(self) -> bool:
-        """Whether the query is currently left to DuckDB."""
-        layout, until_s = self._choice
-        return layout is None and time.monotonic() < until_s
-
-    def forget(self) -> None:
-        """Count the tables again for the next statement."""
-        self._choice = None, 0.0
-
-    def decline(self) -> None:
-        """Leave the query to DuckDB for a while."""
-        self._choice = None, time.monotonic() + CHOICE_S
-
-    def choose(self, read: Read, values: ParamValues) -> Steps[JoinLayout]:
-        """Return the layout whose dimensions are small, or raise `UnshareableError`."""
-        layout, until_s = self._choice
-        if time.monotonic() >= until_s:
-            tables = self._query.tables
-            sizes = yield from self._counts(read, values, {each: [] for each in tables})
-            large = [each for each in tables if sizes[each] > DIMENSION_ROWS_MAX]
-            if len(large) > 1 or (large and large[0] not in self._layouts):
-                counts = yield from self._counts(read, values, {each: self._filters(each) for each in large})
-                large = [each for each in large if counts[each] > DIMENSION_ROWS_MAX]
-            fact = large[0] if large else max(self._layouts, key=sizes.__getitem__)
-            layout = self._layouts.get(fact) if len(large) <= 1 else None
-            for link in layout.links if layout else ():
-                link.is_large = sizes[link.table] > DIMENSION_ROWS_MAX
-            self._choice = layout, time.monotonic() + CHOICE_S
-        if layout is None:
-            raise UnshareableError
-        return layout
-
-    def _filters(self, table: JoinTable) -> list[Expr]:
-        conditions = self._query.conditions if table.kind == "inner" else table.conditions
-        return [each for each in conditions if tables_of(each) == {table.number}]
-
-    def _counts(
-        self, read: Read, values: ParamValues, filters: dict[JoinTable, list[Expr]]
-    ) -> Steps[dict[JoinTable, int]]:
-        bindings = [
-            binding(self._dispatcher, count_template(x), table.schema) for table, x in filters.items()
-        ]
-        sent = yield from read([each.request(values) for each in bindings])
-        return {table: count_answer(each.result()) for table, each in zip(filters, sent, strict=True)}
-
-
 class SharedJoin(SqlPlan):
-    """A query that a `JoinScheduler` can execute. Its own `run` is the fallback to DuckDB."""
+    """A query that a `JoinScheduler` can execute. Its own `run` is the fallback."""
 
-    def __init__(self, context: PlanContext, layouts: LayoutChooser, fallback: SqlPlan) -> None:
+    def __init__(self, context: PlanContext, template: JoinTemplate, fallback: SqlPlan) -> None:
         super().__init__(context)
-        self.layouts = layouts
+        self.template, self.query = template, template.query
         self._home, self._source = context.dispatcher, context.parsed.source or context.parsed.text
         self._literals: tuple[Any, ...] | None = None
         self._analytic: SqlPlan | None = fallback
@@ -135,10 +74,10 @@ class SharedJoin(SqlPlan):
         return plan
 
     def values(self, params: Params | ParamValues) -> ParamValues:
-        """See `SqlPlan.values`."""
+        """See `SqlPlan.values`. Storage and the client must read the same time."""
         if self._literals is not None and params:
             raise UnshareableError
-        return super().values(self._literals or params)
+        return ParamValues({NOW.key: current_time(), **super().values(self._literals or params)})
 
     def _as_written(self) -> SqlPlan:
         if self._analytic is None:
@@ -147,36 +86,48 @@ class SharedJoin(SqlPlan):
         return self._analytic
 
     def run(self, run: StatementRun, params: Params) -> Any:
-        """Execute the query in DuckDB."""
+        """Execute the query in DuckDB or, if that is not installed, in the client."""
+        if not has_duckdb():
+            with suppress(UnshareableError, SchemaChanged):
+                return run_locally(run, self.template, self.values(params))
         return self._as_written().run(run, params)
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
-        """Describe the path that the current table sizes select."""
-
-        def read(requests: Sequence[Request]) -> Steps[Sequence[Pending]]:
-            sent = [Pending() for _ in requests]
-            run.dispatcher.backend.submit_batch(requests, sent)
-            yield from sent
-            return sent
-
+        """Describe the tree that the current table sizes select."""
         lines = self._as_written().explain(run, params)
-        if run.dispatcher.home is not run.dispatcher:
-            return lines
+        counting = Statistics().sizes(Reader(run.dispatcher.home.unordered), self.template.schemas.values())
         try:
-            layout = wait(self.layouts.choose(read, self.values(params)), run.left_s, what="EXPLAIN")
+            bound = self.template.bind(self.values(params), wait(counting, run.left_s, what="EXPLAIN"))[0]
         except FALLBACK_ERRORS:
             return lines
-        steps = [f"{'Read' if layout.groups is None else 'Aggregate'} {_scan(layout.fact, layout.filters)}"]
-        for link in layout.links:
-            pushed = f"; its keys can filter {layout.fact.label}" if link.pushable else ""
-            steps.append(f"{link.table.kind.capitalize()} join {_scan(link.table, link.filters)}{pushed}")
+        steps = self._describe("Aggregate" if bound.plan.shape.is_grouped else "Read", bound.tree, [])
         return [
             "Shared join at one log position (native, shared scan)",
-            *indented(steps),
+            *indented(list(steps)),
             "Fallback:",
             *indented(lines),
         ]
 
+    def _describe(self, verb: str, branch: Branch, on: list[Expr]) -> Iterator[str]:
+        source = branch.table.source
+        clauses = {"on": on, "where": branch.filters}
+        shown = "".join(f" {word} {self._shown(terms)}" for word, terms in clauses.items() if terms)
+        yield f"{verb} {'subquery' if isinstance(source, Body) else source.name}{shown}"
+        below = [] if branch.inner is None else list(self._describe("Aggregate", branch.inner, []))
+        for link in branch.links:
+            keys = [probe == key for probe, key in link.keys]
+            below += self._describe(f"{link.kind.capitalize()} join", link.branch, keys + link.conditions)
+        yield from indented(below + [f"Filter {self._shown([each])}" for each in branch.conditions])
 
-def _scan(table: JoinTable, filters: Sequence[Expr]) -> str:
-    return table.schema.name + (f" where {count_template(filters).where!r}" if filters else "")
+    def _shown(self, conditions: list[Expr]) -> str:
+        def named(column: ColumnName) -> Expr:
+            number, name = split_name(column.name)
+            source = self.query.all_tables[number].source
+            return ColumnName(f"{'subquery' if isinstance(source, Body) else source.name}.{name}")
+
+        return repr(with_columns(connect("and", *conditions), named))
+
+
+def has_duckdb() -> bool:
+    """Return whether DuckDB is installed."""
+    return find_spec("duckdb") is not None

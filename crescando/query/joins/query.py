@@ -1,30 +1,41 @@
-"""Translates a SELECT with joins and semi joins into tables, conditions and clauses, for `plan`.
+"""Translates a SELECT with joins and subqueries into tables, conditions and clauses, for `tree`.
 
-Inner and left joins are accepted, and [NOT] EXISTS and [NOT] IN as conjuncts of WHERE; other queries run in
-DuckDB. Column ``c`` of table number ``n`` is named ``n.c``. Names resolve as they do on the DuckDB path.
-A merged view adds its tables and conditions to those of the query.
+It accepts inner and left joins, [NOT] EXISTS and [NOT] IN as conjuncts of WHERE, and scalar subqueries that
+aggregate or name a key; other queries run in DuckDB. Column ``c`` of table number ``n`` is named ``n.c``.
+Names resolve as they do on the DuckDB path. A merged view adds its tables and conditions to those of the
+query, and any other subquery becomes a table with a `Body`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Literal
 
-from crescando.client.expressions.expression import Call, ColumnName, Expr, InList, call
+from crescando.client.binder.template import AggregateCall
+from crescando.client.expressions.expression import Call, ColumnName, Expr, InList, Ordering, call
+from crescando.engine.statement.relations import RELATIONS_MAX, JoinKind
 from crescando.query.analytic.scope import find
+from crescando.query.merging import UnmergeableError
 from crescando.query.plans import PlanContext
-from crescando.query.select import Select, conjuncts, has_aggregate, is_analytic
+from crescando.query.select import (
+    GroupClauses,
+    Select,
+    aggregate,
+    conjuncts,
+    has_aggregate,
+    is_aggregate,
+    is_analytic,
+    view_columns,
+)
 from crescando.query.translate import TableScope, output_name
 from crescando.schema import TableSchema
 from crescando.sql.information_schema import is_system_table
 from crescando.sql.tree import Node
 
-JoinKind = Literal["inner", "left", "semi", "anti", "not in"]
-
-TABLES_MAX = 12
-"""Larger joins run in DuckDB, because planning takes time cubic in the number of tables."""
+SCALAR = "scalar"
+"""The call around the value of a scalar subquery, whose constants must not adapt to their surroundings."""
 
 _CLOCK = ("current_date", "current_timestamp")
 
@@ -34,26 +45,53 @@ class UnshareableError(Exception):  # A signal, not an error.
 
 
 @dataclass(eq=False)
+class Body:
+    """The tables and conditions of a subquery and, if it is grouped, its columns by name."""
+
+    tables: list[JoinTable]
+    conditions: list[Expr]
+    keys: dict[str, Expr] = field(default_factory=dict)
+    aggregates: dict[str, AggregateCall] = field(default_factory=dict)
+    correlated: list[str] = field(default_factory=list)
+    """The keys that stand for its equalities with the outer query."""
+
+    @property
+    def is_grouped(self) -> bool:
+        """Whether it has columns of its own. Otherwise those of its tables stay visible."""
+        return bool(self.keys or self.aggregates)
+
+
+@dataclass(eq=False)
 class JoinTable:
-    """One occurrence of a table in a query."""
+    """One occurrence of a table or subquery in a query."""
 
     number: int
-    label: str
-    schema: TableSchema
+    source: TableSchema | Body
     kind: JoinKind
     conditions: list[Expr] = field(default_factory=list)
     """The conjuncts that define a match. Those of inner joins are in `JoinQuery.conditions`."""
+    is_single: bool = False
+    """Whether a row must not have several matches, as in a scalar subquery."""
+
+    @property
+    def numbers(self) -> set[int]:
+        """The tables whose columns it provides."""
+        if isinstance(self.source, Body) and not self.source.is_grouped:
+            return _numbers(self.source.tables)
+        return {self.number}
+
+
+def _numbers(tables: Sequence[JoinTable]) -> set[int]:
+    return {number for each in tables for number in each.numbers}
 
 
 @dataclass(eq=False)
 class _FromItem:
-    """A table or a merged view."""
+    """A table or a view."""
 
     label: str
     fields: list[tuple[str, str]]
     """The name of each column, and its key in `JoinQuery._columns`."""
-    table: JoinTable
-    """The first of its tables; unless it is inner-joined, the only one."""
 
 
 @dataclass
@@ -65,54 +103,135 @@ class _Names:
 
 
 class JoinQuery(Select):
-    """A SELECT on several tables, or the query of a view that adds its tables to those of `outer`.
+    """A SELECT on several tables, or a view or subquery of `outer`; only one that `is_nested` sees its names.
 
     Unsupported forms raise `UnshareableError`, `UnmergeableError` or `StatementError`.
+
+    Attributes
+    ----------
+    conditions : list of Expr
+        The conjuncts of WHERE and of inner joins.
+    all_tables : list of JoinTable
+        Those of the whole statement, by number. A subquery follows its own tables.
+    has_output_subquery : bool
+        Whether a subquery is among the outputs.
     """
 
-    def __init__(self, context: PlanContext, node: Node, outer: JoinQuery | None = None) -> None:
-        self.tables: list[JoinTable] = [] if outer is None else outer.tables
-        self._columns: dict[str, Expr] = {}
+    def __init__(
+        self, context: PlanContext, node: Node, outer: JoinQuery | None = None, *, is_nested: bool = False
+    ) -> None:
+        self.tables: list[JoinTable] = []
         self.conditions: list[Expr] = []
-        """The conjuncts of WHERE and of inner joins."""
+        self.all_tables: list[JoinTable] = [] if outer is None else outer.all_tables
+        self.has_output_subquery = False
+        self._columns: dict[str, Expr] = outer._columns if outer else {}
+        self._outer_levels: list[_Names] = outer._levels if outer and is_nested else []
         self._levels: list[_Names] = []
-        self._n_clocks = 0
+        self._uncorrelated: list[Expr] = []
         if node.key != "select" or not node.args.get("from_"):
             raise UnshareableError
         if any(is_analytic(each) and each.key not in ("join", "select", "subquery") for each in node.walk()):
             raise UnshareableError
         super().__init__(context, node)
-        # Each use of the clock could be bound at another time.
-        if self._n_clocks > (outer is None) or (outer is None and len(self.tables) < 2):
+        if outer is None and len(self.all_tables) < 2:
             raise UnshareableError
+        if outer is not None:
+            outer.has_output_subquery |= self.has_output_subquery
+        if self.group_by and self._uncorrelated:
+            self.having = None if self.having is None else self._per_group(self.having)
+            self.items = [(name, self._per_group(term)) for name, term in self.items]
+            self.order_by = [
+                Ordering(self._per_group(x.term), x.is_descending, x.are_nulls_first) for x in self.order_by
+            ]
+
+    def _per_group(self, term: Expr) -> Expr:
+        """Make the uncorrelated subqueries available to groups, each of which has a row with their value."""
+        if any(term is each for each in self._uncorrelated):
+            return aggregate("max", term)
+        if not isinstance(term, Call) or is_aggregate(term):
+            return term
+        return Call(term.op, tuple(map(self._per_group, term.args)), term.target)
+
+    def _add(self, source: TableSchema | Body, kind: JoinKind) -> JoinTable:
+        if len(self.all_tables) == RELATIONS_MAX:
+            raise UnshareableError
+        self.all_tables.append(table := JoinTable(len(self.all_tables), source, kind))
+        self.tables.append(table)
+        return table
 
     def _table(self, node: Node, kind: JoinKind) -> _FromItem:
-        scope, number = TableScope(self.parsed, self._context.catalog, node), len(self.tables)
+        scope = TableScope(self.parsed, self._context.catalog, node)
         schema = scope.schema
-        if number == TABLES_MAX or is_system_table(schema):
+        if is_system_table(schema):
             raise UnshareableError
         if schema.view:
             terms = self._view_terms(schema, kind)
         else:
-            self.tables.append(JoinTable(number, scope.label, schema, kind))
+            number = self._add(schema, kind).number
             terms = {name: ColumnName(f"{number}.{name}") for name in scope.names}
-        self._columns.update({f"{number}.{name}": terms[name] for name in scope.names})
-        return _FromItem(scope.label, [(x, f"{number}.{x}") for x in scope.names], self.tables[number])
+        keys = [f"{len(self._columns)}.{name}" for name in scope.names]
+        self._columns.update(zip(keys, map(terms.__getitem__, scope.names), strict=True))
+        return _FromItem(scope.label, list(zip(scope.names, keys, strict=True)))
 
     def _view_terms(self, view: TableSchema, kind: JoinKind) -> dict[str, Expr]:
-        """Merge a view, and return the expression behind each of its columns."""
-        number = len(self.tables)
-        query, terms = self._merge(view, partial(JoinQuery, outer=self), self.node)
+        """Add a view, and return the expression behind each of its columns."""
+        query = self._translated(view, partial(JoinQuery, outer=self))
         if kind == "inner":
-            self.conditions += query.conditions
-        elif len(self.tables) > number + 1 or (
-            kind == "left" and any(type(x) is not ColumnName for x in terms.values())
-        ):
+            with suppress(UnmergeableError):
+                terms = self._merge(view, query, self.node)
+                self.tables += query.tables
+                self.conditions += query.conditions
+                return terms
+        if query.order_by or (kind == "inner" and not query.is_grouped):
+            raise UnshareableError
+        terms = view_columns(view, self._subquery(query, kind)[1])
+        if kind == "left" and any(type(x) is not ColumnName for x in terms.values()):
             raise UnshareableError  # An expression would not be NULL in a row without a match.
-        else:
-            self.tables[number].kind = kind
-            self.tables[number].conditions += query.conditions
         return terms
+
+    def _subquery(self, query: JoinQuery, kind: JoinKind) -> tuple[JoinTable, list[Expr]]:
+        """Add a subquery as a table; return that and the subquery's outputs.
+
+        Its conditions on the outer query define a match. If it is grouped, their inner sides become keys.
+        """
+        if query.has_limit or query.has_offset or (query.is_distinct and kind in ("inner", "left")):
+            raise UnshareableError
+        own = _numbers(query.tables)
+        outer = [each for each in query.conditions if not tables_of(each) <= own]
+        body = Body(query.tables, [each for each in query.conditions if tables_of(each) <= own])
+        table = self._add(body, kind)
+        if not query.is_grouped:
+            table.conditions += outer
+            return table, [term for _, term in query.items]
+        groups = GroupClauses(query)
+        inputs = [*groups.keys.values(), *(x.term for x in groups.aggregates.values() if x.term is not None)]
+        if not all(tables_of(each) <= own for each in inputs) or not all(
+            map(tables_of, groups.keys.values())
+        ):
+            raise UnshareableError
+        if outer and not groups.keys and kind != "left":
+            raise UnshareableError  # It has a row even for an outer row that matches none.
+        names = {name: f"{table.number}.c{n}" for n, name in enumerate([*groups.keys, *groups.aggregates])}
+        body.keys = {names[name]: term for name, term in groups.keys.items()}
+        body.aggregates = {names[name]: each for name, each in groups.aggregates.items()}
+        for n, each in enumerate(outer):
+            sides = sorted(each.children(), key=lambda side: bool(tables_of(side) & own))
+            if not (isinstance(each, Call) and each.op == "=") or tables_of(sides[0]) & own:
+                raise UnshareableError
+            if not set() < tables_of(sides[1]) <= own:
+                raise UnshareableError
+            body.keys[name := f"{table.number}.k{n}"] = sides[1]
+            body.correlated.append(name)
+            table.conditions.append(call("=", sides[0], ColumnName(name)))
+
+        def renamed(term: Expr) -> Expr:
+            return with_columns(term, lambda column: ColumnName(names[column.name]))
+
+        if groups.having is not None:
+            (self.conditions if kind == "inner" else table.conditions).extend(
+                conjuncts(renamed(groups.having))
+            )
+        return table, list(map(renamed, groups.outputs))
 
     def _sources(self, node: Node) -> tuple[str, ...]:
         first = self._table(node.args["from_"].this, "inner")
@@ -127,7 +246,7 @@ class JoinQuery(Select):
             table = self._table(join.this, "left" if side else "inner")
             if not (on or using or kind or side):
                 items.append(_Names([], []))
-            names, conditions = items[-1], table.table.conditions if side else self.conditions
+            names, conditions = items[-1], self.tables[-1].conditions if side else self.conditions
             pairs = [(self._field(each, names.fields), self._field(each, table.fields)) for each in using]
             merged = [each for pair in pairs for each in pair]
             if len(set(merged)) < len(merged):
@@ -135,9 +254,10 @@ class JoinQuery(Select):
             conditions += (self._columns[left[1]] == self._columns[right[1]] for left, right in pairs)
             names.tables.append(table)
             names.fields = merged[::2] + [x for x in names.fields + table.fields if x not in merged]
-            self._levels = [names]
+            self._levels = [*self._outer_levels, names]
             conditions += self._conjuncts(on) if on else ()
-        self._levels = [_Names([t for x in items for t in x.tables], [f for x in items for f in x.fields])]
+        own = _Names([t for x in items for t in x.tables], [f for x in items for f in x.fields])
+        self._levels = [*self._outer_levels, own]
         return ("joins",)
 
     def _field(self, identifier: Node, fields: Sequence[tuple[str, str]]) -> tuple[str, str]:
@@ -174,34 +294,51 @@ class JoinQuery(Select):
             else:
                 self.conditions += self._conjuncts(each)
 
+    def _nested(self, node: Node) -> JoinQuery:
+        query = JoinQuery(self._context, node, self, is_nested=True)
+        if query.order_by:  # Never bound, it could hide a type error.
+            raise UnshareableError
+        return query
+
     def _semi_join(self, node: Node, kind: JoinKind, tested: Sequence[Node]) -> None:
-        """Add the single table of an EXISTS or IN subquery, with its conditions for a match."""
-        self._check_args(node, "expressions", "distinct", "from_", "where")
-        if node.key != "select" or not node.args.get("from_") or not node.expressions:
-            raise UnshareableError
-        outer, item = list(map(self.expression, tested)), self._table(node.args["from_"].this, kind)
-        table = item.table
-        self._levels.append(_Names([item], item.fields))
-        inner = [term for _, term in self.outputs(node.expressions)]
-        if any(map(has_aggregate, outer + inner)):
-            raise UnshareableError
-        if outer:
-            if len(outer) != len(inner) or not all(map(tables_of, outer)):
+        """Add an EXISTS or IN subquery, with its conditions for a match."""
+        outer = list(map(self.expression, tested))
+        table, inner = self._subquery(self._nested(node), kind)
+        if not outer:
+            if any(each.children() for each in inner):  # Never bound, it could hide a type error.
                 raise UnshareableError
-            if any(tables_of(each) != {table.number} for each in inner):
-                raise UnshareableError
-            table.conditions += (call("=", *pair) for pair in zip(outer, inner, strict=True))
-        elif any(each.children() for each in inner):  # Never bound, it could hide a type error.
+            return
+        if len(outer) != len(inner) or not all(map(tables_of, outer)) or any(map(has_aggregate, outer)):
             raise UnshareableError
-        if node.args.get("where"):
-            table.conditions += self._conjuncts(node.args["where"].this)
-        self._levels.pop()
+        if not all(set() < tables_of(each) <= table.numbers for each in inner):
+            raise UnshareableError
+        table.conditions += (call("=", *pair) for pair in zip(outer, inner, strict=True))
+
+    def _scalar(self, node: Node) -> Expr:
+        """Add a scalar subquery as a left join, and return its value."""
+        self._check_args(node, "this")
+        query = self._nested(node.this)
+        if len(query.items) != 1 or query.group_by or query.having is not None:
+            raise UnshareableError
+        table, (value,) = self._subquery(query, "left")
+        table.is_single, body = True, table.source
+        assert isinstance(body, Body)
+        if not body.is_grouped and not (type(value) is ColumnName and tables_of(value) <= table.numbers):
+            raise UnshareableError
+
+        def without_match(column: ColumnName) -> Expr:
+            found = body.aggregates.get(column.name)
+            return call("coalesce", column, 0) if found and found.function.startswith("count") else column
+
+        value = Call(SCALAR, (with_columns(value, without_match),))
+        self._uncorrelated += [] if table.conditions else [value]
+        return value
 
     def expression(self, node: Node) -> Expr:
         """See `TableScope.expression`."""
-        term = self._column(node) if node.key == "column" else super().expression(node)
-        self._n_clocks += isinstance(term, Call) and term.op in _CLOCK
-        return term
+        if node.key == "subquery":
+            return self._scalar(node)
+        return self._column(node) if node.key == "column" else super().expression(node)
 
     def _input(self, node: Node) -> str | None:
         """Return the key of the column that a reference names, if it names one."""
@@ -212,10 +349,13 @@ class JoinQuery(Select):
         return next(filter(None, found), None)
 
     def _column(self, node: Node) -> Expr:
+        is_own = node.table or find(self.parsed, node.this, self._levels[-1].fields)
+        output = None if is_own else self._output(node.this)
+        if output is not None and self._outer_levels:
+            raise UnshareableError  # The name may be that of an outer column too.
         if key := self._input(node):
             return self._columns[key]
-        if len(self._levels) == 1 and (output := self._output(node.this)) is not None:
-            self._n_clocks *= 2  # The output may be one that reads the clock.
+        if output is not None:
             return output
         if node.name.lower() not in _CLOCK or node.this.quoted:
             raise UnshareableError
@@ -239,6 +379,10 @@ class JoinQuery(Select):
                 source = self._levels[-1] if star is item else self._qualified(item)
                 outputs += ((name, self._columns[key]) for name, key in source.fields)
                 continue
+            if any(each.key == "subquery" for each in item.walk()):
+                self.has_output_subquery = True
+                if item.key != "alias":
+                    raise UnshareableError  # The name would come from the subquery.
             term = self.expression(item.unalias())
             key = self._input(item) if item.key == "column" else None
             outputs.append((split_name(key)[1] if key else output_name(item), term))
@@ -246,8 +390,9 @@ class JoinQuery(Select):
 
     def primary_key(self, column: str) -> Sequence[str]:
         """See `Select.primary_key`."""
-        table = self.tables[split_name(column)[0]]
-        return [f"{table.number}.{name}" for name in table.schema.primary_key]
+        table = self.all_tables[split_name(column)[0]]
+        names = table.source.primary_key if isinstance(table.source, TableSchema) else ()
+        return [f"{table.number}.{name}" for name in names]
 
 
 def split_name(column: str) -> tuple[int, str]:
@@ -278,8 +423,3 @@ def with_columns(term: Expr, replace: Callable[[ColumnName], Expr]) -> Expr:
     if isinstance(term, Call):
         return Call(term.op, tuple(with_columns(arg, replace) for arg in term.args), term.target)
     return term
-
-
-def unnumbered(term: Expr) -> Expr:
-    """Return an expression on one table in that table's own column names."""
-    return with_columns(term, lambda column: ColumnName(split_name(column.name)[1]))

@@ -1,279 +1,199 @@
-"""A round executes the statements of one shared join that `scheduler` has collected.
+"""A round sends the joins that `scheduler` has collected as one batch, in which equal requests occur once.
 
-It reads their small tables (dimensions) and large table (fact) in one batch, in which equal reads occur once.
-
-Invariants:
-
-- A result uses only reads of one batch, between whose log positions lie only other reads of that batch.
-- Cached dimension rows only predict the keys that the fact's read needs. The batch reads them again.
-- After a gap or a wrong prediction a statement is repeated, and after `ATTEMPTS` batches it runs in DuckDB.
+No write lies between them, so storage executes them on one snapshot and in shared passes. If a storage
+process refuses them because it lacks rows, they are sent again with `copies`.
 """
 
 from __future__ import annotations
 
-import threading
-from collections import OrderedDict
-from collections.abc import Callable, Hashable, Sequence
+import time
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import Any
 
+from crescando.client.binder.sizes import are_short, checked_size
 from crescando.client.data.answer import Answer
-from crescando.client.execution.backend import Backend
+from crescando.client.execution.merge import Finish, count_answer
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
-from crescando.engine.statement.shape import encode_parameters
-from crescando.errors import ReadFailedError
-from crescando.protocol.requests import ReadOutcome, Request
-from crescando.query.joins.dimension import Dimension, Translations, fingerprint
-from crescando.query.joins.layout import DIMENSION_ROWS_MAX, DimensionLink, FactAccess, JoinLayout
-from crescando.query.joins.merge import FactGroups, FactRows
-from crescando.query.joins.plan import LayoutChooser
+from crescando.engine.statement.relations import COPY_MISSING, NOT_LOCAL, NOT_STORED
+from crescando.engine.statement.shape import Aggregate, JoinShape, Kind, Shape, encode_parameters
+from crescando.protocol.requests import Request
+from crescando.query.joins.binding import BoundJoin, JoinTemplate
+from crescando.query.joins.copies import Copies
 from crescando.query.joins.query import UnshareableError
+from crescando.query.joins.reader import Reader
 from crescando.query.plans import ParamValues
-from crescando.query.select import row_bounds
+from crescando.schema import TableSchema
+from crescando.types import FULL_RING
 
-ATTEMPTS = 5
-"""Batches after which an unfinished statement runs in DuckDB."""
+CHOICE_S = 5.0
+"""How long a session relies on the sizes of tables, and on a refusal that showed that rows are elsewhere."""
 
-FACT_ROWS_MAX = 1 << 18
-"""Rows or groups that the client joins. DuckDB is faster for more."""
+ATTEMPTS = 4
+"""Batches with copies after which a join runs in DuckDB. Each may reach other replicas."""
 
-CACHE_BYTES = 64 << 20
-"""The estimated size of the dimensions that a session keeps."""
+_COUNT = (Aggregate("count", None, "n"),)
 
 
-class DimensionCache:
-    """The latest result of each dimension read; the least recently used is evicted. It is thread-safe."""
+class Statistics:
+    """What a session has learned about the tables that it joins. A race only repeats a read."""
 
     def __init__(self) -> None:
-        self._entries: OrderedDict[Hashable, Dimension] = OrderedDict()
-        self._lock, self._n_bytes = threading.Lock(), 0
+        self.copies = Copies()
+        self._sizes: dict[int, tuple[int, float]] = {}
+        self._refusal = "", 0.0
 
-    def get(self, key: Hashable) -> Dimension | None:
-        """Return an entry, which may be out of date."""
-        return self._entries.get(key)
+    def sizes(self, reader: Reader, schemas: Iterable[TableSchema]) -> Steps[dict[int, int]]:
+        """Return the recent row counts of tables, by id."""
+        now_s = time.monotonic()
+        known = {table: entry for table, entry in self._sizes.copy().items() if now_s < entry[1]}
+        unknown = [each for each in schemas if each.id not in known]
+        shapes = [Shape(Kind.READ, each.id, each.version, aggregates=_COUNT) for each in unknown]
+        sent = yield from reader.read(
+            [Request(x, (), (FULL_RING,), schema=y) for x, y in zip(shapes, unknown, strict=True)]
+        )
+        if sent:
+            for schema, each in zip(unknown, sent, strict=True):
+                known[schema.id] = count_answer(each.result()), now_s + CHOICE_S
+            self._sizes = known
+        return {table: size for table, (size, _) in known.items()}
 
-    def put(self, key: Hashable, dimension: Dimension) -> None:
-        """Add or replace an entry, and mark it as used."""
-        with self._lock:
-            old = self._entries.pop(key, None)
-            self._entries[key] = dimension
-            self._n_bytes += dimension.n_bytes - (old.n_bytes if old else 0)
-            while self._n_bytes > CACHE_BYTES:
-                self._n_bytes -= self._entries.popitem(last=False)[1].n_bytes
+    def note_refusal(self, reason: str) -> None:
+        """Remember why a storage process has refused a join."""
+        self._refusal = reason, time.monotonic() + CHOICE_S
+
+    def remote_tables(self, bound: BoundJoin) -> set[int]:
+        """Return the tables of a join that are expected to need copies."""
+        (reason, until_s), plan = self._refusal, bound.plan
+        if time.monotonic() >= until_s:
+            return set()
+        return plan.placement.remote if reason == NOT_LOCAL else set(plan.schemas) - {plan.root.table}
 
 
 @dataclass(eq=False, slots=True)
 class JoinStatement:
     """One execution of a join."""
 
+    template: JoinTemplate
     values: ParamValues
     outcome: Answer | Exception | None = None
     """Set by its round, or by a cancellation."""
-    reads: list[_DimensionRead] = field(default_factory=list)
-    n_mispredicted: int = 0
-    overfetch: int = 2
-    """With LIMIT, the fact rows that are read per row of the result."""
 
 
 @dataclass(eq=False, slots=True)
-class _DimensionRead:
-    link: DimensionLink
-    key: Hashable
-    request: Request
-    latest: Any
-    """The `Dimension`, the error of the read, or None."""
-    position: int = -1
+class _Read:
+    bound: BoundJoin
+    parameters: tuple[Any, ...]
+    statements: list[tuple[JoinStatement, Finish[Answer]]] = field(default_factory=list)
+    sent: Pending | None = None
 
-
-class _FactRead(NamedTuple):
-    access: FactAccess
-    predicted: list[Dimension]
-    bounds: tuple[int, int | None]
-    limit: int
-    request: Request
+    @property
+    def is_wanted(self) -> bool:
+        return any(each.outcome is None for each, _ in self.statements)
 
 
 class JoinRound:
-    """Executes statements of one join together. `publish` is called with each group that has an outcome."""
+    """Executes statements together, and then calls `publish` with them."""
 
-    def __init__(
-        self,
-        backend: Backend,
-        cache: DimensionCache,
-        layouts: LayoutChooser,
-        publish: Callable[[Sequence[JoinStatement]], None],
-    ) -> None:
-        self._backend, self._cache, self._layouts, self._publish = backend, cache, layouts, publish
+    def __init__(self, reader: Reader, statistics: Statistics, publish: Callable[[JoinRound], None]) -> None:
+        self._reader, self._statistics, self._publish = reader, statistics, publish
         self.statements: list[JoinStatement] = []
-        self._sent: Sequence[Pending] = ()
+        self._reads: list[_Read] = []
+        self._is_started = False
 
-    def cancel_if_unwanted(self) -> None:
-        """Cancel the reads once no statement needs them. Cancelling only some would leave gaps in a batch."""
-        is_wanted = any(each.outcome is None for each in self.statements)
-        if not is_wanted and (waiting := tuple(each for each in self._sent if not each.done())):
-            self._backend.cancel(waiting)
-
-    def read(self, requests: Sequence[Request]) -> Steps[Sequence[Pending]]:
-        """Send reads as one batch and wait for all of them."""
-        sent = [Pending() for _ in requests]
-        if sent:
-            self._backend.submit_batch(requests, sent)
-        self._sent = sent
-        self.cancel_if_unwanted()
-        yield from reversed(sent)  # The last usually completes last, so one wait suffices.
-        return sent
+    def cancel_unwanted(self) -> None:
+        """Cancel the reads that no statement needs any longer."""
+        if self._is_started and all(each.outcome is not None for each in self.statements):
+            self._reader.cancel_all()
+        else:
+            self._reader.cancel(x.sent for x in self._reads if x.sent is not None and not x.is_wanted)
 
     def steps(self) -> Steps[None]:
         """Set and publish the outcome of every statement."""
         error: Exception = UnshareableError()
+        self._is_started = True
         try:
             yield from self._execute()
         except Exception as caught:  # noqa: BLE001  # The waiters receive it.
             error = caught
-        self._sent = ()
-        for each in self._unfinished():
-            each.outcome = error
-        self._publish(self.statements)
+        finally:
+            self._reader.close()
+            self._reads = []
+        for each in self.statements:
+            each.outcome = error if each.outcome is None else each.outcome
+        self.publish()
 
-    def _unfinished(self) -> list[JoinStatement]:
-        return [each for each in self.statements if each.outcome is None]
-
-    def _each(self, action: Callable[[JoinStatement], Any]) -> dict[JoinStatement, Any]:
-        """Apply an action to the unfinished statements; an error ends only its own statement."""
-        results = {}
-        for each in self._unfinished():
-            try:
-                results[each] = action(each)
-            except Exception as error:  # noqa: BLE001  # The waiter receives it.
-                each.outcome = error
-        return results
+    def publish(self) -> None:
+        """Pass on the statements, which must all have an outcome."""
+        self._publish(self)
 
     def _execute(self) -> Steps[None]:
-        layout = yield from self._layouts.choose(self.read, self.statements[0].values)
-        reads: dict[Hashable, _DimensionRead] = {}
-        self._each(lambda statement: self._bind_dimensions(layout, statement, reads))
-        unknown = [each for each in reads.values() if each.latest is None]
-        self._refresh(unknown, (yield from self.read([each.request for each in unknown])))
-        for _ in range(ATTEMPTS):
-            yield from self._attempt(layout)
-            if not self._unfinished():
+        schemas = {
+            table: schema for each in self.statements for table, schema in each.template.schemas.items()
+        }
+        self._bind((yield from self._statistics.sizes(self._reader, schemas.values())))
+        reads, is_repeated = self._reads, False
+        for _ in range(ATTEMPTS + 1):
+            if not (reads := [each for each in reads if each.is_wanted]):
                 return
-            self._publish([each for each in self.statements if each.outcome is not None])
+            sent = self._reader.send((yield from self._requests(reads, resends=is_repeated)))
+            for read, pending in zip(reads, sent, strict=True):
+                read.sent = pending
+            self.cancel_unwanted()
+            yield from reversed(sent)
+            refusals = {str(each.exception()) for each in sent}
+            is_repeated = COPY_MISSING in refusals
+            for reason in refusals & {NOT_LOCAL, NOT_STORED}:
+                self._statistics.note_refusal(reason)
+            for read, pending in zip(reads, sent, strict=True):
+                if str(pending.exception()) not in (NOT_LOCAL, NOT_STORED, COPY_MISSING):
+                    _finish(read, pending)
 
-    def _attempt(self, layout: JoinLayout) -> Steps[None]:
-        """Send one batch, and finish the statements whose reads are consecutive and suit their keys."""
-        facts = self._each(lambda statement: _fact_read(layout, statement))
-        reads = list(dict.fromkeys(each for statement in facts for each in statement.reads))
-        requests = [each.request for each in reads]
-        slots: dict[Hashable, int] = {}
-        slot_of: dict[JoinStatement, int] = {}
-        for statement, fact in facts.items():
-            key = _identity(fact.request)
-            slot_of[statement] = slots.setdefault(key, len(requests))
-            if slot_of[statement] == len(requests):
-                requests.append(fact.request)
-        sent = yield from self.read(requests)
-        self._refresh(reads, sent)
-        run_of = _runs([each.result().position for each in sent if each.exception() is None])
-        translations: Translations = {}
-
-        def finish(statement: JoinStatement) -> None:
-            fact, pending, dimensions = facts[statement], sent[slot_of[statement]], _dimensions(statement)
-            if isinstance(pending.exception(), ReadFailedError):
-                # The keys may exclude the row that failed, or most of too many groups.
-                layout.observe(fact.access, float("inf"))
-            outcome = pending.result()
-            if any(run_of[each.position] != run_of[outcome.position] for each in statement.reads):
-                return
-            if not layout.covers(fact.access, fact.predicted, dimensions):
-                statement.n_mispredicted += 1
-                return
-            statement.outcome = self._answer(layout, statement, fact, outcome, translations)
-
-        self._each(finish)
-
-    def _answer(
-        self,
-        layout: JoinLayout,
-        statement: JoinStatement,
-        fact: _FactRead,
-        outcome: ReadOutcome,
-        translations: Translations,
-    ) -> Answer | None:
-        """Return the result, or None if the fact must be read in another way."""
-        access, dimensions, (offset, limit) = fact.access, _dimensions(statement), fact.bounds
-        found: FactGroups | FactRows
-        if layout.groups is None:
-            found = FactRows(layout, access, statement.values, outcome, fact.limit)
-        else:
-            found = FactGroups(layout, access, statement.values, outcome)
-        layout.observe(access, found.size)
-        if found.size > FACT_ROWS_MAX:
-            if layout.access(dimensions, may_push=True, is_sorted=access.is_sorted) != access:
-                return None
-            self._layouts.decline()
-            raise UnshareableError
-        found.join(dimensions, translations)
-        if found.is_partial and (limit is None or len(found.rows) < offset + limit):
-            statement.overfetch *= 32
-            layout.observe(access, float("inf"))
-            return None
-        return Answer.of(outcome.position, layout.names, found.result(offset, limit))
-
-    def _bind_dimensions(
-        self, layout: JoinLayout, statement: JoinStatement, reads: dict[Hashable, _DimensionRead]
-    ) -> None:
-        for link in layout.links:
-            request = layout.dimension_request(link, statement.values)
-            key = link, _identity(request)
-            if key not in reads:
-                reads[key] = _DimensionRead(link, key, request, self._cache.get(key))
-            statement.reads.append(reads[key])
-
-    def _refresh(self, reads: Sequence[_DimensionRead], sent: Sequence[Pending]) -> None:
-        """Store the dimension reads' results; a dimension is indexed again only if its rows changed."""
-        for read, pending in zip(reads, sent, strict=False):
-            if (error := pending.exception()) is not None:
-                read.latest = error
+    def _bind(self, sizes: dict[int, int]) -> None:
+        reads: dict[Hashable, _Read] = {}
+        shapes: dict[BoundJoin, BoundJoin] = {}
+        by_encoding: dict[bytes, BoundJoin] = {}
+        for each in self.statements:
+            try:
+                bound, parameters, finish = each.template.bind(each.values, sizes)
+            except Exception as error:  # noqa: BLE001  # The waiter receives it.
+                each.outcome = each.outcome or error
                 continue
-            outcome, link = pending.result(), read.link
-            if sum(map(len, outcome.pages)) > DIMENSION_ROWS_MAX:
-                read.latest = UnshareableError()
-                self._layouts.forget()
-                continue
-            if read.latest is None or read.latest.fingerprint != fingerprint(outcome):
-                read.latest = Dimension(outcome, link.types, link.names, is_outer=link.table.kind == "left")
-            read.position = outcome.position
-            self._cache.put(read.key, read.latest)
+            if bound not in shapes:
+                shapes[bound] = by_encoding.setdefault(bound.plan.shape.encode(), bound)
+            # Python's equality would merge 0.0 and -0.0.
+            key = shapes[bound], encode_parameters(bound.plan.shape, parameters)
+            reads.setdefault(key, _Read(shapes[bound], parameters)).statements.append((each, finish))
+        self._reads = list(reads.values())
+
+    def _requests(self, reads: Sequence[_Read], *, resends: bool) -> Steps[list[Request]]:
+        """Return the request of each read. The first of a shape carries the copies that may be missing."""
+        requests, bytes_max = [], self._reader.backend.request_bytes_max
+        shapes: dict[BoundJoin, tuple[JoinShape, tuple[Any, ...]]] = {}
+        for each in reads:
+            plan, sent = each.bound.plan, list[Any]()
+            if each.bound not in shapes:
+                shapes[each.bound] = plan.shape, ()
+                if remote := tuple(sorted(self._statistics.remote_tables(each.bound))):
+                    yield from self._reader.pin()
+                    wanted = {plan.schemas[table]: frozenset(plan.stored[table]) for table in remote}
+                    for copy in (yield from self._statistics.copies.current(self._reader, wanted)):
+                        sent += copy.token, copy.data if resends or not copy.is_sent else None
+                        copy.is_sent = True
+                    tokens = tuple(x for token in sent[::2] for x in (token, None))
+                    shapes[each.bound] = each.bound.with_copies(remote), tokens
+            shape, tokens = shapes[each.bound]
+            parameters = *each.parameters, *(sent or tokens)
+            request = Request(shape, parameters, (FULL_RING,), schema=plan.schemas[shape.table])
+            requests.append(request if are_short(parameters) else checked_size(request, bytes_max))
+        return requests
 
 
-def _identity(request: Request) -> Hashable:
-    """Return a key that only equivalent reads share. Python's equality would merge 0.0 and -0.0."""
-    return id(request.shape), encode_parameters(request.shape, request.parameters)
-
-
-def _dimensions(statement: JoinStatement) -> list[Dimension]:
-    for each in statement.reads:
-        if isinstance(each.latest, Exception):
-            raise each.latest
-    return [each.latest for each in statement.reads]
-
-
-def _fact_read(layout: JoinLayout, statement: JoinStatement) -> _FactRead:
-    """Choose a statement's read of the fact. After two wrong predictions, it sends no keys."""
-    dimensions, (offset, limit) = _dimensions(statement), row_bounds(layout.query.bounds, statement.values)
-    wanted = FACT_ROWS_MAX + 1
-    if layout.can_limit and limit is not None:
-        wanted = min(wanted, (offset + limit + 8) * statement.overfetch)
-    # Without lists of keys, the read suits any state of the dimensions, however often they change.
-    access = layout.access(
-        dimensions, may_push=statement.n_mispredicted < 2, is_sorted=wanted <= FACT_ROWS_MAX
-    )
-    request = layout.request(access, dimensions, statement.values, wanted)
-    return _FactRead(access, dimensions, (offset, limit), wanted, request)
-
-
-def _runs(positions: Sequence[int]) -> dict[int, int]:
-    """Label log positions, so that those in one run without a gap have equal labels."""
-    return {position: position - n for n, position in enumerate(sorted(positions))}
+def _finish(read: _Read, sent: Pending) -> None:
+    for statement, finish in read.statements:
+        if statement.outcome is None:
+            try:
+                statement.outcome = finish(sent.result())
+            except Exception as error:  # noqa: BLE001  # The waiter receives it.
+                statement.outcome = error

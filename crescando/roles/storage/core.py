@@ -241,7 +241,7 @@ class Storage:
             self.staging.begin(self.config)
         for schema in self.tables:
             self.feeds.alter(schema.id, schema, -1)
-        self.arrivals.set_tables(self.tables)
+        self.arrivals.set_tables(self.tables, lambda table: self.config.stores(self.me, table))
         for schema in () if self.is_restored else self.tables:
             self.waiting.put(TableChange(None, schema), -1, 0)
 
@@ -549,7 +549,7 @@ class Storage:
                 # A client that left voluntarily will not ask for its outcomes.
                 caches.depart(client, self._now_s, may_return=client != message.sender)
         after = {table.id: table for table in self.tables}
-        self.arrivals.set_tables(self.tables)
+        self.arrivals.set_tables(self.tables, lambda table: self.config.stores(self.me, table))
         for table in sorted(before.keys() | after.keys()):
             if before.get(table) != after.get(table):
                 self.waiting.put(TableChange(before.get(table), after.get(table), at), at, 0)

@@ -10,15 +10,17 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Sequence
 from itertools import pairwise
 from typing import Any
 
 import msgspec
 
 from crescando.engine.base import Failed
+from crescando.engine.statement.relations import NOT_STORED
 from crescando.engine.statement.shape import (
     CallPayload,
+    JoinShape,
     Kind,
     Operation,
     Shape,
@@ -106,10 +108,16 @@ class DeliveryDecoder:
         self._certify = certify
         self._transaction_refusal = transaction_refusal
         self._with_rules: dict[int, TableSchema] = {}
+        self._absent: set[int] = set()
 
-    def set_tables(self, tables: Iterable[TableSchema]) -> None:
-        """Record the catalog at the position of the last configuration message."""
+    def set_tables(self, tables: Sequence[TableSchema], stores: Callable[[int], bool]) -> None:
+        """Record the catalog at the last configuration message, and which tables this process `stores`."""
         self._with_rules = {each.id: each for each in tables if each.has_rules}
+        self._absent = {each.id for each in tables if not (each.view or stores(each.id))}
+
+    def _lacks_tables(self, shape: Shape) -> bool:
+        """Return whether a join would read a table that is empty here, because other processes store it."""
+        return type(shape) is JoinShape and not self._absent.intersection(shape.tables) <= set(shape.copies)
 
     def _broken_rule(self, shape: Shape) -> tuple[str, str] | None:
         """Return the kind and message of the failure if the rules of its table forbid an ordinary write."""
@@ -190,6 +198,10 @@ class DeliveryDecoder:
                     call = None
             if self._with_rules and operation is not None and self._broken_rule(operation.shape):
                 operation = None
+            if self._absent and operation is not None and self._lacks_tables(operation.shape):
+                position = at if reads_at is None else reads_at
+                self._fail(sender, Failed(number, position, scopes[scope], "unsupported", (), NOT_STORED))
+                continue
             if operation is not None and high - low <= LARGE_BYTES:
                 plain.append(operation)
                 n_bytes += high - low
@@ -242,7 +254,11 @@ class DeliveryDecoder:
             for each in () if cut or chunk else call.then if certificate else call.steps:
                 known = shapes[each.shape]
                 # Routers see only the table of the first step.
-                if known is None or (not steps and known.shape.table != table):
+                if (
+                    known is None
+                    or type(known.shape) is JoinShape
+                    or (not steps and known.shape.table != table)
+                ):
                     return MALFORMED
                 is_check = certificate is not None and known.shape.kind is _READ_KIND
                 parameters = _parameters(known, each, _READ if is_check else _WRITE)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections import Counter
+from typing import NamedTuple
 
 import numpy as np
 
@@ -92,3 +93,10 @@ class TableSample:
             return empty(self._table.types[column_id])
         # Columns are gathered on first use, so the table may have changed size between two of them.
         return concatenate(values, lengths).take(np.arange(self.n_rows) * sum(lengths) // max(self.n_rows, 1))
+
+
+class SampledTable(NamedTuple):
+    """A table that no write changes during a scan, with its statistics."""
+
+    table: ScanTable
+    sample: TableSample

@@ -13,7 +13,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from functools import cached_property, partial
 
@@ -22,6 +22,7 @@ import numpy as np
 from crescando.engine.base import Failed, Partials, Rows
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions import string_cost
+from crescando.engine.expressions.aggregate import Accumulator
 from crescando.engine.expressions.evaluate import evaluate
 from crescando.engine.expressions.frame import Frame, RowSource, gather
 from crescando.engine.expressions.fused import Evaluator
@@ -142,6 +143,12 @@ class Collector:
         for start in range(0, len(rows), step):
             subset = slice(start, start + step)
             self._add(source, rows[subset], operations[subset], None if errors is None else errors[subset])
+
+    def add_groups(self, owners: I64, keys: list[Value], accumulators: Sequence[Accumulator]) -> None:
+        """Add all groups of the reads at once, ordered by read. Without keys, each read has one."""
+        assert self._grouping is not None
+        self._grouping.counts = None
+        self._grouping.add_aggregated(owners if keys else None, keys, accumulators)
 
     def add_block(self, block: Block, operations: I64, visible: Mask | None) -> None:
         """Add a block whose rows in `visible` (all if None) match all these aggregate or LIMIT reads."""

@@ -18,8 +18,10 @@ from crescando.engine import kernels
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, key_floats, order_keys
 from crescando.engine.expressions.aggregate import FLOAT_SCALE, Accumulator, accumulator_of
+from crescando.engine.expressions.arithmetic import magnitude
 from crescando.engine.expressions.grouping import Grouping
 from crescando.engine.expressions.values import Value, concatenate, normalise_zero
+from crescando.engine.kernels.joining import ADD, ALL_ROWS, MINIMUM, merge_at
 from crescando.engine.kernels.query_sets import NARROW_SUM_MAX, NO_MINIMUM, reduce_lanes, reduce_rows
 from crescando.engine.scan.match.bitmaps import Bitmaps
 from crescando.engine.scan.read.numbering import Numbering
@@ -42,18 +44,17 @@ Field = tuple[int, int]
 """An aggregate's index, and `_NULLS`, `_MINIMUM` or a 32-bit *limb* of its sum; ``(0, _ROWS)`` counts rows.
 """
 
+ROW_COUNT: Field = 0, _ROWS
 
-class Totals:
-    """A pre-aggregation buffer for a `Grouping`. The grouping is incomplete until `flush`."""
 
-    def __init__(self, grouping: Grouping, aggregates: Sequence[Aggregate], n_operations: int) -> None:
-        self._grouping, self._aggregates, self._n_operations = grouping, aggregates, n_operations
-        self._reset()
+class SlotTotals:
+    """The aggregates of `_n_slots` slots. Subclasses decide which slot a row belongs to."""
 
-    def _reset(self) -> None:
-        self._dictionaries: list[object] | None = None
-        self._numberings: list[Numbering] = []
-        self._groups: list[tuple[I64, list[Value]]] = []
+    def __init__(self, aggregates: Sequence[Aggregate]) -> None:
+        self._aggregates = aggregates
+        self._clear()
+
+    def _clear(self) -> None:
         self._n_slots = 0
         self._fields: dict[Field, I64] = {}
         self._distinct: dict[int, Numbering] = {}
@@ -64,6 +65,83 @@ class Totals:
         """The number of slots and distinct values that are held."""
         return self._n_slots + sum(each.size for each in self._distinct.values())
 
+    def _split(
+        self, values: Sequence[Value | None], *, splits_floats: bool
+    ) -> tuple[dict[Field, Numbers], dict[int, Value]]:
+        """Return the fields of the aggregates' arguments, and the arguments that have none."""
+        fields, others = dict[Field, Numbers](), dict[int, Value]()
+        for index, (aggregate, value) in enumerate(zip(self._aggregates, values, strict=True)):
+            found = {} if value is None else _fields(aggregate.function, value, splits_floats)
+            if found is not None:
+                fields |= {(index, kind): numbers for kind, numbers in found.items()}
+            elif value is not None:
+                others[index] = value
+        return fields, others
+
+    def _merge(self, field: Field, slots: I64, numbers: Numbers, rows: I64 = ALL_ROWS) -> None:
+        """Merge numbers into their slots; see `merge_at`."""
+        slots, numbers = np.ascontiguousarray(slots, np.int64), np.ascontiguousarray(numbers, np.int64)
+        operator = MINIMUM if field[1] == _MINIMUM else ADD
+        kernels.selected(merge_at)(self._field(field), slots, numbers, rows, operator)
+
+    def _field(self, field: Field) -> I64:
+        totals = self._fields.get(field)
+        if totals is None or len(totals) < self._n_slots:
+            grown = self._fields[field] = np.full(
+                2 * self._n_slots, NO_MINIMUM if field[1] == _MINIMUM else 0
+            )
+            if totals is not None:
+                grown[: len(totals)] = totals
+        return self._fields[field][: self._n_slots]
+
+    def _add_others(self, slots: I64, others: dict[int, Value]) -> None:
+        for index, value in others.items():
+            if self._aggregates[index].function in ("sum", "avg"):
+                self._accumulators[index].add(slots, self._n_slots, value)
+                # The accumulator has counted these rows itself.
+                self._field((index, _NULLS))[:] += np.bincount(slots, minlength=self._n_slots)
+                continue
+            _, firsts = self._distinct.setdefault(index, Numbering()).number(slots, self._n_slots, value)
+            self._accumulators[index].add_distinct(slots[firsts], value.take(firsts))
+
+    def _finished(self) -> list[Accumulator]:
+        """Move the fields into the accumulators, and return those."""
+        for index, accumulator in enumerate(self._accumulators):
+            if index not in self._distinct:
+                self._finish(index, accumulator)
+        return self._accumulators
+
+    def _finish(self, index: int, accumulator: Accumulator) -> None:
+        aggregate, counts = self._aggregates[index], self._field((0, _ROWS))
+        if (index, _NULLS) in self._fields:
+            counts = counts - self._field((index, _NULLS))
+        if aggregate.function in ("min", "max"):
+            assert aggregate.term is not None
+            kind, groups = aggregate.term.type, counts.nonzero()[0]
+            keys = self._field((index, _MINIMUM))[groups]
+            keys = ~keys if aggregate.function == "max" else keys
+            data = (key_floats(keys) if kind.is_float else keys).astype(PHYSICAL[kind])
+            accumulator.add(groups, self._n_slots, Value(kind, data))
+            return
+        accumulator.add_totals(counts, None)
+        for owner, limb in list(self._fields):
+            if owner == index and limb >= 0:
+                accumulator.add_digits(self._field((owner, limb)), limb)
+
+
+class Totals(SlotTotals):
+    """A pre-aggregation buffer for a `Grouping`. The grouping is incomplete until `flush`."""
+
+    def __init__(self, grouping: Grouping, aggregates: Sequence[Aggregate], n_operations: int) -> None:
+        super().__init__(aggregates)
+        self._grouping, self._n_operations = grouping, n_operations
+        self._reset()
+
+    def _reset(self) -> None:
+        self._dictionaries: list[object] | None = None
+        self._numberings: list[Numbering] = []
+        self._groups: list[tuple[I64, list[Value]]] = []
+
     def add(self, operations: I64, keys: Sequence[Value], values: Sequence[Value | None]) -> None:
         """Add pairs; see `Grouping.add`."""
         # With few slots, the kernel for exact float sums is faster than splitting them into fields.
@@ -72,7 +150,7 @@ class Totals:
         slots = self._slots(operations, keys, values)
         starts = None if keys else _runs(slots)
         if any(each.function != "count_distinct" for each in self._aggregates):
-            fields[0, _ROWS] = np.broadcast_to(np.int64(1), len(slots))
+            fields[0, _ROWS] = np.broadcast_to(np.int64(1), 1 if starts is None else len(slots))
         for field, numbers in fields.items():
             if starts is None:
                 self._merge(field, slots, numbers)
@@ -113,19 +191,6 @@ class Totals:
         self._add_others(slots, {index: value.take(rows) for index, value in others.items()})
         return True
 
-    def _split(
-        self, values: Sequence[Value | None], *, splits_floats: bool
-    ) -> tuple[dict[Field, Numbers], dict[int, Value]]:
-        """Return the fields of the aggregates' arguments, and the arguments that have none."""
-        fields, others = dict[Field, Numbers](), dict[int, Value]()
-        for index, (aggregate, value) in enumerate(zip(self._aggregates, values, strict=True)):
-            found = {} if value is None else _fields(aggregate.function, value, splits_floats)
-            if found is not None:
-                fields |= {(index, kind): numbers for kind, numbers in found.items()}
-            elif value is not None:
-                others[index] = value
-        return fields, others
-
     def _slots(self, operations: I64, keys: Sequence[Value], values: Sequence[Value | None]) -> I64:
         # Computed strings come with a new dictionary each time, and codes of two cannot be compared.
         dictionaries: list[object] = [each.dictionary for each in (*keys, *values) if each is not None]
@@ -147,59 +212,15 @@ class Totals:
             self._n_slots += len(firsts)
         return slots
 
-    def _merge(self, field: Field, slots: I64, numbers: Numbers) -> None:
-        _merger(field).at(self._field(field), slots, numbers.astype(np.int64, copy=False))
-
-    def _field(self, field: Field) -> I64:
-        totals = self._fields.get(field)
-        if totals is None or len(totals) < self._n_slots:
-            grown = self._fields[field] = np.full(
-                2 * self._n_slots, NO_MINIMUM if field[1] == _MINIMUM else 0
-            )
-            if totals is not None:
-                grown[: len(totals)] = totals
-        return self._fields[field][: self._n_slots]
-
-    def _add_others(self, slots: I64, others: dict[int, Value]) -> None:
-        for index, value in others.items():
-            if self._aggregates[index].function in ("sum", "avg"):
-                self._accumulators[index].add(slots, self._n_slots, value)
-                # The accumulator has counted these rows itself.
-                self._field((index, _NULLS))[:] += np.bincount(slots, minlength=self._n_slots)
-                continue
-            _, firsts = self._distinct.setdefault(index, Numbering()).number(slots, self._n_slots, value)
-            self._accumulators[index].add_distinct(slots[firsts], value.take(firsts))
-
     def flush(self) -> None:
         """Move everything into the grouping."""
         if self._n_slots:
-            for index, accumulator in enumerate(self._accumulators):
-                if index not in self._distinct:
-                    self._finish(index, accumulator)
             owners = [operations for operations, _ in self._groups]
             lengths = list(map(len, owners))
             keys = [concatenate(each, lengths) for each in zip(*(x for _, x in self._groups), strict=True)]
-            self._grouping.add_aggregated(
-                np.concatenate(owners) if owners else None, keys, self._accumulators
-            )
+            self._grouping.add_aggregated(np.concatenate(owners) if owners else None, keys, self._finished())
+            self._clear()
             self._reset()
-
-    def _finish(self, index: int, accumulator: Accumulator) -> None:
-        aggregate, counts = self._aggregates[index], self._field((0, _ROWS))
-        if (index, _NULLS) in self._fields:
-            counts = counts - self._field((index, _NULLS))
-        if aggregate.function in ("min", "max"):
-            assert aggregate.term is not None
-            kind, groups = aggregate.term.type, counts.nonzero()[0]
-            keys = self._field((index, _MINIMUM))[groups]
-            keys = ~keys if aggregate.function == "max" else keys
-            data = (key_floats(keys) if kind.is_float else keys).astype(PHYSICAL[kind])
-            accumulator.add(groups, self._n_slots, Value(kind, data))
-            return
-        accumulator.add_totals(counts, None)
-        for owner, limb in list(self._fields):
-            if owner == index and limb >= 0:
-                accumulator.add_digits(self._field((owner, limb)), limb)
 
 
 def _merger(field: Field) -> np.ufunc:
@@ -259,9 +280,7 @@ def _float_limbs(rest: NDArray[np.float64]) -> Iterator[tuple[int, I64]]:
 
 
 def _magnitude(numbers: Numbers) -> int:
-    if numbers.itemsize <= 2:
-        return 1 << 15
-    return max(int(numbers.max(initial=0)), -int(numbers.min(initial=0)))
+    return 1 << 15 if numbers.itemsize <= 2 else magnitude(numbers)
 
 
 def _reduce(found: Bitmaps, cells: I64, n_cells: int, fields: dict[Field, Numbers]) -> dict[Field, I64]:

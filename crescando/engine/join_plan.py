@@ -1,0 +1,141 @@
+"""Validate an untrusted `JoinShape`, and derive what its passes need. Engines cache the plan."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+import msgspec
+
+from crescando.engine.plan import ShapePlan, make_plan
+from crescando.engine.statement.functions import aggregate_type
+from crescando.engine.statement.relations import (
+    RELATIONS_MAX,
+    Grouped,
+    Join,
+    Placement,
+    Relation,
+    can_be_keys,
+    column_id,
+    on_table,
+    split_id,
+)
+from crescando.engine.statement.shape import Aggregate, JoinShape, Kind, Projection, Shape, Term
+from crescando.engine.validate import StaleShape, columns_of, parameters_in, terms_of, validate_shape
+from crescando.errors import StatementError, TypeMismatchError
+from crescando.schema import ColumnDef, DataType, TableSchema
+
+Types = dict[int, DataType]
+"""The columns that a term can use."""
+
+_COUNT = (Aggregate("count", None, "n"),)
+
+
+def columns_in(terms: Iterable[Term | None]) -> set[int]:
+    """Return the ids of the columns that some expressions read."""
+    return set[int]().union(*(columns_of(each) for each in terms if each is not None))
+
+
+def indexes_in(terms: Iterable[Term | None]) -> tuple[int, ...]:
+    """Return the indexes of the parameters that some expressions use."""
+    return tuple(each.index for each in parameters_in(tuple(x for x in terms if x is not None)))
+
+
+class JoinPlan:
+    """A valid join. The constructor raises `StaleShape` or `StatementError`, as `validate_shape` does.
+
+    Attributes
+    ----------
+    output : ShapePlan
+        The clauses that turn the joined rows into the result.
+    filters : dict
+        By relation, the read on a table that has its filter as the predicate.
+    visible : dict
+        By relation, the columns of its rows.
+    stored : dict
+        By table, the ids of the columns that the join reads.
+    key_parameters : tuple of int
+        Those in join keys. All queries of a pass must agree on them.
+    """
+
+    def __init__(self, shape: JoinShape, schemas: Mapping[int, TableSchema]) -> None:
+        self.shape, self.schemas = shape, {x: schemas[x] for x in shape.tables if x in schemas}
+        self.filters: dict[int, ShapePlan] = {}
+        self.visible: dict[int, Types] = {}
+        try:
+            self.root = msgspec.msgpack.decode(shape.relation, type=Relation)
+            relations = list(self.root.walk())
+        except (msgspec.MsgspecError, RecursionError) as error:
+            raise StatementError(f"the join is malformed: {error}") from None
+        numbers = {each.number for each in relations}
+        if len(numbers) < len(relations) or not numbers <= set(range(RELATIONS_MAX)):
+            raise StatementError(
+                f"a join can have at most {RELATIONS_MAX} tables and subqueries", sqlstate="54001"
+            )
+        if shape.kind is not Kind.READ or shape.where is not None or shape.table != self.root.table:
+            raise StatementError("a join must be a read of its driving table")
+        clauses = {name: getattr(shape, name) for name in Shape.__struct_fields__}
+        output = msgspec.structs.replace(Shape(**clauses), table=0, names=0)
+        self.output = make_plan(output, _schema(self._check(self.root)))
+        terms = (*terms_of(output), *(term for each in relations for term in each.terms()))
+        self.parameters = parameters_in(terms)
+        joins = [join for each in relations for join in each.joins]
+        self.key_parameters = indexes_in(term for each in joins for term in (*each.probes, *each.keys))
+        self.stored: dict[int, set[int]] = {table: set() for table in self.schemas}
+        tables = {each.number: each.table for each in relations if not isinstance(each.source, Grouped)}
+        for number, column in map(split_id, columns_in(terms)):
+            if number in tables:
+                self.stored[tables[number]].add(column)
+        self.placement = Placement(self.root, self.schemas)
+
+    def _check(self, relation: Relation) -> Types:
+        types = self._source(relation)
+        _check_terms(types, (), relation.where)
+        if relation.where is not None and not isinstance(relation.source, Grouped):
+            schema = self.schemas[relation.table]
+            read = Shape(Kind.READ, schema.id, schema.version, on_table(relation.where), aggregates=_COUNT)
+            self.filters[relation.number] = make_plan(read, schema)
+        for join in relation.joins:
+            joined = self._check_join(types, join)
+            types = types | joined if join.adds_columns else types
+        for condition in relation.conditions:
+            _check_terms(types, (), condition)
+        self.visible[relation.number] = types
+        return types
+
+    def _source(self, relation: Relation) -> Types:
+        source = relation.source
+        if isinstance(source, Grouped):
+            read = Shape(Kind.READ, 0, 0, aggregates=source.aggregates, group_by=source.keys)
+            validate_shape(read, _schema(self._check(source.relation)))
+            kinds = [key.type for key in source.keys]
+            kinds += (
+                aggregate_type(x.function, None if x.term is None else x.term.type) for x in source.aggregates
+            )
+            return {column_id(relation.number, n): kind for n, kind in enumerate(kinds)}
+        schema = self.schemas.get(source.table)
+        if schema is None or schema.version != source.version:
+            raise StaleShape(f"table {source.table} has been altered or dropped")
+        return {column_id(relation.number, each.id): each.type for each in schema.columns}
+
+    def _check_join(self, types: Types, join: Join) -> Types:
+        joined = self._check(join.relation)
+        _check_terms(types, join.probes, None)
+        _check_terms(joined, join.keys, None)
+        _check_terms(types | joined, (), join.condition)
+        pairs = zip(join.probes, join.keys, strict=False)
+        if len(join.probes) != len(join.keys) or not all(can_be_keys(a.type, b.type) for a, b in pairs):
+            raise TypeMismatchError("the keys of a join must have matching types")
+        if join.kind == "not in" and (len(join.keys) != 1 or join.condition is not None):
+            raise StatementError("NOT IN takes one key and no condition")
+        return joined
+
+
+def _schema(types: Types) -> TableSchema:
+    return TableSchema("join", tuple(ColumnDef(str(x), kind, True, x) for x, kind in types.items()), "", id=0)
+
+
+def _check_terms(types: Types, outputs: Iterable[Term], predicate: Term | None) -> None:
+    projections = tuple(Projection("", term) for term in outputs)
+    if projections or predicate is not None:
+        read = Shape(Kind.READ, 0, 0, predicate, projections, () if projections else _COUNT)
+        validate_shape(read, _schema(types))

@@ -1,0 +1,252 @@
+"""Admit the joins that an engine receives, keep the copies of tables that they bring, and run them in passes.
+
+A pass that meets a row error or the memory limit is repeated for each half of its queries, so that only the
+queries that would fail alone do.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable, Collection, Hashable, Iterator, Mapping, Sequence
+from functools import cached_property
+from typing import Any
+
+import msgspec
+import numpy as np
+
+from crescando.engine.base import Rows
+from crescando.engine.columns.sort_keys import I64
+from crescando.engine.expressions.constants import Constants, validate_column
+from crescando.engine.expressions.fused import Evaluator
+from crescando.engine.expressions.values import Value, from_column, recode
+from crescando.engine.join_plan import JoinPlan
+from crescando.engine.parallel import Workers
+from crescando.engine.scan.joins.execution import JoinPass
+from crescando.engine.scan.joins.rows import PassFailed, Queries
+from crescando.engine.scan.match.group import ShapeGroup
+from crescando.engine.scan.match.sampling import SampledTable, TableSample
+from crescando.engine.scan.read.collector import Collector
+from crescando.engine.scan.results import ResultBuilder
+from crescando.engine.statement.operations import by_shape
+from crescando.engine.statement.owned_ranges import WHOLE, coverage
+from crescando.engine.statement.relations import COPY_MISSING, NOT_LOCAL, Grouped, decode_copy
+from crescando.engine.statement.shape import Column, JoinShape, Operation
+from crescando.engine.storage.table import ScanTable
+from crescando.engine.validate import StaleShape, fits, validate_scalars
+from crescando.errors import StatementError, TypeMismatchError
+from crescando.schema import DataType, TableSchema
+from crescando.types import FULL_RING, KeyRange, ProcessId
+
+QUERIES_MAX = 64
+"""The queries of one pass: the bits of a set."""
+
+BYTES_MAX = 2 << 30
+"""The memory that one pass can hold in rows, indexes and groups, unless the process has a lower limit."""
+
+COPY_BYTES_MAX = 256 << 20
+"""The copies of tables that an engine keeps; the least recently used is evicted."""
+
+_PLANS_MAX = 1_024
+
+
+class JoinRefusedError(Exception):
+    """The engine lacks rows that a join needs. The message is one of those in `statement.relations`."""
+
+
+class TableCopy:
+    """Some columns of a whole table, which a client has read. Raises `StatementError` if they are invalid."""
+
+    def __init__(self, schema: TableSchema, columns: Mapping[int, Column]) -> None:
+        self.schema, self.columns = schema, columns
+        for column, values in columns.items():
+            definition = schema.column_by_id(column)
+            if definition is None or definition.type is not values.type:
+                raise TypeMismatchError(f"a copy of table {schema.name!r} has an unknown column")
+            validate_column(definition.name, values)
+        if len(set(map(len, columns.values()))) != 1:
+            raise StatementError(f"the columns of a copy of table {schema.name!r} have different lengths")
+
+    @cached_property
+    def sampled(self) -> SampledTable:
+        """The copy as a table, which the first scan builds."""
+        columns = tuple(each for each in self.schema.columns if each.id in self.columns)
+        schema = TableSchema(self.schema.name, columns, "")
+        table = ScanTable(schema, (FULL_RING,))
+        zeros: I64 = np.zeros(len(next(iter(self.columns.values()))), np.int64)
+        values = dict.fromkeys(table.key_ids, Value(DataType.INT64, zeros))
+        for column, each in self.columns.items():
+            value, dictionary = from_column(each), table.dictionaries.get(column)
+            values[column] = value if dictionary is None else recode(value, dictionary)
+        table.add_rows(zeros, values, zeros.view(np.uint64))
+        return SampledTable(table, TableSample(table))
+
+
+class JoinReads:
+    """The joins of an engine, and of the readers of its pins."""
+
+    def __init__(self, evaluator: Evaluator, workers: Workers) -> None:
+        self._evaluator, self._workers = evaluator, workers
+        self.bytes_max = BYTES_MAX
+        self._plans: dict[Hashable, JoinPlan] = {}
+        self._copies: OrderedDict[tuple[ProcessId, int], tuple[TableCopy, int]] = OrderedDict()
+
+    def forget_copies(self) -> None:
+        """Free the copies; their clients send them again when they are needed."""
+        self._copies.clear()
+
+    @property
+    def copy_bytes(self) -> int:
+        """The approximate memory of the copies, both as received and as tables. Any thread may read this."""
+        return 2 * sum(n_bytes for _, n_bytes in self._copies.copy().values())
+
+    def plan(self, shape: JoinShape, schemas: Mapping[int, TableSchema]) -> JoinPlan:
+        """Return the plan that equal shapes share, or raise `StaleShape` or `StatementError`."""
+        key = shape.encode(), *(each.version for each in schemas.values())
+        if (plan := self._plans.get(key)) is None:
+            if len(self._plans) >= _PLANS_MAX:
+                self._plans.clear()
+            plan = self._plans[key] = JoinPlan(shape, schemas)
+        return plan
+
+    def admit(self, plan: JoinPlan, operation: Operation, ranges: tuple[KeyRange, ...]) -> Operation:
+        """Return a valid join with a `TableCopy` for each token, or raise the reason for refusing it."""
+        shape = plan.shape
+        n_own = len(operation.parameters) - 2 * len(shape.copies)
+        if n_own < 0 or not plan.schemas.keys() >= set(shape.copies):
+            raise StatementError("the copies of a join do not match its tables")
+        own, sent = operation.parameters[:n_own], operation.parameters[n_own:]
+        validate_scalars(shape, plan.parameters, own)
+        if coverage(ranges, FULL_RING) != WHOLE and not plan.placement.remote.issubset(shape.copies):
+            raise JoinRefusedError(NOT_LOCAL)
+        triples = zip(shape.copies, sent[::2], sent[1::2], strict=True)
+        copies = [self._copy(operation.sender, plan.schemas[x], token, data) for x, token, data in triples]
+        for table, copy in zip(shape.copies, copies, strict=True):
+            if (
+                copy is None
+                or copy.schema != plan.schemas[table]
+                or not copy.columns.keys() >= plan.stored[table]
+            ):
+                raise JoinRefusedError(COPY_MISSING)
+        return msgspec.structs.replace(operation, shape=shape, parameters=(*own, *copies))
+
+    def _copy(self, sender: ProcessId, schema: TableSchema, token: Any, data: Any) -> TableCopy | None:
+        if type(token) is not int:
+            raise TypeMismatchError("the token of a copy must be an integer")
+        key = sender, token
+        if data is not None and key not in self._copies:
+            try:
+                copy = TableCopy(schema, decode_copy(data))
+            except (msgspec.MsgspecError, ValueError, TypeError, IndexError) as error:
+                raise StatementError(f"a copy of table {schema.name!r} is malformed: {error}") from None
+            for other, (old, _) in list(self._copies.items()):
+                if (other[0], old.schema.id, old.columns.keys()) == (sender, schema.id, copy.columns.keys()):
+                    del self._copies[other]
+            while self._copies and self.copy_bytes + 2 * len(data) > COPY_BYTES_MAX:
+                self._copies.popitem(last=False)
+            self._copies[key] = copy, len(data)
+        if key not in self._copies:
+            return None
+        self._copies.move_to_end(key)
+        return self._copies[key][0]
+
+    def run(
+        self,
+        plan: JoinPlan,
+        operations: Sequence[Operation],
+        tables: Mapping[int, SampledTable],
+        builder: ResultBuilder,
+        should_pause: Callable[[], bool],
+        cancelled: Callable[[], Collection[tuple[ProcessId, int]]],
+    ) -> Iterator[bool]:
+        """Execute admitted joins of one plan; see `generations.Runner`."""
+        alike: dict[Hashable, list[Operation]] = {}
+        for each in operations:
+            keys = msgspec.msgpack.encode([each.parameters[index] for index in plan.key_parameters])
+            alike.setdefault((each.scope, keys, *_copies_of(plan, each).values()), []).append(each)
+        passes = [x[at : at + QUERIES_MAX] for x in alike.values() for at in range(0, len(x), QUERIES_MAX)]
+        while passes:
+            chosen = [each for each in passes.pop(0) if (each.sender, each.number) not in cancelled()]
+            if not chosen:
+                continue
+            try:
+                yield from self._run_pass(plan, chosen, tables, builder, should_pause, cancelled)
+            except PassFailed as failure:
+                if len(chosen) > 1:
+                    passes[:0] = chosen[: len(chosen) // 2], chosen[len(chosen) // 2 :]
+                    continue
+                builder.fail_all(by_shape(chosen)[0][1], "read", str(failure))
+            if passes:
+                yield True
+
+    def _run_pass(
+        self,
+        plan: JoinPlan,
+        operations: Sequence[Operation],
+        tables: Mapping[int, SampledTable],
+        builder: ResultBuilder,
+        should_pause: Callable[[], bool],
+        cancelled: Callable[[], Collection[tuple[ProcessId, int]]],
+    ) -> Iterator[bool]:
+        ((_, members),), copies = by_shape(operations), _copies_of(plan, operations[0])
+        group = ShapeGroup(plan.output, members, Constants(members.parameters))
+        queries = Queries(members.rows(), group.constants, self._evaluator, (1 << len(members)) - 1)
+        scope = operations[0].scope
+        if not plan.placement.is_divisible:
+            scope = (FULL_RING,) if scope and scope[0][0] == 0 else ()  # One process computes everything.
+        sources = {
+            each.number: copies[each.table].sampled if each.table in copies else tables[each.table]
+            for each in plan.root.walk()
+            if not isinstance(each.source, Grouped)
+        }
+        if plan.placement.is_divisible:
+            sources[plan.root.driving.number] = tables[plan.root.table]
+        elif not scope:
+            builder.add_reads(Collector(group, (), self._evaluator), self._workers)
+            return
+        n_cancelled = len(cancelled())
+
+        def must_look() -> bool:
+            return should_pause() or len(cancelled()) != n_cancelled
+
+        execution = JoinPass(plan, sources, scope, self._workers, must_look, self.bytes_max)
+        steps = execution.run(group, queries)
+        while True:
+            try:
+                next(steps)
+            except StopIteration as end:
+                end.value.cancel(cancelled())
+                builder.add_reads(end.value, self._workers)
+                return
+            yield False
+            if len(names := cancelled()) != n_cancelled:
+                n_cancelled = len(names)
+                wanted = [n for n, each in enumerate(operations) if (each.sender, each.number) not in names]
+                if not wanted:
+                    return
+                execution.wanted = queries.only(wanted).mask
+
+
+def _copies_of(plan: JoinPlan, operation: Operation) -> dict[int, TableCopy]:
+    copies = plan.shape.copies
+    return dict(zip(copies, operation.parameters[len(operation.parameters) - len(copies) :], strict=True))
+
+
+def read_stamp(read: Operation, schemas: Mapping[int, TableSchema], stamps: dict[int, list[int]]) -> Rows:
+    """Return the result of a `JoinShape` without a relation."""
+    shape = read.shape
+    if shape.table not in schemas or schemas[shape.table].version != shape.schema_version:
+        raise StaleShape(f"table {shape.table} has been altered or dropped")
+    if len(read.parameters) != 1 or not fits(DataType.INT64, read.parameters[0]):
+        raise TypeMismatchError("a stamp must be an int64")
+    stamp = stamps.setdefault(shape.table, [])
+    stamp[:] = stamp or read.parameters
+    number, position, scope = np.array([[read.number], [read.position], [0]], np.int64)
+    column = Column(DataType.INT64, np.array(stamp, np.int64))
+    return Rows(number, position, scope, (read.scope,), np.arange(2), ("stamp",), (column,))
+
+
+def refusal_kind(error: Exception) -> str:
+    """Return the `Failed.kind` for an error of `JoinReads.plan` or `JoinReads.admit`."""
+    if isinstance(error, JoinRefusedError):
+        return "unsupported"
+    return "schema" if isinstance(error, StaleShape) else "invalid"

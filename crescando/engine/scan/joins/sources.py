@@ -1,0 +1,151 @@
+"""Where the rows of a relation come from: a filtered table, or rows that an earlier scan has left in memory.
+
+A table's filter is matched like any shared read, once for each distinct combination of its parameters.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import cached_property
+
+import numpy as np
+
+from crescando.engine import kernels
+from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.engine.expressions.constants import Constants
+from crescando.engine.expressions.evaluate import satisfied
+from crescando.engine.expressions.frame import Frame
+from crescando.engine.expressions.values import both_valid
+from crescando.engine.kernels.query_sets import list_rows, transpose
+from crescando.engine.plan import ShapePlan
+from crescando.engine.scan.joins.rows import HeldRows, JoinedRows, Queries, StoredPart, check_errors, unite
+from crescando.engine.scan.match.batch import BatchMatcher
+from crescando.engine.scan.match.bitmaps import Bitmaps
+from crescando.engine.scan.match.group import ShapeGroup
+from crescando.engine.scan.match.matcher import Matched
+from crescando.engine.scan.match.sampling import SampledTable
+from crescando.engine.statement.operations import OperationArrays
+from crescando.engine.statement.owned_ranges import NONE, PART, coverage
+from crescando.engine.storage.segment import Block
+from crescando.types import Scope
+
+_SAMPLED_VARIANTS = 8
+
+
+class HeldSource:
+    """Rows in memory."""
+
+    share = 1.0
+
+    def __init__(self, held: HeldRows) -> None:
+        self._held, self.n_rows = held, held.n_rows
+
+    def parts(self, n_parts: int, block_rows: int) -> list[Iterator[JoinedRows]]:
+        """Divide the rows among scan tasks, in blocks."""
+
+        def blocks(first: int, end: int) -> Iterator[JoinedRows]:
+            for start in range(first, end, block_rows):
+                yield self._held.slice(start, min(start + block_rows, end)).rows()
+
+        return [blocks(self.n_rows * n // n_parts, self.n_rows * (n + 1) // n_parts) for n in range(n_parts)]
+
+
+class TableSource:
+    """The rows of relation `number` that pass its filter, which is the predicate of `plan`."""
+
+    def __init__(
+        self, number: int, source: SampledTable, plan: ShapePlan | None, queries: Queries, scope: Scope | None
+    ) -> None:
+        self._number, self._plan, self._queries, self._scope = number, plan, queries, scope
+        self._table, self._sample = source
+        self.n_rows = self._table.n_stored
+        self._matcher: BatchMatcher | None = None
+        if plan is None or not self.n_rows:
+            return
+        variants = queries.variants([each.index for each in plan.parameters])
+        self._sets = np.array(list(variants.values()), np.uint64)
+        bits = self._sets[:, None] >> np.arange(queries.numbers[-1] + 1, dtype=np.uint64) & np.uint64(1)
+        self._variant_of = np.where(bits.any(axis=0), bits.argmax(axis=0), len(variants))
+        """By query; one that is not among `queries` has an extra variant without rows."""
+        parameters, every = [queries.parameters[n] for n in variants], np.arange(len(variants))
+        self._constants = Constants([parameters])
+        members = OperationArrays(every, every, every, every, every, every, [], [], [parameters])
+        group = ShapeGroup(plan, members, self._constants)
+        self._matcher = BatchMatcher(self._table, [group], len(every), queries.evaluator, self._sample)
+
+    @cached_property
+    def share(self) -> float:
+        """The estimated share of the rows that some query accepts."""
+        if self._plan is None or self._matcher is None:
+            return 1.0
+        if self._plan.fixes_key:
+            return len(self._sets) / self.n_rows
+        n, size = min(len(self._sets), _SAMPLED_VARIANTS), self._sample.n_rows
+        rows, variants = np.tile(np.arange(size), n), np.arange(n).repeat(size)
+        frame = Frame(self._sample, self._constants, rows, variants if n > 1 else 0, self._queries.evaluator)
+        accepted = satisfied(self._plan.conjuncts, frame)[0].reshape(n, size).any(axis=0)
+        return min((np.count_nonzero(accepted) + 0.5) / size * len(self._sets) / n, 1.0)
+
+    def parts(self, n_parts: int, block_rows: int) -> list[Iterator[JoinedRows]]:
+        """Divide the rows among scan tasks, in blocks."""
+        if self._matcher is not None:
+            block_rows = min(block_rows, self._matcher.block_rows(with_unfiltered=False))
+            if n_parts > 1:
+                self._matcher.build_indexes()
+        return [self._scan(blocks) for blocks in self._table.parts(n_parts, block_rows)]
+
+    def _scan(self, blocks: list[Block]) -> Iterator[JoinedRows]:
+        for block in blocks:
+            live = block.live()
+            if self._scope is not None:
+                covered = coverage(self._scope, self._table.ranges[block.segment.range_index])
+                if covered == NONE:
+                    continue
+                live = both_valid(live, _in_scope(block, self._scope)) if covered == PART else live
+            part = StoredPart(block, self._number)
+            if self._matcher is None:
+                yield self._uniform(part, None if live is None else live.nonzero()[0])
+            else:
+                yield self._filtered(part, list(self._matches(self._matcher, block, live)))
+
+    def _uniform(self, part: StoredPart, rows: I64 | None) -> JoinedRows:
+        return JoinedRows(part.block.n_rows if rows is None else len(rows), self._queries.sets, part, rows)
+
+    def _matches(self, matcher: BatchMatcher, block: Block, live: Mask | None) -> Iterator[Bitmaps | Matched]:
+        as_bitmaps = matcher.uses_bitmaps
+        if as_bitmaps is not None:
+            yield from matcher.select(block, as_bitmaps, live)
+        if as_bitmaps is None or not as_bitmaps.all():
+            yield from matcher.scan(block, None if as_bitmaps is None else ~as_bitmaps, live)
+
+    def _filtered(self, part: StoredPart, found: list[Bitmaps | Matched]) -> JoinedRows:
+        bitmaps = [each for each in found if isinstance(each, Bitmaps)]
+        pairs = [each for each in found if isinstance(each, Matched)]
+        for each in pairs:
+            check_errors(each.errors)
+        if len(self._sets) == 1:
+            listed = [kernels.selected(list_rows)(each.words, each.counts) for each in bitmaps]
+            listed += (each.rows for each in pairs)
+            rows = listed[0] if len(listed) == 1 else np.concatenate([np.zeros(0, np.int64), *listed])
+            return self._uniform(part, np.ascontiguousarray(rows, np.int64))
+        n_rows = part.block.n_rows
+        if bitmaps:
+            words = np.zeros((len(self._sets) + 1, -(-n_rows // 64)), np.uint64)
+            for chunk in bitmaps:
+                words[chunk.operations] = chunk.words
+            sets = kernels.selected(transpose)(words[self._variant_of])[:n_rows]
+        else:
+            sets = np.zeros(n_rows, np.uint64)
+        for each in pairs:
+            unite(sets, np.ascontiguousarray(each.rows, np.int64), self._sets[each.operations])
+        whole = JoinedRows(n_rows, sets, part, None)
+        n_kept = int(np.count_nonzero(sets))
+        whole.has_gaps = n_kept < n_rows
+        return whole if 2 * n_kept > n_rows else whole.without_gaps()
+
+
+def _in_scope(block: Block, scope: Scope) -> Mask:
+    at, inside = block.positions(), np.zeros(block.n_rows, np.bool_)
+    for low, high in scope:
+        inside |= (at >= np.uint64(low)) & (at <= np.uint64(high))
+    return inside

@@ -1,0 +1,206 @@
+"""The tree of a join, as a `JoinShape` carries it, and which of its tables a storage process must have whole.
+
+A *relation* is a table or a grouped subquery, filtered and then joined to further relations. The terms of a
+join name each column by `column_id`, which includes the number of its relation.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Literal
+
+import msgspec
+import numpy as np
+
+from crescando.engine.statement.partition import carries_positions
+from crescando.engine.statement.shape import (
+    Aggregate,
+    Apply,
+    Column,
+    ColumnRef,
+    Kind,
+    Shape,
+    Term,
+    decode_parameters,
+    encode_parameters,
+)
+from crescando.schema import DataType, TableSchema
+
+RELATIONS_MAX = 32
+"""Tables and subqueries in one join."""
+
+NO_JOINS = "this storage process cannot execute the join"
+NOT_LOCAL = "the join needs rows of other storage processes"
+NOT_STORED = "the join needs tables of other storage processes"
+COPY_MISSING = "the join needs a copy of a table that this storage process does not have"
+"""The messages of refusals, by which the client chooses its next attempt."""
+
+JoinKind = Literal["inner", "left", "semi", "anti", "not in"]
+
+_WITH_COLUMNS = Shape(Kind.INSERT, 0, 0)
+
+
+class Stored(msgspec.Struct, frozen=True, array_like=True, tag="t"):
+    """A table, at exactly this schema version."""
+
+    table: int
+    version: int
+
+
+class Grouped(msgspec.Struct, frozen=True, array_like=True, tag="g"):
+    """The groups of a relation. Its columns are numbered from 0: the keys, then the aggregates."""
+
+    relation: Relation
+    keys: tuple[Term, ...]
+    aggregates: tuple[Aggregate, ...]
+
+
+class Join(msgspec.Struct, frozen=True, array_like=True):
+    """A row matches a row of `relation` if its `probes` equal that row's `keys`, and `condition` is true."""
+
+    kind: JoinKind
+    relation: Relation
+    probes: tuple[Term, ...]
+    keys: tuple[Term, ...]
+    condition: Term | None
+
+    @property
+    def adds_columns(self) -> bool:
+        """Whether later terms can use the columns of `relation`."""
+        return self.kind in ("inner", "left")
+
+
+class Relation(msgspec.Struct, frozen=True, array_like=True):
+    """The rows of `source` that satisfy `where`, after `joins`, that satisfy `conditions`."""
+
+    number: int
+    source: Stored | Grouped
+    where: Term | None
+    joins: tuple[Join, ...]
+    conditions: tuple[Term, ...]
+
+    def walk(self) -> Iterator[Relation]:
+        """Yield this relation and all below it."""
+        yield self
+        if isinstance(self.source, Grouped):
+            yield from self.source.relation.walk()
+        for join in self.joins:
+            yield from join.relation.walk()
+
+    @property
+    def driving(self) -> Relation:
+        """The relation of the table whose scan produces these rows."""
+        return self.source.relation.driving if isinstance(self.source, Grouped) else self
+
+    @property
+    def table(self) -> int:
+        """The id of that table."""
+        return self.source.relation.table if isinstance(self.source, Grouped) else self.source.table
+
+    def terms(self) -> list[Term]:
+        """Return its own expressions, without those of the relations below it."""
+        found = [self.where, *self.conditions]
+        if isinstance(self.source, Grouped):
+            found += (*self.source.keys, *(each.term for each in self.source.aggregates))
+        for join in self.joins:
+            found += (*join.probes, *join.keys, join.condition)
+        return [each for each in found if each is not None]
+
+    def encode(self) -> bytes:
+        """Return the value of `JoinShape.relation`."""
+        return msgspec.msgpack.encode(self)
+
+
+def column_id(number: int, column: int) -> int:
+    """Return the id, within a join, of a column of relation `number`."""
+    return number + 1 << 32 | column
+
+
+def split_id(column: int) -> tuple[int, int]:
+    """Return the arguments of `column_id`."""
+    return (column >> 32) - 1, column & 0xFFFF_FFFF
+
+
+def on_table(term: Term) -> Term:
+    """Return an expression on one table in that table's own column ids."""
+    if isinstance(term, ColumnRef):
+        return ColumnRef(split_id(term.column)[1], term.type)
+    return Apply(term.op, tuple(map(on_table, term.args)), term.type) if isinstance(term, Apply) else term
+
+
+def can_be_keys(probe: DataType, key: DataType) -> bool:
+    """Return whether an equality between two types can be a lookup."""
+    if probe.is_exact or probe.is_timestamp:
+        return key.is_exact if probe.is_exact else key.is_timestamp
+    return probe is key and not probe.is_float
+
+
+class Placement:
+    """Where the rows of a join are, if each storage process has a part of every table.
+
+    Attributes
+    ----------
+    is_divisible : bool
+        Whether each part of the driving table yields its own part of the result.
+    remote : set of int
+        The tables that a process needs whole. The others are partitioned by their join keys.
+    """
+
+    def __init__(self, relation: Relation, schemas: Mapping[int, TableSchema]) -> None:
+        self._schemas = schemas
+        self.remote: set[int] = set()
+        self.is_divisible = self._is_divisible(relation)
+        self._visit(relation, self.is_divisible)
+
+    def _is_divisible(self, relation: Relation) -> bool:
+        return isinstance(relation.source, Stored) or bool(self._aligned(relation))
+
+    def _aligned(self, relation: Relation) -> set[int]:
+        """Return the columns that equal the partition key of the driving table."""
+        source = relation.source
+        if isinstance(source, Stored):
+            schema = self._schemas[source.table]
+            keys = [] if carries_positions(schema) else [schema.column(schema.partition_key).id]
+        else:
+            inner = self._aligned(source.relation)
+            keys = [n for n, key in enumerate(source.keys) if type(key) is ColumnRef and key.column in inner]
+        found = {column_id(relation.number, each) for each in keys}
+        for join in relation.joins:
+            if join.kind == "inner" and self._is_in_place(relation, found, join):
+                found |= self._aligned(join.relation)
+        return found
+
+    def _is_in_place(self, relation: Relation, aligned: set[int], join: Join) -> bool:
+        ours, theirs = (self._schemas[each.table].partition for each in (relation, join.relation))
+        if join.kind == "not in" or ours != theirs:
+            return False
+        return any(
+            type(probe) is ColumnRef
+            and type(key) is ColumnRef
+            and probe.column in aligned
+            and (probe.type is key.type or (probe.type.is_integer and key.type.is_integer))
+            and key.column in self._aligned(join.relation)
+            for probe, key in zip(join.probes, join.keys, strict=True)
+        )
+
+    def _visit(self, relation: Relation, is_local: bool) -> None:
+        if isinstance(relation.source, Grouped):
+            self._visit(relation.source.relation, is_local)
+        elif not is_local:
+            self.remote.add(relation.source.table)
+        aligned = self._aligned(relation) if is_local else set()
+        for join in relation.joins:
+            self._visit(join.relation, self._is_in_place(relation, aligned, join))
+
+
+def encode_copy(column_ids: Sequence[int], columns: Sequence[Column]) -> bytes:
+    """Encode some columns of a whole table, for the storage processes that lack its rows."""
+    return encode_parameters(
+        _WITH_COLUMNS, (Column(DataType.INT64, np.array(column_ids, np.int64)), *columns)
+    )
+
+
+def decode_copy(data: bytes) -> dict[int, Column]:
+    """Decode the output of `encode_copy`, without validating the columns."""
+    ids, *columns = decode_parameters(_WITH_COLUMNS, data)
+    return dict(zip(ids.values.tolist(), columns, strict=True))
