@@ -1,11 +1,11 @@
 """Background compilation of the scan kernels.
 
 Scans use the NumPy kernels until the compiled ones are ready, so no query waits for the compiler. One
-low-priority subprocess compiles them into a cache directory, and each process loads them from there in a
-thread. Without numba or a writable cache, the NumPy kernels stay in use and the reason is logged. Both sets
-of kernels return the same results.
+low-priority subprocess compiles them into a cache directory, the most used first, and each process loads
+every module from there in a thread as soon as it is ready. Without numba or a writable cache, the NumPy
+kernels stay in use and the reason is logged. Both sets of kernels return the same results.
 
-Reading order: this file, cache, locator.
+Reading order: this file, cache, assistant, locator.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from filelock import Timeout
 from crescando.engine import kernels
 from crescando.runtime.children import python_command
 from crescando.warming import cache
+from crescando.warming.assistant import Assistant
 from crescando.warming.cache import folder
 
 __all__ = ["VARIABLE", "compiling", "folder", "load", "main", "warm_kernels"]
@@ -73,8 +74,22 @@ def compiling() -> list[str] | None:
     return None if cache.is_ready(directory) else _command(directory)
 
 
-def load(directory: Path) -> None:
-    """Load and activate the compiled kernels, compiling them into `directory` if necessary."""
+def load(directory: Path, *, publishes: bool = False) -> None:
+    """Load and activate the compiled kernels, compiling them into `directory` if necessary.
+
+    The compiler `publishes` each module, so that other processes can load it before the rest is ready.
+    """
+    with Assistant(directory, is_wanted=publishes) as assistant:
+        for n_done, name in enumerate(cache.compiled_modules(), 1):
+            assistant.deliver(name)
+            load_module(directory, name)
+            if publishes:
+                cache.mark_ready(directory, n_done)
+    kernels.use("numba")
+
+
+def load_module(directory: Path, name: str) -> None:
+    """Import one module of compiled kernels and switch it in, compiling it into `directory` if necessary."""
     import numba
 
     from crescando.warming import locator
@@ -82,9 +97,16 @@ def load(directory: Path) -> None:
     if getattr(numba.config, "DISABLE_JIT", False):
         raise OSError("numba's compiler is disabled by DISABLE_JIT")
     locator.install(directory)
-    for name in cache.compiled_modules():
-        importlib.import_module(f"{kernels.__name__}.{name}")
-    kernels.use("numba")
+    kernels.switch_in(importlib.import_module(f"{kernels.__name__}.{name}").__name__)
+
+
+def _load_ready(directory: Path) -> None:
+    """Switch in the modules that the compiler has finished so far."""
+    for name in cache.ready_modules(directory):
+        if f"{kernels.__name__}.{name}" not in sys.modules:
+            _not_loading.clear()
+            load_module(directory, name)
+            _not_loading.set()
 
 
 def main(directory: Path, *, waits: bool = True) -> None:
@@ -106,12 +128,12 @@ def main(directory: Path, *, waits: bool = True) -> None:
 def _compile(directory: Path) -> None:
     cache.discard_damaged(directory)
     try:
-        load(directory)
+        load(directory, publishes=True)
     except ImportError:
         raise
     except Exception:  # noqa: BLE001  # A damaged file without a checksum fails in any way that pickle can.
         cache.clear(directory)
-        load(directory)
+        load(directory, publishes=True)
     cache.mark_ready(directory)
 
 
@@ -143,6 +165,7 @@ def _warm(compiles: bool) -> None:
                 _run_compiler(directory)
             else:
                 time.sleep(_POLL_S)
+                _load_ready(directory)
         _not_loading.clear()
         load(directory)
     except Exception as error:  # noqa: BLE001  # The store works without the compiled kernels.
@@ -164,7 +187,10 @@ def _run_compiler(directory: Path) -> None:
     # The output goes to a file, because the compiler outlives a short script and would lose a pipe.
     log = directory / "compiler.log"
     with log.open("wb") as output:
-        code = subprocess.call(_command(directory), stdin=subprocess.DEVNULL, stdout=output, stderr=output)
+        child = subprocess.Popen(_command(directory), stdin=subprocess.DEVNULL, stdout=output, stderr=output)
+    while (code := child.poll()) is None:
+        time.sleep(_POLL_S)
+        _load_ready(directory)
     if code:
         last = log.read_text(errors="replace").strip().splitlines()[-1:] or [f"exit code {code}"]
         raise OSError(f"compilation failed: {last[0]}")

@@ -1,8 +1,8 @@
 """The directory that holds the compiled kernels.
 
-The file ``ready`` lists what was compiled and a checksum of every file. A process loads the kernels only if
-all checksums match, because numba would otherwise compile the missing ones in the calling process. Until then
-it uses the NumPy kernels.
+The file ``ready`` lists the modules that have been compiled, and a checksum of every file. A process loads
+a module only if it is listed and all checksums match, because numba would otherwise compile it in the calling
+process. Until then it uses that module's NumPy kernels.
 """
 
 from __future__ import annotations
@@ -23,6 +23,20 @@ from filelock import BaseFileLock, FileLock
 from crescando.engine import kernels
 
 SOURCES = Path(kernels.__file__).resolve().parent
+
+FIRST = (
+    "comparing",
+    "query_sets",
+    "reducing",
+    "grouping",
+    "joining",
+    "packing",
+    "sequential_codes",
+    "posting",
+    "strings",
+    "string_offsets",
+)
+"""The modules in the order of their use by scans, in which they are compiled. The others follow."""
 
 _READY = "ready"
 _IMPORTED = re.compile(rb"^from crescando\.engine\.kernels\.(\w+) import", re.MULTILINE)
@@ -51,8 +65,9 @@ def source_digest(*modules: str) -> str:
 
 
 def compiled_modules() -> list[str]:
-    """Return the names of the modules that hold compiled kernels."""
-    return sorted(path.stem for path in SOURCES.glob("*_compiled.py"))
+    """Return the names of the modules that hold compiled kernels, the most used first."""
+    names = sorted(path.stem for path in SOURCES.glob("*_compiled.py"))
+    return sorted(names, key=lambda name: (*FIRST, own := name.removesuffix("_compiled")).index(own))
 
 
 def compiler_lock(directory: Path) -> BaseFileLock:
@@ -62,13 +77,19 @@ def compiler_lock(directory: Path) -> BaseFileLock:
 
 def is_ready(directory: Path) -> bool:
     """Return whether `directory` holds every kernel of this installation, undamaged."""
-    key, checksums = _read_manifest(directory)
-    return key == _key() and all(_checksum(directory / name) == each for name, each in checksums.items())
+    return ready_modules(directory) == compiled_modules()
+
+
+def ready_modules(directory: Path) -> list[str]:
+    """Return the first of `compiled_modules`, as far as `directory` holds them undamaged."""
+    key, n_modules, checksums = _read_manifest(directory)
+    is_sound = key == _key() and all(_checksum(directory / name) == x for name, x in checksums.items())
+    return compiled_modules()[:n_modules] if is_sound else []
 
 
 def discard_damaged(directory: Path) -> None:
     """Remove the files that numba would fail to read, and the ``ready`` file."""
-    _, checksums = _read_manifest(directory)
+    *_, checksums = _read_manifest(directory)
     for name, checksum in checksums.items():
         if _checksum(directory / name) != checksum:
             (directory / name).unlink(missing_ok=True)
@@ -81,9 +102,10 @@ def clear(directory: Path) -> None:
         path.unlink(missing_ok=True)
 
 
-def mark_ready(directory: Path) -> None:
-    """Record that `directory` is complete."""
-    manifest = {"key": _key(), "files": {path.name: _checksum(path) for path in _files(directory)}}
+def mark_ready(directory: Path, n_modules: int | None = None) -> None:
+    """Record that `directory` holds the first `n_modules` of `compiled_modules`, by default all."""
+    checksums = {path.name: _checksum(path) for path in _files(directory)}
+    manifest = {"key": _key(), "modules": n_modules, "files": checksums}
     draft = directory / f"{_READY}.tmp"
     draft.write_text(json.dumps(manifest))
     draft.replace(directory / _READY)
@@ -105,12 +127,13 @@ def _files(directory: Path) -> list[Path]:
     return list(directory.glob("*.nb[ic]"))
 
 
-def _read_manifest(directory: Path) -> tuple[str, dict[str, int]]:
+def _read_manifest(directory: Path) -> tuple[str, int | None, dict[str, int]]:
     try:
         manifest = json.loads((directory / _READY).read_bytes())
-        return manifest["key"], {Path(name).name: each for name, each in manifest["files"].items()}
+        checksums = {Path(name).name: each for name, each in manifest["files"].items()}
+        return manifest["key"], None if (n := manifest.get("modules")) is None else int(n), checksums
     except (OSError, ValueError, LookupError, TypeError, AttributeError):
-        return "", {}
+        return "", 0, {}
 
 
 def _checksum(path: Path) -> int | None:

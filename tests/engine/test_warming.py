@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from crescando import warming
-from crescando.engine.kernels import probing
-from crescando.warming import cache
+from crescando.engine.kernels import comparing, probing
+from crescando.warming import assistant, cache
 from tests.engine.compiled import compiled_module
 
 _PROGRAM = """
@@ -64,7 +64,7 @@ def test_a_broken_numba_means_numpy_and_one_line(tmp_path: Path) -> None:
 def test_only_one_of_several_processes_compiles(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     compiling: list[Path] = []
 
-    def load(place: Path) -> None:
+    def load(place: Path, *, publishes: bool) -> None:
         compiling.append(place)
         time.sleep(0.05)
 
@@ -199,3 +199,37 @@ os.wait()
     environment = os.environ | {"CRESCANDO_KERNELS": ""}
     command = [sys.executable, "-c", program]
     assert subprocess.check_output(command, env=environment, timeout=120) == b"numba\n"
+
+
+def test_each_module_is_switched_in_when_it_is_ready(tmp_path):
+    compiled_module(comparing)
+    for path in warming.folder().glob("comparing_compiled.*"):
+        shutil.copy(path, tmp_path)
+    cache.mark_ready(tmp_path, 1)
+    program = """
+import time
+from crescando import warming
+from crescando.engine import kernels
+from crescando.engine.kernels import comparing, grouping
+warming.warm_kernels(compiles=False)
+while kernels.selected(comparing.select) is comparing.select:
+    time.sleep(0.05)
+print(kernels.active(), kernels.selected(grouping.group_order) is grouping.group_order)
+"""
+    environment = os.environ | {"CRESCANDO_KERNEL_CACHE": str(tmp_path), "CRESCANDO_KERNELS": ""}
+
+    assert (
+        subprocess.check_output([sys.executable, "-c", program], env=environment, timeout=120)
+        == b"numpy True\n"
+    )
+    assert cache.compiled_modules()[-3:] == list(assistant.MODULES)
+
+
+def test_the_assistant_delivers_its_modules(tmp_path, monkeypatch):
+    pytest.importorskip("numba")
+    monkeypatch.setattr(assistant, "MODULES", ("posting_compiled",))
+    monkeypatch.setattr(os, "cpu_count", lambda: 2)
+    with assistant.Assistant(tmp_path, is_wanted=True) as second:
+        second.deliver("posting_compiled")
+
+    assert {path.name.partition(".")[0] for path in tmp_path.iterdir()} == {"posting_compiled"}

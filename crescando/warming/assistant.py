@@ -1,0 +1,36 @@
+"""A second compiler process, which takes the last modules while the first works through the others."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from crescando.runtime.children import python_command
+
+MODULES = "probing_compiled", "searching_compiled", "string_codes_compiled"
+"""The last modules, which take about as long as all others together."""
+
+
+class Assistant(ExitStack):
+    """Compiles the `MODULES` that `directory` lacks, if it `is_wanted` and there is a second core."""
+
+    def __init__(self, directory: Path, *, is_wanted: bool) -> None:
+        super().__init__()
+        self._directory = directory
+        self._child: subprocess.Popen[bytes] | None = None
+        missing = [name for name in MODULES if not any(directory.glob(f"{name}.*"))]
+        if is_wanted and missing and (os.cpu_count() or 1) > 1:
+            with suppress(OSError):
+                self._own = Path(self.enter_context(TemporaryDirectory(dir=directory)))
+                command = python_command("crescando.warming", str(self._own), "--only", *missing)
+                self._child = self.enter_context(subprocess.Popen(command, stdin=subprocess.DEVNULL))
+                self.callback(self._child.kill)
+
+    def deliver(self, name: str) -> None:
+        """Wait for a module if it is one of `MODULES`, and move its files. After a failure it has none."""
+        if name in MODULES and self._child is not None and self._child.wait() == 0:
+            for path in self._own.glob(f"{name}.*"):
+                path.replace(self._directory / path.name)
