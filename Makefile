@@ -159,6 +159,10 @@ bench-shared: kernels ## Unplanned statements of many kinds, embedded and served
 	$(INSTALL) -e '.[bench-engine]' -e plugins/postgres
 	$(BIN)/python -m benchmarks.shared $(BENCH)
 
+bench-joins: kernels ## The star schema and TPC-H queries against DuckDB
+	$(INSTALL) -e '.[bench-engine]'
+	$(BIN)/python -m benchmarks.joins $(BENCH)
+
 bench-sql: kernels ## SQL against the table API, and CSV loading against DuckDB
 	$(BIN)/python -m benchmarks.sql $(BENCH)
 

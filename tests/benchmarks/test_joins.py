@@ -1,0 +1,27 @@
+"""The join benchmark runs every query in the store, with DuckDB's answers."""
+
+from decimal import Decimal
+
+import pytest
+
+from benchmarks.joins import __main__ as benchmark
+from tests.sql.joins import duckdb_runs
+
+
+def test_every_query_is_native_and_agrees_with_duckdb(tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(benchmark, "CLIENTS", 4)
+    monkeypatch.setattr(benchmark, "wait_for_kernels", lambda: None)
+    options = ["--scale", "0.01", "--seconds", "0.001", "--out", str(tmp_path / "joins.json")]
+    with duckdb_runs() as fallback:
+        results = benchmark.main([*options, "--only", "star", "tpch", "three", "updates"])
+
+    assert [len(results[each]) for each in ("star", "tpch", "three", "updates")] == [13, 22, 13, 13]
+    assert not fallback.called
+    assert capsys.readouterr().out.count("Geometric mean") == 2
+
+
+@pytest.mark.parametrize("wrong", [[], [(1, Decimal("2.51"))], [(1, None)], [(1, 2.5001)]])
+def test_a_wrong_answer_is_found(wrong):
+    benchmark.check("", [(1, 2.5)], [(1, 2.5 + 1e-13)])
+    with pytest.raises(AssertionError, match="different answers"):
+        benchmark.check("", wrong, [(1, 2.5)])
