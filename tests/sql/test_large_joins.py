@@ -140,6 +140,12 @@ def test_a_long_join_stalls_no_key_operation_and_can_be_cancelled(pair):
         time.sleep(0.05)
 
 
+def test_a_limit_without_an_order_ends_a_join_early(pair):
+    query = "SELECT a.id, b.id FROM sales a JOIN sales b ON a.id % 2 = b.id % 2 LIMIT 3"
+    with joins.duckdb_runs() as fallback:
+        assert (len(pair[0].sql(query, timeout_s=30)), fallback.called) == (3, False)
+
+
 def frames():
     for frame in sys._current_frames().values():
         while frame is not None:

@@ -76,6 +76,14 @@ class _Output:
     def __init__(self, group: ShapeGroup, queries: Queries) -> None:
         self.collector = Collector(group, (), queries.evaluator)
         self._is_limited = len(queries.numbers) > 1  # A single result has the collector's own limit.
+        shape = group.plan.shape
+        is_any = shape.limit is not None and not shape.order
+        self._missing = group.constants.scalar(shape.limit).data.copy() if shape.limit and is_any else None
+        """With a limit and no order, the rows that each query still needs."""
+
+    @property
+    def is_complete(self) -> bool:
+        return self._missing is not None and bool(self._missing.max() <= 0)
 
     @property
     def n_bytes(self) -> int:
@@ -84,6 +92,8 @@ class _Output:
     def add(self, rows: JoinedRows) -> None:
         for at, owners in rows.pairs():
             self.collector.add(rows, at, owners, None)
+            if self._missing is not None:
+                self._missing -= np.bincount(owners, minlength=len(self._missing))
 
 
 @dataclass(slots=True)
@@ -262,6 +272,8 @@ class JoinPass:
                     if rows.n_rows:
                         sink.add(rows)
                         self._check_memory(sum(each.n_bytes for each in sinks))
+                        if isinstance(sink, _Output) and sink.is_complete:
+                            return
                     yield
 
         tasks = list(map(task, source.parts(n_tasks, block_rows), sinks))
