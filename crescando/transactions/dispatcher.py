@@ -333,6 +333,15 @@ class TransactionDispatcher(Dispatcher):
             self.mode.is_read_committed or (self.mode.is_read_only and snapshot is not None)
         )
 
+    def withdraw_reads(self, requests: Sequence[Request]) -> None:
+        """Exempt completed reads from validation, because nothing that depends on them has been used."""
+        withdrawn = set(map(id, requests))
+        with self.lock:
+            for overlay in self._overlays.values():
+                reads = overlay.reads.completed
+                reads[:] = [each for each in reads if each.is_cached or id(each.request) not in withdrawn]
+            self._read_point.forget_others()
+
     def _enqueue(self, steps: Steps[list[Any]], is_write: bool) -> _StatementFlight:
         with self.lock:
             steps = self._statement(steps, self._begin_statement(is_write)[1])

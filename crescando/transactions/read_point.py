@@ -86,6 +86,10 @@ class ReadPoint:
         yield from sender.take_snapshot()
         return sender.snapshot is not None and (yield from _hold(_repeat(sender, reads)))
 
+    def forget_others(self) -> None:
+        """Forget the reads that the transaction has withdrawn."""
+        self._valid.intersection_update(self._reads())
+
     def close(self) -> None:
         """Stop validating, because the transaction has written or ended, or its reads have changed."""
         self._is_closed = True

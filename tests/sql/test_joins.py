@@ -19,7 +19,7 @@ from crescando.errors import (
     UnknownColumnError,
 )
 from crescando.query import executor
-from crescando.query.joins import copies, plan, rounds, scheduler, transactions
+from crescando.query.joins import copies, plan, rounds, scheduler
 from tests.scale import scaled
 from tests.sql import joins
 
@@ -275,11 +275,11 @@ def test_a_commit_validates_the_inputs_of_a_join(store, cluster, duckdb, isolati
 
 
 def test_a_write_between_the_recorded_reads_and_the_join_is_noticed(store, cluster, duckdb, monkeypatch):
-    def inputs(*arguments, real=transactions._inputs):
+    def run_alone(*arguments, real=scheduler.JoinScheduler._run_alone):
         cluster.sql("UPDATE f SET n = n + 1")
         return real(*arguments)
 
-    monkeypatch.setattr(transactions, "_inputs", inputs)
+    monkeypatch.setattr(scheduler.JoinScheduler, "_run_alone", run_alone)
     with store.begin() as transaction:
         assert (transaction.sql(SUM, ("a",)).rows(), duckdb.called) == ([(25, 1225)], True)
 

@@ -94,8 +94,8 @@ DEFINITIONS = {x: (y, z) for x, y, z in re.findall(r"CREATE VIEW (\w+) (\(.*?\))
         ("SELECT o.id, seven, next FROM orders o LEFT JOIN adults a ON a.id = o.user_id", DUCKDB),
         ("SELECT u.id FROM users u LEFT JOIN sales s ON s.name = u.name WHERE s.id IS NULL", DUCKDB),
         ("SELECT id FROM owners WHERE name IS NULL UNION SELECT 0", DUCKDB),
-        ("SELECT count(*), max(total) FROM totals", DUCKDB),
-        ("SELECT * FROM totals JOIN users ON id = user_id", DUCKDB),
+        ("SELECT count(*), max(total) FROM totals", JOIN),
+        ("SELECT * FROM totals JOIN users ON id = user_id", JOIN),
         ("SELECT count(*) FROM top", DUCKDB),
         ("SELECT * FROM spenders WHERE name IN (SELECT who FROM adults)", DUCKDB),
         ("SELECT * FROM top WHERE cents < 900", DUCKDB),
@@ -360,8 +360,9 @@ def test_merged_views_need_no_duckdb(store, monkeypatch):
     monkeypatch.setattr(database, "_instances", {})
     store.sql("CREATE VIEW v AS SELECT who, sum(a) AS a FROM t JOIN adults ON id = k GROUP BY who")
     assert store.sql("SELECT * FROM v").rows() == [("Ann", 10)]
+    assert store.sql("SELECT count(*) FROM v").rows() == [(1,)]
     with pytest.raises(StatementError, match="DuckDB"):
-        store.sql("SELECT count(*) FROM v")
+        store.sql("SELECT rank() OVER () FROM v")
 
 
 def test_a_table_that_became_a_view_is_not_read_as_empty(store):

@@ -72,7 +72,7 @@ class SharedExtracts:
                 found = self._with_kept(dispatcher, fetch, entries)
             except (PluginError, RefusedError):  # Only the scan engine has stamps.
                 self._has_stamps = False
-        found = found or fetch.at_one_position(dispatcher)
+        found = found or dispatcher.fetch_tables(fetch)
         with self._lock:
             for extract, pages in zip(fetch.extracts, found, strict=True):
                 if sum(map(len, pages)) >= ROWS_MIN:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from copy import copy
@@ -130,4 +131,4 @@ class SharedJoin(SqlPlan):
 
 def has_duckdb() -> bool:
     """Return whether DuckDB is installed."""
-    return find_spec("duckdb") is not None
+    return sys.modules["duckdb"] is not None if "duckdb" in sys.modules else find_spec("duckdb") is not None

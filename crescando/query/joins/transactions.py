@@ -44,9 +44,12 @@ def run_in_transaction(
     # Without a snapshot, the recorded reads and the join must still see one state.
     unsettled = [] if snapshot else schemas
     before = _stamps(Reader(home), unsettled, run)
-    run.track(read_together(transaction, _inputs(template, values))).only_result(run.left_s)
+    run.track(read_together(transaction, inputs := _inputs(template, values))).only_result(run.left_s)
     answer = execute(Reader(home, snapshot))
-    return answer if before == _stamps(Reader(home), unsettled, run) else None
+    if answer is not None and before == _stamps(Reader(home), unsettled, run):
+        return answer
+    transaction.withdraw_reads(inputs)  # The next attempt records its own, of a later state.
+    return None
 
 
 def _stamps(reader: Reader, schemas: Sequence[TableSchema], run: StatementRun) -> list[Stamps]:
