@@ -107,7 +107,8 @@ def _grouped(rng, t):
     """Return a grouped subquery that has the columns of a table."""
     number, key = _NUMBER[t], rng.choice(["id", "k"])
     other = "count(DISTINCT s) AS k" if key == "id" else "count(*) AS id"
-    columns = f"{key}, {other}, max(m) AS m, sum({number}) AS {number}, min(s) AS s, max(day) AS day, avg(x) AS x, ok"
+    columns = f"{key}, {other}, max(m) AS m, sum({number}) AS {number}, "
+    columns += "min(s) AS s, max(day) AS day, avg(x) AS x, ok"
     return f"(SELECT {columns} FROM {t} WHERE {_filter(rng, t)} GROUP BY {key}, ok) {t}"
 
 
