@@ -4,6 +4,6 @@ The reference engine uses it, and so do transactions, for the rows that they hol
 functions are those of `engine.functions`; of the operators, it shares only string casts and ``row_hash`` with
 the vectorised evaluator.
 
-Entry point: `terms.compile_term`.
+Entry point: `terms.prepare_term`.
 Reading order: terms, operators.
 """

@@ -78,6 +78,20 @@ def to_number(value: bool | int | float | Fraction, target: DataType) -> Any:
     return int(value) if fits(int(value), target) else Cause.OUT_OF_RANGE
 
 
+def number_cast(source: DataType, target: DataType) -> Operator:
+    """Return `to_number` for stored values. Where no digit is lost, it needs only integers."""
+    if not (_is_exact(source) and _is_exact(target) and source.scale <= target.scale):
+        return lambda value: to_number(exact_number(value, source), target)
+    factor = 10 ** (target.scale - source.scale)
+    limit = 10**target.precision if target.is_decimal else 1 << BITS[target] - 1
+    lowest = target.is_decimal - limit
+    return lambda value: units if lowest <= (units := value * factor) < limit else Cause.OUT_OF_RANGE
+
+
+def _is_exact(kind: DataType) -> bool:
+    return kind.is_integer or kind.is_decimal
+
+
 def _to_decimal(value: int | float | Fraction, target: DataType) -> Any:
     if isinstance(value, float) and not math.isfinite(value):
         return Cause.INVALID_CONVERSION
@@ -128,7 +142,10 @@ def operator_for(term: Apply) -> Operator:
 
 def _comparison(op: str, kinds: list[DataType]) -> Operator:
     test, (left, right) = _BY_ORDER[op], kinds
-    if left.is_decimal or right.is_decimal:
+    if left.scale != right.scale and _is_exact(left) and _is_exact(right):
+        left_factor, right_factor = 10**right.scale, 10**left.scale
+        return lambda a, b: test(a * left_factor, b * right_factor)
+    if left.scale != right.scale:
         return lambda a, b: test(compare(exact_number(a, left), exact_number(b, right)), 0)
     if not any(kind.is_float for kind in kinds):
         return test
@@ -208,6 +225,12 @@ def _on_decimals(op: str, kinds: list[DataType], target: DataType) -> Operator:
         on_floats = _float_div if op == "truediv" else _FLOAT[op]
         return lambda a, b: on_floats(float(exact_number(a, left)), float(exact_number(b, right)))
 
+    shifts = [target.scale - left.scale, target.scale - right.scale]
+    shifts = [shifts[0] - right.scale, 0] if op == "*" else shifts
+    if op in ("+", "-", "*") and target.is_decimal and min(shifts) >= 0:
+        function, limit, (x, y) = _ON_FRACTIONS[op], 10**target.precision, (10**each for each in shifts)
+        return lambda a, b: units if -limit < (units := function(a * x, b * y)) < limit else Cause.OVERFLOW
+
     def exact(a: int, b: int) -> Any:
         if b == 0 and op not in ("+", "-", "*"):
             return Cause.DIVISION_BY_ZERO
@@ -267,4 +290,4 @@ def _cast(source: DataType, target: DataType) -> Operator:
         return lambda day: day * DAY_US if in_calendar(day, DataType.DATE) else Cause.OUT_OF_RANGE
     if target is DataType.DATE:
         return lambda value: day_of(value, DataType.TIMESTAMP)
-    return lambda value: to_number(exact_number(value, source), target)
+    return number_cast(source, target)
