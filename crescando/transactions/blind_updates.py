@@ -34,6 +34,10 @@ class BlindUpdates:
         """Make the commit require that the rows of the updates so far are unchanged."""
         self._updates = {}
 
+    def add(self, overlay: KeyedOverlay, key: Values, request: Request) -> None:
+        """Record a blind update that has found its row."""
+        self._updates[overlay, key] = request
+
     def watch(
         self, overlay: Overlay, parts: list[list[Request]], statement: Steps[list[WriteOutcome]]
     ) -> Steps[list[WriteOutcome]]:
@@ -55,7 +59,7 @@ class BlindUpdates:
         """Replace the lookup of each update by its guards, for the commit."""
         for (overlay, key), request in self._updates.items():
             # A longer log is committed as whole rows, and a probe trusts the local version of a row.
-            if len(overlay.log) > FEW or overlay.probes:
+            if len(overlay.log) > FEW or overlay.has_probes:
                 continue
             reads, layout = overlay.reads, overlay.layout
             matches = Guard(layout, request.shape.where, request.parameters, request.ranges, 1)

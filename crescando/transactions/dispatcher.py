@@ -11,7 +11,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 from itertools import chain
 from typing import Any, TypeVar
@@ -23,7 +23,7 @@ from crescando.client.execution.backend import OperationFuture
 from crescando.client.execution.batches import statements_of, writes_of
 from crescando.client.execution.claims import Claims, identities_of, keys_by_id, logged_keys, may_have_applied
 from crescando.client.execution.dispatcher import Catalog, Dispatcher, Rebindable
-from crescando.client.execution.generation import Generation
+from crescando.client.execution.generation import Generation, with_value
 from crescando.client.execution.handles import ReadHandle, WriteHandle
 from crescando.client.execution.local_rows import physical_rows
 from crescando.client.execution.merge import Resent
@@ -60,12 +60,13 @@ from crescando.transactions.conflicts import depends_on_rows, write_resolving
 from crescando.transactions.enforcement import Enforcement, Write
 from crescando.transactions.layout import Values, layout_of
 from crescando.transactions.locking_overlay import LockingOverlay
-from crescando.transactions.locks import Locker, LockTable
+from crescando.transactions.locks import Locker
 from crescando.transactions.mode import DEFAULT_MODE, Mode
 from crescando.transactions.overlay import KeyedOverlay, KeylessOverlay, Mark, Overlay, are_same
 from crescando.transactions.read_point import ReadPoint, Repeats
 from crescando.transactions.reads import ReadSet
 from crescando.transactions.rounds import Effects, Lookup, Rounds
+from crescando.transactions.row_statements import ByKey, row_statement
 from crescando.transactions.savepoints import Savepoints
 from crescando.transactions.sender import Sender
 
@@ -181,10 +182,11 @@ class TransactionDispatcher(Dispatcher):
         self._fatal: Exception | None = None
         """The error that has aborted the transaction; every later statement raises it."""
         self._is_ended = self._is_commit_sent = self._has_begun = self.has_written = False
-        if home.locking.is_default and not mode.locks:
-            mode = replace(mode, locks=True)
+        mode = mode.with_locks if home.locking.is_default else mode
         self.mode, self._needs_snapshot = mode, mode.reads_snapshot
-        self._locker = Locker(LockTable.of(home), home.locking, home.party) if mode.locks else None
+        if mode.locks:
+            self._rounds = Rounds.of(home)
+            self._locker = Locker(self._rounds.locks, home.locking, home.party)
         self._effects: Effects | None = None
         self._is_rolled_back = False
         self._read_point = ReadPoint(self._sender, self._overlays.values())
@@ -324,7 +326,7 @@ class TransactionDispatcher(Dispatcher):
         """
         self.check_usable()
         self._has_begun = True
-        if self._needs_snapshot or self._queue:
+        if self._needs_snapshot or self._queue or (self._locker and self._locker.lenders):
             yield from self._enqueue(_no_steps(), False).outcome_steps()
         if self._n_writing or any(self._overlays[each].log for each in tables if each in self._overlays):
             return None
@@ -365,7 +367,73 @@ class TransactionDispatcher(Dispatcher):
 
     def send_one(self, request: Request, source: Rebindable, inputs: Any) -> OperationFuture:
         """Queue one statement."""
-        return self.send((request,), (source,), (inputs,))[0]
+        if not (self.mode.locks and self.mode.is_read_committed) or self._n_writing:
+            return self.send((request,), (source,), (inputs,))[0]
+        self.check_usable()
+        if is_write := request.shape.kind is not Kind.READ:
+            self._check_writable()
+        statement = _QueuedStatement(self._with_locks(request, source, inputs), is_write)
+        with self.lock:
+            self._has_begun = True
+            self.has_written |= is_write
+            self._queue.append(statement)
+        self.advance()
+        return _StatementFlight(self, statement, 0)
+
+    def _with_locks(self, request: Request, source: Rebindable, inputs: Any) -> Steps[list[Any]]:
+        outcome = yield from self._on_row(request)
+        if type(outcome) is not Request:
+            return [outcome]
+        is_write = request.shape.kind is not Kind.READ
+        steps = self._execute(None, [writes_of(outcome)], (source,), (inputs,), is_write)
+        return (yield from self._statement(steps, []))
+
+    def _on_row(
+        self, request: Request, strength: LockStrength | None = None, *, is_alone: bool = False
+    ) -> Steps[Any]:
+        """Return the outcome of a statement on one row, or else the request that the overlay must execute."""
+        locker, home = self._locker, self._home
+        assert locker is not None
+        assert request.schema is not None
+        overlay: Any = self.overlay_of(request.schema)
+        if (plan := row_statement(overlay.layout, request)) is None:
+            return request
+        mark, outcome, n_logged = locker.begin(), None, len(overlay.log)
+        try:
+            if home.backend is not home.unordered.backend:
+                yield home.order.barrier()  # Rounds bypass the session's undecided writes.
+            if isinstance(plan, ByKey):
+                key = plan.key(request.parameters)
+                is_blind = plan.is_blind and not overlay.has_read(key)
+                outcome = yield from plan.run(overlay, request, strength, is_alone)
+                if outcome is not None and not is_blind:
+                    self._blind.clear()
+                elif len(overlay.log) > n_logged:
+                    self._blind.add(overlay, key, request)
+            else:
+                schema, supplied = request.schema, {}
+                for column, at in plan.identities:
+                    row: Any = request.parameters
+                    if row.values[at] is not None:
+                        supplied[column.id] = row.values[at]
+                    elif overlay.supplied_keys:
+                        return request
+                    else:
+                        yield (values := self.backend.take_values(schema, column, 1, None, is_exact=True))
+                        request = with_value(request, row, schema, column, values.result()[0])
+                if not schema.primary_key:
+                    yield from self._confirm(schema)
+                outcome = yield from plan.run(overlay, request, self)
+                if outcome is not None and supplied:
+                    overlay.add_supplied_keys(supplied)
+        except (SchemaChanged, RefusedError, RowsRejectedError):
+            return request
+        finally:
+            if outcome is None:
+                locker.revert(mark)
+            locker.end()
+        overlay.is_used |= outcome is not None
+        return request if outcome is None else outcome
 
     def send(
         self, requests: Sequence[Request], sources: Sequence[Rebindable], inputs: Sequence[Any]
@@ -425,7 +493,9 @@ class TransactionDispatcher(Dispatcher):
         mark, has_failed, home = locker.begin(), True, self._home
         try:
             if home.backend is not home.unordered.backend:
-                yield home.order.barrier()  # Rounds bypass the session's undecided writes.
+                yield home.order.barrier()
+            if locker.lenders:
+                yield from self._await_lenders(locker)
             outcomes = yield from steps
             has_failed = False
         except Exception:
@@ -436,6 +506,14 @@ class TransactionDispatcher(Dispatcher):
             for each in self._overlays.values():
                 each.end_statement(has_failed=has_failed)
         return outcomes
+
+    def _await_lenders(self, locker: Locker) -> Steps[None]:
+        """Wait until the borrowed rows are committed; raise `ConflictError` if they never will be."""
+        if not (yield from locker.await_lenders()):
+            for each in list(self._overlays.values()):
+                if isinstance(each, LockingOverlay):
+                    yield from each.validate_rows()
+        locker.lenders = []
 
     def count_locked(self, table: TableSchema) -> int:
         """Return an upper bound on the number of a table's rows that other transactions have locked."""
@@ -453,7 +531,16 @@ class TransactionDispatcher(Dispatcher):
             return None
         self.check_usable()
         self._check_writable()
-        return self._enqueue(self._read_locked(request, strength), False)
+        with self.lock:
+            self._has_begun = True
+            self._queue.append(statement := _QueuedStatement(self._lock_one(request, strength), False))
+        self.advance()
+        return _StatementFlight(self, statement, 0)
+
+    def _lock_one(self, request: Request, strength: LockStrength) -> Steps[list[Any]]:
+        if (outcome := (yield from self._on_row(request, strength))) is not request:
+            return [outcome]
+        return (yield from self._statement(self._read_locked(request, strength), []))
 
     def _read_locked(self, request: Request, strength: LockStrength) -> Steps[list[Any]]:
         self._blind.clear()
@@ -487,7 +574,7 @@ class TransactionDispatcher(Dispatcher):
         for at, row in enumerate(rows):
             if len(chosen) == n_wanted:
                 break
-            mark, parts = locker.mark(), [(self._overlay_of(schema), key) for schema, key in row]
+            mark, parts = locker.mark(), [(self.overlay_of(schema), key) for schema, key in row]
             for overlay, key in parts if lock.wait else ():
                 (name,) = overlay.layout.lock_names(overlay.layout.schema.primary_key, [key])
                 if not locker.try_acquire(name, lock.strength):
@@ -519,7 +606,7 @@ class TransactionDispatcher(Dispatcher):
         lookup = Lookup.of(layout, indices, outputs)
         (outcome,) = yield from ReadSet.run_unrecorded(self._sender, [lookup.read(keys, self._sender.seed())])
         before = lookup.grouped(physical_rows(outcome))
-        now, _ = yield from Rounds.of(self._home).look_up(lookup, keys, None)
+        now, _ = yield from self._rounds.look_up(lookup, keys, None)
         if not are_same(list(map(before.get, keys)), list(map(now.get, keys))):
             raise ConflictError("a locked row has changed since the transaction's snapshot; run it again")
 
@@ -625,9 +712,10 @@ class TransactionDispatcher(Dispatcher):
 
     def _overlay(self, request: Request) -> Overlay:
         assert request.schema is not None
-        return self._overlay_of(request.schema)
+        return self.overlay_of(request.schema)
 
-    def _overlay_of(self, schema: TableSchema) -> Overlay:
+    def overlay_of(self, schema: TableSchema) -> Overlay:
+        """Return a table as the transaction sees it."""
         overlay = self._overlays.get(schema.name)
         if overlay is None or (overlay.layout.schema is not schema and overlay.layout.schema != schema):
             if overlay is not None and overlay.is_used:
@@ -635,7 +723,7 @@ class TransactionDispatcher(Dispatcher):
                 raise self._fatal
             layout, locker = layout_of(self, schema), self._locker
             if locker is not None and schema.primary_key and self.mode.is_read_committed:
-                overlay = LockingOverlay(layout, self._sender, locker, Rounds.of(self._home))
+                overlay = LockingOverlay(layout, self._sender, locker, self._rounds)
             else:
                 kind = KeyedOverlay if schema.primary_key else KeylessOverlay
                 overlay = kind(layout, ReadSet(self._sender), locker)
@@ -679,7 +767,7 @@ class TransactionDispatcher(Dispatcher):
             layout = layout_of(self, schema)
             if self._locker is not None:
                 after = self._locker.read_after(schema.id)
-                yield from Rounds.of(self._home).look_up(Lookup.of(layout, (0,), (0,)), (), after)
+                yield from self._rounds.look_up(Lookup.of(layout, (0,), (0,)), (), after)
             else:
                 yield from ReadSet.run_unrecorded(self._sender, [layout.read_nothing()])
 
@@ -783,7 +871,7 @@ class TransactionDispatcher(Dispatcher):
         if not schema.is_constrained:
             return write(writes, skips_duplicates)
         if self._enforcement is None:
-            self._enforcement = Enforcement(self._overlay_of, self.catalog, self._refreshed_catalog)
+            self._enforcement = Enforcement(self.overlay_of, self.catalog, self._refreshed_catalog)
         return self._enforcement.write(
             overlay,
             write,
@@ -800,6 +888,11 @@ class TransactionDispatcher(Dispatcher):
         Unlike `send`, this raises `SchemaChanged` instead of rebinding.
         """
         self.has_written = True
+        if self._locker is not None and len(parts) == len(parts[0]) == 1:
+            outcome = yield from self._on_row(parts[0][0], is_alone=True)
+            if type(outcome) is not Request:
+                return [outcome]
+            parts = [[outcome]]
         steps = self._run(None, parts, sources, True)
         return (yield from steps if self._locker is None else self._locking(self._locker, steps))
 
@@ -820,7 +913,7 @@ class TransactionDispatcher(Dispatcher):
             for schema in tables:
                 delete = layout_of(self, schema).delete(None, ())
                 self._check_schema(delete)
-                overlay = self._overlay_of(schema)
+                overlay = self.overlay_of(schema)
                 marks[overlay] = overlay.mark()
                 yield from overlay.truncate(delete)
         except Exception as error:
@@ -890,7 +983,7 @@ class TransactionDispatcher(Dispatcher):
 
     def _withdraw_commit(self) -> None:
         if (effects := self._effects) is not None and not effects.done.done():
-            Rounds.of(self._home).withdraw(effects)
+            self._rounds.withdraw(effects)
 
     # Commit and rollback.
 
@@ -949,6 +1042,8 @@ class TransactionDispatcher(Dispatcher):
         try:
             if has_writes and (effects := self._shared(overlays)) is not None:
                 return (yield from self._commit(overlays, self._commit_shared(overlays, effects)))
+            if self._locker is not None and self._locker.lenders:
+                yield from self._locker.await_lenders()
             writes = [request for each in overlays for request in each.writes()] if has_writes else []
             if not writes and has_writes and self._has_locked_rows:
                 return (yield from self._commit([], self._commit_alone(overlays, [])))
@@ -975,7 +1070,10 @@ class TransactionDispatcher(Dispatcher):
         if self._locker is None or not (self._has_locked_rows or any(x.log for x in overlays)):
             return None
         effects = Effects(self._locker.listed())
-        return effects if all(each.share(effects) for each in overlays) and not effects.is_empty else None
+        for each in overlays:
+            if not each.share(effects):
+                return None
+        return None if effects.is_empty else effects
 
     @property
     def _has_locked_rows(self) -> bool:
@@ -985,17 +1083,19 @@ class TransactionDispatcher(Dispatcher):
     def _commit_shared(self, overlays: list[Overlay], effects: Effects) -> Steps[int]:
         self._sender.check_running()
         self._effects, self._is_commit_sent = effects, True
-        Rounds.of(self._home).commit(effects)
+        locker = self._locker
+        assert locker is not None
+        self._rounds.commit(effects)
+        locker.offer()
         yield effects.done
         if (position := effects.done.result()) is None:
             self._is_commit_sent = False
+            locker.withdraw_offer()
+            yield from locker.await_lenders()
             if self._is_rolled_back:
                 raise ReadCancelledError("the transaction was cancelled and had no effect")
             return (yield from self._commit_alone(overlays, [x for each in overlays for x in each.writes()]))
-        assert self._locker is not None
-        if self._locker.has_waiters:
-            locking = (each for each in overlays if isinstance(each, LockingOverlay))
-            self._locker.close(dict(pair for x in locking for pair in x.committed_rows(position).items()))
+        locker.close(position)
         return int(position)
 
     def _commit_alone(self, overlays: list[Overlay], writes: list[Request]) -> Steps[int]:
@@ -1008,6 +1108,9 @@ class TransactionDispatcher(Dispatcher):
     def _commit(self, overlays: list[Overlay], steps: Steps[int]) -> Steps[int]:
         """Commit, and move the identity counters past the supplied keys if that succeeds."""
         supplying = [each for each in overlays if each.supplied_keys]
+        return self._claiming(supplying, steps) if supplying else steps
+
+    def _claiming(self, supplying: list[Overlay], steps: Steps[int]) -> Steps[int]:
         keys = [key for each in supplying for key in keys_by_id(each.layout.schema, each.supplied_keys)]
         claims = self._claims = Claims(self.backend, keys)
         try:

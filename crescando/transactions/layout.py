@@ -46,6 +46,7 @@ from crescando.engine.statement.shape import (
 )
 from crescando.protocol.requests import Request
 from crescando.schema import DataType, TableSchema
+from crescando.transactions.locks import Name
 from crescando.types import FULL_RING, KeyRange
 
 Values = tuple[Any, ...]
@@ -94,9 +95,9 @@ class TableLayout:
         self._shapes: dict[Hashable, Shape] = {}
         self.lookups: dict[Hashable, Any] = {}
         """The instances of `rounds.Lookup`."""
-        self._lock_columns: dict[
-            tuple[str, ...], tuple[tuple[int, ...], Callable[[Values], Values] | None]
-        ] = {}
+        self.row_statements: dict[int, Any] = {}
+        """The plans of `row_statements`, by the identity of their shapes."""
+        self._lock_namers: dict[tuple[str, ...], Callable[[Values], Name]] = {}
         self.checks = [BoundCheck(each, schema) for each in schema.enforced if isinstance(each, Check)]
 
     def shape(self, kind: Kind, where: Term | None = None, **clauses: Any) -> Shape:
@@ -131,16 +132,18 @@ class TableLayout:
         """Return a row's primary key."""
         return hashable(map(row.__getitem__, self.key_indices))
 
-    def lock_names(
-        self, columns: Sequence[str], values: Iterable[Values]
-    ) -> list[tuple[int, tuple[int, ...], Values]]:
-        """Return the `locks.Name` of some values. A foreign key may list the columns in any order."""
-        if (found := self._lock_columns.get(columns := tuple(columns))) is None:
-            ids = [self.ids[index] for index in self.indices_of(columns)]
-            getter = itemgetter(*map(ids.index, sorted(ids))) if ids != sorted(ids) else None
-            found = self._lock_columns[columns] = tuple(sorted(ids)), getter
-        table, (ordered, order) = self.schema.id, found
-        return [(table, ordered, order(each) if order else each) for each in values]
+    def lock_namer(self, columns: Sequence[str]) -> Callable[[Values], Name]:
+        """Return the function that names the lock on values. A foreign key may list columns in any order."""
+        if (namer := self._lock_namers.get(columns := tuple(columns))) is None:
+            table, ids = self.schema.id, [self.ids[index] for index in self.indices_of(columns)]
+            ordered = tuple(sorted(ids))
+            order = itemgetter(*map(ids.index, ordered)) if ids != sorted(ids) else None
+            namer = self._lock_namers[columns] = lambda x: (table, ordered, order(x) if order else x)
+        return namer
+
+    def lock_names(self, columns: Sequence[str], values: Iterable[Values]) -> list[Name]:
+        """Return the names of the locks on some values."""
+        return list(map(self.lock_namer(columns), values))
 
     def named_keys(self, request: Request) -> tuple[list[Values] | None, Term | None]:
         """Return the primary keys that a request names, and the rest of its predicate.
@@ -153,8 +156,8 @@ class TableLayout:
         named: tuple[list[Values] | None, Term | None] = last[1]
         return named
 
-    def _named_keys(self, request: Request) -> tuple[list[Values] | None, Term | None]:
-        shape, values = request.shape, request.parameters
+    def key_parameters(self, shape: Shape) -> tuple[list[Parameter], Term | None, list[int]]:
+        """Return the result of `_split`, and the parameters' indices if they are one key as it is stored."""
         found = self._key_cache.get(id(shape))
         if found is None:
             if len(self._key_cache) >= _KEY_CACHE_MAX:
@@ -163,7 +166,11 @@ class TableLayout:
             is_plain = all(map(_is_key_value, self._key, constants))
             found = shape, constants, rest, [each.index for each in constants if is_plain]
             self._key_cache[id(shape)] = found
-        _, constants, rest, plain = found
+        return found[1:]
+
+    def _named_keys(self, request: Request) -> tuple[list[Values] | None, Term | None]:
+        shape, values = request.shape, request.parameters
+        constants, rest, plain = self.key_parameters(shape)
         if plain and None not in (key := tuple(map(values.__getitem__, plain))):
             return [key], rest
         lists = [values[each.index] if each.many else (values[each.index],) for each in constants]

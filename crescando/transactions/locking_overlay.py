@@ -18,12 +18,13 @@ from crescando.protocol.commits import CONFLICT_MESSAGE
 from crescando.protocol.requests import ReadOutcome, Request
 from crescando.sql.tree import LockStrength
 from crescando.transactions.layout import TableLayout, Values
-from crescando.transactions.locks import Locker, Name
-from crescando.transactions.overlay import KeyedOverlay, LocalRows, RowChange, exclude
+from crescando.transactions.locks import LockedRow, Locker, Name
+from crescando.transactions.overlay import KeyedOverlay, LocalRows, RowChange, are_same, exclude
 from crescando.transactions.probes import Probe
 from crescando.transactions.reads import ReadSet
 from crescando.transactions.rounds import SHARED_MAX, Effects, Found, Lookup, Rounds
 from crescando.transactions.sender import Sender
+from crescando.types import Position
 
 LISTED_MAX = 10_000
 """A write that finds more rows is committed and validated as a statement, instead of row by row."""
@@ -38,8 +39,10 @@ class LockingOverlay(KeyedOverlay):
     def __init__(self, layout: TableLayout, sender: Sender, locker: Locker, rounds: Rounds) -> None:
         super().__init__(layout, ReadSet(sender), locker)
         self._sender, self._rounds = sender, rounds
-        self._by_key = Lookup.of(layout, tuple(layout.key_indices), tuple(range(len(layout.ids))))
+        self._by_key = Lookup.by_key(layout)
         self._locked: Found = {}
+        self.found = {self._by_key: self._locked}
+        """What the commit validates: the locked rows, and the results of probes."""
         self._tentative: list[tuple[Sequence[str], Values, Name, LockStrength | None]] = []
         """The locks of the current statement that it keeps only if it writes their values."""
         self._is_replayable = True
@@ -55,6 +58,44 @@ class LockingOverlay(KeyedOverlay):
         after = self.locker.read_after(self.layout.schema.id)
         found, self.reads.position = yield from self._rounds.look_up(lookup, values, after)
         return found
+
+    def _look_up_one(self, lookup: Lookup, values: Values) -> Steps[list[Values]]:
+        now = self._rounds.read_now(lookup.of_one, values, self.locker.read_after(self.layout.schema.id))
+        if now is None:
+            return (yield from self.look_up(lookup, [values])).get(values, [])
+        self.reads.position = Position(now[0])
+        return now[1]
+
+    def row(self, key: Values, lock: Name | None, passed: LockedRow | None) -> Steps[Values | None]:
+        """Return the current row with a key. If the caller holds its `lock`, the commit validates it."""
+        if key in self._rows:
+            return self._rows[key]
+        if key in self._locked:
+            return self._base[key]
+        if passed is not None:
+            row, position = passed[2].get(key, passed[1]), passed[3]
+        else:
+            rows = yield from self._look_up_one(self._by_key, key)
+            row, position = rows[0] if rows else None, self.reads.position
+        if lock is not None:
+            self._keep(key, lock, row, position)
+        return row
+
+    def probed(self, lookup: Lookup, values: Values) -> Steps[list[Values]]:
+        """Return the stored rows that have values which the caller has locked."""
+        found = self.found.setdefault(lookup, {})
+        if values not in found:
+            self.locker.remember(found, values, (yield from self._look_up_one(lookup, values)))
+        return found[values]
+
+    def has_local(self, lookup: Lookup, values: Values) -> bool:
+        """Return whether a row that the transaction has written has some values."""
+        return bool(self._rows) and self.local_counts(lookup.indices).get(values, 0) > 0
+
+    @property
+    def has_probes(self) -> bool:
+        """See `Overlay.has_probes`."""
+        return len(self.found) > 1
 
     # Locks.
 
@@ -82,7 +123,7 @@ class LockingOverlay(KeyedOverlay):
             if key in self._locked or key in self._rows:
                 continue
             if passed is not None and passed[0] is layout:
-                self._keep(key, name, *passed[1:])
+                self._keep(key, name, passed[2].get(key, passed[1]), passed[3])
             else:
                 unknown.append((key, name))
         if unknown:
@@ -199,7 +240,7 @@ class LockingOverlay(KeyedOverlay):
         layout, locker, rows, unknown = self.layout, self.locker, {}, []
         for key, name in zip(keys, self._names(keys), strict=True):
             if locker.is_contended(name) and not self.has_read(key):
-                if (known := locker.committed_row(name)) is not None and known[0] is layout:
+                if (known := locker.seen_row(name, is_committed=True)) is not None and known[0] is layout:
                     rows[key] = known[1]
                 else:
                     unknown.append(key)
@@ -266,7 +307,8 @@ class LockingOverlay(KeyedOverlay):
 
     def _is_taken(self, key: Values, name: Name) -> bool:
         """Return whether another transaction has only locked the row, so that an insert need not wait."""
-        known = self.locker.is_contended(name) and not self.has_read(key) and self.locker.committed_row(name)
+        is_contended = self.locker.is_contended(name) and not self.has_read(key)
+        known = self.locker.seen_row(name, is_committed=True) if is_contended else None
         if not known or known[0] is not self.layout or known[1] is None or key in known[2]:
             return False
         self._base[key] = known[1]
@@ -287,32 +329,29 @@ class LockingOverlay(KeyedOverlay):
     # The commit.
 
     def _expected(self) -> list[tuple[Lookup, Found]]:
-        pairs = ((self._by_key, self._locked), *((each.lookup, each.found) for each in self.probes.values()))
-        return [(lookup, found) for lookup, found in pairs if found]
+        return [each for each in self.found.items() if each[1]]
 
     def validate_probes(self) -> Steps[None]:
         """Raise `ConflictError` if another client has changed what the probes have found."""
-        for probe in self.probes.values():
-            values = list(probe.found)
-            found = yield from self.look_up(probe.lookup, values)
-            if any(len(found.get(each, ())) != len(probe.found[each]) for each in values):
+        for lookup, expected in list(self.found.items())[1:]:
+            found = yield from self.look_up(lookup, list(expected))
+            if any(len(found.get(values, ())) != len(rows) for values, rows in expected.items()):
                 raise ConflictError(CONFLICT_MESSAGE)
+
+    def validate_rows(self) -> Steps[None]:
+        """Raise `ConflictError` unless the locked rows are stored as the transaction has found them."""
+        found = yield from self.look_up(self._by_key, list(self._locked))
+        if not are_same([found.get(key, []) for key in self._locked], list(self._locked.values())):
+            raise ConflictError(CONFLICT_MESSAGE)
 
     def share(self, effects: Effects) -> bool:
         """See `Overlay.share`."""
-        expected = self._expected()
-        if self.reads.completed or sum(len(found) for _, found in expected) > SHARED_MAX:
+        if self.reads.completed or sum(map(len, self.found.values())) > SHARED_MAX:
             return False
-        effects.expected += expected
+        effects.expected += self._expected()
         if self._rows:
             effects.rows.append((self.layout, self._rows))
         return True
-
-    def committed_rows(self, position: int) -> dict[Name, tuple[TableLayout, Values | None, int]]:
-        """Return the locked rows as a commit that has validated all of them leaves them."""
-        layout, keys = self.layout, list(self._locked)
-        names = self._names(keys)
-        return {x: (layout, row, position) for x, (_, row) in zip(names, self._current(keys), strict=True)}
 
     def forget_lookup(self, key: Values) -> None:
         """See `KeyedOverlay.forget_lookup`."""
@@ -335,8 +374,8 @@ class _LockedProbe(Probe):
 
     def __init__(self, overlay: LockingOverlay, names: Sequence[str]) -> None:
         super().__init__(overlay, names)
-        self.lookup = Lookup.of(overlay.layout, self._indices, (*self._indices, *overlay.layout.key_indices))
-        self.found: Found = {}
+        self.lookup = Lookup.probing(overlay.layout, self._indices)
+        self.found = overlay.found.setdefault(self.lookup, {})
 
     def start(self, values: Sequence[Values]) -> None:
         """Do nothing: `counts` reads."""

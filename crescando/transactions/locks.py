@@ -6,6 +6,8 @@ validates what its locks protect, and lists them for `roles.storage.lock_history
 Invariants:
 
 - A lock is released only after the outcome of its holder's commit is known, or can no longer be awaited.
+- While a commit is in a round, its holder *lends* each row to one blind update, which shares the lock. The
+  borrower waits for the outcome before it learns more, and its own commit follows the lender's.
 - A waiter waits only for holders, so a deadlock is complete when its last member begins to wait.
 - Promises are completed outside the mutex, because their callbacks may take locks.
 """
@@ -14,7 +16,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -43,11 +45,10 @@ TICK_S = 0.05
 Name = tuple[int, tuple[int, ...], tuple[Any, ...]]
 """The ids of a table and of some columns, and their values: a primary key or another unique value."""
 
+LockedRow = tuple[Any, Any, dict[Any, Any], int]
+"""A table's layout, a row as its holder found it, the holder's own rows, and the position of that read."""
+
 _ABSENT: Any = object()
-
-
-def _conflict(first: int, second: int) -> bool:
-    return first + second >= LockStrength.UPDATE
 
 
 def lock_timeout() -> LockNotAvailableError:
@@ -61,7 +62,9 @@ class _Wait:
     name: Name
     strength: LockStrength
     end_s: float | None
-    granted: Promise[Any]
+    granted: Promise[LockedRow | None]
+    borrows: bool
+    row: LockedRow | None = None
 
 
 class LockTable:
@@ -71,7 +74,7 @@ class LockTable:
         self.mutex = threading.RLock()
         self.holders: dict[Name, dict[Locker, LockStrength]] = {}
         self.waits: dict[Name, list[_Wait]] = {}
-        self.counts = Counter[int]()
+        self.counts = defaultdict[int, int](int)
         """The number of locked names in each table."""
         self.backend = session.backend
         self.writers: dict[Locker, None] = {}
@@ -99,7 +102,7 @@ class LockTable:
 
     def is_being_written(self, table: int) -> bool:
         """Return whether a table has locked rows, or a write from `unless_locked` in flight."""
-        return bool(self.counts[table]) or self.backend.is_in_flight(self.unlocked_writes.get(table, 0))
+        return bool(self.counts.get(table)) or self.backend.is_in_flight(self.unlocked_writes.get(table, 0))
 
     def has_active(self, since_s: float) -> bool:
         """Return whether one of the `writers` has run a statement since a time, and does not wait."""
@@ -108,19 +111,13 @@ class LockTable:
 
     def blockers(self, locker: Locker, name: Name, strength: LockStrength) -> list[Locker]:
         """Return the other holders of a name whose locks conflict with a request."""
-        holders = self.holders.get(name, {}).items()
-        return [other for other, held in holders if other is not locker and _conflict(held, strength)]
+        holders, weakest = self.holders.get(name, {}).items(), LockStrength.UPDATE - strength
+        return [other for other, held in holders if held >= weakest and other is not locker]
 
-    def assign(self, locker: Locker, name: Name, strength: LockStrength | None) -> None:
-        """Change or remove a lock."""
-        holders = self.holders.get(name)
-        if strength is not None:
-            if holders is None:
-                holders = self.holders[name] = {}
-                self.counts[name[0]] += 1
-            holders[locker] = locker.held[name] = strength
-        elif holders is not None and locker in holders:
-            del holders[locker], locker.held[name]
+    def release(self, locker: Locker, names: Iterable[Name]) -> None:
+        """Remove a holder of some names."""
+        for name in names:
+            del (holders := self.holders[name])[locker]
             if not holders:
                 del self.holders[name]
                 self.counts[name[0]] -= 1
@@ -129,11 +126,19 @@ class LockTable:
         """Pass the locks to the waiters that can now have them, in order of arrival."""
         granted = []
         for name in names if self.waits else ():
-            for wait in self.waits.get(name, [])[:]:
-                if not self.blockers(wait.locker, name, wait.strength):
+            blocked = None  # The strength of the first waiter that remains.
+            for wait in self.waits[name][:] if name in self.waits else ():
+                if wait.strength is blocked and name not in wait.locker.held:
+                    continue
+                blockers = self.blockers(wait.locker, name, wait.strength)
+                if blockers and wait.borrows and blocked is None:
+                    wait.row = wait.locker.borrow(name, blockers)
+                if wait.row is not None or not blockers:
                     self.dequeue(wait)
                     wait.locker.take(name, wait.strength)
                     granted.append(wait)
+                elif blocked is None:
+                    blocked = wait.strength
         return granted
 
     def enqueue(self, wait: _Wait) -> None:
@@ -189,17 +194,24 @@ class Locker:
     Attributes
     ----------
     rows : dict
-        For some locks, the table's layout, the committed row, the transaction's own rows, and the position at
-        which that row was current.
+        The `LockedRow` of some locks.
+    lenders : list of Locker
+        Those from which it has borrowed rows since it last waited for their outcomes.
     error : ConflictError or None
         Why it has lost its locks.
     """
+
+    _is_lending = False
+    _lent: frozenset[Name] = frozenset()
+    _outcome: Promise[bool] | None = None
+    """Whether its commit has left the rows as it offered them."""
 
     def __init__(self, table: LockTable, settings: LockSettings, party: Party | None = None) -> None:
         self._table, self._settings, self.party = table, settings, party or Party()
         self._is_in_party = party is not None
         self.held: dict[Name, LockStrength] = {}
-        self.rows: dict[Name, Any] = {}
+        self.rows: dict[Name, LockedRow] = {}
+        self.lenders: list[Locker] = []
         self.wait: _Wait | None = None
         self.error: ConflictError | None = None
         self._undo: list[tuple[dict[Any, Any], Any, Any]] = []
@@ -230,11 +242,6 @@ class Locker:
         )
         return True
 
-    @property
-    def has_waiters(self) -> bool:
-        """Whether another transaction waits for one of the locks."""
-        return any(map(self._table.waits.__contains__, self.held.copy()))
-
     def listed(self) -> list[HeldLock]:
         """Return the locks for the commit."""
         with self._table.mutex:
@@ -251,23 +258,30 @@ class Locker:
 
     def count_others(self, table: int) -> int:
         """Return an upper bound on the number of a table's rows that other transactions have locked."""
-        return self._table.counts[table]
+        return self._table.counts.get(table, 0)
 
     def is_contended(self, name: Name) -> bool:
         """Return whether another transaction may hold a lock on the name."""
         return len(self._table.holders.get(name, ())) > (name in self.held)
 
-    def committed_row(self, name: Name) -> Any:
-        """Return the entry of `rows` that a holder of the name has, or None."""
+    def seen_row(self, name: Name, *, is_committed: bool = False) -> LockedRow | None:
+        """Return the row that a holder of the name has found. Unless `is_committed`, it can be borrowed."""
         with self._table.mutex:
-            return next(filter(None, (x.rows.get(name) for x in self._table.holders.get(name, ()))), None)
+            for each in self._table.holders.get(name, ()):
+                if (row := each.rows.get(name)) is not None and not (is_committed and each.lenders):
+                    return row
+        return None
 
     def take(self, name: Name, strength: LockStrength) -> None:
         """Record a lock that no other conflicts with. The caller holds the mutex."""
         if len(self.held) < LOCKS_MAX or name in self.held:
             self._undo.append((self.held, name, self.held.get(name)))
-            self._table.writers[self] = None
-            self._table.assign(self, name, strength)
+            table = self._table
+            table.writers[self] = None
+            if name not in table.holders:
+                table.holders[name] = {}
+                table.counts[name[0]] += 1
+            table.holders[name][self] = self.held[name] = strength
 
     def try_acquire(self, name: Name, strength: LockStrength) -> bool:
         """Take a lock if that needs no wait."""
@@ -282,14 +296,20 @@ class Locker:
             self.take(name, strength)
             return True
 
-    def acquire(self, name: Name, strength: LockStrength) -> Steps[Any]:
-        """Take a lock. Return the row that the previous holder has just committed, if it left one."""
-        timeout_s = self._settings.timeout_s
-        with self._table.mutex:
+    def acquire(
+        self, name: Name, strength: LockStrength, *, borrows: bool = False
+    ) -> Steps[LockedRow | None]:
+        """Take a lock. Return the previous holder's row if it has just committed or lent one."""
+        table, timeout_s = self._table, self._settings.timeout_s
+        with table.mutex:
             if self.try_acquire(name, strength):
                 return None
-            wait = _Wait(self, name, strength, time.monotonic() + timeout_s if timeout_s else None, Promise())
-            self._table.enqueue(wait)
+            is_next = borrows and name not in table.waits
+            if is_next and (row := self.borrow(name, table.blockers(self, name, strength))) is not None:
+                self.take(name, strength)
+                return row
+            end_s = time.monotonic() + timeout_s if timeout_s else None
+            table.enqueue(wait := _Wait(self, name, strength, end_s, Promise(), borrows))
         try:
             yield wait.granted
         except BaseException:  # The statement was cancelled.
@@ -298,6 +318,41 @@ class Locker:
                     self._table.dequeue(wait)
             raise
         return wait.granted.result()
+
+    def offer(self) -> None:
+        """Begin to lend rows, once the commit has its place in the rounds."""
+        table = self._table
+        with table.mutex:
+            self._is_lending = True
+            granted = table.grant(self.held)
+        for each in granted:
+            each.granted.set_result(each.row)
+
+    def withdraw_offer(self) -> None:
+        """Lend no further rows, because the round has failed."""
+        self._is_lending = False
+
+    def borrow(self, name: Name, holders: list[Locker]) -> LockedRow | None:
+        """Return the latest row if all its holders are committing. The caller holds the mutex."""
+        row = None
+        for each in holders:
+            if not each._is_lending:
+                return None
+            if name not in each._lent:
+                row = each.rows.get(name)
+        if row is None or len(self.held) >= LOCKS_MAX:
+            return None
+        for each in holders:
+            each._lent |= {name}
+            each._outcome = each._outcome or Promise()
+        self.lenders += holders
+        return row
+
+    def await_lenders(self) -> Steps[bool]:
+        """Wait until the lenders have ended; return whether they are known to have committed those rows."""
+        outcomes = [each._outcome for each in self.lenders if each._outcome is not None]
+        yield from outcomes
+        return all(each.result() for each in outcomes)
 
     def remember(self, cache: dict[Any, Any], key: Any, value: Any) -> None:
         """Cache what was read under a lock, until `revert` releases that lock."""
@@ -318,16 +373,19 @@ class Locker:
                 cache[key] = before
         self.weaken({name: before for cache, name, before in reversed(undone) if cache is self.held})
 
-    def weaken(self, strengths: dict[Name, LockStrength | None], rows: dict[Name, Any] | None = None) -> None:
-        """Return some locks to an earlier strength, or release them. Their waiters receive `rows`."""
+    def weaken(self, strengths: dict[Name, LockStrength | None]) -> None:
+        """Return some locks to an earlier strength, or release them."""
         table = self._table
         with table.mutex:
             for name, strength in strengths.items():
-                if name in self.held:
-                    table.assign(self, name, strength)
+                if name in self.held and strength is not None:
+                    table.holders[name][self] = self.held[name] = strength
+                elif name in self.held:
+                    table.release(self, (name,))
+                    del self.held[name]
             granted = table.grant(strengths)
         for each in granted:
-            each.granted.set_result(rows.get(each.name) if rows else None)
+            each.granted.set_result(each.row)
 
     def settle(self, name: Name, strength: LockStrength | None) -> None:
         """Like `weaken`, for a holder that never calls `revert`."""
@@ -336,18 +394,35 @@ class Locker:
             self._table.writers.pop(self, None)
         self.weaken({name: strength})
 
-    def close(self, rows: dict[Name, Any] | None = None) -> None:
-        """Release all locks and end a wait; any thread may call this. `rows` are as the commit left them."""
-        with self._table.mutex:
+    def close(self, position: int | None = None) -> None:
+        """Release all locks and end a wait; any thread may call this.
+
+        `position` is that of a commit which has validated all `rows`. They then pass to the next holders.
+        """
+        table, rows = self._table, {} if position is None else self.rows
+        with table.mutex:
+            if self._is_closed:
+                return
             self._is_closed = True
-            self._table.writers.pop(self, None)
+            table.writers.pop(self, None)
             if (wait := self.wait) is not None:
-                self._table.dequeue(wait)
-            names: dict[Name, LockStrength | None] = dict.fromkeys(self.held)
+                table.dequeue(wait)
+            table.release(self, names := list(self.held))
+            self.held.clear()
+            # Otherwise a row that is always borrowed would seem older and older to `lock_history`.
+            for name in self._lent if position is not None else ():
+                for other in table.holders.get(name, ()):
+                    if (row := other.rows.get(name)) is not None:
+                        other.rows[name] = *row[:3], max(row[3], position or 0)
+            granted, outcome = table.grant(names), self._outcome
+            self.lenders = []
         if wait is not None:
             wait.granted.set_exception(ReadCancelledError("the transaction was rolled back"))
-        if names:
-            self.weaken(names, rows)
+        if outcome is not None:
+            outcome.set_result(position is not None)
+        for each in granted:
+            row = None if each.name in self._lent else rows.get(each.name)
+            each.granted.set_result(each.row or (row and (*row[:3], position or 0)))
 
     def abandon(self) -> None:
         """Like `close`, but safe to call from a finalizer."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from functools import cached_property
 from typing import Literal
 
 from crescando.errors import StatementError
@@ -17,7 +18,7 @@ _LEVELS: dict[str, Level] = {
 }
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Mode:
     """Without a `level`, a transaction is serializable, and each of its statements reads the latest state."""
 
@@ -31,9 +32,7 @@ class Mode:
         if not isinstance(locks, bool):
             raise StatementError(f"locks must be True or False, not {locks!r}")
         if locks:
-            return replace(
-                Mode.of("read committed" if isolation is None else isolation, read_only), locks=True
-            )
+            return Mode.of("read committed" if isolation is None else isolation, read_only).with_locks
         if isolation is None and read_only is False:
             return DEFAULT_MODE
         level = _LEVELS.get(isolation.lower().replace("_", " ")) if isinstance(isolation, str) else None
@@ -44,7 +43,7 @@ class Mode:
             )
         if not isinstance(read_only, bool):
             raise StatementError(f"read_only must be True or False, not {read_only!r}")
-        return Mode(level, read_only)
+        return _MODES[level, read_only]
 
     def changed(self, isolation: str | None, read_only: bool | None) -> Mode:
         """Return the mode with the options that are not None.
@@ -54,15 +53,22 @@ class Mode:
         mode = Mode.of(isolation or self.level, self.is_read_only if read_only is None else read_only)
         return replace(mode, locks=self.locks)
 
-    @property
+    @cached_property
+    def with_locks(self) -> Mode:
+        """The same mode with row locks."""
+        return replace(self, locks=True)
+
+    @cached_property
     def is_read_committed(self) -> bool:
         """Whether queries are exempt from validation."""
         return self.level == "read committed"
 
-    @property
+    @cached_property
     def reads_snapshot(self) -> bool:
         """Whether all statements read the state at which the first one ran."""
         return (self.is_read_only or self.level is not None) and not self.is_read_committed
 
 
 DEFAULT_MODE = Mode()
+
+_MODES = {(x, y): Mode(x, y) for x in (None, *_LEVELS.values()) for y in (False, True)}

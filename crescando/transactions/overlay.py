@@ -96,6 +96,11 @@ class Overlay:
         return len(self.log) <= FEW and len(self.reads.completed) <= FEW
 
     @property
+    def has_probes(self) -> bool:
+        """Whether a constraint has looked up values in the table."""
+        return bool(self.probes)
+
+    @property
     def supplied_keys(self) -> Mapping[int, int]:
         """The furthest key that the logged inserts have supplied, by the id of its identity column."""
         return self._supplied[-1][1] if self._supplied else {}
@@ -304,7 +309,8 @@ class Overlay:
         """Delete all rows, including any that others insert before the commit."""
         return self.write([delete], False)
 
-    def _set(self, key: Any, row: Values | None) -> None:
+    def set_row(self, key: Any, row: Values | None) -> None:
+        """Change or, with None, delete a local row."""
         self._undo.append((key, self._rows.get(key, _ABSENT)))
         if self._counts:
             self._count(self._rows.get(key), row)
@@ -348,7 +354,7 @@ class Overlay:
     def _replace_rows(self, request: Request, changes: list[RowChange]) -> Steps[list[RowChange]]:
         yield from ()
         for key, _, _ in changes:
-            self._set(key, None)
+            self.set_row(key, None)
         self.log.append(self.layout.delete(request.shape.where, request.parameters))
         self.log.append(self.layout.write(Kind.INSERT, [after for _, _, after in changes]))
         return changes
@@ -373,7 +379,7 @@ class Overlay:
         if any(index in self.layout.placing_indices for index, _, _ in assignments):
             return (yield from self._move(request, changes))
         for key, _, after in changes:
-            self._set(key, after)
+            self.set_row(key, after)
         if changes:
             self.log.append(request)
         return self._write_result(request.shape, changes)
@@ -525,7 +531,7 @@ class KeyedOverlay(Overlay):
                 continue
             changes.append((key, before, after))
             if type(after) is tuple:
-                self._set(key, after)
+                self.set_row(key, after)
         result = self._write_result(shape, changes)
         if changes:
             is_all = len(changes) == len(rows)
@@ -547,7 +553,7 @@ class KeyedOverlay(Overlay):
                 return [(key, None, Cause.DUPLICATE_KEY) for key in duplicates]
             yield from super()._replace_rows(request, changes)
         for key, row in zip(keys, rows, strict=True):
-            self._set(key, row)
+            self.set_row(key, row)
         return changes
 
     def writes(self) -> list[Request]:
@@ -587,7 +593,7 @@ class KeylessOverlay(Overlay):
         for index, request in enumerate(self.log[self._n_expanded :], self._n_expanded + 1):
             if request.shape.columns:
                 for row in self.layout.inserted_rows(request):
-                    self._set(next(self._numbers), row)
+                    self.set_row(next(self._numbers), row)
                 self._n_expanded = index
         return self._rows.items()
 

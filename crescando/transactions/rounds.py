@@ -2,7 +2,8 @@
 
 While one round is in the store, the next collects. Its lookups become one read per table and set of columns.
 Its commits become one commit, with one check and at most two writes per table: their locks keep them from
-touching the same rows. If that commit has no effect, each transaction commits on its own.
+touching the same rows, unless one has borrowed a row from an earlier one. If that commit has no effect, each
+transaction commits on its own.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ class Lookup:
     """Finds the rows of one table by their values in the columns `indices`, and returns `outputs` of them."""
 
     def __init__(self, layout: TableLayout, indices: Sequence[int], outputs: Sequence[int]) -> None:
-        self.layout, self._indices = layout, indices
+        self.layout, self.indices = layout, tuple(indices)
         self._terms = [layout.refs[index] for index in outputs]
         self._projections = tuple(Projection(str(n), term) for n, term in enumerate(self._terms))
         project, self._positions = projector(layout, indices), list(map(outputs.index, indices))
@@ -61,12 +62,27 @@ class Lookup:
         self._equal, self._nothing = layout.equal(indices), layout.read_nothing()
         self._resolver = RangeResolver(layout.schema, self._equal)
         self._shapes: dict[Any, Any] = {}
+        self.of_one = self.statement([(None,) * len(indices)], 0)[0]
+        """The read of one combination of values, which are its parameters."""
 
     @staticmethod
     def of(layout: TableLayout, indices: tuple[int, ...], outputs: tuple[int, ...]) -> Lookup:
         """Return the one instance for these columns, by which a round groups its lookups."""
         found: Lookup | None = layout.lookups.get((indices, outputs))
         return found or layout.lookups.setdefault((indices, outputs), Lookup(layout, indices, outputs))
+
+    @staticmethod
+    def by_key(layout: TableLayout) -> Lookup:
+        """Return the lookup of whole rows by their primary key."""
+        if (found := layout.lookups.get("key")) is None:
+            columns = tuple(range(len(layout.ids)))
+            found = layout.lookups["key"] = Lookup.of(layout, tuple(layout.key_indices), columns)
+        return found
+
+    @staticmethod
+    def probing(layout: TableLayout, indices: tuple[int, ...]) -> Lookup:
+        """Return the lookup that returns only its columns, followed by the primary key."""
+        return Lookup.of(layout, indices, (*indices, *layout.key_indices))
 
     def statement(
         self, values: Collection[Values], seed: int, *, is_check: bool = False
@@ -78,7 +94,7 @@ class Lookup:
         if len(values) == 1:
             (parameters,), where = values, self._equal
         else:
-            where, parameters = layout.among(self._indices, list(zip(*values, strict=True)), seed)
+            where, parameters = layout.among(self.indices, list(zip(*values, strict=True)), seed)
         key = len(values) == 1, len(parameters), is_check
         if (shape := self._shapes.get(key)) is None:
             shape = layout.shape(Kind.READ, where, projections=self._projections)
@@ -146,13 +162,14 @@ class Rounds:
 
     def __init__(self, session: Dispatcher) -> None:
         self._backend = session.backend
+        self.read_now = session.backend.read_now
         self._seed = int.from_bytes(session.nonce()[:8], "little")
         self._mutex = threading.Lock()
         self._batches: dict[Lookup, _Batch] = {}
         self._commits: list[Effects] = []
         self._n_in_flight = 0
         self._is_collecting = False
-        self._locks = LockTable.of(session)
+        self.locks = LockTable.of(session)
         self._alone: tuple[Effects, Pending] | None = None
         """The commit in flight, if it has one member."""
 
@@ -223,7 +240,7 @@ class Rounds:
     def _collect(self, loop: AbstractEventLoop, end_s: float) -> None:
         """Delay commits while other transactions are busy, since those are about to commit too."""
         now_s = time.monotonic()
-        if now_s < end_s and not self._batches and self._locks.has_active(now_s - BUSY_S):
+        if now_s < end_s and not self._batches and self.locks.has_active(now_s - BUSY_S):
             loop.call_later(BUSY_S / 2, self._collect, loop, end_s)
         else:
             self._is_collecting = False
@@ -274,17 +291,19 @@ class Rounds:
         inserts: dict[TableLayout, list[Request]] = {}
         for each in commits:
             for lookup, found in each.expected:
-                merged = expected.setdefault(lookup, {})
-                # Holders of a shared lock can have seen different rows only if another client wrote one.
-                if any(merged.setdefault(values, stored) != stored for values, stored in found.items()):
-                    raise ConflictError(CONFLICT_MESSAGE)
+                merged, layout = expected.setdefault(lookup, {}), lookup.layout
+                written = rows[layout] if layout in rows and lookup is layout.lookups.get("key") else {}
+                # Members can disagree only if another client wrote a row, or a lender has withdrawn.
+                for values, seen in found.items():
+                    if seen != ([written[values]] if values in written else merged.setdefault(values, seen)):
+                        raise ConflictError(CONFLICT_MESSAGE)
             for layout, changed in each.rows:
                 rows.setdefault(layout, {}).update(changed)
             for layout, requests in each.inserts:
                 inserts.setdefault(layout, []).extend(requests)
         writes = [x for layout, changed in rows.items() for x in layout.replace(changed, self._next_seed())]
         writes += (x for requests in inserts.values() for x in coalesced(requests))
-        checks = [lookup.check(found, self._next_seed()) for lookup, found in expected.items()]
+        checks = [lookup.check(found, self._next_seed()) for lookup, found in expected.items() if found]
         writes = writes or [next(iter(expected)).layout.noop_write()]
         return commit_request(
             checks, writes, [x for each in commits for x in each.locks], self._backend.request_bytes_max

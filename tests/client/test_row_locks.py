@@ -4,7 +4,7 @@ import asyncio
 import gc
 import random
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import nullcontext
+from contextlib import contextmanager, nullcontext
 
 import pytest
 
@@ -56,6 +56,25 @@ def test_two_clients_lose_no_update_although_they_do_not_share_locks(store):
     assert balances(store) == [100 + sum((b == key) - (a == key) for a, b in pairs) for key in range(8)]
 
 
+@contextmanager
+def held_round(store, monkeypatch):
+    """Collect commits until the block ends; yield the sizes of the rounds."""
+    shared, sizes, combined = rounds.Rounds.of(store._dispatcher), [], rounds.Rounds._combined
+    monkeypatch.setattr(rounds.Rounds, "_combined", lambda self, x: sizes.append(len(x)) or combined(self, x))
+    with shared._mutex:
+        shared._n_in_flight += 1
+    try:
+        yield sizes
+    finally:
+        shared._end_requests(1)
+
+
+async def started(awaitable):
+    task = asyncio.ensure_future(awaitable)
+    await asyncio.sleep(0)
+    return task
+
+
 def commit_together(store, monkeypatch, interfere):
     """Commit four transactions in one round after `interfere`; return their errors and the requests sent."""
     transactions = [store.begin(locks=True) for _ in range(4)]
@@ -63,18 +82,14 @@ def commit_together(store, monkeypatch, interfere):
         each.sql("UPDATE accounts SET euro = euro + 1 WHERE id = ? RETURNING euro", (key,))
         each.sql("INSERT INTO cards VALUES (?, ?, ?)", (key, key, key + 4))
     store.sql(interfere)
-    shared, sizes, combined = rounds.Rounds.of(store._dispatcher), [], rounds.Rounds._combined
-    monkeypatch.setattr(rounds.Rounds, "_combined", lambda self, x: sizes.append(len(x)) or combined(self, x))
 
     async def main():
-        with shared._mutex:
-            shared._n_in_flight += 1
-        commits = asyncio.gather(*(each.commit_async() for each in transactions), return_exceptions=True)
-        await asyncio.sleep(0)
-        shared._end_requests(1)
-        return await commits
+        with held_round(store, monkeypatch) as sizes:
+            commits = [await started(each.commit_async()) for each in transactions]
+        ends = await asyncio.gather(*commits, return_exceptions=True)
+        return [isinstance(each, ConflictError) for each in ends], sizes
 
-    return [isinstance(each, ConflictError) for each in asyncio.run(main())], sizes
+    return asyncio.run(main())
 
 
 @pytest.mark.parametrize(
@@ -96,6 +111,82 @@ def test_a_round_without_checks_is_noticed(store, monkeypatch):
     check = rounds.Lookup.check
     monkeypatch.setattr(rounds.Lookup, "check", lambda self, _, seed: check(self, {(-1,): []}, seed))
     assert commit_together(store, monkeypatch, "UPDATE accounts SET euro = 0 WHERE id = 1")[0] == [False] * 4
+
+
+INCREMENT = "UPDATE accounts SET euro = euro + 1 WHERE id = 0"
+
+
+def test_the_updates_of_one_row_share_a_round(store, monkeypatch):
+    async def main():
+        transactions = [store.begin(locks=True) for _ in range(5)]
+        await transactions[0].sql_nowait(INCREMENT)
+        updates = [
+            each.sql_nowait("UPDATE accounts SET euro = euro * 2 WHERE id = 0") for each in transactions
+        ]
+        with held_round(store, monkeypatch) as sizes:
+            commits = []
+            for each, update in zip(transactions, updates, strict=True):
+                await update
+                commits.append(await started(each.commit_async()))
+        return len(set(await asyncio.gather(*commits))), sizes
+
+    assert asyncio.run(main()) == (1, [5])
+    assert balances(store)[0] == 101 * 32
+
+
+def after_a_lender(store, monkeypatch, statements, interfere=None):
+    """Run statements while a commit waits for its round; return whether the last waited, and its result."""
+    lender, borrower = store.begin(locks=True), store.begin(locks=True)
+    lender.sql("UPDATE accounts SET euro = 200 WHERE id IN (0, 1) RETURNING id")
+    lender.sql("INSERT INTO accounts VALUES (8, 0)")
+    lender.sql("INSERT INTO cards VALUES (1, 1, NULL)")
+    if interfere:
+        store.sql(interfere)
+
+    async def main():
+        with held_round(store, monkeypatch):
+            commit = await started(lender.commit_async())
+            last = await started([borrower.sql_nowait(each) for each in statements][-1])
+            has_waited = not (await asyncio.wait([last], timeout=0.1))[0]
+        result, _ = await asyncio.gather(last, commit, return_exceptions=True)
+        if isinstance(result, Exception):
+            borrower.rollback()
+            return has_waited, type(result)
+        await borrower.commit_async()
+        return has_waited, result.rows() if isinstance(result, crescando.Answer) else result.affected
+
+    return asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    ("statements", "expected"),
+    [
+        ([INCREMENT], (False, 1)),
+        ([INCREMENT, "UPDATE accounts SET euro = 0 WHERE id = 1"], (False, 1)),
+        ([INCREMENT + " RETURNING euro"], (True, 1)),
+        ([INCREMENT + " AND euro = 100"], (True, 0)),
+        (["SELECT euro FROM accounts WHERE id = 0 FOR UPDATE"], (True, [(200,)])),
+        ([INCREMENT, "SELECT euro FROM accounts WHERE id = 0"], (True, [(201,)])),
+        ([INCREMENT, "SELECT euro FROM accounts WHERE id = 1"], (True, [(200,)])),
+        ([INCREMENT, "SELECT count(*) FROM cards"], (True, [(1,)])),
+        ([INCREMENT, "SELECT count(*) FROM cards a JOIN cards b ON a.id = b.code"], (True, [(1,)])),
+        ([INCREMENT, "UPDATE accounts SET euro = 1 WHERE id = 8"], (True, 1)),
+        ([INCREMENT, "INSERT INTO cards VALUES (2, 2, 8)"], (True, 1)),
+        ([INCREMENT, "INSERT INTO cards VALUES (2, 1, NULL)"], (True, ConstraintError)),
+    ],
+)
+def test_a_borrower_learns_nothing_before_the_lender_has_committed(store, monkeypatch, statements, expected):
+    assert after_a_lender(store, monkeypatch, statements) == expected
+
+
+@pytest.mark.parametrize(
+    ("query", "expected", "euro"),
+    [([], (False, 1), 101), (["SELECT euro FROM accounts WHERE id = 0"], (True, ConflictError), 100)],
+)
+def test_a_borrower_keeps_nothing_of_a_lender_that_fails(store, monkeypatch, query, expected, euro):
+    interfere = "UPDATE accounts SET euro = 7 WHERE id = 1"
+    assert after_a_lender(store, monkeypatch, [INCREMENT, *query], interfere) == expected
+    assert balances(store)[:2] == [euro, 7]
 
 
 def test_increments_commute_with_those_of_other_clients(store):

@@ -84,7 +84,7 @@ class Generation:
         for (step, schema, column, _, _), promise in zip(self._wanted, self.start(), strict=True):
             write = writes[step]
             if type(write.parameters) is Row:
-                writes[step] = _with_value(write, write.parameters, schema, column, promise.result()[0])
+                writes[step] = with_value(write, write.parameters, schema, column, promise.result()[0])
                 continue
             index, columns, ranges = write.shape.columns.index(column.id), [*write.parameters], write.ranges
             columns[index] = filled(columns[index], promise.result())
@@ -106,7 +106,8 @@ class Generation:
         return [claim.settle((used or {}).get(column.id)) for column, claim in claims]
 
 
-def _with_value(write: Request, row: Row, schema: TableSchema, column: ColumnDef, value: int) -> Request:
+def with_value(write: Request, row: Row, schema: TableSchema, column: ColumnDef, value: int) -> Request:
+    """Return an insert of one row with a generated value filled in."""
     values, ranges = list(row.values), write.ranges
     values[write.shape.columns.index(column.id)] = value
     if column.name == schema.partition_key:

@@ -155,7 +155,7 @@ def test_random_schedules_give_the_results_of_postgresql(both):
 
 
 def test_the_schedules_find_a_lock_that_excludes_nobody(both, monkeypatch):
-    monkeypatch.setattr(locks, "_conflict", lambda *_: False)
+    monkeypatch.setattr(locks.LockTable, "blockers", lambda *_: [])
     assert any(difference(both, seed) for seed in range(15))
 
 

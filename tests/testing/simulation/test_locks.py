@@ -30,7 +30,7 @@ def test_a_seed_is_deterministic():
 
 
 def no_exclusion(monkeypatch):
-    monkeypatch.setattr(locks, "_conflict", lambda *_: False)
+    monkeypatch.setattr(locks.LockTable, "blockers", lambda *_: [])
 
 
 def no_history(monkeypatch):

@@ -1,0 +1,265 @@
+"""Statements on one row, in a READ COMMITTED transaction with row locks.
+
+Most statements of short transactions insert one row or name one primary key. What they must lock, look up and
+verify depends only on their shape, so it is determined once.
+
+Only statements that succeed run here. Any other is *declined* before it changes a row: the caller releases
+its locks and executes it on the `Overlay`, which alone reports errors.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from operator import itemgetter
+from typing import Any, NamedTuple, Protocol
+
+from crescando.client.execution.batches import Catalog
+from crescando.client.execution.local_rows import hashable, outcome_of, outputs_of
+from crescando.client.futures.waiting import Steps
+from crescando.constraints import ForeignKey, Unique
+from crescando.engine.scalar.terms import prepare_assignment, prepare_term
+from crescando.engine.statement.functions import Cause
+from crescando.engine.statement.shape import Kind, Row, Shape, column_of
+from crescando.engine.write_results import Count
+from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
+from crescando.schema import TableSchema
+from crescando.sql.tree import LockStrength
+from crescando.transactions.infallible import is_total
+from crescando.transactions.layout import TableLayout, Values, projector
+from crescando.transactions.locking_overlay import LockingOverlay
+from crescando.transactions.locks import Name
+from crescando.transactions.overlay import Overlay
+from crescando.transactions.rounds import Lookup
+from crescando.types import FULL_RING
+
+_PLANS_MAX = 256
+
+_KEY_SHARE, _NO_KEY_UPDATE, _UPDATE = LockStrength.KEY_SHARE, LockStrength.NO_KEY_UPDATE, LockStrength.UPDATE
+_COUNTS = (Count(FULL_RING, 0, 0),), (Count(FULL_RING, 1, 0),)
+
+
+class Tables(Protocol):
+    """The other tables of a transaction."""
+
+    def catalog(self) -> Catalog: ...
+
+    def overlay_of(self, schema: TableSchema) -> Overlay: ...
+
+
+class _Index(NamedTuple):
+    """The columns of a unique or foreign key: how a row's values are extracted, locked and looked up."""
+
+    project: Callable[[Values], Values]
+    name: Callable[[Values], Name]
+    lookup: Lookup
+
+    @staticmethod
+    def of(project: Callable[[Values], Values], layout: TableLayout, names: Sequence[str]) -> _Index:
+        return _Index(project, layout.lock_namer(names), Lookup.probing(layout, layout.indices_of(names)))
+
+
+class _Statement:
+    def __init__(self, layout: TableLayout, shape: Shape) -> None:
+        self._layout, self._shape = layout, shape
+        self._name = layout.lock_namer(layout.schema.primary_key)
+        self._unique = [
+            _Index.of(projector(layout, layout.indices_of(each.columns)), layout, each.columns)
+            for each in layout.schema.enforced
+            if isinstance(each, Unique)
+        ]
+        self._returned = [
+            (each.column.type, layout.indices[each.column.column], each.is_before) for each in shape.returning
+        ]
+
+    def _counts(self, before: Values | None, after: Values | None) -> tuple[Count]:
+        n_rows = int(before is not None or after is not None)
+        if not self._returned:
+            return _COUNTS[n_rows]
+        columns = []
+        for kind, index, is_before in self._returned:
+            row = before if is_before else after
+            columns.append(column_of(kind, [row and row[index]] * n_rows))
+        return (Count(FULL_RING, n_rows, 0, None, tuple(columns)),)
+
+
+class ByKey(_Statement):
+    """A read, update or delete of one key that changes no key, unique value or reference.
+
+    Attributes
+    ----------
+    key : callable
+        Extracts the primary key from the parameters.
+    is_blind : bool
+        See `blind_updates`.
+    """
+
+    def __init__(self, layout: TableLayout, shape: Shape) -> None:
+        super().__init__(layout, shape)
+        _, rest, plain = layout.key_parameters(shape)
+        indices, columns = layout.indices, layout.schema.columns
+        self.key: Callable[[Values], Values] = (
+            itemgetter(*plain) if len(plain) > 1 else itemgetter(slice(plain[0], plain[0] + 1))
+        )
+        self._test = None if rest is None else prepare_term(rest, indices)
+        self._outputs = [prepare_term(each, indices) for each in outputs_of(shape)]
+        self._assignments = [
+            (at := indices[each.column], prepare_assignment(columns[at], each.term, indices))
+            for each in shape.assignments
+        ]
+        assigned = {at for at, _ in self._assignments}
+        self._checks = [each for each in layout.checks if assigned.intersection(each.indices)]
+        self._strength = {Kind.UPDATE: _NO_KEY_UPDATE, Kind.DELETE: _UPDATE}.get(shape.kind)
+        self.is_blind = shape.kind is Kind.UPDATE and not shape.returning and (rest is None or is_total(rest))
+
+    def run(
+        self, overlay: LockingOverlay, request: Request, strength: LockStrength | None, is_alone: bool
+    ) -> Steps[Any]:
+        """Return the outcome, or None. A read locks its row with `strength`, if that is given.
+
+        If `is_alone`, nobody sees the outcome before the commit.
+        """
+        parameters, locker, test = request.parameters, overlay.locker, self._test
+        if None in (key := self.key(parameters)):
+            return None
+        name, mark, strength, passed = self._name(key), locker.mark(), self._strength or strength, None
+        if locker.lenders and (name in locker.held or (strength is None and locker.is_contended(name))):
+            return None
+        if strength is not None and not locker.try_acquire(name, strength):
+            borrows = bool(self._assignments) and (is_alone or self.is_blind)
+            if locker.lenders and not borrows:
+                return None
+            # PostgreSQL waits only for a row that matches.
+            known = locker.seen_row(name)
+            row = (
+                known[1] if known and known[0] is self._layout else (yield from overlay.row(key, None, None))
+            )
+            if row is None or (test and test(row, parameters) is not True):
+                return None
+            passed = yield from locker.acquire(name, strength, borrows=borrows)
+            if passed is not None and passed[0] is not self._layout:
+                return None
+        row = yield from overlay.row(key, None if strength is None else name, passed)
+        truth = row is not None and (test is None or test(row, parameters))
+        if truth is not True:
+            if type(truth) is Cause or locker.lenders:
+                return None
+            locker.revert(mark)
+            row = None
+        if self._strength is None:
+            rows = [] if row is None else [tuple([each(row, parameters) for each in self._outputs])]
+            is_valid = not rows or Cause not in map(type, rows[0])
+            return outcome_of(self._shape, rows, overlay.reads.position) if is_valid else None
+        after = None
+        if row is not None:
+            if self._assignments:
+                values = list(row)
+                for index, assign in self._assignments:
+                    values[index] = value = assign(row, parameters)
+                    if type(value) is Cause:
+                        return None
+                after = tuple(values)
+                for check in self._checks:
+                    check.verify_row(after)
+            else:
+                for each in self._unique:
+                    if None not in (old := each.project(row)) and not locker.try_acquire(
+                        each.name(old), _UPDATE
+                    ):
+                        return None
+            overlay.set_row(key, after)
+            overlay.log.append(request)
+        return WriteOutcome(overlay.reads.position, self._counts(row, after))
+
+
+class Insert(_Statement):
+    """An insert of one row that meets no conflict.
+
+    Attributes
+    ----------
+    identities : list
+        The identity columns, each with its index among the supplied values.
+    """
+
+    def __init__(self, layout: TableLayout, shape: Shape) -> None:
+        super().__init__(layout, shape)
+        schema, ids = layout.schema, shape.columns
+        self._complete = itemgetter(*(ids.index(each) if each in ids else -1 for each in layout.ids), -1)
+        self._key = projector(layout, layout.key_indices) if layout.key_indices else None
+        self.identities = [(x, ids.index(x.id)) for x in schema.columns if x.identity and x.id in ids]
+        self._foreign = [each for each in schema.enforced if isinstance(each, ForeignKey)]
+        self._parents: list[tuple[TableLayout, _Index] | None] = [None] * len(self._foreign)
+
+    def run(self, overlay: Any, request: Request, tables: Tables) -> Steps[WriteOutcome | None]:
+        """Return the outcome, or None. The overlay is a `LockingOverlay` if the table has a primary key."""
+        given: Any = request.parameters
+        row, locker, key = self._complete((*given.values, None))[:-1], overlay.locker, None
+        for check in self._layout.checks:
+            check.verify_row(row)
+        if self._key is not None:
+            name = self._name(key := self._key(row))
+            if (locker.lenders and name in locker.held) or not locker.try_acquire(name, _NO_KEY_UPDATE):
+                return None
+            if (yield from overlay.row(key, name, None)) is not None:
+                return None
+        for project, name_of, lookup in self._unique:
+            if None not in (values := project(row)) and (
+                overlay.has_local(lookup, values)
+                or not locker.try_acquire(name_of(values), _NO_KEY_UPDATE)
+                or (yield from overlay.probed(lookup, values))
+            ):
+                return None
+        if self._foreign and not (yield from self._has_parents(row, tables)):
+            return None
+        if key is not None:
+            overlay.set_row(key, row)
+        overlay.log.append(request)
+        return WriteOutcome(overlay.reads.position, self._counts(None, row))
+
+    def _has_parents(self, row: Values, tables: Tables) -> Steps[bool]:
+        catalog, schema = tables.catalog(), self._layout.schema
+        for at, key in enumerate(self._foreign):
+            if key.table not in catalog or not catalog[key.table].primary_key:
+                return False
+            parent: Any = tables.overlay_of(catalog[key.table])
+            layout, found = parent.layout, self._parents[at]
+            if found is None or found[0] is not layout:
+                if (schema.name, key) not in [(each.table, each.key) for each in layout.schema.referenced_by]:
+                    raise SchemaChanged
+                project = projector(self._layout, self._layout.indices_of(key.columns))
+                found = self._parents[at] = layout, _Index.of(project, layout, key.references)
+            project, name_of, lookup = found[1]
+            if None in (values := project(row)) or parent.has_local(lookup, values):
+                continue
+            if not parent.locker.try_acquire(name_of(values), _KEY_SHARE):
+                return False
+            stored = yield from parent.probed(lookup, values)
+            if not stored or parent.is_written(hashable(stored[0][len(values) :])):
+                return False
+            parent.is_used = True
+        return True
+
+
+def row_statement(layout: TableLayout, request: Request) -> ByKey | Insert | None:
+    """Return the plan of a request, or None if it is not a statement on one row."""
+    shape = request.shape
+    if request.steps or (type(request.parameters) is not Row if shape.columns else request.arbiters):
+        return None
+    found: tuple[Shape, ByKey | Insert | None] | None = layout.row_statements.get(id(shape))
+    if found is None:
+        if len(layout.row_statements) >= _PLANS_MAX:
+            layout.row_statements.clear()
+        found = layout.row_statements[id(shape)] = shape, _planned(layout, shape)
+    return found[1]
+
+
+def _planned(layout: TableLayout, shape: Shape) -> ByKey | Insert | None:
+    schema = layout.schema
+    if schema.view or shape.kind is Kind.UPSERT:
+        return None
+    if shape.kind is Kind.INSERT:
+        is_complete = all(each.nullable or each.id in shape.columns for each in schema.columns)
+        is_deferred = any(isinstance(each, ForeignKey) and each.is_deferred for each in schema.enforced)
+        can_probe = schema.primary_key or not any(isinstance(each, Unique) for each in schema.enforced)
+        return Insert(layout, shape) if is_complete and can_probe and not is_deferred else None
+    is_plain = shape.kind is Kind.READ or not layout.changes_keys(shape)
+    return ByKey(layout, shape) if is_plain and layout.key_parameters(shape)[2] else None
