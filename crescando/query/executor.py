@@ -11,13 +11,15 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Sequence
-from concurrent.futures import Future, wait
+from concurrent.futures import Future
 from contextlib import AbstractContextManager, nullcontext, suppress
-from dataclasses import dataclass, field
-from functools import partial
+from dataclasses import dataclass, field, replace
+from functools import lru_cache, partial
 from html import escape
 from itertools import count
 from typing import Any, NoReturn
+
+import msgspec
 
 from crescando.client.binder.normalize import KEY_LENGTH_MAX
 from crescando.client.binder.template import Params
@@ -28,7 +30,7 @@ from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.params import detached
 from crescando.client.expressions.parameters import by_key
 from crescando.client.futures.promise import Waitable
-from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, checked_timeout
+from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, block_all, checked_timeout
 from crescando.client.futures.workers import WorkerPool
 from crescando.errors import (
     ClosedError,
@@ -52,7 +54,14 @@ from crescando.query.literals import lift
 from crescando.query.locking import LockingQuery, plan_locking
 from crescando.query.one_position import run_at_one_position
 from crescando.query.plans import PlanContext, RequestPlan, SqlPlan
-from crescando.query.running import COMPLETED, PlannedFor, StatementHandle, StatementRun, verified
+from crescando.query.running import (
+    COMPLETED,
+    CommitHandle,
+    PlannedFor,
+    StatementHandle,
+    StatementRun,
+    verified,
+)
 from crescando.query.writes import WritePlan
 from crescando.schema import DataType, TableSchema
 from crescando.sql.bound import Bound, Source, parsed_from
@@ -145,7 +154,7 @@ class _LiftedPlan(SqlPlan):
     def __init__(self, plan: SqlPlan, text: Source, literals: tuple[Any, ...], catalog: Catalog) -> None:
         self.catalog, self.keys, self.is_write, self.is_exact = catalog, (), plan.is_write, plan.is_exact
         self.is_immediate = plan.is_immediate
-        self._plan, self._text, self._literals = plan, text, literals
+        self.shared, self._text, self._literals = plan, text, literals
 
     def as_written(self, dispatcher: Dispatcher) -> SqlPlan:
         context = PlanContext(dispatcher.home, parsed_from(self._text), self.catalog, self.is_exact)
@@ -154,18 +163,18 @@ class _LiftedPlan(SqlPlan):
     def submit(self, dispatcher: Dispatcher, params: Any) -> Any:
         if not params:
             with suppress(StatementError):  # The error must quote the user's statement and constants.
-                return self._plan.submit(dispatcher, self._literals)
+                return self.shared.submit(dispatcher, self._literals)
         return self.as_written(dispatcher).submit(dispatcher, params)
 
     def submit_atomic(self, dispatcher: Dispatcher, params: Any) -> Any:
         if not params:
             with suppress(StatementError):
-                return self._plan.submit_atomic(dispatcher, self._literals)
+                return self.shared.submit_atomic(dispatcher, self._literals)
         return self.as_written(dispatcher).submit_atomic(dispatcher, params)
 
     def try_submit(self, dispatcher: Dispatcher, params: Any) -> Any:
         with suppress(StatementError):
-            return None if params else self._plan.try_submit(dispatcher, self._literals)
+            return None if params else self.shared.try_submit(dispatcher, self._literals)
         return None
 
     def run(self, run: StatementRun, params: Any) -> Any:
@@ -173,19 +182,46 @@ class _LiftedPlan(SqlPlan):
             return super().run(run, params)
         if not params:
             with suppress(StatementError):
-                return self._plan.run(run, self._literals)
+                return self.shared.run(run, self._literals)
         return self.as_written(run.dispatcher).run(run, params)
+
+
+class _KeptPlan(msgspec.Struct):
+    """The plan of a `Bound` statement, with everything that its lookup and verification depended on."""
+
+    plan: SqlPlan
+    catalog: Catalog
+    planned_for: PlannedFor | None
+    cache: object
+
+
+def _keep_plan(
+    text: Bound, plan: SqlPlan, catalog: Catalog, planned_for: PlannedFor | None, dispatcher: Dispatcher
+) -> None:
+    """Let the next execution of a statement, or of one with other literals, skip the lookup of its plan."""
+    if isinstance(plan, _LiftedPlan) and text.lifted is not None:
+        text.planned, text, plan = None, text.lifted[0], plan.shared
+    elif not (plan.keys or len(text) <= KEY_LENGTH_MAX):
+        return
+    if plan.is_immediate or isinstance(plan, LockingQuery):
+        text.planned = _KeptPlan(plan, catalog, planned_for, dispatcher.statements)
+
+
+_Pending = dict[Waitable, StatementRun | TransactionDispatcher]
+"""Unfinished statements, each with the object that cancels it."""
 
 
 class Executor:
     """Runs SQL statements through a dispatcher. It is thread-safe."""
 
     def __init__(self, dispatcher: Dispatcher) -> None:
-        self._dispatcher = dispatcher
+        self._dispatcher, self._home = dispatcher, dispatcher.home
         self._transaction: TransactionDispatcher | None = None
-        self._queued: dict[Future[Any], StatementRun] = {}
-        self._reading: dict[Future[Any], StatementRun] = {}
-        self._commits: set[Future[Any]] = set()
+        self.dispatcher = dispatcher
+        """The dispatcher of the next statement."""
+        self._queued: _Pending = {}
+        self._reading: _Pending = {}
+        self._commits: set[Waitable] = set()
         """The commits that have been sent without a worker, and whose outcome is still unknown."""
         # The interpreter waits for a session's pending writes, but not for queries or uncommitted work.
         self._queue = WorkerPool(1, "crescando-sql", is_daemon=dispatcher.home is not dispatcher)
@@ -198,11 +234,6 @@ class Executor:
     def transaction(self) -> TransactionDispatcher | None:
         """The transaction that BEGIN has opened, until COMMIT or ROLLBACK."""
         return self._transaction
-
-    @property
-    def dispatcher(self) -> Dispatcher:
-        """The dispatcher of the next statement."""
-        return self._transaction or self._dispatcher
 
     @property
     def is_idle(self) -> bool:
@@ -269,7 +300,7 @@ class Executor:
         """Call `action` in this thread after the queued statements, and cancel it at its deadline."""
         run.dispatcher.check_usable()
         try:
-            if self._queued and wait(self._queued.copy(), run.left_s).not_done:
+            if self._queued and not block_all(self._queued.copy(), run.left_s):
                 raise run.expired()
             return action()
         except DeadlineError as error:
@@ -286,41 +317,61 @@ class Executor:
             run.abandon()
             raise
 
-    def _control(self, control: Control, params: Params, timeout_s: float) -> Callable[[], None]:
-        """Validate a control statement, switch dispatchers, and return the remaining work.
-
-        That work must follow the statements that are queued for the workers.
-        """
-        verb, home = control.verb, self._dispatcher.home
-        if params:
-            raise StatementError(f"{verb.upper()} takes no parameters")
-        own = self._dispatcher if isinstance(self._dispatcher, TransactionDispatcher) else None
-        if own is None and self._dispatcher is not home:
+    def _check_control(self, verb: str) -> TransactionDispatcher | None:
+        """Validate a control statement, and return the open transaction."""
+        dispatcher = self._dispatcher
+        if isinstance(dispatcher, TransactionDispatcher):
+            if verb in ("begin", "commit", "rollback"):
+                raise StatementError(
+                    f"{verb.upper()} cannot run inside this transaction; end it through its object",
+                    sqlstate="2D000",
+                )
+            dispatcher.check_usable()
+            return dispatcher
+        if dispatcher is not self._home:
             raise StatementError(
                 f"{verb.upper()} cannot run on a pinned snapshot; run it on the store", sqlstate="25006"
             )
-        if own is not None and verb in ("begin", "commit", "rollback"):
-            raise StatementError(
-                f"{verb.upper()} cannot run inside this transaction; end it through its object",
-                sqlstate="2D000",
-            )
-        self._dispatcher.check_usable()
+        dispatcher.check_usable()
+        return None
+
+    def begin(self, level: str | None, is_read_only: bool = False) -> None:
+        """See `SqlRunner.begin`."""
+        self._check_control("begin")
+        home = self._home
+        mode = _mode_of(level, is_read_only, home.locking.is_default)
         with home.lock:
-            current = own or self._transaction
-            if current is not None and verb == "begin":
+            if self._transaction is not None:
                 raise StatementError(
                     "cannot BEGIN: a transaction is already open; end it first", sqlstate="25001"
                 )
-            if verb == "begin":
-                mode = Mode.of(control.level, bool(control.is_read_only))
-                self._transaction = TransactionDispatcher(home, home.timeout_s, None, mode)
-                return lambda: None
+            self.dispatcher = self._transaction = TransactionDispatcher(home, home.timeout_s, None, mode)
+
+    def _transaction_for(self, verb: str) -> TransactionDispatcher:
+        """Return the transaction that a control statement applies to, and leave it if that is its end."""
+        own = self._check_control(verb)
+        with self._home.lock:
+            current = own or self._transaction
             if current is None:
                 raise StatementError(
                     f"cannot {verb.upper()}: no transaction is open; run BEGIN first", sqlstate="25P01"
                 )
             if verb in ("commit", "rollback"):
-                self._transaction = None
+                self.dispatcher, self._transaction = self._dispatcher, None
+        return current
+
+    def _control(self, control: Control, params: Params, timeout_s: float) -> Callable[[], None]:
+        """Validate a control statement, switch dispatchers, and return the remaining work.
+
+        That work must follow the statements that are queued for the workers.
+        """
+        verb = control.verb
+        if params:
+            raise StatementError(f"{verb.upper()} takes no parameters")
+        if verb == "begin":
+            self.begin(control.level, bool(control.is_read_only))
+            return lambda: None
+        current = self._transaction_for(verb)
 
         def commit() -> None:
             finish(current, current.commit_steps(), timeout_s)
@@ -331,67 +382,65 @@ class Executor:
             return commit if verb == "commit" else current.rollback
         return current.savepoint(verb, control.name)
 
-    def submit_control(self, control: Control, params: Params) -> StatementHandle:
+    def submit_control(self, control: Control, params: Params) -> StatementHandle | CommitHandle:
         """Start a statement that controls a transaction."""
-        ending = self._transaction
+        if control.verb == "commit" and not params:
+            return self.commit()
         action = self._control(control, params, self._dispatcher.timeout_s)
-        if ending is not None and control.verb == "commit":
-            if ending.is_small and not self._queued:
-                return self._submit_commit(ending)
-            return self._defer_commit(ending, action)
         if self._queued:
             return self._defer(self._dispatcher, self._queue, self._queued, lambda _: action())
         action()
         return StatementHandle(StatementRun(self._dispatcher, 0.0), COMPLETED)
 
-    def _defer_commit(
-        self, transaction: TransactionDispatcher, commit: Callable[[], None]
-    ) -> StatementHandle:
+    def commit(self) -> StatementHandle | CommitHandle:
+        """See `SqlRunner.commit`. A commit needs a worker if it is large, or must read before it is sent."""
+        transaction = self._transaction_for("commit")
+        steps = transaction.commit_steps()
+        if self._queued or not transaction.is_small:
+            return self._defer_commit(transaction, steps)
+        handle = CommitHandle(self._dispatcher, transaction, steps, self._forget_commit)
+        if (awaited := handle.advance()) is None:
+            return handle
+        if not transaction.is_commit_sent:
+            return self._defer_commit(transaction, _continued(awaited, steps))
+        if (
+            transaction.mode.locks
+        ):  # A commit that waits for its round has no place in the session's order yet.
+            self._queued[handle.promise] = transaction
+        self._commits.add(handle.promise)
+        awaited.add_done_callback(handle.resume)
+        return handle
+
+    def _forget_commit(self, promise: Waitable) -> None:
+        self._commits.discard(promise)
+        self._queued.pop(promise, None)
+
+    def _defer_commit(self, transaction: TransactionDispatcher, steps: Steps[Any]) -> StatementHandle:
         def work(run: StatementRun) -> None:
             run.track(transaction)
-            commit()
+            finish(transaction, steps, self._dispatcher.timeout_s)
 
         return self._defer(self._dispatcher, self._queue, self._queued, work)
 
-    def _submit_commit(self, transaction: TransactionDispatcher) -> StatementHandle:
-        """Begin a commit in the caller's thread. It needs a worker only if it must read before it is sent."""
-        steps, done = transaction.commit_steps(), Future[None]()
-        done.set_running_or_notify_cancel()
-
-        def advance() -> Waitable | None:
-            try:
-                awaited = next((each for each in steps if not each.done()), None)
-            except Exception as error:  # noqa: BLE001  # The waiter receives it.
-                transaction.rollback()
-                done.set_exception(error)
-                return None
-            if awaited is None:
-                transaction.rollback()
-                done.set_result(None)
-            return awaited
-
-        def resume_after(awaited: Waitable | None) -> None:
-            if awaited is not None:
-                awaited.add_done_callback(lambda _: resume_after(advance()))
-
-        if (awaited := advance()) is None or transaction.is_commit_sent:
-            run = StatementRun(self._dispatcher, 0.0)
-            run.track(transaction)
-            # A commit that waits for its round has no place in the session's order yet.
-            pending = self._queued if transaction.mode.locks else {}
-            pending[done] = run
-            self._commits.add(done)
-            done.add_done_callback(self._commits.discard)
-            done.add_done_callback(pending.pop)
-            resume_after(awaited)
-            return StatementHandle(run, done)
-
-        def rest() -> Steps[None]:
-            yield awaited
-            yield from steps
-
-        timeout_s = self._dispatcher.timeout_s
-        return self._defer_commit(transaction, lambda: finish(transaction, rest(), timeout_s))
+    def run_or_submit(self, text: Source, params: Any, planned_for: PlannedFor | None) -> Any:
+        """See `SqlRunner.run_or_submit`. The caller must not change `params` afterwards."""
+        if type(text) is Bound and not self._queued:
+            dispatcher, kept, values = self.dispatcher, text.planned, params
+            if kept is None and text.lifted is not None and not params:
+                shared, values = text.lifted
+                kept = shared.planned
+            if (
+                kept is not None
+                and kept.catalog is dispatcher.catalog()
+                and kept.planned_for is planned_for
+                and kept.cache is dispatcher.statements
+            ):
+                try:
+                    if (started := kept.plan.run_or_submit(dispatcher, values)) is not None:
+                        return started
+                except StatementError:
+                    pass  # It had no effect. `submit` checks the catalog, and quotes the user's constants.
+        return self.submit(text, params, planned_for)
 
     def submit(
         self, text: Source, params: Params, planned_for: PlannedFor | None = None, or_enqueue: bool = True
@@ -400,7 +449,7 @@ class Executor:
 
         Without `or_enqueue`, return None instead of queuing it for the worker.
         """
-        dispatcher = self._transaction or self._dispatcher
+        dispatcher = self.dispatcher
         if type(params) is not tuple:
             params = _copied(params)
         is_exact = planned_for is not None
@@ -412,6 +461,8 @@ class Executor:
             found = self._lookup(text, catalog, is_exact)
             try:
                 plan = found if isinstance(found, SqlPlan) else self._plan(found, catalog, is_exact)
+                if type(text) is Bound:
+                    _keep_plan(text, plan, catalog, planned_for, dispatcher)
                 if plan.is_immediate and not dispatcher.atomic_statements:
                     return plan.submit(dispatcher, params)
                 if plan.is_immediate and (handle := plan.submit_atomic(dispatcher, params)) is not None:
@@ -440,7 +491,7 @@ class Executor:
 
     def catalog(self) -> Catalog:
         """Return the tables that the next statement would be planned for."""
-        return (self._transaction or self._dispatcher).catalog()
+        return self.dispatcher.catalog()
 
     def describe(self, text: Source, given: ParameterTypes | None) -> Description:
         """Describe a statement; see `Session.describe`."""
@@ -456,7 +507,7 @@ class Executor:
 
     def wait_for_queue(self, timeout_s: float | None) -> None:
         """Wait until the queued statements have completed or been sent."""
-        wait([*self._queued.copy(), *self._commits.copy()], timeout_s)
+        block_all([*self._queued.copy(), *self._commits.copy()], timeout_s)
 
     def close(self, timeout_s: float) -> None:
         """Wait for the workers, then cancel what is left."""
@@ -464,7 +515,7 @@ class Executor:
         for pending in (self._queued, self._reading):
             if pending is self._reading:  # A join may still move on to a reader.
                 self._joins.close(closing)
-            wait(pending.copy(), closing.left_s)
+            block_all(pending.copy(), closing.left_s)
             for run in pending.copy().values():
                 run.cancel()
         if self._transaction is not None:
@@ -595,7 +646,7 @@ class Executor:
         self,
         dispatcher: Dispatcher,
         pool: WorkerPool,
-        pending: dict[Future[Any], StatementRun],
+        pending: _Pending,
         action: Callable[[StatementRun], Any],
         planned_for: PlannedFor | None = None,
     ) -> StatementHandle:
@@ -610,7 +661,7 @@ class Executor:
         commits = [each for each in self._commits.copy() if each in self._queued]
 
         def work() -> Any:
-            wait(commits)
+            block_all(commits, None)
             return action(run)
 
         pool.submit(future, work if commits else partial(action, run))
@@ -660,6 +711,16 @@ class _BatchSource:
     def rebind(self, inputs: Any, catalog: Catalog, /) -> NoReturn:
         # `Executor._retrying` plans the statement again.
         raise TableChangedError
+
+
+def _continued(awaited: Waitable, steps: Steps[Any]) -> Steps[None]:
+    yield awaited
+    yield from steps
+
+
+@lru_cache(maxsize=64)
+def _mode_of(level: str | None, is_read_only: bool, locks: bool) -> Mode:
+    return replace(Mode.of(level, is_read_only), locks=locks)
 
 
 def _key(text: Source, is_exact: bool) -> Hashable:

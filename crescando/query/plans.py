@@ -6,7 +6,6 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Any, Self
 
-import msgspec
 import numpy as np
 
 from crescando.client.binder.normalize import Uncacheable
@@ -17,7 +16,7 @@ from crescando.client.execution.merge import Finish
 from crescando.client.expressions.expression import Expr, Literal, Placeholder
 from crescando.client.expressions.parameters import bindings
 from crescando.client.prepared import shared_plan
-from crescando.engine.statement.shape import Column, Shape
+from crescando.engine.statement.shape import Column
 from crescando.errors import StatementError, TableChangedError
 from crescando.protocol.requests import Explanations, Request
 from crescando.query.running import StatementRun
@@ -78,6 +77,12 @@ class SqlPlan:
     def try_submit(self, dispatcher: Dispatcher, params: Any) -> Any:
         """Like `submit` for a plan that is not immediate; return None if this execution needs a worker."""
         return None
+
+    def run_or_submit(self, dispatcher: Dispatcher, params: Any) -> Any:
+        """Return the statement's result or its handle, without blocking; None if it needs a worker."""
+        if not self.is_immediate:
+            return self.try_submit(dispatcher, params)
+        return (self.submit_atomic if dispatcher.atomic_statements else self.submit)(dispatcher, params)
 
     def run(self, run: StatementRun, params: Any) -> Any:
         """Execute the statement and return its result."""
@@ -169,7 +174,6 @@ class Binding:
 
     def __init__(self, dispatcher: Dispatcher, template: Template, schema: TableSchema) -> None:
         self.keys = template.keys()
-        self._shapes: tuple[Shape, Shape] | None = None
         self._written = template, schema, dispatcher.backend.request_bytes_max
         try:
             self._prepared, self._constants = shared_plan(dispatcher, template, schema)
@@ -181,21 +185,15 @@ class Binding:
         if type(params) is ParamValues:
             params = {key: params[key] for key in self.keys}
         try:
-            request = self._prepared.request(params, self._constants)
+            request = self._prepared.request(params, self._constants, self.is_for_one_version)
         except StatementError:
             if not self._constants:
                 raise
             request = None
         if request is None:
             # Bound as written, the error quotes the user's constants instead of placeholders.
-            request = Prepared(*self._written).request(params)
-        if not self.is_for_one_version:
-            return request
-        # Shapes are cached by identity, so each is replaced only once.
-        shapes = self._shapes
-        if shapes is None or shapes[0] is not request.shape:
-            shapes = self._shapes = request.shape, msgspec.structs.replace(request.shape, names=-1)
-        return msgspec.structs.replace(request, shape=shapes[1])
+            return Prepared(*self._written).request(params, (), self.is_for_one_version)
+        return request
 
 
 def constant(expression: Expr, values: ParamValues, clause: str, bound: BoundTerms | None = None) -> Any:

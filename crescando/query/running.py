@@ -1,18 +1,20 @@
-"""The deadline and cancellation of a running statement, and the handle of one that runs in a worker."""
+"""The deadline and cancellation of a running statement, and the handles of statements with several steps."""
 
 from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Generator, Mapping
+from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from typing import Any
 
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
-from crescando.client.execution.handles import ControlHandle, WriteHandle, _Handle
+from crescando.client.execution.handles import PENDING, ControlHandle, WriteHandle, _Handle
+from crescando.client.futures.promise import Promise, Waitable
 from crescando.client.futures.waiting import Steps
 from crescando.errors import DeadlineError, ReadCancelledError, TableChangedError
 from crescando.schema import TableSchema
+from crescando.transactions.dispatcher import TransactionDispatcher
 
 PlannedFor = Mapping[str, TableSchema | None]
 """The definitions that a caller has written a statement for; None for a name that must be unused."""
@@ -140,10 +142,8 @@ class StatementHandle(_Handle[Any]):
             return future.done()
         return not isinstance(future.result(), _Handle) or bool(future.result().done())
 
-    def __await__(self) -> Generator[Any, None, Any]:
-        if self._future is not COMPLETED:
-            return (yield from super().__await__())
-        return None
+    def _peek(self) -> Any:
+        return None if self._future is COMPLETED else PENDING
 
     def _steps(self) -> Steps[Any]:
         yield self._future
@@ -160,8 +160,78 @@ class StatementHandle(_Handle[Any]):
         return "the statement"
 
 
-def _log_failure(future: Future[Any]) -> None:
-    error = None if future.cancelled() else future.exception()
+class CommitHandle(_Handle[None]):
+    """A commit that proceeds without a worker or a waiter: each completed step starts the next one.
+
+    `on_end` is called before `promise` completes.
+    """
+
+    __slots__ = ("_commit_steps", "_dispatcher", "_is_read", "_on_end", "_transaction", "promise")
+
+    def __init__(
+        self,
+        dispatcher: Dispatcher,
+        transaction: TransactionDispatcher,
+        steps: Steps[Any],
+        on_end: Callable[[Waitable], None],
+    ) -> None:
+        self._dispatcher, self._transaction, self._on_end = dispatcher, transaction, on_end
+        self._commit_steps, self._is_read = steps, False
+        self.promise: Promise[None] = Promise()
+
+    def __del__(self) -> None:
+        if not self._is_read and not self._dispatcher.is_forked:
+            self.promise.add_done_callback(_log_failure)
+
+    def advance(self) -> Waitable | None:
+        """Run the steps up to the next wait, and return what that is for; None at the end."""
+        failure = None
+        try:
+            for awaited in self._commit_steps:
+                if not awaited.done():
+                    return awaited
+        except Exception as error:  # noqa: BLE001  # The waiter receives it.
+            failure = error
+        self._transaction.rollback()
+        self._on_end(self.promise)
+        self.promise.set_result(None) if failure is None else self.promise.set_exception(failure)
+        return None
+
+    def resume(self, _: object) -> None:
+        """Advance to the end; a callback of what `advance` has returned."""
+        if (awaited := self.advance()) is not None:
+            awaited.add_done_callback(self.resume)
+
+    def cancel(self) -> None:
+        """Cancel the commit, unless it has been sent."""
+        self._transaction.cancel()
+
+    def _abandon(self) -> None:
+        self.cancel()
+
+    def done(self) -> bool:
+        return self.promise.done()
+
+    def _first_attempt(self) -> Promise[None]:
+        return self.promise
+
+    def _peek(self) -> Any:
+        if not self.promise._is_done or self.promise._error is not None:
+            return PENDING
+        self._is_read = True
+        return None
+
+    def _steps(self) -> Steps[None]:
+        yield self.promise
+        self._is_read = True
+        self.promise.result()
+
+    def _name(self) -> str:
+        return "the statement"
+
+
+def _log_failure(future: Future[Any] | Promise[None]) -> None:
+    error = None if isinstance(future, Future) and future.cancelled() else future.exception()
     if error is not None and not isinstance(error, ReadCancelledError):
         # Messages may quote row values, so only the class is logged.
         _log.warning(

@@ -560,6 +560,14 @@ class TableQuery(RequestPlan):
         request, finish = self.bind(params)
         return dispatcher.track(ReadHandle(self._home, finish, dispatcher.send_one(request, self, params)))  # type: ignore[arg-type]
 
+    def run_or_submit(self, dispatcher: Dispatcher, params: Params) -> Answer | ReadHandle[Answer]:
+        request, finish = self.bind(params)
+        flight: Any = dispatcher.send_one(request, self, params)
+        outcome = flight.peek()
+        return (
+            dispatcher.track(ReadHandle(self._home, finish, flight)) if outcome is None else finish(outcome)
+        )
+
     def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, Finish[Answer]]:
         with suppress(UnmergeableError):
             new = self.replanned(catalog)

@@ -22,7 +22,7 @@ from crescando.client.execution.clauses import RowEvaluator, bind_outputs
 from crescando.client.execution.defaults import default_expression
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
-from crescando.client.execution.outcome import WriteResult
+from crescando.client.execution.outcome import WriteResult, summarise
 from crescando.client.expressions.expression import (
     ColumnName,
     Expr,
@@ -315,7 +315,27 @@ class WritePlan(RequestPlan):
         """Send the write."""
         request = self.request(params)
         compute = self._computation(params) if self._computed else None
+        return self._handle(dispatcher, request, dispatcher.send_one(request, self, params), compute)
+
+    def run_or_submit(self, dispatcher: Dispatcher, params: Any) -> Any:
+        """See `SqlPlan.run_or_submit`. A write in a transaction usually completes at once."""
+        if dispatcher.atomic_statements or self._computed or not self.is_immediate:
+            return super().run_or_submit(dispatcher, params)
+        request = self.request(params)
         flight = dispatcher.send_one(request, self, params)
+        if (outcome := flight.peek()) is not None:
+            result = summarise(self.schema, (outcome,), request.shape.returning)
+            if not result.rejected:
+                return result
+        return self._handle(dispatcher, request, flight, None)
+
+    def _handle(
+        self,
+        dispatcher: Dispatcher,
+        request: Request,
+        flight: OperationFuture,
+        compute: Callable[[Answer], Answer] | None,
+    ) -> WriteHandle:
         if compute is None and not self.skips_duplicates:
             return dispatcher.track(WriteHandle(self._home, self.schema, request.shape.returning, (flight,)))
         flights = (_SkippingFlight(flight, self.skips_duplicates),)
@@ -325,7 +345,7 @@ class WritePlan(RequestPlan):
 
     def submit_atomic(self, dispatcher: Dispatcher, params: Any) -> WriteHandle | None:
         """See `SqlPlan.submit_atomic`."""
-        if self._has_fallible_outputs(params):
+        if self._computed and self._has_fallible_outputs(params):
             return None
         request = msgspec.structs.replace(self.request(params), is_atomic=True)
         compute = self._computation(params) if self._computed else None
@@ -353,8 +373,6 @@ class WritePlan(RequestPlan):
 
     def _has_fallible_outputs(self, params: Any) -> bool:
         """Return whether a RETURNING expression can fail, which only a transaction can undo."""
-        if not self._computed:
-            return False
         inputs = [(each.name, self.schema.column(each.column).type) for each in self.returning]
         terms, _ = bind_outputs(inputs, [term for _, term in self._computed], self.values(params))
         return not all(map(is_total, terms))
@@ -390,8 +408,7 @@ class WritePlan(RequestPlan):
         return indented([line for plan in plans for line in ("Subquery, run first", *indented(plan))])
 
 
-@dataclass(frozen=True, slots=True)
-class _SkippingFlight:
+class _SkippingFlight(msgspec.Struct, gc=False):
     """Wraps a pending write so that skipped duplicate keys do not count as rejected rows."""
 
     flight: OperationFuture
@@ -405,8 +422,9 @@ class _SkippingFlight:
     def shape(self) -> Any:
         return getattr(self.flight, "shape", None)
 
-    def peek(self) -> None:
-        return None
+    def peek(self) -> WriteOutcome | None:
+        outcome: Any = self.flight.peek()
+        return _without_duplicates(outcome) if outcome is not None and self.skips_duplicates else outcome
 
     def is_done(self) -> bool:
         return self.flight.is_done()
@@ -434,9 +452,9 @@ class _ComputedHandle(WriteHandle, gc=False, eq=False):
 
     _compute: Callable[[Answer], Answer] | None
 
-    def _result_steps(self) -> Steps[WriteResult]:
-        result = yield from super()._result_steps()
-        return _computed_after_write(result, self._compute)
+    def _summary(self, outcomes: Sequence[WriteOutcome]) -> WriteResult:
+        result = summarise(self._schema, outcomes, self._returning)
+        return result if self._compute is None else _computed_after_write(result, self._compute)
 
 
 def _with_computed(result: WriteResult, compute: Callable[[Answer], Answer] | None) -> WriteResult:
@@ -470,8 +488,7 @@ class _AtomicHandle(_ComputedHandle, gc=False, eq=False):
             raise
 
 
-@dataclass(slots=True)
-class _AtomicSource:
+class _AtomicSource(msgspec.Struct):
     """The `Rebindable` of an all-or-nothing statement."""
 
     plan: WritePlan

@@ -39,7 +39,7 @@ from crescando.client.data.inference import schema_from
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.dispatcher import Catalog, Dispatcher, LockSettings, Party
 from crescando.client.execution.handles import ControlHandle, WriteBatchHandle, WriteHandle
-from crescando.client.execution.sql_types import SqlHandle, SqlResult
+from crescando.client.execution.sql_types import SqlHandle, SqlResult, SqlRunner
 from crescando.client.execution.subsessions import ReadOnlyDispatcher, SubsessionDispatcher, refuse_change
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.client.futures.workers import in_thread
@@ -255,6 +255,15 @@ class Session:
         handle: SqlHandle = self._executors.of(self._dialect).submit(text, params, planned_for)
         return handle
 
+    def sql_runner(self) -> SqlRunner:
+        """Return the interface through which a protocol server runs statements of the store's own dialect.
+
+        It shares the transaction and the order of `sql_nowait`, and costs less per statement.
+        """
+        self._executors.of(NATIVE)
+        assert self._executors.native is not None
+        return self._executors.native
+
     def sql_many(self, text: str, params_list: Iterable[Params], *, timeout_s: float | None = None) -> int:
         """Execute a write once per set of parameters, all or nothing; return the number of rows affected."""
         return self._executors.of(self._dialect).run_many(text, params_list, timeout_s)
@@ -377,10 +386,8 @@ class Session:
         has the definitions that the transaction sees. It may lack a change that another connection has just
         made; `schemas_nowait` does not.
         """
-        catalog = (
-            self._dispatcher.catalog() if self._executors.native is None else self._executors.native.catalog()
-        )
-        return self._visible.of(catalog)
+        native = self._executors.native
+        return self._visible.of((self._dispatcher if native is None else native.dispatcher).catalog())
 
     def schemas_nowait(self) -> ControlHandle[Mapping[str, TableSchema]]:
         """Fetch the current definitions from the cluster, and return a handle for the new `schemas`."""

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable
-from dataclasses import dataclass
 from typing import Any
+
+import msgspec
 
 from crescando.sql.parser import parse
 from crescando.sql.tree import Parsed
 
 
-@dataclass(frozen=True, slots=True, eq=False)
-class Bound:
+class Bound(msgspec.Struct, eq=False):
     """A statement whose tree a binder has built.
 
     Attributes
@@ -24,12 +24,15 @@ class Bound:
         Returns the statement with a new tree, which a planner may change.
     lifted : tuple or None
         The statement with parameters in place of some literals, and the values of those.
+    planned : object
+        Reserved for the executor, which keeps the plan of the latest execution here.
     """
 
     text: str
     key: Hashable
     build: Callable[[], Parsed]
     lifted: tuple[Bound, tuple[Any, ...]] | None = None
+    planned: Any = None
 
     def __len__(self) -> int:
         return len(self.text)

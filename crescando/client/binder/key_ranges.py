@@ -14,6 +14,7 @@ from crescando.engine.statement.partition import position_function, positions_of
 from crescando.engine.statement.ranges import key_constant, key_ranges, number_of
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.schema import TableSchema
+from crescando.sql.constant import INTEGER_RANGE
 from crescando.types import FULL_RING, KeyRange
 
 Ranges = tuple[KeyRange, ...]
@@ -40,6 +41,11 @@ class RangeResolver:
             self.fixed_ranges = ()
         self._point = _point_parameter(where, self._key.id)
         self._position = position_function(schema)
+        self._fitting = range(0)
+        """The values of an integer parameter that are also values of a narrower key."""
+        if self._point is not None and self._point.type.is_integer and self._key.type.is_integer:
+            low, high = INTEGER_RANGE[self._key.type]
+            self._fitting = range(low, high + 1)
 
     def ranges_of(self, parameters: tuple[Any, ...]) -> Ranges:
         """Return the ranges of one operation."""
@@ -47,7 +53,7 @@ class RangeResolver:
         if point is None:
             return key_ranges(self._schema, self._where, parameters)
         key = parameters[point.index]
-        if point.type is not self._key.type:
+        if point.type is not self._key.type and not (type(key) is int and key in self._fitting):
             key = key_constant(self._key.type, number_of(point.type, key))
         if key is None:
             return _NO_MATCH

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from itertools import chain, groupby
 from typing import Any
 
@@ -101,7 +102,7 @@ class Template:
         return placeholders([*terms, *(term for term in (self.where, self.limit) if term is not None)])
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class BoundPlan:
     """A template bound to one version of a table's schema."""
 
@@ -116,6 +117,11 @@ class BoundPlan:
     fixed_ranges: tuple[KeyRange, ...] = ()
     """A copy of `RangeResolver.fixed_ranges`."""
     reads_clock: bool = False
+
+    @cached_property
+    def exact_shape(self) -> Shape:
+        """The shape of a request that every schema change makes stale."""
+        return replace(self.shape, names=-1)
 
     def fill(self, values: Mapping[int | str, Value]) -> tuple[Any, ...]:
         """Return an operation's parameters, or raise `Rebind` if the values need another plan."""
@@ -252,11 +258,12 @@ class Prepared:
         else:
             self._plans[()] = bind_template(template, schema, {})
 
-    def request(self, params: Params, constants: tuple[Value, ...] = ()) -> Request:
-        """Return the request for one set of values, or raise `StatementError`."""
+    def request(self, params: Params, constants: tuple[Value, ...] = (), is_exact: bool = False) -> Request:
+        """Return the request for one set of values, or raise `StatementError`. See also `exact_shape`."""
         plan, parameters = self._fill(params, constants)
         ranges = plan.fixed_ranges or plan.resolver.ranges_of(parameters)
-        request = Request(plan.shape, parameters, ranges, self._isolation, schema=self.schema)
+        shape = plan.exact_shape if is_exact else plan.shape
+        request = Request(shape, parameters, ranges, self._isolation, schema=self.schema)
         if plan.may_be_long and not are_short(parameters):
             checked_size(request, self._bytes_max)
         return replace(request, is_atomic=True) if self._assigns_key else request

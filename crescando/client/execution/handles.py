@@ -22,6 +22,7 @@ from crescando.client.execution.dispatcher import Dispatcher, SentOperation
 from crescando.client.execution.outcome import WriteResult, summarise
 from crescando.client.execution.unread import describe_failure
 from crescando.client.futures.eventloop import current_waits
+from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import (
     Awaited,
     Steps,
@@ -45,6 +46,9 @@ from crescando.schema import TableSchema
 
 T = TypeVar("T")
 V = TypeVar("V")
+
+PENDING = object()
+"""Stands for a result that is not available yet."""
 
 
 class _Handle(Generic[T]):
@@ -109,7 +113,36 @@ class _Handle(Generic[T]):
         """Withdraw unsent work, because the awaiting task was cancelled."""
 
     def __await__(self) -> Generator[Any, None, T]:
-        return self.wait().__await__()
+        # A single generator for the common case, since many thousands of handles are awaited per second.
+        dispatcher = self._dispatcher
+        dispatcher.check_process()
+        promise, timeout_s = self._first_attempt(), dispatcher.timeout_s
+        left_s = timeout_s
+        if promise is not None and not promise._is_done:
+            waits, began_s = current_waits(), time.monotonic()
+            waiter = waits.begin(promise, timeout_s)
+            try:
+                is_done = yield from waiter
+            except asyncio.CancelledError:
+                self._abandon()
+                raise
+            finally:
+                waits.end(waiter, timeout_s)
+            if not is_done and not promise._is_done:
+                raise timeout_error(self._name(), timeout_s)
+            if promise._error is not None:
+                left_s = max(0.0, timeout_s - (time.monotonic() - began_s))
+        if (result := self._peek()) is not PENDING:
+            return result  # type: ignore[no-any-return]
+        return (yield from self.wait(left_s).__await__())
+
+    def _first_attempt(self) -> Promise[Any] | None:
+        """Return the promise after whose success `_peek` has the result, if there is one."""
+        return None
+
+    def _peek(self) -> Any:
+        """Return the result if that takes no further step, or else `PENDING`."""
+        return PENDING
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} of {self._name()}, {'done' if self.done() else 'in flight'}>"
@@ -191,24 +224,12 @@ class ReadHandle(_Handle[T], msgspec.Struct, Generic[T], gc=False, eq=False):
             timeout_s = self._block_on(operation, timeout_s)
         return super().result(timeout_s) if operation._value is None else self._finish(operation._value)
 
-    def __await__(self) -> Generator[Any, None, T]:
-        # An inlined `wait` for the common case, since many thousands of reads are awaited per second.
-        self._dispatcher.check_process()
-        operation, began_s, timeout_s = self._operation, time.monotonic(), self._dispatcher.timeout_s
-        if not operation.done():
-            waits = current_waits()
-            waiter = waits.begin(operation, timeout_s)
-            try:
-                is_done = yield from waiter
-            finally:
-                waits.end(waiter, timeout_s)
-            if not is_done and not operation.done():
-                raise timeout_error(self._name(), timeout_s)
-        outcome = operation.peek()
-        if outcome is not None:
-            return self._finish(outcome)
-        left_s = max(0.0, timeout_s - (time.monotonic() - began_s))
-        return (yield from wait_async(self._steps(), left_s, what=self._name))
+    def _first_attempt(self) -> Promise[Any] | None:
+        return self._operation if type(self._operation) is SentOperation else None
+
+    def _peek(self) -> Any:
+        outcome = self._operation.peek()
+        return PENDING if outcome is None else self._finish(outcome)
 
     def cancel(self) -> None:
         """Cancel the read. Unless it has completed, `result` then raises `ReadCancelledError`.
@@ -384,7 +405,23 @@ class WriteHandle(_WriteHandleBase[WriteResult], msgspec.Struct, gc=False, eq=Fa
         outcomes: list[WriteOutcome] = yield from _all_parts(
             each.outcome_steps() for each in self._operations
         )
+        return self._summary(outcomes)
+
+    def _summary(self, outcomes: Sequence[WriteOutcome]) -> WriteResult:
         return summarise(self._schema, outcomes, self._returning)
+
+    def _first_attempt(self) -> SentOperation | None:
+        operation, *others = self._operations
+        sent = operation if type(operation) is SentOperation else getattr(operation, "flight", None)
+        return sent if type(sent) is SentOperation and not others else None
+
+    def _peek(self) -> Any:
+        operation, *others = self._operations
+        if others or (outcome := operation.peek()) is None:
+            return PENDING
+        self._dispatcher.unread.held.pop(id(self), None)
+        result = self._summary((outcome,))
+        return self._checked(result, True) if result.rejected else result
 
     def _stable_steps(self) -> Steps[None]:
         try:
@@ -419,15 +456,14 @@ class WriteHandle(_WriteHandleBase[WriteResult], msgspec.Struct, gc=False, eq=Fa
         OperationError
             If the operation failed. The error's ``applied`` attribute reports whether it took effect.
         """
-        operation = self._operations[0]
-        if len(self._operations) == 1 and type(operation) is SentOperation:
-            self._dispatcher.check_process()
-            if operation._value is None or timeout_s is not None:
-                timeout_s = self._block_on(operation, timeout_s)
-            if operation._value is not None:
-                self._dispatcher.unread.held.pop(id(self), None)
-                result = summarise(self._schema, (operation._value,), self._returning)
-                return self._checked(result, check) if result.rejected else result
+        self._dispatcher.check_process()
+        sent = self._first_attempt()
+        if sent is not None and (sent._value is None or timeout_s is not None):
+            timeout_s = self._block_on(sent, timeout_s)
+        elif timeout_s is not None:
+            checked_timeout(timeout_s, 0.0)
+        if check and (result := self._peek()) is not PENDING:
+            return result  # type: ignore[no-any-return]
         return self._checked(super().result(timeout_s), check)
 
     async def wait(self, timeout_s: float | None = None, *, check: bool = True) -> WriteResult:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Generator, Mapping
 from typing import TYPE_CHECKING, Any, Protocol
 
 from crescando.client.data.answer import Answer
 from crescando.client.execution.outcome import WriteResult
+from crescando.schema import TableSchema
 
 if TYPE_CHECKING:
     # The class of a result depends on the SQL string, which a type checker cannot read. A union would make
@@ -41,3 +42,21 @@ class SqlHandle(Protocol):
         ...
 
     def __await__(self) -> Generator[Any, None, SqlResult]: ...
+
+
+class SqlRunner(Protocol):
+    """Runs the statements of a server's connection; see `Session.sql_runner`."""
+
+    def run_or_submit(
+        self, text: Any, params: Any, planned_for: Mapping[str, TableSchema | None]
+    ) -> Answer | WriteResult | SqlHandle:
+        """Like `Session.sql_nowait`, but a statement that completes at once may return its result."""
+        ...
+
+    def begin(self, level: str | None, is_read_only: bool = False) -> None:
+        """Execute BEGIN."""
+        ...
+
+    def commit(self) -> SqlHandle:
+        """Start COMMIT, which ends the transaction even if it fails."""
+        ...

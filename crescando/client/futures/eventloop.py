@@ -62,7 +62,9 @@ class LoopWaits:
     def wake(self, waiters: Iterable[asyncio.Future[bool]]) -> None:
         """Resume the tasks that wait on these futures; any thread may call this."""
         self._ready.extend(waiters)
-        if not self._is_scheduled:
+        if asyncio._get_running_loop() is self._loop:  # This saves a system call and an iteration.
+            self._wake_ready()
+        elif not self._is_scheduled:
             self._is_scheduled = True
             # Raised if the loop is closed, in which case no task is waiting.
             with suppress(RuntimeError):
@@ -71,6 +73,9 @@ class LoopWaits:
     def _wake_all(self) -> None:
         # Cleared before draining, so that a concurrent `wake` schedules another call.
         self._is_scheduled = False
+        self._wake_ready()
+
+    def _wake_ready(self) -> None:
         ready = self._ready
         while ready:
             waiter = ready.popleft()

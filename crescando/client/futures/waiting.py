@@ -7,8 +7,8 @@ blocking and `wait_async` by awaiting. A timeout does not cancel the operation.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Generator
-from threading import Lock
+from collections.abc import Callable, Generator, Iterable
+from threading import TIMEOUT_MAX, Lock
 from typing import Any, Generic, TypeVar
 
 from crescando.client.futures.eventloop import current_waits
@@ -70,6 +70,12 @@ def block(promise: Waitable, timeout_s: float) -> bool:
     gate.acquire()
     promise.add_done_callback(lambda _: gate.release())
     return gate.acquire(timeout=timeout_s)
+
+
+def block_all(promises: Iterable[Waitable], timeout_s: float | None) -> bool:
+    """Like `block` for several promises, with one timeout for all of them, or none."""
+    end_s = time.monotonic() + (TIMEOUT_MAX / 2 if timeout_s is None else timeout_s)
+    return all(x.done() or block(x, max(0.0, end_s - time.monotonic())) for x in promises)
 
 
 def wait_async(steps: Steps[T], timeout_s: float, *, what: Callable[[], str]) -> Generator[Any, None, T]:

@@ -68,6 +68,16 @@ class Translated:
     """The table that it writes or creates."""
     reads_session: bool = False
     """Whether the tree has system relations or functions."""
+    is_write: bool = field(init=False)
+    """Whether the statement can change the store."""
+    is_direct: bool = field(init=False)
+    """Whether `source` runs with the client's parameters as they are, without `source_for` and `bind`."""
+
+    def __post_init__(self) -> None:
+        self.is_write = self.kind in _WRITES or self.kind == "ddl"
+        self.is_direct = self.unescaped is None and not (
+            self.checks or self.unused or self.derived or self.reads_session
+        )
 
     def is_current(self, schemas: Mapping[str, TableSchema]) -> bool:
         """Return whether the translation holds for these definitions."""
@@ -80,11 +90,6 @@ class Translated:
     def n_parameters(self) -> int:
         """The number of parameters."""
         return len(self.parameter_oids)
-
-    @property
-    def is_write(self) -> bool:
-        """Whether the statement can change the store."""
-        return self.kind in _WRITES or self.kind == "ddl"
 
     def with_source(self, source: Bound) -> Translated:
         """Return the translation of a statement that has no parameters, and differs only in literals."""

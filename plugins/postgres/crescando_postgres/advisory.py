@@ -21,11 +21,11 @@ class Request(NamedTuple):
 
 
 class AdvisoryLocks:
-    """`transactional` lists the locks of the current transaction, in order of acquisition."""
+    """`lasting` lists the locks of the session and `transactional` those of its transaction, oldest first."""
 
     def __init__(self, store: crescando.Session, warn: Callable[[PgError], None]) -> None:
         self._locks, self._warn, self._loop = store.advisory_locks(), warn, asyncio.get_running_loop()
-        self._lasting: list[Request] = []
+        self.lasting: list[Request] = []
         self.transactional: list[Request] = []
         self.close = self._locks.close
 
@@ -35,7 +35,7 @@ class AdvisoryLocks:
 
     def check(self) -> None:
         """End a session whose locks the cluster has released."""
-        if (self._lasting or self.transactional) and self._locks.is_lost:
+        if (self.lasting or self.transactional) and self._locks.is_lost:
             message = "terminating connection because the server has lost its advisory locks"
             raise PgError("08006", message, detail="It was disconnected from the cluster.", severity="FATAL")
 
@@ -51,20 +51,20 @@ class AdvisoryLocks:
         return is_taken
 
     def _record(self, request: Request) -> None:
-        (self.transactional if request.is_transactional else self._lasting).append(request)
+        (self.transactional if request.is_transactional else self.lasting).append(request)
 
     async def release(self, request: Request) -> bool:
         """Undo one acquisition of the session; return whether there was one."""
-        if request not in self._lasting:
+        if request not in self.lasting:
             kind = "ShareLock" if request.is_shared else "ExclusiveLock"
             self._warn(PgError("01000", f"you don't own a lock of type {kind}", severity="WARNING"))
             return False
-        self._lasting.remove(request)
+        self.lasting.remove(request)
         return await self._locks.release(request.key, shared=request.is_shared)
 
     async def release_all(self) -> None:
         """Release the locks of the session, but not those of its transaction."""
-        await self._release_after(self._lasting, 0)
+        await self._release_after(self.lasting, 0)
 
     async def end_transaction(self, n_kept: int = 0) -> None:
         """Release the locks of the transaction, except for the first ones."""

@@ -8,10 +8,12 @@ import logging
 import secrets
 import select
 import struct
+from collections.abc import Awaitable
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from crescando_postgres import auth, messages
+from crescando_postgres.eager import EagerReader, more_input
 from crescando_postgres.endpoint import Endpoint
 from crescando_postgres.errors import PgError, from_exception
 from crescando_postgres.limits import Limits
@@ -50,6 +52,7 @@ _TERMINATE = messages.message(b"X")
 _EXECUTE_AND_SYNC = messages.message(b"E", bytes(5)) + messages.message(b"S")
 _AFTER_BIND = _EXECUTE_AND_SYNC, messages.message(b"D", b"P\0") + _EXECUTE_AND_SYNC
 """The messages with which drivers run the unnamed portal, without and with a Describe."""
+_AFTER_BIND_BYTES = tuple(map(len, _AFTER_BIND))
 _HANGUP = getattr(select, "POLLRDHUP", 0)
 
 
@@ -87,7 +90,7 @@ class Connection(asyncio.BufferedProtocol):
         self._input = bytearray()
         self._input_limit = READ_AHEAD_BYTES
         self._charged_bytes = 0
-        self._readable: asyncio.Future[None] | None = None
+        self._reader = EagerReader()
         self._lost: asyncio.Future[None] = self._loop.create_future()
         self._is_paused = self._is_at_eof = self._is_ending = False
         self._farewell: PgError | None = None
@@ -118,8 +121,8 @@ class Connection(asyncio.BufferedProtocol):
             else:
                 self._is_paused = True
                 self._output.transport.pause_reading()
-        if self._readable is not None and not self._readable.done():
-            self._readable.set_result(None)
+        if self._reader.is_waiting:
+            self._reader.resume()
 
     def eof_received(self) -> None:
         if self._is_at_eof:
@@ -183,7 +186,7 @@ class Connection(asyncio.BufferedProtocol):
             # Read up to the end of the stream, which is already in the kernel's buffer.
             self._input_limit = len(self._input) + self._limits.max_message_bytes
             self._resume_reading()
-        if self._output.is_blocked or (self._charged_bytes and self._readable is not None):
+        if self._output.is_blocked or (self._charged_bytes and self._reader.is_waiting):
             progress = transport.get_write_buffer_size(), self._charged_bytes
             if progress != self._progress:
                 self._progress, self._progress_at = progress, now
@@ -205,12 +208,12 @@ class Connection(asyncio.BufferedProtocol):
 
     async def _run(self) -> None:
         try:
-            parameters = await self._read_startup()
+            parameters = await self._reader.run(self._read_startup())
             if parameters is not None:
-                await self._authenticate(parameters["user"])
+                await self._reader.run(self._authenticate(parameters["user"]))
                 session = self._open_session(parameters)
                 await session.start()
-                await self._serve(session)
+                await self._reader.run(self._serve(session))
         except (asyncio.CancelledError, EOFError):
             pass
         except Exception as error:  # noqa: BLE001 - from_exception logs what is unexpected
@@ -358,7 +361,7 @@ class Connection(asyncio.BufferedProtocol):
         buffer, output, max_size = self._input, self._output, self._limits.max_message_bytes
         n_handled, turn_ends_at = 0, 0.0
         while not self._is_ending and (self._farewell is None or session.may_have_changed):
-            if len(buffer) < 5:
+            if (n_buffered := len(buffer)) < 5:
                 await self._wait_for_input()
                 n_handled, turn_ends_at = 0, monotonic() + _TURN_S
                 continue
@@ -372,12 +375,12 @@ class Connection(asyncio.BufferedProtocol):
             if size > READ_AHEAD_BYTES:
                 await session.handle(kind, await self._read_large_body(size))
                 self._charge(0)
-            elif size < len(buffer):
+            elif size < n_buffered:
                 body = bytes(buffer[5 : size + 1])
                 del buffer[: size + 1]
                 if kind == messages.BIND and buffer.startswith(_AFTER_BIND) and session.is_between_statements:
                     describes = buffer[0] == messages.DESCRIBE
-                    del buffer[: len(_AFTER_BIND[describes])]
+                    del buffer[: _AFTER_BIND_BYTES[describes]]
                     await session.handle_statement(body, describes)
                     kind = messages.SYNC
                 else:
@@ -386,7 +389,7 @@ class Connection(asyncio.BufferedProtocol):
             else:
                 await self._wait_for_input()
                 continue
-            if output.n_bytes >= CHUNK_BYTES or output.is_blocked:
+            if len(output.buffer) >= CHUNK_BYTES or output.is_blocked:
                 await output.drain()
             elif kind in _FLUSHING_KINDS:
                 output.flush()
@@ -427,18 +430,14 @@ class Connection(asyncio.BufferedProtocol):
         del self._input[:n_bytes]
         return data
 
-    async def _wait_for_input(self) -> None:
-        if self._output.n_bytes:
+    def _wait_for_input(self) -> Awaitable[None]:
+        if self._output.buffer:
             self._output.flush()
         if self._is_at_eof:
             raise EOFError
         if self._is_paused:
             self._resume_reading()
-        self._readable = self._loop.create_future()
-        try:
-            await self._readable
-        finally:
-            self._readable = None
+        return more_input()
 
     def _resume_reading(self) -> None:
         self._is_paused = False

@@ -30,6 +30,8 @@ _INT32 = struct.Struct("!i")
 _UINT32 = struct.Struct("!I")
 _FIELD = struct.Struct("!IhIhih")
 
+_CACHED_BYTES = 256
+
 
 class Parse(NamedTuple):
     name: str
@@ -104,30 +106,57 @@ def parse_parse(body: bytes) -> Parse:
 
 
 def parse_bind(body: bytes) -> Bind:
-    portal, offset = ("", 1) if body[:1] == b"\0" else _string(body, 0, "Bind")
-    statement, offset = _string(body, offset, "Bind")
+    # The bytes before and after the values are the same in every execution, so their meaning is cached.
+    try:
+        offset = body.index(0, 1 if not body[0] else body.index(0) + 1) + 1
+        offset += 4 + 2 * (body[offset] << 8 | body[offset + 1])
+    except (ValueError, IndexError):
+        offset = len(body)
+    is_short = offset <= _CACHED_BYTES and body[offset - 2 : offset - 1] == b"\0"  # Under 256 parameters.
+    portal, statement, formats = (_cached_head if is_short else _bind_head)(body[:offset])
     parameters: list[bytes | None] = []
     try:
-        formats, offset = _formats(body, offset)
-        (count,) = _UINT16.unpack_from(body, offset)
-        offset += 2
-        for _ in range(count):
+        for _ in formats:
             (size,) = _INT32.unpack_from(body, offset)
             offset += 4
             if size >= 0:
-                # A size beyond the end of the body fails the next unpack_from.
+                # A size beyond the end of the body fails the next step.
                 parameters.append(body[offset : offset + size])
                 offset += size
             elif size == -1:
                 parameters.append(None)
             else:
                 raise _malformed("Bind")
-        result_formats, offset = _formats(body, offset)
     except struct.error:
         raise _malformed("Bind") from None
-    if offset != len(body):
+    results = (_cached_tail if len(body) - offset <= _CACHED_BYTES else _bind_tail)(body[offset:])
+    return Bind(portal, statement, formats, parameters, results)
+
+
+def _bind_head(head: bytes) -> tuple[str, str, tuple[int, ...]]:
+    """The portal, the statement and the format of each parameter."""
+    portal, offset = _string(head, 0, "Bind")
+    statement, offset = _string(head, offset, "Bind")
+    try:
+        formats, offset = _formats(head, offset)
+        (count,) = _UINT16.unpack_from(head, offset)
+    except struct.error:
+        raise _malformed("Bind") from None
+    return portal, statement, expand_formats(formats, count, "parameter")
+
+
+def _bind_tail(tail: bytes) -> tuple[int, ...]:
+    """The formats of the result."""
+    try:
+        formats, offset = _formats(tail, 0)
+    except struct.error:
+        raise _malformed("Bind") from None
+    if offset != len(tail):
         raise _malformed("Bind")
-    return Bind(portal, statement, expand_formats(formats, count, "parameter"), parameters, result_formats)
+    return formats
+
+
+_cached_head, _cached_tail = lru_cache(maxsize=4096)(_bind_head), lru_cache(maxsize=256)(_bind_tail)
 
 
 def _target(body: bytes, name: str) -> tuple[int, str]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 from math import inf
 from time import monotonic
@@ -11,7 +11,6 @@ from typing import Any, cast
 
 import crescando
 from crescando.errors import CrescandoError, TableChangedError, TableInUseError
-from crescando.sql.bound import Source
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.parser.control import Control
@@ -41,6 +40,7 @@ ATTEMPTS_MAX = 64
 """Consecutive schema changes that one statement survives."""
 
 _WRITES = ("insert", "update", "delete")
+_RESULTS = (crescando.Answer, crescando.WriteResult)
 _SCHEMA_CHANGES = ("CREATE", "ALTER", "DROP", "SELECT")
 _UNSIZED = {oids.BPCHAR: "bpchar", oids.TYPES[oids.BPCHAR].array_oid: "bpchar[]"}
 """The usual name of these types would mean ``char(1)``."""
@@ -56,7 +56,7 @@ class Executor:
         self._store, self._output, self._shared = store, output, shared
         self._is_read_only_login = is_read_only
         store.locking.is_default = True
-        self._locking = store.locking
+        self._locking, self._runner = store.locking, store.sql_runner()
         self.locks = AdvisoryLocks(store, self._warn)
         self.interrupts = Interrupts()
         self.planner = Planner(store, shared, self.interrupts)
@@ -126,29 +126,74 @@ class Executor:
         self, plan: Plan, parameters: tuple[Any, ...], is_last: bool, replan: Replan | None = None
     ) -> Result:
         """Execute any statement but COPY. After DDL, it keeps its types unless `replan` is given."""
-        translated, transaction = plan.translated, self.transaction
-        if self.interrupts.reason:
-            self.interrupts.check()
-        self.locks.check()
-        if plan.command is not None:
-            return await self._command(plan, parameters, is_last)
-        if translated.is_write:
+        started = self.start(plan, parameters, is_last, replan)
+        return started if isinstance(started, Result) else await started
+
+    def start(
+        self, plan: Plan, parameters: tuple[Any, ...], is_last: bool, replan: Replan | None = None
+    ) -> Result | Awaitable[Result]:
+        """Like `run`, but return the result itself if there is no wait. Await anything else at once."""
+        translated, transaction, interrupts = plan.translated, self.transaction, self.interrupts
+        if interrupts.reason:
+            interrupts.check()
+        if self.locks.lasting or self.locks.transactional:
+            self.locks.check()
+        if type(command := plan.command) is Control and command.verb in ("begin", "commit", "rollback"):
+            return self._begin(command, translated.tag) if command.verb == "begin" else self._end(command)
+        if command is not None:
+            return self._command(plan, parameters, is_last)
+        if transaction.is_read_only and translated.is_write:
             transaction.check_writable(translated.tag)
         transaction.has_queried = True
         if transaction.is_read_only and translated.is_locking:
             transaction.check_writable("SELECT FOR UPDATE")
         if (
-            (transaction.is_explicit or not is_last or translated.is_locking)
-            and not transaction.is_open
+            not transaction.is_open
+            and (transaction.is_explicit or not is_last or translated.is_locking)
             and self.needs_transaction(plan)
         ):
-            await transaction.open()
+            transaction.open()
+        if translated.kind == "ddl" or translated.reads_session or translated.derived:
+            return self._complete(plan, parameters, replan, None)
+        interrupts.is_changing = translated.is_write and not transaction.is_open
+        try:
+            started = self._submit(plan, parameters, None)
+        except CrescandoError as error:
+            return self._complete(plan, parameters, replan, error)
+        if type(started) not in _RESULTS:
+            return self._complete(plan, parameters, replan, started)
+        if transaction.is_open:
+            self._locking.active_s = monotonic()
+        return _result(plan, started)
+
+    async def _complete(
+        self, plan: Plan, parameters: tuple[Any, ...], replan: Replan | None, started: Any
+    ) -> Result:
+        """Wait for a statement, and repeat it after schema changes.
+
+        `started` is the handle or the error of the first attempt, if that has been made.
+        """
+        translated = plan.translated
         if translated.kind == "ddl" and await self.planner.refresh() is not plan.schemas:
             plan, parameters = await self._renewed(plan, parameters, replan)
         # The store may find out about another server's DDL only while it runs the statement.
         for _ in range(ATTEMPTS_MAX):
             try:
-                return await self._attempt(plan, parameters)
+                if translated.kind == "ddl":
+                    return await self._change_schema(plan, parameters)
+                self._locking.active_s, session = inf, None
+                try:
+                    if started is None:
+                        self.interrupts.is_changing = translated.is_write and not self.transaction.is_open
+                        started = self._submit(plan, parameters, session := self._session(plan))
+                    elif isinstance(started, CrescandoError):
+                        raise started
+                    outcome = started if type(started) in _RESULTS else await self.interrupts.wait(started)
+                    if session is not None:
+                        await self._apply_effects(session)
+                finally:
+                    self._locking.active_s, started = monotonic(), None
+                return _result(plan, outcome)
             except TableChangedError:
                 pass
             except CrescandoError as error:
@@ -166,24 +211,6 @@ class Executor:
         self.interrupts.check()
         return await replan() if replan else (await self.planner.renew(plan), parameters)
 
-    async def _attempt(self, plan: Plan, parameters: tuple[Any, ...]) -> Result:
-        translated = plan.translated
-        if translated.kind == "ddl":
-            return await self._change_schema(plan, parameters)
-        self.interrupts.is_changing = translated.is_write and not self.transaction.is_open
-        session = self._session(plan)
-        self._locking.active_s = inf
-        try:
-            outcome = await self.interrupts.wait(self._submit(plan, parameters, session))
-            if session is not None:
-                await self._apply_effects(session)
-        finally:
-            self._locking.active_s = monotonic()
-        if translated.kind not in _WRITES:
-            return Result(translated.tag, plan.fields, outcome, translated.kind == "query")
-        tag = f"{'INSERT 0' if translated.kind == 'insert' else translated.tag} {outcome.affected}"
-        return Result(tag) if outcome.returned is None else Result(tag, plan.fields, outcome.returned)
-
     async def _apply_effects(self, session: catalog.Session) -> None:
         for wait in session.waits:
             await self.interrupts.run(wait())
@@ -192,18 +219,14 @@ class Executor:
         for assignment in session.assignments:
             self._set(*assignment)
 
-    def _submit(
-        self, plan: Plan, parameters: tuple[Any, ...], session: catalog.Session | None
-    ) -> crescando.SqlHandle:
+    def _submit(self, plan: Plan, parameters: tuple[Any, ...], session: catalog.Session | None) -> Any:
+        """Return the store's result of a statement, or a handle for it. That of DDL is always a handle."""
         translated = plan.translated
-        values = translated.bind(parameters[: translated.n_parameters], session)
-        return self._start(translated.source_for(parameters), values, translated.used)
-
-    def _start(
-        self, source: Source, values: Any, used: Mapping[str, crescando.TableSchema | None] | None = None
-    ) -> crescando.SqlHandle:
-        # The public signature has only strings, but the executor also takes a bound statement.
-        return self._store.sql_nowait(cast("str", source), values, planned_for=used)
+        source = translated.source
+        values: Any = parameters[: len(translated.parameter_oids)]
+        if not translated.is_direct:
+            source, values = translated.source_for(parameters), translated.bind(values, session)
+        return self._runner.run_or_submit(source, values, translated.used)
 
     async def _change_schema(self, plan: Plan, parameters: tuple[Any, ...]) -> Result:
         translated, transaction = plan.translated, self.transaction
@@ -217,7 +240,8 @@ class Executor:
                 raise
             await transaction.commit_early(translated.tag)
             values = translated.bind(parameters[: translated.n_parameters], self._session(plan))
-            await self.interrupts.wait(self._start(translated.source, values))
+            # The public signature has only strings, but the executor also takes a bound statement.
+            await self.interrupts.wait(self._store.sql_nowait(cast("str", translated.source), values))
         # With IF EXISTS or IF NOT EXISTS, DDL can succeed without changing anything.
         if translated.tag.startswith(_SCHEMA_CHANGES) and self._store.schemas() is not before:
             transaction.record_schema_change()
@@ -262,16 +286,6 @@ class Executor:
         transaction = self.transaction
         is_in_block = transaction.is_explicit or self.is_in_script
         match command := plan.command:
-            case Control("begin"):
-                if transaction.is_explicit:
-                    self._warn(
-                        PgError("25001", "there is already a transaction in progress", severity="WARNING")
-                    )
-                transaction.set_modes(command.modes)
-                transaction.is_explicit = True
-                return Result("START TRANSACTION" if plan.translated.tag == "START" else "BEGIN")
-            case Control("commit" | "rollback"):
-                return await self._end(command)
             case Control("set transaction"):
                 if not is_in_block:
                     self._warn(_outside_block("SET TRANSACTION", "WARNING"))
@@ -287,7 +301,8 @@ class Executor:
                     self._set(name, value, is_local)
                 return Result(tag)
             case commands.Show():
-                return Result("SHOW", self.fields(plan), self._show(command.name))
+                rows = self._show(command.name)
+                return Result("SHOW", self.fields(plan), rows, range(len(rows)))
             case commands.Reset(tag):
                 self._reset(tag)
                 if tag == "DISCARD ALL":
@@ -323,9 +338,19 @@ class Executor:
                 return Result("CLOSE CURSOR")
         raise PgError("0A000", f"{plan.translated.tag} is not supported here")
 
+    def _begin(self, command: Control, tag: str) -> Result:
+        transaction = self.transaction
+        if transaction.is_explicit:
+            self._warn(PgError("25001", "there is already a transaction in progress", severity="WARNING"))
+        if command.modes:
+            transaction.set_modes(command.modes)
+        transaction.is_explicit = True
+        return Result("START TRANSACTION" if tag == "START" else "BEGIN")
+
     async def _end(self, command: Control) -> Result:
         transaction = self.transaction
-        is_commit, modes = command.verb == "commit" and not transaction.is_failed, transaction.modes()
+        is_commit = command.verb == "commit" and not transaction.is_failed
+        modes = transaction.modes() if command.chains else {}
         tag = "COMMIT" if is_commit else "ROLLBACK"
         if not transaction.is_explicit:
             if command.chains:
@@ -422,9 +447,20 @@ class Executor:
         indexes = portal.move(command)
         if command.is_move:
             return Result(f"MOVE {len(indexes)}")
-        result = Result("FETCH", portal.result.fields, portal.result.rows, True)
-        result.indexes, result.is_binary = indexes, portal.formats == (1,)
-        return result
+        return Result(
+            "FETCH", portal.result.fields, portal.result.rows, indexes, True, portal.formats == (1,)
+        )
+
+
+def _result(plan: Plan, outcome: Any) -> Result:
+    kind = plan.translated.kind
+    if kind not in _WRITES:
+        return Result(plan.translated.tag, plan.fields, outcome, range(len(outcome)), kind == "query")
+    tag, rows = (
+        f"{'INSERT 0' if kind == 'insert' else plan.translated.tag} {outcome.affected}",
+        outcome.returned,
+    )
+    return Result(tag) if rows is None else Result(tag, plan.fields, rows, range(len(rows)))
 
 
 def _only_query(plan: Plan) -> Plan:

@@ -61,8 +61,9 @@ class Interrupts:
 
     def clear(self) -> None:
         """Forget an interrupt, which must not reach the client's next request."""
-        self.end_statement()
-        self.has_changed = False
+        if self._timer is not None:
+            self.end_statement()
+        self.is_changing = self.has_changed = False
         if self._farewell is None:
             self.reason = ""
 

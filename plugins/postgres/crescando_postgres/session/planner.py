@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from functools import partial
+from functools import lru_cache, partial
 from itertools import zip_longest
 
 from msgspec.structs import replace
@@ -31,6 +31,8 @@ PARAMETERS_MAX = 65_535
 _SCHEMA_DEPENDENT = ("0A", "21", "22", "23", "2B", "42", "55")
 """The classes of errors that leave no effect, and that another definition of a table could avoid."""
 
+_cached_command = lru_cache(maxsize=256)(parse_command)
+
 
 class Shared:
     """The caches of one server."""
@@ -45,6 +47,14 @@ class Planner:
 
     def __init__(self, store: crescando.Session, shared: Shared, interrupts: Interrupts) -> None:
         self._store, self._shared, self._interrupts = store, shared, interrupts
+
+    def translate_now(self, text: str) -> Plan | None:
+        """Like `translate` without parameters; return None if the statement is long or has an error."""
+        try:
+            plan = self._translate(text, (), self._store.schemas()) if len(text) <= SHORT_LENGTH else None
+        except PgError:
+            return None
+        return None if plan is None or plan.parameter_oids else plan
 
     async def translate(self, text: str, declared: tuple[int, ...] = ()) -> Plan:
         """Return a plan for immediate execution."""
@@ -70,14 +80,20 @@ class Planner:
 
     def _translate(self, text: str, declared: tuple[int, ...], schemas: Schemas) -> Plan:
         translated = self._shared.translator.translate(text, schemas, declared)
-        return Plan(text, schemas, translated, parse_command(text) if translated.kind == "other" else None)
+        if translated.kind != "other":
+            return Plan(text, schemas, translated, None)
+        return Plan(text, schemas, translated, (_cached_command if len(text) <= 100 else parse_command)(text))
+
+    def prepared(self, text: str, declared: tuple[int, ...]) -> Plan | None:
+        """Return the result of `prepare` if it is cached."""
+        plan = self._shared.prepared.get((text, declared))
+        return plan if plan is not None and plan.schemas is self._store.schemas() else None
 
     async def prepare(self, text: str, declared: tuple[int, ...]) -> Plan:
         """Return a plan with the types of all parameters and fields. 0 declares no type."""
-        cache = self._shared.prepared
-        plan = cache.get((text, declared))
-        if plan is not None and plan.schemas is self._store.schemas():
+        if (plan := self.prepared(text, declared)) is not None:
             return plan
+        cache = self._shared.prepared
         given = tuple(0 if oid == oids.UNKNOWN else oid for oid in declared)
         plan = await self.translate(text, given)
         known = _merged(given, plan.parameter_oids)

@@ -15,10 +15,13 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import lru_cache, partial
+from operator import call
+from types import NoneType
 from typing import Any
 
 import crescando
 from crescando.sql.dialects import POSTGRES
+from crescando.sql.parser.control import Control
 from crescando.sql.parser.copy import Copy
 from crescando.sql.scripts import Piece, located_statements
 from crescando_postgres import messages
@@ -32,7 +35,7 @@ from crescando_postgres.session.statements import Fields, Plan, Portal, Result, 
 from crescando_postgres.types import data_rows, data_rows_of
 from crescando_postgres.types.decoding import decoder
 
-FIRST_SLICE_ROWS, SLICE_ROWS_MAX, SLICE_BYTES = 64, 8192, 256 * 1024
+FIRST_SLICE_ROWS, SLICE_ROWS_MAX, SLICE_BYTES = 128, 8192, 256 * 1024
 """Rows are encoded in slices, whose number of rows adapts so that each has about `SLICE_BYTES`."""
 
 _COPY_KINDS = (messages.COPY_DATA, messages.COPY_DONE, messages.COPY_FAIL)
@@ -40,6 +43,8 @@ _COPY_KINDS = (messages.COPY_DATA, messages.COPY_DONE, messages.COPY_FAIL)
 
 @lru_cache(maxsize=256)
 def _row_description(fields: Fields, formats: tuple[int, ...]) -> bytes:
+    if not fields:
+        return messages.NO_DATA
     return messages.row_description(fields, messages.expand_formats(formats, len(fields)))
 
 
@@ -48,6 +53,7 @@ def _new_decoders(oids: tuple[int, ...], formats: tuple[int, ...]) -> list[Calla
 
 
 _cached_decoders = lru_cache(maxsize=1024)(_new_decoders)
+_cached_parse = lru_cache(maxsize=1024)(messages.parse_parse)
 
 
 class Session:
@@ -131,7 +137,15 @@ class Session:
                     await self._commit()
                 self._ready()
             elif kind == messages.BIND:
-                await self._bind_message(body)
+                self._is_extended = True
+                bind = messages.parse_bind(body)
+                if self._bind_now(bind, len(body)) is None:
+                    await self._bind_message(bind, len(body))
+            elif kind == messages.PARSE:
+                self._is_extended = True
+                parse = (_cached_parse if len(body) <= SHORT_LENGTH else messages.parse_parse)(body)
+                if not self._parse_now(*parse):
+                    await self._parse(*parse)
             elif kind == messages.EXECUTE:
                 self._is_extended = True
                 name, n_rows = messages.parse_execute(body)
@@ -153,20 +167,36 @@ class Session:
         """Whether no earlier message has left work, or an error, for the next one."""
         return not (self._is_skipping or self._copy or self._deferred or self._undescribed)
 
-    async def handle_statement(self, bind: bytes, describes: bool) -> None:
-        """Process Bind, an optional Describe, Execute and Sync at once, which saves a third of the work."""
-        self._is_handling, kind = True, messages.EXECUTE
+    async def handle_statement(self, body: bytes, describes: bool) -> None:
+        """Process Bind, an optional Describe, Execute and Sync at once, as drivers send them."""
+        self._is_handling = self._is_extended = True
+        kind, executor = messages.EXECUTE, self._executor
         try:
-            await self._bind_message(bind)
-            portal = self._executor.portals.get("")
+            bind = messages.parse_bind(body)
+            portal = self._bind_now(bind, len(body))
+            is_plain = portal is not None
+            if portal is None:
+                await self._bind_message(bind, len(body))
+                portal = executor.portals.get("")
             if describes:
                 self._describe_portal(portal)
-            if self._can_run_now("", portal, 0) or self._deferred:
+            plan = portal.plan
+            if is_plain and plan.translated.kind != "empty" and type(plan.command) is not Copy:
+                if self._settings.timeout_s:
+                    self._start_timer()
+                replan = None if portal.source is None else partial(self._replan, portal)
+                started = executor.start(plan, portal.parameters, True, replan)
+                result = portal.result = started if type(started) is Result else await started  # type: ignore[misc]
+                if result.indexes[FIRST_SLICE_ROWS:]:
+                    await self._run_portal(portal, 0, True)
+                else:
+                    self._write_result(portal, result)
+            elif self._can_run_now("", portal, 0) or self._deferred:
                 self._deferred = None
                 await self._run_portal(portal, 0, True)
             if self._copy is None and self._undescribed is None:
                 kind = messages.SYNC
-                if self._commit_needs_store():
+                if not self._transaction.is_explicit and self._commit_needs_store():
                     await self._commit()
                 self._ready()
         except Exception as error:  # noqa: BLE001  # As in `handle`.
@@ -176,20 +206,44 @@ class Session:
         if kind != messages.SYNC:
             await self.handle(messages.SYNC, b"")
 
-    async def _bind_message(self, body: bytes) -> None:
-        self._is_extended = True
-        bind = messages.parse_bind(body)
+    def _write_result(self, portal: Portal, result: Result) -> None:
+        """Answer the Execute of a portal that has just run, and whose rows fit in one slice."""
+        write, tag = self._output.write, result.tag
+        if self._undescribed is not None:
+            self._answer_describe()
+        if indexes := result.indexes:
+            portal.position = len(indexes)
+            if portal.plan.command is None and not portal.formats[1:]:  # Then it is a whole answer.
+                write(data_rows_of(result.rows.rows(), result.fields, portal.formats))  # type: ignore[union-attr]
+            else:
+                write(_data_rows(result.rows, indexes, result.fields, portal.formats))
+        self._interrupts.end_statement()
+        write(messages.command_complete(f"{tag} {portal.position}" if result.is_counted else tag))
+
+    def _bind_now(self, bind: messages.Bind, size: int) -> Portal | None:
+        """Bind the unnamed portal; return None without any effect if that needs `_bind_message`."""
+        plan = self._executor.statements.items.get(bind.statement)
+        if plan is None or bind.portal or self._transaction.is_failed:
+            return None
+        if type(plan.command) is not Control and plan.schemas is not self._store.schemas():
+            return None
+        try:
+            return self._bind(bind, plan, size)
+        except PgError:
+            return None
+
+    async def _bind_message(self, bind: messages.Bind, size: int) -> None:
         plan = self._executor.statements.get(bind.statement)
         if self._transaction.is_failed:
             self._executor.check_not_failed(plan.text)
         if plan.schemas is not self._store.schemas():
             plan = await self._statement(bind.statement)
         try:
-            self._bind(bind, plan, len(body))
+            self._bind(bind, plan, size)
         except PgError as error:
             if not await self._executor.planner.may_be_outdated(plan, error):
                 raise
-            self._bind(bind, await self._statement(bind.statement), len(body))
+            self._bind(bind, await self._statement(bind.statement), size)
         if bind.portal:
             await self._fix_rows(self._executor.portals.get(bind.portal))
 
@@ -197,9 +251,7 @@ class Session:
         if kind in _COPY_KINDS:
             return  # The remainder of a COPY that has failed.
         self._is_extended = kind != messages.FUNCTION_CALL
-        if kind == messages.PARSE:
-            await self._parse(*messages.parse_parse(body))
-        elif kind == messages.CLOSE:
+        if kind == messages.CLOSE:
             target, name = messages.parse_close(body)
             (self._executor.portals if target == messages.PORTAL else self._executor.statements).discard(name)
             self._output.write(messages.CLOSE_COMPLETE)
@@ -282,14 +334,16 @@ class Session:
             text, is_last = script[0].text, len(script) == 1
             if self._transaction.is_failed:
                 executor.check_not_failed(text)
-            self._start_timer()
-            plan = await executor.plan_alone(text)
-            if isinstance(plan.command, Copy):
+            if self._settings.timeout_s:
+                self._start_timer()
+            plan = executor.planner.translate_now(text) or await executor.plan_alone(text)
+            if type(plan.command) is Copy:
                 tag = await self._start_copy(plan.text, plan.command, is_last)
                 if self._copy is not None:
                     return
             else:
-                result = await executor.run(plan, (), is_last)
+                started = executor.start(plan, (), is_last)
+                result = started if isinstance(started, Result) else await started
                 if result.fields:
                     formats = (1,) if result.is_binary else ()
                     self._output.write(_row_description(result.fields, formats))
@@ -318,16 +372,28 @@ class Session:
         return indexes[FIRST_SLICE_ROWS:]
 
     async def _stream_rows(self, result: Result, indexes: range, formats: tuple[int, ...]) -> None:
-        step, n_bytes = FIRST_SLICE_ROWS, self._output.n_bytes
+        step, n_bytes = FIRST_SLICE_ROWS, len(self._output.buffer)
         while indexes:
             step = max(1, min(step * SLICE_BYTES // n_bytes, 8 * step, SLICE_ROWS_MAX))
-            if self._output.n_bytes >= CHUNK_BYTES:
+            if len(self._output.buffer) >= CHUNK_BYTES:
                 await self._output.drain()
             self._interrupts.check()
             self._output.write(data := _data_rows(result.rows, indexes[:step], result.fields, formats))
             indexes, n_bytes = indexes[step:], len(data)
 
     # The extended protocol
+
+    def _parse_now(self, name: str, text: str, declared: tuple[int, ...]) -> bool:
+        """Prepare the unnamed statement if its plan is cached; otherwise return False without any effect."""
+        if name or self._transaction.is_failed:
+            return False
+        # Only single statements are cached, and without the semicolon or the blanks at their end.
+        plan = self._executor.planner.prepared(text.rstrip(" \t\r\n;"), declared)
+        if plan is None or not plan.text:
+            return False
+        self._executor.statements.items[""], self._declared = plan, declared
+        self._output.write(messages.PARSE_COMPLETE)
+        return True
 
     async def _parse(self, name: str, text: str, declared: tuple[int, ...]) -> None:
         executor = self._executor
@@ -358,16 +424,17 @@ class Session:
             executor.statements.add(name, await executor.planner.prepare(text, self._declared))
         return await executor.statement(name)
 
-    def _bind(self, bind: messages.Bind, plan: Plan, size: int) -> None:
+    def _bind(self, bind: messages.Bind, plan: Plan, size: int) -> Portal:
         name, statement, _, _, result_formats = bind
-        parameters = _parameters(bind, plan)
-        if len(result_formats) > 1 and (fields := self._executor.fields(plan)):
+        parameters = _parameters(bind, plan) if bind.parameters or plan.parameter_oids else ()
+        if result_formats[1:] and (fields := self._executor.fields(plan)):
             messages.expand_formats(result_formats, len(fields))
         portal = Portal(plan, parameters, result_formats, size + len(plan.text))
         if not statement and self._declared is not None and plan.translated.used:
             portal.source = self._declared, bind
         self._executor.portals.add(name, portal)
         self._output.write(messages.BIND_COMPLETE)
+        return portal
 
     async def _fix_rows(self, portal: Portal) -> None:
         """Run a named portal's query at once, so that it does not see the statements before its Execute."""
@@ -396,13 +463,17 @@ class Session:
             if not name:
                 self._declared = None
             self._output.write(messages.parameter_description(plan.parameter_oids))
-            self._write_description(executor.fields(plan), ())
+            self._output.write(_row_description(executor.fields(plan), ()))
             return
         self._describe_portal(executor.portals.get(name))
 
     def _describe_portal(self, portal: Portal) -> None:
+        plan = portal.plan
+        if portal.source is None and portal.result is None and type(plan.command) in (NoneType, Control):
+            self._output.write(_row_description(plan.fields, portal.formats))
+            return
         self._undescribed = portal
-        if portal.source is None or portal.result is not None or not portal.plan.fields:
+        if portal.source is None or portal.result is not None or not plan.fields:
             self._answer_describe()
 
     def _executes(self, kind: int, body: bytes, portal: Portal) -> bool:
@@ -425,13 +496,7 @@ class Session:
             portal.source = None
             if self._executor.statements.items.get("") is portal.plan:
                 self._declared = None
-        self._write_description(fields, portal.formats)
-
-    def _write_description(self, fields: Fields, formats: tuple[int, ...]) -> None:
-        if fields:
-            self._output.write(_row_description(fields, formats))
-        else:
-            self._output.write(messages.NO_DATA)
+        self._output.write(_row_description(fields, portal.formats))
 
     def _can_run_now(self, name: str, portal: Portal, n_rows: int) -> bool:
         """Check an Execute message, and defer it if its statement could begin the store's transaction."""
@@ -482,7 +547,7 @@ class Session:
         transaction.has_queried = True
         is_alone = is_last and not transaction.is_explicit
         if not (is_alone or transaction.is_open) and (copy.is_in or transaction.reads_snapshot):
-            await transaction.open()
+            transaction.open()
         if not copy.is_in:
             with within(text, copy.query):
                 return await self._copy_out(copy, is_last)
@@ -529,7 +594,7 @@ class Session:
         transaction, interrupts, self._is_copy_done = self._transaction, self._interrupts, False
         await interrupts.run(copy.end_input())
         if not is_last and copy.can_join:
-            await transaction.open()
+            transaction.open()
             copy.join()
         await interrupts.run(copy.prepare())
         if not transaction.is_open:
@@ -555,19 +620,21 @@ class Session:
 
 def _parameters(bind: messages.Bind, plan: Plan) -> tuple[Any, ...]:
     _, statement, formats, values, _ = bind
-    if len(values) != len(plan.parameter_oids):
+    if (count := len(values)) != len(plan.parameter_oids):
         raise PgError(
             "08P01",
             f"bind message supplies {len(values)} parameters, "
             f'but prepared statement "{statement:.100}" requires {len(plan.parameter_oids)}',
         )
-    decoders = (_cached_decoders if len(values) <= 100 else _new_decoders)(plan.parameter_oids, formats)
+    decoders = (_cached_decoders if count <= 100 else _new_decoders)(plan.parameter_oids, formats)
+    if None not in values:
+        return tuple(map(call, decoders, values))
     return tuple([None if x is None else decode(x) for decode, x in zip(decoders, values, strict=True)])
 
 
 def _data_rows(rows: Rows, indexes: range, fields: Fields, formats: tuple[int, ...]) -> bytes:
     start, stop = (indexes.start, indexes.stop) if indexes.step > 0 else (indexes[-1], indexes[0] + 1)
-    if len(formats) > 1:
+    if formats[1:]:
         messages.expand_formats(formats, len(fields))  # The fields may have changed since Bind.
     if not isinstance(rows, crescando.Answer):
         return data_rows_of(rows[start:stop][:: indexes.step], fields, formats)

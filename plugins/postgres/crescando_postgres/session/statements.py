@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Generic, Protocol, TypeVar
 
+import msgspec
+
 import crescando
 from crescando.sql.postgres.statements import Translated
 from crescando_postgres.errors import PgError
@@ -45,47 +47,38 @@ Replan = Callable[[], Awaitable[tuple[Plan, tuple[Any, ...]]]]
 """Plans a statement again and decodes its parameters again, with whatever types they now have."""
 
 
-class Result:
+class Result(msgspec.Struct):
     """The outcome of a statement. `tag` gets the number of rows sent if `is_counted`.
 
     `indexes` selects the rows, in ascending or descending order.
     """
 
-    __slots__ = ("fields", "indexes", "is_binary", "is_counted", "rows", "tag")
+    tag: str
+    fields: Fields = ()
+    rows: Rows = ()
+    indexes: range = range(0)
+    is_counted: bool = False
+    is_binary: bool = False
 
-    def __init__(self, tag: str, fields: Fields = (), rows: Rows = (), is_counted: bool = False) -> None:
-        self.tag, self.fields, self.rows, self.is_counted = tag, fields, rows, is_counted
-        self.indexes = range(len(rows))
-        self.is_binary = False
 
-
-class Portal:
+class Portal(msgspec.Struct, eq=False):
     """A statement with its parameters and, once it has run, its result. A cursor is a portal too.
 
     As in PostgreSQL, `position` is the number of the current row: 0 before the first, and one more than the
     number of rows after the last. A holdable cursor is held once its transaction has committed.
     """
 
-    __slots__ = (
-        "can_scroll",
-        "formats",
-        "is_held",
-        "is_holdable",
-        "parameters",
-        "plan",
-        "position",
-        "result",
-        "size",
-        "source",
-    )
-
-    def __init__(self, plan: Plan, parameters: tuple[Any, ...], formats: tuple[int, ...], size: int) -> None:
-        self.plan, self.parameters, self.formats, self.size = plan, parameters, formats, size
-        self.result: Result | None = None
-        self.source: tuple[tuple[int, ...], Bind] | None = None
-        """The declared types and the Bind message, while the client has seen no type that was inferred."""
-        self.position = 0
-        self.is_holdable = self.is_held = self.can_scroll = False
+    plan: Plan
+    parameters: tuple[Any, ...]
+    formats: tuple[int, ...]
+    size: int
+    result: Result | None = None
+    source: tuple[tuple[int, ...], Bind] | None = None
+    """The declared types and the Bind message, while the client has seen no type that was inferred."""
+    position: int = 0
+    is_holdable: bool = False
+    is_held: bool = False
+    can_scroll: bool = False
 
     def move(self, fetch: Fetch) -> range:
         """Move as FETCH does, and return the indexes of the rows that it returns."""

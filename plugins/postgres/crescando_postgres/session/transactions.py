@@ -59,7 +59,7 @@ class Transaction:
         interrupts: Interrupts,
         locks: AdvisoryLocks,
     ) -> None:
-        self._locks = locks
+        self._locks, self._runner = locks, store.sql_runner()
         self._store, self._settings, self._warn, self._interrupts = store, settings, warn, interrupts
         self._is_read_only_login = is_read_only
         self._savepoints: list[_Savepoint] = []
@@ -74,7 +74,7 @@ class Transaction:
         if settings.state is not settings.committed:
             settings.end_transaction(is_commit)
         self.is_explicit = self.is_failed = self.has_queried = False
-        self._irreversible.clear()
+        del self._irreversible[:]
         self.isolation, self._deferrable = settings.default_isolation, settings.default_deferrable
         self.is_read_only = settings.default_read_only or self._is_read_only_login
 
@@ -125,22 +125,23 @@ class Transaction:
             hint = "This login is read-only." if self._is_read_only_login else ""
             raise PgError("25006", f"cannot execute {tag} in a read-only transaction", hint=hint)
 
-    async def open(self) -> None:
+    def open(self) -> None:
         """Begin the store's transaction."""
-        await self._store.sql_nowait(f"BEGIN ISOLATION LEVEL {self.isolation}")
+        self._runner.begin(self.isolation)
         self.is_open = True
-        # Nothing has been written, so the savepoints so far all mark the beginning.
-        for depth in range(len(self._savepoints)):
-            await self._store.sql_nowait(f"SAVEPOINT s{depth}")
+        # Nothing has been written, so the savepoints so far all mark the beginning, and cannot fail.
+        for depth, _ in enumerate(self._savepoints):
+            self._store.sql_nowait(f"SAVEPOINT s{depth}")
 
     async def commit(self) -> None:
         """Commit, or roll back if that fails."""
-        try:
-            await self._end("COMMIT")
-        except Exception:
-            await self.rollback()
-            raise
-        self._savepoints.clear()
+        if self.is_open:
+            try:
+                await self._commit_store()
+            except Exception:
+                await self.rollback()
+                raise
+        del self._savepoints[:]
         self.reset()
         if self._locks.transactional:
             await self._locks.end_transaction()
@@ -152,7 +153,7 @@ class Transaction:
             await (
                 self._if_open(f"ROLLBACK TO s{len(self._savepoints) - 1}")
                 if self._savepoints
-                else self._end("ROLLBACK")
+                else self._roll_back_store()
             )
         await self._locks.end_transaction(self._savepoints[-1].n_locks if self._savepoints else 0)
 
@@ -173,7 +174,7 @@ class Transaction:
                 hint=f"Commit first, or SET {DDL_COMMITS} = on to let DDL commit the earlier writes.",
             )
         try:
-            await self._end("COMMIT")
+            await self._commit_store()
         except Exception:
             self._savepoints.clear()  # The writes that precede them are lost.
             raise
@@ -187,27 +188,25 @@ class Transaction:
         self._warn_of_irreversible(0)
         self._savepoints.clear()
         self.reset(is_commit=False)
-        await self._end("ROLLBACK")
+        await self._roll_back_store()
         await self._locks.end_transaction()
 
-    async def _end(self, verb: str) -> None:
+    async def _commit_store(self) -> None:
+        self.is_open = False
+        try:
+            committing = self._runner.commit()
+            self._interrupts.is_changing = True
+            await self._interrupts.wait(committing)
+        except OperationError as error:
+            if error.applied != "unknown":
+                raise
+            detail = "The transaction may or may not have committed."
+            raise PgError("08007", str(error), detail=detail) from None
+
+    async def _roll_back_store(self) -> None:
         if self.is_open:
             self.is_open = False
-            try:
-                ending = self._store.sql_nowait(verb)
-                if verb == "COMMIT":
-                    self._interrupts.is_changing = True
-                    await self._interrupts.wait(ending)
-                else:
-                    await ending
-            except OperationError as error:
-                if error.applied != "unknown":
-                    raise
-                detail = "The transaction may or may not have committed."
-                raise PgError("08007", str(error), detail=detail) from None
-            finally:
-                if self._store.in_transaction and not self._store.is_closed:
-                    await self._store.sql_nowait("ROLLBACK")
+            await self._store.sql_nowait("ROLLBACK")
 
     async def savepoint(self, verb: str, name: str) -> None:
         """Execute SAVEPOINT, RELEASE or ROLLBACK TO. The store knows savepoints by their depth."""

@@ -25,10 +25,18 @@ def decoder(oid: int, is_binary: bool) -> Callable[[bytes], Any]:
     """Return the function that decodes the text or binary form of a type."""
     if is_binary:
         return _UNPACKERS.get(oid) or partial(refuse_type, oid)
+    if oid in PLAIN:
+        return utf8
     decode = _from_utf8(parser(oid))
-    if oid in (oids.INT4, oids.INT8):
-        return lambda data: int(data) if len(data) < 10 and data.isdigit() else decode(data)
-    return decode
+    if oid not in (oids.INT2, oids.INT4, oids.INT8):
+        return decode
+    low, high = oids.INTEGER_RANGES[oid]
+
+    def decode_integer(data: bytes) -> Any:
+        is_plain = not data[20:] and (data.isdigit() or (data[:1] == b"-" and data[1:].isdigit()))
+        return value if is_plain and low <= (value := int(data)) <= high else decode(data)
+
+    return decode_integer
 
 
 def _from_utf8(parse: Callable[[str], Any]) -> Callable[[bytes], Any]:

@@ -5,9 +5,13 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
+from itertools import repeat
+from operator import add, call
+from types import NoneType
 from typing import Any
 
 from crescando import Answer
+from crescando.sql.postgres import oids
 from crescando.sql.postgres.fields import Field
 from crescando_postgres.types import vectors
 from crescando_postgres.types.encoding import Encoder, encoder
@@ -36,18 +40,33 @@ def data_rows(
     return vectors.framed(b"D", vectors.tuples(list(columns)))
 
 
-def data_rows_of(rows: Iterable[Sequence[Any]], fields: Sequence[Field], formats: Sequence[int]) -> bytes:
+def data_rows_of(rows: Sequence[Sequence[Any]], fields: Sequence[Field], formats: Sequence[int]) -> bytes:
     """Return the DataRow messages for rows of Python values."""
     encoders = _encoders(tuple(fields), tuple(formats))
-    if not encoders:
-        return b"".join([_header(b"D", 6, 0) for _ in rows])
-    columns = [
-        [_NULL if value is None else _length(len(data := encode(value))) + data for value in column]
-        for encode, column in zip(encoders, zip(*rows, strict=True), strict=False)
-    ]
-    width = len(columns)
-    bodies = map(b"".join, zip(*columns, strict=True))
-    return b"".join([_header(b"D", len(body) + 6, width) + body for body in bodies])
+    width, n_rows = len(encoders), len(rows)
+    if n_rows == 1 and None not in rows[0]:
+        cells = list(map(call, encoders, rows[0]))
+        body = b"".join(map(add, map(_length, map(len, cells)), cells))
+        return _header(b"D", len(body) + 6, width) + body
+    if not (width and n_rows):
+        return _header(b"D", 6, 0) * n_rows
+    bodies = list(map(b"".join, zip(*map(_cells, encoders, fields, zip(*rows, strict=True)), strict=True)))
+    headers = map(_header, repeat(b"D"), map((6).__add__, map(len, bodies)), repeat(width))
+    return b"".join(map(add, headers, bodies))
+
+
+def _cells(encode: Encoder, field: Field, values: tuple[Any, ...]) -> Iterable[bytes]:
+    """Encode a column, with the length before each value. Strings need no Python call per value."""
+    kinds = set(map(type, values))
+    if NoneType in kinds:
+        return [_NULL if value is None else _length(len(data := encode(value))) + data for value in values]
+    if kinds != {str} or field.oid not in (oids.TEXT, oids.VARCHAR, oids.BPCHAR):
+        cells = list(map(encode, values))
+    elif field.oid == oids.BPCHAR:
+        cells = list(map(str.encode, map(str.ljust, values, repeat(field.typmod - oids.HEADER))))
+    else:
+        cells = list(map(str.encode, values))
+    return map(add, map(_length, map(len, cells)), cells)
 
 
 def _are_binary(count: int, formats: Sequence[int]) -> list[bool]:
