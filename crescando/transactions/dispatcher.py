@@ -23,7 +23,7 @@ from crescando.client.execution.backend import OperationFuture
 from crescando.client.execution.batches import statements_of, writes_of
 from crescando.client.execution.claims import Claims, identities_of, keys_by_id, logged_keys, may_have_applied
 from crescando.client.execution.dispatcher import Catalog, Dispatcher, Rebindable
-from crescando.client.execution.generation import Generation, with_value
+from crescando.client.execution.generation import Generation
 from crescando.client.execution.handles import ReadHandle, WriteHandle
 from crescando.client.execution.local_rows import physical_rows
 from crescando.client.execution.merge import Resent
@@ -389,7 +389,12 @@ class TransactionDispatcher(Dispatcher):
         return (yield from self._statement(steps, []))
 
     def _on_row(
-        self, request: Request, strength: LockStrength | None = None, *, is_alone: bool = False
+        self,
+        request: Request,
+        strength: LockStrength | None = None,
+        *,
+        is_alone: bool = False,
+        has_keys: bool = True,
     ) -> Steps[Any]:
         """Return the outcome of a statement on one row, or else the request that the overlay must execute."""
         locker, home = self._locker, self._home
@@ -398,34 +403,21 @@ class TransactionDispatcher(Dispatcher):
         overlay: Any = self.overlay_of(request.schema)
         if (plan := row_statement(overlay.layout, request)) is None:
             return request
-        mark, outcome, n_logged = locker.begin(), None, len(overlay.log)
+        mark, outcome = locker.begin(), None
         try:
             if home.backend is not home.unordered.backend:
                 yield home.order.barrier()  # Rounds bypass the session's undecided writes.
             if isinstance(plan, ByKey):
-                key = plan.key(request.parameters)
-                is_blind = plan.is_blind and not overlay.has_read(key)
-                outcome = yield from plan.run(overlay, request, strength, is_alone)
-                if outcome is not None and not is_blind:
-                    self._blind.clear()
-                elif len(overlay.log) > n_logged:
-                    self._blind.add(overlay, key, request)
+                outcome = yield from plan.run(overlay, request, self, self._blind, strength, is_alone)
             else:
-                schema, supplied = request.schema, {}
-                for column, at in plan.identities:
-                    row: Any = request.parameters
-                    if row.values[at] is not None:
-                        supplied[column.id] = row.values[at]
-                    elif overlay.supplied_keys:
+                supplied: dict[int, int] | None = None
+                if plan.identities and has_keys:
+                    if (generated := (yield from plan.generated(overlay, request, self.backend))) is None:
                         return request
-                    else:
-                        yield (values := self.backend.take_values(schema, column, 1, None, is_exact=True))
-                        request = with_value(request, row, schema, column, values.result()[0])
-                if not schema.primary_key:
-                    yield from self._confirm(schema)
-                outcome = yield from plan.run(overlay, request, self)
-                if outcome is not None and supplied:
-                    overlay.add_supplied_keys(supplied)
+                    request, supplied = generated
+                if not (overlay.layout.key_indices or overlay.is_used):
+                    yield from self._confirm(overlay.layout.schema)
+                outcome = yield from plan.run(overlay, request, self, supplied)
         except (SchemaChanged, RefusedError, RowsRejectedError):
             return request
         finally:
@@ -617,7 +609,8 @@ class TransactionDispatcher(Dispatcher):
         if snapshot is not None and snapshot.schemas.get(schema.name, schema) != schema:
             raise SchemaChanged
 
-    def _refreshed_catalog(self) -> Steps[Catalog]:
+    def refreshed_catalog(self) -> Steps[Catalog]:
+        """Like `catalog`, after asking the cluster."""
         yield (refreshed := self.backend.refresh_catalog())
         catalog: Catalog = refreshed.result()
         return catalog if self._sender.snapshot is None else self.catalog()
@@ -637,7 +630,7 @@ class TransactionDispatcher(Dispatcher):
 
     def _raise_change(self, error: Exception, overlays: Iterable[Overlay]) -> Steps[None]:
         """Raise the error of a statement on several tables, if a schema change has caused its refusal."""
-        catalog = yield from self._refreshed_catalog()
+        catalog = yield from self.refreshed_catalog()
         changed = [x for x in overlays if catalog.get(x.layout.schema.name) != x.layout.schema]
         if changed or not isinstance(error, RefusedError):
             used = [each.layout.schema for each in changed if each.is_used]
@@ -748,7 +741,7 @@ class TransactionDispatcher(Dispatcher):
                 yield from self._confirm(schema)
             return (yield from self._run(overlay, parts, sources, is_recorded))
         except (SchemaChanged, RefusedError) as error:
-            catalog = yield from self._refreshed_catalog()
+            catalog = yield from self.refreshed_catalog()
             if isinstance(error, RefusedError) and catalog.get(schema.name) == schema:
                 raise
             overlay = overlay or self._overlays.get(schema.name)
@@ -766,10 +759,11 @@ class TransactionDispatcher(Dispatcher):
         if self._sender.snapshot is None and not (overlay and overlay.is_used):
             layout = layout_of(self, schema)
             if self._locker is not None:
-                after = self._locker.read_after(schema.id)
-                yield from self._rounds.look_up(Lookup.of(layout, (0,), (0,)), (), after)
+                after, nothing = self._locker.read_after(schema.id), layout.nothing
+                if self._rounds.read_now(nothing.shape, nothing.parameters, after) is None:
+                    yield from self._rounds.look_up(Lookup.of(layout, (0,), (0,)), (), after)
             else:
-                yield from ReadSet.run_unrecorded(self._sender, [layout.read_nothing()])
+                yield from ReadSet.run_unrecorded(self._sender, [layout.nothing])
 
     def _run(
         self,
@@ -870,9 +864,7 @@ class TransactionDispatcher(Dispatcher):
             write = partial(write_resolving, overlay, self.backend)
         if not schema.is_constrained:
             return write(writes, skips_duplicates)
-        if self._enforcement is None:
-            self._enforcement = Enforcement(self.overlay_of, self.catalog, self._refreshed_catalog)
-        return self._enforcement.write(
+        return self.enforcement.write(
             overlay,
             write,
             statements_of(parts, sources),
@@ -880,16 +872,23 @@ class TransactionDispatcher(Dispatcher):
             checks_skipped_rows=getattr(sources[0], "checks_skipped_rows", True),
         )
 
+    @property
+    def enforcement(self) -> Enforcement:
+        """The transaction's constraints."""
+        self._enforcement = self._enforcement or Enforcement(self)
+        return self._enforcement
+
     def write_steps(
-        self, parts: list[list[Request]], sources: Sequence[Rebindable]
+        self, parts: list[list[Request]], sources: Sequence[Rebindable], *, has_keys: bool
     ) -> Steps[list[WriteOutcome]]:
         """Execute the writes of requests on one table, for a caller that has this transaction to itself.
 
-        Unlike `send`, this raises `SchemaChanged` instead of rebinding.
+        Unlike `send`, this raises `SchemaChanged` instead of rebinding. Unless it `has_keys`, the values
+        in its identity columns have been generated.
         """
         self.has_written = True
         if self._locker is not None and len(parts) == len(parts[0]) == 1:
-            outcome = yield from self._on_row(parts[0][0], is_alone=True)
+            outcome = yield from self._on_row(parts[0][0], is_alone=True, has_keys=has_keys)
             if type(outcome) is not Request:
                 return [outcome]
             parts = [[outcome]]

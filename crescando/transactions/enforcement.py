@@ -6,9 +6,10 @@ reads are recorded like any other, so the commit aborts if another transaction h
 
 from __future__ import annotations
 
+import weakref
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from crescando.client.data.lengths import fitted_value
 from crescando.client.execution.batches import rows_of
@@ -44,19 +45,29 @@ _Link = tuple[str, ForeignKey]
 """A foreign key, with the name of the table that declares it."""
 
 
+class Tables(Protocol):
+    """The tables of a transaction."""
+
+    def catalog(self) -> Catalog:
+        """Return their schemas."""
+
+    def refreshed_catalog(self) -> Steps[Catalog]:
+        """Return the current schemas."""
+
+    def overlay_of(self, schema: TableSchema) -> Overlay:
+        """Return the transaction's view of one."""
+
+    @property
+    def enforcement(self) -> Enforcement:
+        """Their constraints."""
+
+
 class Enforcement:
-    """The constraints of one transaction.
+    """The constraints of one transaction."""
 
-    `overlay` returns its overlay of a table, `catalog` its tables, and `refreshed` the current ones.
-    """
-
-    def __init__(
-        self,
-        overlay: Callable[[TableSchema], Overlay],
-        catalog: Callable[[], Catalog],
-        refreshed: Callable[[], Steps[Catalog]],
-    ) -> None:
-        self._overlay, self._catalog, self._refreshed = overlay, catalog, refreshed
+    def __init__(self, tables: Tables) -> None:
+        # Without a reference cycle, an abandoned transaction releases its locks at once.
+        self._tables: Tables = weakref.proxy(tables)
         self._deferred: dict[_Link, dict[Values, bool]] = {}
         """For each deferred key, the values to verify, and whether the referencing row is the new one."""
         self._marks: dict[Overlay, Mark] = {}
@@ -72,13 +83,13 @@ class Enforcement:
     ) -> Steps[list[Count]]:
         """Execute statements, each with its cascades, and verify them together; undo all if that fails."""
         schema, self._marks = overlay.layout.schema, {overlay: overlay.mark()}
-        if self._catalog().get(schema.name) != schema:
+        if self._tables.catalog().get(schema.name) != schema:
             raise SchemaChanged
         try:
             try:
                 counts: list[Count] = []
                 changed: dict[Overlay, list[RowChange]] = {}
-                for unit in units_of(schema, self._catalog(), statements):
+                for unit in units_of(schema, self._tables.catalog(), statements):
                     for each in unit if checks_skipped_rows and overlay.layout.checks else ():
                         if each.shape.columns and (each.shape.kind is Kind.INSERT or each.arbiters):
                             verify_inserted(overlay.layout, each)
@@ -89,7 +100,10 @@ class Enforcement:
                 yield from self._verify(changed, is_batch=len(statements) > 1)
             except RowsRejectedError:
                 # Without a read, nothing has shown that the constraint still exists.
-                if not overlay.reads.completed and (yield from self._refreshed()).get(schema.name) != schema:
+                if (
+                    not overlay.reads.completed
+                    and (yield from self._tables.refreshed_catalog()).get(schema.name) != schema
+                ):
                     raise SchemaChanged from None
                 raise
         except Exception as error:
@@ -101,16 +115,20 @@ class Enforcement:
             table.is_used = True
         return counts
 
+    def defer(self, table: str, key: ForeignKey, values: Values) -> None:
+        """Have the commit verify a new reference."""
+        self._deferred.setdefault((table, key), {})[values] = True
+
     def verify_deferred(self) -> Steps[None]:
         """Verify the foreign keys that wait for the commit."""
         for link, values in self._deferred.items():
             yield from self._verify_references(link, values)
 
     def _table(self, name: str) -> Overlay:
-        schema = self._catalog().get(name)
+        schema = self._tables.catalog().get(name)
         if schema is None:
             raise SchemaChanged
-        overlay = self._overlay(schema)
+        overlay = self._tables.overlay_of(schema)
         self._marks.setdefault(overlay, overlay.mark())
         return overlay
 
@@ -217,7 +235,7 @@ class Enforcement:
         """Raise an error if one of `values` is referenced but absent."""
         (table, key), missing = link, list(values)
         child = self._table(table)
-        if key.table in self._catalog() or key.table in (yield from self._refreshed()):
+        if key.table in self._tables.catalog() or key.table in (yield from self._tables.refreshed_catalog()):
             parent = self._table(key.table)
             if link not in [(each.table, each.key) for each in parent.layout.schema.referenced_by]:
                 raise SchemaChanged
@@ -234,7 +252,7 @@ class Enforcement:
         if broken is None:
             return
         schema = child.layout.schema
-        if key.table not in self._catalog():
+        if key.table not in self._tables.catalog():
             raise violation(schema, key, broken, f"needs table {key.table!r}, which does not exist")
         raise (dangling if values[broken] else orphaned)(schema, key, broken)
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
+from functools import cached_property
 from itertools import chain, groupby, product, repeat
 from operator import itemgetter
 from typing import Any, cast
@@ -104,8 +105,9 @@ class TableLayout:
         """Return a shape that is valid for this version of the table only."""
         return Shape(kind, self.schema.id, self.schema.version, where, names=-1, **clauses)
 
-    def read_nothing(self) -> Request:
-        """Return a read that matches no row, and fails unless this is the current version of the table."""
+    @cached_property
+    def nothing(self) -> Request:
+        """A read that matches no row, and fails unless this is the current version of the table."""
         shape = self.shared_shape(Kind.READ, Parameter(0, DataType.BOOL), projections=self._all_columns[:1])
         return Request(shape, (False,), (KeyRange(0, 0),), schema=self.schema)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 
-from crescando.client.execution.local_rows import hashable, physical_rows
+from crescando.client.execution.local_rows import hashable, outcome_of, physical_rows
 from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.ranges import key_ranges
 from crescando.engine.statement.shape import Kind, Projection, Term
@@ -193,6 +193,9 @@ class LockingOverlay(KeyedOverlay):
         outcomes = []
         for (request,) in parts:
             keys, where = self.layout.named_keys(request)
+            if not (keys or self.log):
+                outcomes.append((yield from self._read_stored(request)))
+                continue
             if not keys:
                 outcomes += yield from super().read_unrecorded(sender, [(request,)])
                 continue
@@ -202,6 +205,12 @@ class LockingOverlay(KeyedOverlay):
                 rows.update((key, found[key][0]) for key in unknown if key in found)
             outcomes.append(self._combine(request, where, rows.items(), None))
         return outcomes
+
+    def _read_stored(self, request: Request) -> Steps[ReadOutcome]:
+        after = self.locker.read_after(self.layout.schema.id)
+        if now := self._rounds.read_now(request.shape, request.parameters, after):
+            return outcome_of(request.shape, now[1], Position(now[0]))
+        return (yield from ReadSet.run_unrecorded(self._sender, [request]))[0]
 
     def read_locked(self, request: Request, strength: LockStrength) -> Steps[ReadOutcome]:
         """Execute a read of one key, and keep its row locked if it matches."""
@@ -259,7 +268,7 @@ class LockingOverlay(KeyedOverlay):
         shape = layout.shared_shape(Kind.READ, where, projections=outputs)
         read = Request(shape, parameters, key_ranges(layout.schema, where, parameters), schema=layout.schema)
         skipped, local = self._split_local()
-        (outcome,) = yield from ReadSet.run_unrecorded(self._sender, [exclude(read, skipped)])
+        outcome = yield from self._read_stored(exclude(read, skipped))
         keys, self.reads.position = list(map(hashable, physical_rows(outcome))), outcome.position
         if len(keys) <= LISTED_MAX and request is not self._truncation:
             self._is_replayable = False

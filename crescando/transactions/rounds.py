@@ -38,7 +38,7 @@ from crescando.transactions.commit import commit_request, position_of
 from crescando.transactions.layout import FEW, TableLayout, Values, coalesced, projector
 from crescando.transactions.locks import LockTable
 from crescando.transactions.reads import RecordedRead, check_shape
-from crescando.types import NO_POSITION, Position
+from crescando.types import FULL_RING, NO_POSITION, Position
 
 SHARED_MAX = 256
 """A lookup of more values, or a commit of more rows, is sent on its own, so that it delays no round."""
@@ -59,7 +59,7 @@ class Lookup:
         self._projections = tuple(Projection(str(n), term) for n, term in enumerate(self._terms))
         project, self._positions = projector(layout, indices), list(map(outputs.index, indices))
         self._project = project if list(outputs) == list(range(len(layout.ids))) else None
-        self._equal, self._nothing = layout.equal(indices), layout.read_nothing()
+        self._equal, self._nothing = layout.equal(indices), layout.nothing
         self._resolver = RangeResolver(layout.schema, self._equal)
         self._shapes: dict[Any, Any] = {}
         self.of_one = self.statement([(None,) * len(indices)], 0)[0]
@@ -103,18 +103,22 @@ class Lookup:
             )
         return shape, (*parameters, seed) if is_check else parameters
 
-    def read(self, values: Collection[Values], seed: int, *, is_check: bool = False) -> Request:
-        """Return the request of a `statement`."""
+    def read(
+        self, values: Collection[Values], seed: int, *, is_check: bool = False, is_routed: bool = True
+    ) -> Request:
+        """Return the request of a `statement`. Unless it `is_routed`, it covers the whole ring."""
         if not values:
             return self._nothing
         (shape, parameters), schema = self.statement(values, seed, is_check=is_check), self.layout.schema
+        if not is_routed:
+            return Request(shape, parameters, (FULL_RING,), schema=schema)
         if len(values) == 1:
             return Request(shape, parameters, self._resolver.ranges_of(parameters), schema=schema)
         return Request(shape, parameters, key_ranges(schema, shape.where, parameters), schema=schema)
 
-    def check(self, expected: Found, seed: int) -> RecordedRead:
+    def check(self, expected: Found, seed: int, *, is_routed: bool = True) -> RecordedRead:
         """Return what a commit must validate: that these values still have exactly these rows."""
-        request = self.read(expected, seed, is_check=True)
+        request = self.read(expected, seed, is_check=True, is_routed=is_routed)
         digest = sum([hash_row(seed, *row) for rows in expected.values() for row in rows])
         return RecordedRead(request, request, (), (), digest=digest)
 
@@ -164,6 +168,7 @@ class Rounds:
         self._backend = session.backend
         self.read_now = session.backend.read_now
         self._seed = int.from_bytes(session.nonce()[:8], "little")
+        self._is_routed = not session.has_replica
         self._mutex = threading.Lock()
         self._batches: dict[Lookup, _Batch] = {}
         self._commits: list[Effects] = []
@@ -303,7 +308,11 @@ class Rounds:
                 inserts.setdefault(layout, []).extend(requests)
         writes = [x for layout, changed in rows.items() for x in layout.replace(changed, self._next_seed())]
         writes += (x for requests in inserts.values() for x in coalesced(requests))
-        checks = [lookup.check(found, self._next_seed()) for lookup, found in expected.items() if found]
+        checks = [
+            lookup.check(found, self._next_seed(), is_routed=self._is_routed)
+            for lookup, found in expected.items()
+            if found
+        ]
         writes = writes or [next(iter(expected)).layout.noop_write()]
         return commit_request(
             checks, writes, [x for each in commits for x in each.locks], self._backend.request_bytes_max

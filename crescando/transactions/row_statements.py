@@ -11,9 +11,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from operator import itemgetter
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple
 
-from crescando.client.execution.batches import Catalog
+from crescando.client.execution.backend import Backend
+from crescando.client.execution.generation import with_value
 from crescando.client.execution.local_rows import hashable, outcome_of, outputs_of
 from crescando.client.futures.waiting import Steps
 from crescando.constraints import ForeignKey, Unique
@@ -22,8 +23,9 @@ from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Kind, Row, Shape, column_of
 from crescando.engine.write_results import Count
 from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
-from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength
+from crescando.transactions.blind_updates import BlindUpdates
+from crescando.transactions.enforcement import Tables
 from crescando.transactions.infallible import is_total
 from crescando.transactions.layout import TableLayout, Values, projector
 from crescando.transactions.locking_overlay import LockingOverlay
@@ -36,14 +38,6 @@ _PLANS_MAX = 256
 
 _KEY_SHARE, _NO_KEY_UPDATE, _UPDATE = LockStrength.KEY_SHARE, LockStrength.NO_KEY_UPDATE, LockStrength.UPDATE
 _COUNTS = (Count(FULL_RING, 0, 0),), (Count(FULL_RING, 1, 0),)
-
-
-class Tables(Protocol):
-    """The other tables of a transaction."""
-
-    def catalog(self) -> Catalog: ...
-
-    def overlay_of(self, schema: TableSchema) -> Overlay: ...
 
 
 class _Index(NamedTuple):
@@ -60,16 +54,83 @@ class _Index(NamedTuple):
 
 class _Statement:
     def __init__(self, layout: TableLayout, shape: Shape) -> None:
-        self._layout, self._shape = layout, shape
-        self._name = layout.lock_namer(layout.schema.primary_key)
+        self._layout, self._shape, schema = layout, shape, layout.schema
+        self._name = layout.lock_namer(schema.primary_key)
+        assigned = {schema.columns[layout.indices[each.column]].name for each in shape.assignments}
+        affected = [x for x in schema.enforced if not assigned or assigned.intersection(x.columns)]
+        self._checks = [each for each in layout.checks if each.check in affected]
         self._unique = [
             _Index.of(projector(layout, layout.indices_of(each.columns)), layout, each.columns)
-            for each in layout.schema.enforced
+            for each in affected
             if isinstance(each, Unique)
         ]
+        self._foreign = [
+            (each, projector(layout, layout.indices_of(each.columns)))
+            for each in affected
+            if isinstance(each, ForeignKey)
+        ]
+        self._parents: dict[int, tuple[TableLayout, _Index]] = {}
+        self._is_referenced = any({*x.key.references} != {*schema.primary_key} for x in schema.referenced_by)
+        """Whether a unique value may be referenced."""
+        self._has_constraints = bool(affected)
         self._returned = [
             (each.column.type, layout.indices[each.column.column], each.is_before) for each in shape.returning
         ]
+
+    def _is_valid(
+        self, overlay: Any, before: Values | None, after: Values | None, tables: Tables
+    ) -> Steps[bool]:
+        """Lock what a change depends on, and return whether it is certain to satisfy the constraints."""
+        locker, deferred = overlay.locker, []
+        for check in self._checks if after else ():
+            check.verify_row(after or ())
+        for project, name_of, lookup in self._unique:
+            if (old := before and project(before)) == (new := after and project(after)):
+                continue
+            if (
+                old
+                and None not in old
+                and (self._is_referenced or not locker.try_acquire(name_of(old), _UPDATE))
+            ):
+                return False
+            if (
+                new
+                and None not in new
+                and (
+                    overlay.has_local(lookup, new)
+                    or not locker.try_acquire(name_of(new), _NO_KEY_UPDATE)
+                    or (yield from overlay.probed(lookup, new))
+                )
+            ):
+                return False
+        for at, (key, project) in enumerate(self._foreign):
+            if not after or None in (new := project(after)) or (before and project(before) == new):
+                continue
+            if key.is_deferred:
+                deferred.append((key, new))
+            elif not (yield from self._has_parent(at, new, tables)):
+                return False
+        for key, new in deferred:
+            tables.enforcement.defer(self._layout.schema.name, key, new)
+        return True
+
+    def _has_parent(self, at: int, values: Values, tables: Tables) -> Steps[bool]:
+        key, project = self._foreign[at]
+        if (schema := tables.catalog().get(key.table)) is None or not schema.primary_key:
+            return False
+        parent: Any = tables.overlay_of(schema)
+        if at not in self._parents or (found := self._parents[at])[0] is not parent.layout:
+            if (self._layout.schema.name, key) not in [(x.table, x.key) for x in schema.referenced_by]:
+                raise SchemaChanged
+            found = self._parents[at] = parent.layout, _Index.of(project, parent.layout, key.references)
+        _, name_of, lookup = found[1]
+        if parent.has_local(lookup, values):
+            return True
+        if not parent.locker.try_acquire(name_of(values), _KEY_SHARE):
+            return False
+        stored = yield from parent.probed(lookup, values)
+        parent.is_used = True
+        return bool(stored) and not parent.is_written(hashable(stored[0][len(values) :]))
 
     def _counts(self, before: Values | None, after: Values | None) -> tuple[Count]:
         n_rows = int(before is not None or after is not None)
@@ -83,21 +144,13 @@ class _Statement:
 
 
 class ByKey(_Statement):
-    """A read, update or delete of one key that changes no key, unique value or reference.
-
-    Attributes
-    ----------
-    key : callable
-        Extracts the primary key from the parameters.
-    is_blind : bool
-        See `blind_updates`.
-    """
+    """A read, update or delete of one key. It changes no key, and deletes no row that may be referenced."""
 
     def __init__(self, layout: TableLayout, shape: Shape) -> None:
         super().__init__(layout, shape)
         _, rest, plain = layout.key_parameters(shape)
         indices, columns = layout.indices, layout.schema.columns
-        self.key: Callable[[Values], Values] = (
+        self._key: Callable[[Values], Values] = (
             itemgetter(*plain) if len(plain) > 1 else itemgetter(slice(plain[0], plain[0] + 1))
         )
         self._test = None if rest is None else prepare_term(rest, indices)
@@ -106,26 +159,31 @@ class ByKey(_Statement):
             (at := indices[each.column], prepare_assignment(columns[at], each.term, indices))
             for each in shape.assignments
         ]
-        assigned = {at for at, _ in self._assignments}
-        self._checks = [each for each in layout.checks if assigned.intersection(each.indices)]
+        self._can_borrow = bool(shape.assignments) and not (self._unique or self._foreign)
         self._strength = {Kind.UPDATE: _NO_KEY_UPDATE, Kind.DELETE: _UPDATE}.get(shape.kind)
-        self.is_blind = shape.kind is Kind.UPDATE and not shape.returning and (rest is None or is_total(rest))
+        self._is_blind = self._can_borrow and not shape.returning and (rest is None or is_total(rest))
 
     def run(
-        self, overlay: LockingOverlay, request: Request, strength: LockStrength | None, is_alone: bool
+        self,
+        overlay: LockingOverlay,
+        request: Request,
+        tables: Tables,
+        blind: BlindUpdates,
+        strength: LockStrength | None,
+        is_alone: bool,
     ) -> Steps[Any]:
         """Return the outcome, or None. A read locks its row with `strength`, if that is given.
 
         If `is_alone`, nobody sees the outcome before the commit.
         """
         parameters, locker, test = request.parameters, overlay.locker, self._test
-        if None in (key := self.key(parameters)):
+        if None in (key := self._key(parameters)):
             return None
         name, mark, strength, passed = self._name(key), locker.mark(), self._strength or strength, None
         if locker.lenders and (name in locker.held or (strength is None and locker.is_contended(name))):
             return None
         if strength is not None and not locker.try_acquire(name, strength):
-            borrows = bool(self._assignments) and (is_alone or self.is_blind)
+            borrows = self._can_borrow and (is_alone or self._is_blind)
             if locker.lenders and not borrows:
                 return None
             # PostgreSQL waits only for a row that matches.
@@ -138,6 +196,7 @@ class ByKey(_Statement):
             passed = yield from locker.acquire(name, strength, borrows=borrows)
             if passed is not None and passed[0] is not self._layout:
                 return None
+        is_blind = self._is_blind and not overlay.has_read(key)
         row = yield from overlay.row(key, None if strength is None else name, passed)
         truth = row is not None and (test is None or test(row, parameters))
         if truth is not True:
@@ -145,6 +204,8 @@ class ByKey(_Statement):
                 return None
             locker.revert(mark)
             row = None
+        if not is_blind:
+            blind.clear()
         if self._strength is None:
             rows = [] if row is None else [tuple([each(row, parameters) for each in self._outputs])]
             is_valid = not rows or Cause not in map(type, rows[0])
@@ -158,14 +219,10 @@ class ByKey(_Statement):
                     if type(value) is Cause:
                         return None
                 after = tuple(values)
-                for check in self._checks:
-                    check.verify_row(after)
-            else:
-                for each in self._unique:
-                    if None not in (old := each.project(row)) and not locker.try_acquire(
-                        each.name(old), _UPDATE
-                    ):
-                        return None
+            if self._has_constraints and not (yield from self._is_valid(overlay, row, after, tables)):
+                return None
+            if is_blind:
+                blind.add(overlay, key, request)
             overlay.set_row(key, after)
             overlay.log.append(request)
         return WriteOutcome(overlay.reads.position, self._counts(row, after))
@@ -186,57 +243,43 @@ class Insert(_Statement):
         self._complete = itemgetter(*(ids.index(each) if each in ids else -1 for each in layout.ids), -1)
         self._key = projector(layout, layout.key_indices) if layout.key_indices else None
         self.identities = [(x, ids.index(x.id)) for x in schema.columns if x.identity and x.id in ids]
-        self._foreign = [each for each in schema.enforced if isinstance(each, ForeignKey)]
-        self._parents: list[tuple[TableLayout, _Index] | None] = [None] * len(self._foreign)
 
-    def run(self, overlay: Any, request: Request, tables: Tables) -> Steps[WriteOutcome | None]:
+    def generated(
+        self, overlay: Overlay, request: Request, backend: Backend
+    ) -> Steps[tuple[Request, dict[int, int]] | None]:
+        """Return the request with all its identity values, and those that it has supplied; or None."""
+        schema, supplied = self._layout.schema, {}
+        for column, at in self.identities:
+            row: Any = request.parameters
+            if row.values[at] is not None:
+                supplied[column.id] = row.values[at]
+            elif overlay.supplied_keys:
+                return None
+            else:
+                yield (values := backend.take_values(schema, column, 1, None, is_exact=True))
+                request = with_value(request, row, schema, column, values.result()[0])
+        return request, supplied
+
+    def run(
+        self, overlay: Any, request: Request, tables: Tables, supplied: dict[int, int] | None
+    ) -> Steps[WriteOutcome | None]:
         """Return the outcome, or None. The overlay is a `LockingOverlay` if the table has a primary key."""
         given: Any = request.parameters
         row, locker, key = self._complete((*given.values, None))[:-1], overlay.locker, None
-        for check in self._layout.checks:
-            check.verify_row(row)
         if self._key is not None:
             name = self._name(key := self._key(row))
             if (locker.lenders and name in locker.held) or not locker.try_acquire(name, _NO_KEY_UPDATE):
                 return None
             if (yield from overlay.row(key, name, None)) is not None:
                 return None
-        for project, name_of, lookup in self._unique:
-            if None not in (values := project(row)) and (
-                overlay.has_local(lookup, values)
-                or not locker.try_acquire(name_of(values), _NO_KEY_UPDATE)
-                or (yield from overlay.probed(lookup, values))
-            ):
-                return None
-        if self._foreign and not (yield from self._has_parents(row, tables)):
+        if self._has_constraints and not (yield from self._is_valid(overlay, None, row, tables)):
             return None
         if key is not None:
             overlay.set_row(key, row)
         overlay.log.append(request)
+        if supplied:
+            overlay.add_supplied_keys(supplied)
         return WriteOutcome(overlay.reads.position, self._counts(None, row))
-
-    def _has_parents(self, row: Values, tables: Tables) -> Steps[bool]:
-        catalog, schema = tables.catalog(), self._layout.schema
-        for at, key in enumerate(self._foreign):
-            if key.table not in catalog or not catalog[key.table].primary_key:
-                return False
-            parent: Any = tables.overlay_of(catalog[key.table])
-            layout, found = parent.layout, self._parents[at]
-            if found is None or found[0] is not layout:
-                if (schema.name, key) not in [(each.table, each.key) for each in layout.schema.referenced_by]:
-                    raise SchemaChanged
-                project = projector(self._layout, self._layout.indices_of(key.columns))
-                found = self._parents[at] = layout, _Index.of(project, layout, key.references)
-            project, name_of, lookup = found[1]
-            if None in (values := project(row)) or parent.has_local(lookup, values):
-                continue
-            if not parent.locker.try_acquire(name_of(values), _KEY_SHARE):
-                return False
-            stored = yield from parent.probed(lookup, values)
-            if not stored or parent.is_written(hashable(stored[0][len(values) :])):
-                return False
-            parent.is_used = True
-        return True
 
 
 def row_statement(layout: TableLayout, request: Request) -> ByKey | Insert | None:
@@ -258,8 +301,8 @@ def _planned(layout: TableLayout, shape: Shape) -> ByKey | Insert | None:
         return None
     if shape.kind is Kind.INSERT:
         is_complete = all(each.nullable or each.id in shape.columns for each in schema.columns)
-        is_deferred = any(isinstance(each, ForeignKey) and each.is_deferred for each in schema.enforced)
         can_probe = schema.primary_key or not any(isinstance(each, Unique) for each in schema.enforced)
-        return Insert(layout, shape) if is_complete and can_probe and not is_deferred else None
-    is_plain = shape.kind is Kind.READ or not layout.changes_keys(shape)
+        return Insert(layout, shape) if is_complete and can_probe else None
+    moves = any(layout.indices[each.column] in layout.placing_indices for each in shape.assignments)
+    is_plain = not (moves or (shape.kind is Kind.DELETE and schema.referenced_by))
     return ByKey(layout, shape) if is_plain and layout.key_parameters(shape)[2] else None

@@ -109,7 +109,7 @@ def test_a_round_commits_all_but_the_transactions_that_conflict(store, monkeypat
 
 def test_a_round_without_checks_is_noticed(store, monkeypatch):
     check = rounds.Lookup.check
-    monkeypatch.setattr(rounds.Lookup, "check", lambda self, _, seed: check(self, {(-1,): []}, seed))
+    monkeypatch.setattr(rounds.Lookup, "check", lambda self, _, seed, **__: check(self, {(-1,): []}, seed))
     assert commit_together(store, monkeypatch, "UPDATE accounts SET euro = 0 WHERE id = 1")[0] == [False] * 4
 
 

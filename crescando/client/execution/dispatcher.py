@@ -348,7 +348,7 @@ class Dispatcher:
         sent = SentOperation(source, inputs, self)
         if request.shape.kind is _READ:
             # Tasks share batches, and one that never waited would keep the others from running.
-            is_direct = self._has_replica and (self.party is not None or _get_running_loop() is None)
+            is_direct = self.has_replica and (self.party is not None or _get_running_loop() is None)
             if is_direct and self._read_now(request, sent):
                 return sent
         elif _has_rules(request):
@@ -359,7 +359,8 @@ class Dispatcher:
         return sent
 
     @cached_property
-    def _has_replica(self) -> bool:
+    def has_replica(self) -> bool:
+        """Whether the store runs in this process, with one storage process that `read_now` may reach."""
         return getattr(self.backend, "has_replica", False) is True
 
     def _read_now(self, request: Request, sent: Pending) -> bool:
@@ -384,14 +385,19 @@ class Dispatcher:
 
     def spawn(self, steps: Steps[None], name: str) -> None:
         """Run steps in the background. They must end when the session closes."""
-        if self.party is not None and self._has_replica:  # A thread per write would cost a server too much.
+        if self.party is not None and self.has_replica:  # A thread per write would cost a server too much.
             loop = self.backend.event_loop
 
             def resume() -> None:
-                if (promise := next((each for each in steps if not each.done()), None)) is not None:
-                    promise.add_done_callback(lambda _: loop.call_soon_threadsafe(resume))
+                for promise in steps:
+                    if not promise.done():
+                        promise.add_done_callback(resume_soon)
+                        return
 
-            loop.call_soon_threadsafe(resume)
+            def resume_soon(_: object = None) -> None:
+                (loop.call_soon if _get_running_loop() is loop else loop.call_soon_threadsafe)(resume)
+
+            (resume if _get_running_loop() is loop else resume_soon)()
             return
 
         def run() -> None:

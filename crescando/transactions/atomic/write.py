@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from itertools import count, groupby
+from operator import attrgetter
 from typing import cast
 
 from msgspec.structs import replace
@@ -55,6 +56,7 @@ from crescando.transactions.layout import layout_of
 from crescando.transactions.locks import LockTable
 from crescando.transactions.mode import Mode
 from crescando.transactions.retry import BACKOFF_MAX_S, BACKOFF_S
+from crescando.transactions.row_statements import row_statement
 from crescando.transactions.update_guards import UpdateGuard, satisfies_checks
 from crescando.types import Position
 
@@ -76,10 +78,14 @@ def is_plain(dispatcher: Dispatcher, request: Request) -> bool:
     """Return whether a write satisfies the rules of its tables, and is atomic enough, if sent as it is."""
     is_atomic = request.is_atomic
     for each in writes_of(request):
-        schema = _schema(each)
-        if unwritable(schema) or needs_commit(each.shape, schema) or depends_on_rows(each):
+        key = "needs_commit", id(each.shape), id(schema := _schema(each))
+        if (found := dispatcher.statements.get(key)) is None:
+            needs_more = bool(unwritable(schema)) or needs_commit(each.shape, schema)
+            found = needs_more, schema.is_constrained or each.shape.checks_length, each.shape, schema
+            dispatcher.cache(key, found)
+        if found[0] or depends_on_rows(each):
             return False
-        is_atomic = is_atomic or schema.is_constrained or each.shape.checks_length
+        is_atomic = is_atomic or found[1]
     if not is_atomic:
         return True
     return (request.is_atomic or not request.steps) and is_all_or_nothing(dispatcher, request)
@@ -94,20 +100,23 @@ def send_unless_locked(session: Dispatcher, request: Request, send: Callable[[],
     if not session.locking.is_default:
         send()
         return True
-    schemas = [
-        each for each in (request.schema, *(step.schema for step in request.steps)) if each is not None
-    ]
-    tables, catalog = [each.id for each in schemas], session.catalog()
-    for schema in schemas:
-        names = [
-            x.table for x in (*schema.enforced, *schema.referenced_by) if not isinstance(x, Check | Unique)
-        ]
-        tables += [catalog[name].id for name in names if name in catalog]
+    tables = []
+    for schema in (request.schema, *map(attrgetter("schema"), request.steps)):
+        if schema is not None:
+            tables.append(schema.id)
+            for rule in (*schema.enforced, *schema.referenced_by):
+                if not isinstance(rule, Check | Unique) and (other := session.catalog().get(rule.table)):
+                    tables.append(other.id)
     return LockTable.of(session).unless_locked(tables, send)
 
 
-def _is_crowded(session: Dispatcher, schema: TableSchema) -> bool:
-    return session.locking.is_default and LockTable.of(session).is_being_written(schema.id)
+def _prefers_transaction(session: Dispatcher, request: Request) -> bool:
+    """Transactions share a round, whereas guarded writes are validated one by one but need no lookup."""
+    if session.party is None or not session.locking.is_default:
+        return False
+    if session.has_replica and row_statement(layout_of(session, _schema(request)), request):
+        return True
+    return LockTable.of(session).is_being_written(_schema(request).id)
 
 
 class AtomicWrite:
@@ -166,9 +175,7 @@ class AtomicWrite:
         if self.is_plain:
             self._direct: Request | None = completed(request, writes)
             return
-        # Guarded writes to one table are validated one by one, whereas transactions share a round.
-        is_crowded = dispatcher.party is not None and _is_crowded(dispatcher, _schema(request))
-        if not is_crowded and (guards := self._guards()) is not None:
+        if not _prefers_transaction(dispatcher, request) and (guards := self._guards()) is not None:
             self.commit = checked_size(guarded_write(guards, writes), dispatcher.backend.request_bytes_max)
         self._direct = self.commit
 
@@ -394,7 +401,9 @@ class AtomicWrite:
             outcomes: list[WriteOutcome] = []
             for _, group in groupby(zip(*self._parts(), strict=True), lambda each: each[0][0].shape.table):
                 parts, sources = zip(*group, strict=True)
-                outcomes += yield from transaction.write_steps(list(parts), sources)
+                outcomes += yield from transaction.write_steps(
+                    list(parts), sources, has_keys=self._generation.has_keys
+                )
             position = yield from transaction.commit_steps() if commits else transaction.verify_deferred()
         finally:
             self._transaction = None
