@@ -3,7 +3,7 @@
 A transaction records its reads and buffers its writes; the commit validates the reads and applies the
 writes at one log position. See ``docs/internals/transactions.md``.
 
-Reading order: mode, dispatcher, overlay, layout, results, sender, reads, limits, commit,
+Reading order: mode, dispatcher, flights, overlay, layout, sender, reads, limits, ending, commit,
 read_point, savepoints, retry; then guarded, infallible, update_guards and blind_updates; for row locks,
-locks, rounds and locking_overlay.
+locks, rounds, locking_overlay and row_statements.
 """

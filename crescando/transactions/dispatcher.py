@@ -11,7 +11,6 @@ import time
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
 from functools import partial
 from itertools import chain
 from typing import Any, TypeVar
@@ -21,7 +20,7 @@ from msgspec import structs
 from crescando.client.bulk.snapshot import Snapshot
 from crescando.client.execution.backend import OperationFuture
 from crescando.client.execution.batches import statements_of, writes_of
-from crescando.client.execution.claims import Claims, identities_of, keys_by_id, logged_keys, may_have_applied
+from crescando.client.execution.claims import identities_of, logged_keys
 from crescando.client.execution.dispatcher import Catalog, Dispatcher, Rebindable
 from crescando.client.execution.generation import Generation
 from crescando.client.execution.handles import ReadHandle, WriteHandle
@@ -29,7 +28,7 @@ from crescando.client.execution.local_rows import physical_rows
 from crescando.client.execution.merge import Resent
 from crescando.client.execution.subsessions import refuse_change
 from crescando.client.futures.pending import Pending
-from crescando.client.futures.promise import Promise, Waitable
+from crescando.client.futures.promise import Waitable
 from crescando.client.futures.waiting import Steps, wait
 from crescando.engine.statement.shape import Kind
 from crescando.engine.write_results import Count
@@ -55,9 +54,11 @@ from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength, RowLock
 from crescando.transactions.blind_updates import BlindUpdates
-from crescando.transactions.commit import commit, leave_snapshot, validate_read_only
+from crescando.transactions.commit import leave_snapshot, validate_read_only
 from crescando.transactions.conflicts import depends_on_rows, write_resolving
+from crescando.transactions.ending import Ending
 from crescando.transactions.enforcement import Enforcement, Write
+from crescando.transactions.flights import QueuedStatement, StatementFlight
 from crescando.transactions.layout import Values, layout_of
 from crescando.transactions.locking_overlay import LockingOverlay
 from crescando.transactions.locks import Locker
@@ -65,7 +66,7 @@ from crescando.transactions.mode import DEFAULT_MODE, Mode
 from crescando.transactions.overlay import KeyedOverlay, KeylessOverlay, Mark, Overlay, are_same
 from crescando.transactions.read_point import ReadPoint, Repeats
 from crescando.transactions.reads import ReadSet
-from crescando.transactions.rounds import Effects, Lookup, Rounds
+from crescando.transactions.rounds import Lookup, Rounds
 from crescando.transactions.row_statements import ByKey, row_statement
 from crescando.transactions.savepoints import Savepoints
 from crescando.transactions.sender import Sender
@@ -77,77 +78,6 @@ _TOO_LATE = "a write of the transaction completed while it was being cancelled; 
 
 _RECOVERABLE = StatementError, ReadFailedError, RowsRejectedError, TransactionTooLargeError
 """Errors after which the transaction continues without the statement."""
-
-
-@dataclass(slots=True, eq=False)
-class _QueuedStatement:
-    steps: Steps[list[Any]]
-    is_write: bool
-    outcomes: list[Any] | None = None
-    error: Exception | None = None
-    is_seen: bool = False
-    """Whether the caller has received the error."""
-    woken: Promise[None] | None = None
-    """Ends the caller's wait for a step other than a read, such as taking a snapshot."""
-
-    def wake(self, _: object = None) -> None:
-        if (woken := self.woken) is not None:
-            woken.set_result(None)
-
-    @property
-    def is_done(self) -> bool:
-        return self.outcomes is not None or self.error is not None
-
-
-class _StatementFlight:
-    """The `OperationFuture` of one request of a statement. Waiting on it advances the transaction's queue.
-
-    It also stands in for `SentOperation`, whose fast paths it never takes.
-    """
-
-    __slots__ = ("_dispatcher", "_index", "_statement")
-
-    number = 0
-    _value = None
-
-    def __init__(self, dispatcher: TransactionDispatcher, statement: _QueuedStatement, index: int) -> None:
-        self._dispatcher, self._statement, self._index = dispatcher, statement, index
-
-    def done(self) -> bool:
-        return True
-
-    def cancel(self) -> None:
-        self._dispatcher.withdraw(self._statement, is_abandoned=False)
-
-    def withdraw(self, *, is_abandoned: bool) -> None:
-        self._dispatcher.withdraw(self._statement, is_abandoned=is_abandoned)
-
-    def peek(self) -> Any:
-        outcomes = self._statement.outcomes
-        return None if outcomes is None else outcomes[self._index]
-
-    def is_done(self) -> bool:
-        self._dispatcher.advance()
-        return self._statement.is_done
-
-    def outcome_steps(self) -> Steps[Any]:
-        statement = self._statement
-        while not statement.is_done:
-            awaited = self._dispatcher.advance()
-            if awaited is not None and not isinstance(awaited, Pending):
-                if statement.woken is None or statement.woken.done():
-                    statement.woken = Promise()
-                awaited.add_done_callback(statement.wake)
-                awaited = statement.woken
-            if awaited is not None and not statement.is_done:
-                yield awaited
-        if statement.error is not None:
-            statement.is_seen = True
-            raise statement.error
-        return self.peek()
-
-    def stable_steps(self) -> Steps[None]:
-        yield from self.outcome_steps()
 
 
 class TransactionDispatcher(Dispatcher):
@@ -175,20 +105,18 @@ class TransactionDispatcher(Dispatcher):
         self._home, self._remaining_s = home, remaining_s
         self._sender = Sender(home)
         self._overlays: dict[str, Overlay] = {}
-        self._queue: deque[_QueuedStatement] = deque()
+        self._queue: deque[QueuedStatement] = deque()
         self._awaited: Waitable | None = None
-        self._failed: list[_QueuedStatement] = []
+        self._failed: list[QueuedStatement] = []
         self._worker_handles: list[Any] = []
         self._fatal: Exception | None = None
         """The error that has aborted the transaction; every later statement raises it."""
-        self._is_ended = self._is_commit_sent = self._has_begun = self.has_written = False
+        self._is_ended = self._has_begun = self.has_written = False
         mode = mode.with_locks if home.locking.is_default else mode
         self.mode, self._needs_snapshot = mode, mode.reads_snapshot
         if mode.locks:
             self._rounds = Rounds.of(home)
             self._locker = Locker(self._rounds.locks, home.locking, home.party)
-        self._effects: Effects | None = None
-        self._is_rolled_back = False
         self._read_point = ReadPoint(self._sender, self._overlays.values())
         self._savepoints = Savepoints(
             self._overlays.values(), self._worker_handles, self._failed, self._locker
@@ -197,7 +125,7 @@ class TransactionDispatcher(Dispatcher):
         self._blind = BlindUpdates()
         self._enforcement: Enforcement | None = None
         self._generation_in_progress: Generation | None = None
-        self._claims: Claims | None = None
+        self._ending: Ending | None = None
 
     def __del__(self) -> None:
         if self._locker is not None and not self._home.is_forked:
@@ -216,7 +144,7 @@ class TransactionDispatcher(Dispatcher):
     @property
     def is_commit_sent(self) -> bool:
         """Whether the commit has its place in the session's order of operations."""
-        return self._is_commit_sent
+        return self._ending is not None and self._ending.is_sent
 
     @property
     def is_small(self) -> bool:
@@ -315,7 +243,7 @@ class TransactionDispatcher(Dispatcher):
         self._has_begun = True
         return True
 
-    def begin_query(self) -> _StatementFlight | None:
+    def begin_query(self) -> StatementFlight | None:
         """See `Dispatcher.begin_query`. With locks, as in PostgreSQL, any first query takes the snapshot."""
         return self._enqueue(_no_steps(), False) if self._needs_snapshot and self.mode.locks else None
 
@@ -344,12 +272,12 @@ class TransactionDispatcher(Dispatcher):
                 reads[:] = [each for each in reads if each.is_cached or id(each.request) not in withdrawn]
             self._read_point.forget_others()
 
-    def _enqueue(self, steps: Steps[list[Any]], is_write: bool) -> _StatementFlight:
+    def _enqueue(self, steps: Steps[list[Any]], is_write: bool) -> StatementFlight:
         with self.lock:
             steps = self._statement(steps, self._begin_statement(is_write)[1])
-            self._queue.append(statement := _QueuedStatement(steps, is_write))
+            self._queue.append(statement := QueuedStatement(steps, is_write))
         self.advance()
-        return _StatementFlight(self, statement, 0)
+        return StatementFlight(self, statement, 0)
 
     def fetch_tables(self, fetch: Any) -> Any:
         """Read a query's tables through this transaction."""
@@ -372,13 +300,13 @@ class TransactionDispatcher(Dispatcher):
         self.check_usable()
         if is_write := request.shape.kind is not Kind.READ:
             self._check_writable()
-        statement = _QueuedStatement(self._with_locks(request, source, inputs), is_write)
+        statement = QueuedStatement(self._with_locks(request, source, inputs), is_write)
         with self.lock:
             self._has_begun = True
             self.has_written |= is_write
             self._queue.append(statement)
         self.advance()
-        return _StatementFlight(self, statement, 0)
+        return StatementFlight(self, statement, 0)
 
     def _with_locks(self, request: Request, source: Rebindable, inputs: Any) -> Steps[list[Any]]:
         outcome = yield from self._on_row(request)
@@ -444,9 +372,9 @@ class TransactionDispatcher(Dispatcher):
             is_ready = is_ready and not (is_write and _has_identities(parts))
             overlay = self._prefetch(parts) if is_ready else None
             steps = self._statement(self._execute(overlay, parts, sources, inputs, is_recorded), repeats)
-            self._queue.append(statement := _QueuedStatement(steps, is_write))
+            self._queue.append(statement := QueuedStatement(steps, is_write))
         self.advance()
-        return [_StatementFlight(self, statement, index) for index in range(len(parts))]
+        return [StatementFlight(self, statement, index) for index in range(len(parts))]
 
     def send_together(self, requests: Sequence[Request]) -> OperationFuture:
         """Queue reads of any tables as one statement that sees a single state."""
@@ -454,9 +382,9 @@ class TransactionDispatcher(Dispatcher):
         with self.lock:
             is_recorded, repeats = self._begin_statement(False)
             steps = self._statement(self._read_together(requests, is_recorded), repeats)
-            self._queue.append(statement := _QueuedStatement(steps, False))
+            self._queue.append(statement := QueuedStatement(steps, False))
         self.advance()
-        return _StatementFlight(self, statement, 0)
+        return StatementFlight(self, statement, 0)
 
     def _begin_statement(self, is_write: bool) -> tuple[bool, Repeats]:
         """Return whether a statement's reads are recorded, and the earlier reads that are sent with it."""
@@ -511,7 +439,7 @@ class TransactionDispatcher(Dispatcher):
         """Return an upper bound on the number of a table's rows that other transactions have locked."""
         return self._locker.count_others(table.id) if self._locker else 0
 
-    def read_locked(self, request: Request, strength: LockStrength) -> _StatementFlight | None:
+    def read_locked(self, request: Request, strength: LockStrength) -> StatementFlight | None:
         """Queue a read of one key that locks its row; return None if it needs the general way."""
         schema = request.schema
         if schema is None or not (self.mode.locks and self.mode.is_read_committed and schema.primary_key):
@@ -525,9 +453,9 @@ class TransactionDispatcher(Dispatcher):
         self._check_writable()
         with self.lock:
             self._has_begun = True
-            self._queue.append(statement := _QueuedStatement(self._lock_one(request, strength), False))
+            self._queue.append(statement := QueuedStatement(self._lock_one(request, strength), False))
         self.advance()
-        return _StatementFlight(self, statement, 0)
+        return StatementFlight(self, statement, 0)
 
     def _lock_one(self, request: Request, strength: LockStrength) -> Steps[list[Any]]:
         if (outcome := (yield from self._on_row(request, strength))) is not request:
@@ -548,7 +476,7 @@ class TransactionDispatcher(Dispatcher):
 
     def lock_rows(
         self, rows: Sequence[Sequence[tuple[TableSchema, Values]]], lock: RowLock, n_wanted: int | None
-    ) -> _StatementFlight:
+    ) -> StatementFlight:
         """Queue the locking of the first `n_wanted` rows of a query; the result is their indexes.
 
         Each row consists of keys. With SKIP LOCKED, those that another transaction has locked do not count.
@@ -667,12 +595,12 @@ class TransactionDispatcher(Dispatcher):
 
         def enqueue() -> None:
             with self.lock:
-                self._queue.append(_QueuedStatement(steps(), False))
+                self._queue.append(QueuedStatement(steps(), False))
             self.advance()
 
         return enqueue
 
-    def withdraw(self, statement: _QueuedStatement, *, is_abandoned: bool) -> None:
+    def withdraw(self, statement: QueuedStatement, *, is_abandoned: bool) -> None:
         """Cancel a statement that has not completed, and undo its changes.
 
         If `is_abandoned`, the caller assumes that a write has no effect. One that has completed meanwhile
@@ -895,7 +823,7 @@ class TransactionDispatcher(Dispatcher):
         steps = self._run(None, parts, sources, True)
         return (yield from steps if self._locker is None else self._locking(self._locker, steps))
 
-    def truncate(self, tables: Sequence[TableSchema]) -> _StatementFlight:
+    def truncate(self, tables: Sequence[TableSchema]) -> StatementFlight:
         """Queue one statement that empties tables, which must include all that reference one of them.
 
         No foreign key can then be violated, so none is checked. It may fail with `TableChangedError`.
@@ -977,12 +905,9 @@ class TransactionDispatcher(Dispatcher):
     def _release_locks(self) -> None:
         """Release the locks, after withdrawing a commit that would otherwise be sent without them."""
         if self._locker is not None:
-            self._withdraw_commit()
+            if self._ending is not None:
+                self._ending.withdraw()
             self._locker.close()
-
-    def _withdraw_commit(self) -> None:
-        if (effects := self._effects) is not None and not effects.done.done():
-            self._rounds.withdraw(effects)
 
     # Commit and rollback.
 
@@ -990,7 +915,8 @@ class TransactionDispatcher(Dispatcher):
         """Make a commit in progress fail unless it has been sent; any thread may call this."""
         # Unlike `rollback`, this keeps the snapshot, from which the commit may still compute its checks.
         self._sender.stop()
-        self._withdraw_commit()
+        if self._ending is not None:
+            self._ending.withdraw()
 
     def _drain(self) -> Steps[None]:
         while (awaited := self.advance()) is not None:
@@ -1038,21 +964,25 @@ class TransactionDispatcher(Dispatcher):
 
     def _finish(self, *, has_writes: bool) -> Steps[int | None]:
         overlays = list(self._overlays.values())
+        ending = self._ending = Ending(self._sender, overlays, self._blind)
+        locker, is_read_committed = self._locker, self.mode.is_read_committed
+        # Other clients learn of locked rows only through a commit.
+        must_send = has_writes and locker is not None and bool(locker.rows)
+        may_share = is_read_committed and (must_send or (has_writes and any(x.log for x in overlays)))
         try:
-            if has_writes and (effects := self._shared(overlays)) is not None:
-                return (yield from self._commit(overlays, self._commit_shared(overlays, effects)))
-            if self._locker is not None and self._locker.lenders:
-                yield from self._locker.await_lenders()
+            if may_share and locker is not None and (steps := ending.in_round(self._rounds, locker)):
+                return (yield from steps)
+            if locker is not None and locker.lenders:
+                yield from locker.await_lenders()
             writes = [request for each in overlays for request in each.writes()] if has_writes else []
-            if not writes and has_writes and self._has_locked_rows:
-                return (yield from self._commit([], self._commit_alone(overlays, [])))
-            if not writes and (self.mode.is_read_committed or self._read_point.is_found):
-                return None
-            if not writes and (yield from validate_read_only(self._sender, overlays)):
-                return None
-            return (yield from self._commit(overlays if writes else [], self._commit_alone(overlays, writes)))
+            if not (writes or must_send):
+                if is_read_committed or self._read_point.is_found:
+                    return None
+                if (yield from validate_read_only(self._sender, overlays)):
+                    return None
+            return (yield from ending.alone(writes))
         except (SchemaChanged, RefusedError) as error:
-            self._is_commit_sent = False
+            ending.is_sent = False
             yield (refreshed := self.backend.refresh_catalog())
             catalog, used = refreshed.result(), [each.layout.schema for each in self._overlays.values()]
             is_same = all(catalog.get(each.name) == each for each in used)
@@ -1062,71 +992,9 @@ class TransactionDispatcher(Dispatcher):
         except (ReadLostError, ReadCancelledError) as error:
             raise self._translated(error) from None
 
-    def _shared(self, overlays: list[Overlay]) -> Effects | None:
-        """Return the commit as a part of a round, if it can be one."""
-        if not self.mode.is_read_committed:
-            return None
-        if self._locker is None or not (self._has_locked_rows or any(x.log for x in overlays)):
-            return None
-        effects = Effects(self._locker.listed())
-        for each in overlays:
-            if not each.share(effects):
-                return None
-        return None if effects.is_empty else effects
-
-    @property
-    def _has_locked_rows(self) -> bool:
-        """Whether the commit must be sent even without writes, because other clients cannot see its locks."""
-        return self._locker is not None and bool(self._locker.rows)
-
-    def _commit_shared(self, overlays: list[Overlay], effects: Effects) -> Steps[int]:
-        self._sender.check_running()
-        self._effects, self._is_commit_sent = effects, True
-        locker = self._locker
-        assert locker is not None
-        self._rounds.commit(effects)
-        locker.offer()
-        yield effects.done
-        if (position := effects.done.result()) is None:
-            self._is_commit_sent = False
-            locker.withdraw_offer()
-            yield from locker.await_lenders()
-            if self._is_rolled_back:
-                raise ReadCancelledError("the transaction was cancelled and had no effect")
-            return (yield from self._commit_alone(overlays, [x for each in overlays for x in each.writes()]))
-        locker.close(position)
-        return int(position)
-
-    def _commit_alone(self, overlays: list[Overlay], writes: list[Request]) -> Steps[int]:
-        if writes:
-            self._blind.relax_checks()
-        for each in overlays:
-            each.record_checks()
-        return commit(self._sender, overlays, writes, self._mark_sent)
-
-    def _commit(self, overlays: list[Overlay], steps: Steps[int]) -> Steps[int]:
-        """Commit, and move the identity counters past the supplied keys if that succeeds."""
-        supplying = [each for each in overlays if each.supplied_keys]
-        return self._claiming(supplying, steps) if supplying else steps
-
-    def _claiming(self, supplying: list[Overlay], steps: Steps[int]) -> Steps[int]:
-        keys = [key for each in supplying for key in keys_by_id(each.layout.schema, each.supplied_keys)]
-        claims = self._claims = Claims(self.backend, keys)
-        try:
-            yield from claims.take_steps()
-            position = yield from steps
-        except Exception as error:
-            yield from claims.settle(is_stored=self._is_commit_sent and may_have_applied(error))
-            raise
-        claims.settle(is_stored=True)
-        return position
-
-    def _mark_sent(self) -> None:
-        self._is_commit_sent = True
-
     def timed_out(self, error: DeadlineError) -> DeadlineError:
         """Return the error for a commit that did not complete in time."""
-        if error.applied == "no" or self._is_commit_sent:
+        if error.applied == "no" or self.is_commit_sent:
             return error
         error = DeadlineError("the transaction timed out before its commit was sent, and was rolled back")
         error.applied = "no"
@@ -1134,20 +1002,21 @@ class TransactionDispatcher(Dispatcher):
 
     def rollback(self) -> None:
         """Discard the transaction, unless its commit has been sent."""
-        self._is_ended = self._is_rolled_back = True
+        self._is_ended = True
         if self._queue:
             self._fatal = self._fatal or RefusedError("the transaction was rolled back")
         if not self._home.is_forked:
             self._sender.close()
-            self._release_locks()
+            if self._ending is not None:
+                self._ending.abandon()
+            if self._locker is not None:
+                self._locker.close()
             self._read_point.close()
             for handle in self._worker_handles:
                 handle.cancel()
-            # These are still unsettled if the caller has stopped waiting.
+            # It is still unsettled if the caller has stopped waiting.
             if self._generation_in_progress is not None:
                 self._generation_in_progress.settle()
-            if self._claims is not None:
-                self._claims.settle(is_stored=self._is_commit_sent)
 
 
 def _no_steps() -> Steps[list[Any]]:

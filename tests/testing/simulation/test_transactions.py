@@ -50,7 +50,7 @@ def unchecked(is_skipped):
                 overlay.reads.completed = [x for x in overlay.reads.completed if not is_skipped(x, overlay)]
             return original(sender, overlays, writes, on_sent)
 
-        monkeypatch.setattr("crescando.transactions.dispatcher.commit", planted)
+        monkeypatch.setattr("crescando.transactions.ending.commit", planted)
 
     return plant
 
