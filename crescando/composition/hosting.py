@@ -207,9 +207,9 @@ class Processes:
 
         def runs_inline(work: Execution) -> bool:
             """Accept a light cycle if no scan is running and the engine finds it brief or defers it all."""
-            if not work.is_light or self._n_scanning or not is_brief:
+            if self._n_scanning or not is_brief:
                 return False
-            if not work.has_only_operations:
+            if not (work.is_bare or work.has_only_operations):
                 is_inline = is_brief(hosted.engine, work.operations) and work.pins.is_brief()
                 work.defers = not is_inline
                 return is_inline
@@ -230,19 +230,24 @@ class Processes:
                 return
             if replica is not None:
                 replica.close()
-            scan: Callable[[], CycleResult]
-            if runs_inline(work):
-                # Reading the CPU clock is a system call, too expensive for a single operation.
-                is_single = len(work.operations) + len(work.pins.reads) <= 1
-                scan = partial(work.run, hosted.engine, perf_counter, None if is_single else worked_s)
-                self._finish(hosted, pump, (scan if meter is None else meter.timed_inline(scan))())
-                return
-            scan = partial(work.run, hosted.engine, perf_counter, worked_s)
-            if replica is not None:
+            engine = hosted.engine
+            is_light = work.is_light and runs_inline(work)
+            is_inline = is_light or (
+                replica is not None and not self._n_scanning and replica.runs_inline(work, engine)
+            )
+            # Reading the CPU clock is a system call, too expensive for a single operation.
+            is_single = is_inline and len(work.operations) + len(work.pins.reads) <= 1
+            scan = partial(work.run, engine, perf_counter, None if is_single else worked_s)
+            if replica is not None and not is_light:
                 scan = partial(replica.timed, scan)
-                if not self._n_scanning and replica.runs_inline(work, hosted.engine):
-                    self._run_here(hosted, pump, scan if meter is None else meter.timed_inline(scan))
-                    return
+            if is_inline:
+                try:
+                    result = (scan if meter is None else meter.timed_inline(scan))()
+                except DiskError as error:
+                    self._fail(pump, error)
+                else:
+                    self._finish(hosted, pump, result)
+                return
             self._n_scanning += 1
             self._scanner.submit(
                 scan if meter is None else meter.timed_scan(scan), partial(self._on_executed, hosted, pump, 1)
@@ -300,18 +305,10 @@ class Processes:
         hosted.release(reason)
 
     def _finish(self, hosted: HostedProcess, pump: Pump, result: CycleResult | SliceResult) -> None:
-        if isinstance(result, CycleResult) and result.n_bytes and isinstance(hosted.core, Storage):
+        if type(result) is CycleResult and result.n_bytes and isinstance(hosted.core, Storage):
             BUDGET.update(hosted.core.memory)
         hosted.cycle_s += result.took_s
         pump.executed(result)
-
-    def _run_here(self, hosted: HostedProcess, pump: Pump, scan: Callable[[], CycleResult]) -> None:
-        try:
-            result = scan()
-        except DiskError as error:
-            self._fail(pump, error)
-        else:
-            self._finish(hosted, pump, result)
 
     def _fail(self, pump: Pump, error: Exception) -> None:
         """Stop a process instead of reporting a result, since replicas may not fail in the same way."""

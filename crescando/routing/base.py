@@ -8,7 +8,7 @@ messages in the log.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, Protocol, Self, TypeVar, cast, runtime_checkable
@@ -130,20 +130,30 @@ def _is_vectorized(config_type: type) -> bool:
     return issubclass(config_type, VectorConfig)
 
 
+@lru_cache(maxsize=64)
+def _one_router(config_type: type) -> Callable[[Config, Submission, int], Routes] | None:
+    """Return a type's faster form of `route_one`; not an inherited one, since `destset` may differ."""
+    return vars(config_type).get("_route_one")
+
+
+def route_one(config: Config, batch: Submission, index: int) -> Routes:
+    """Route a single message, for which `destset` is faster than `VectorConfig.route`."""
+    return Routes(_FIRST, (destset(config, batch.message(index)),))
+
+
 def route(config: Config, batch: Submission, start: int, stop: int) -> Routes:
     """Route consecutive messages, in one call if the Config is a `VectorConfig`.
 
     If a plug-in raises an exception other than `Refusal` or names a non-member, every router refuses
     the message with a reason that names the plug-in, and continues with the next message.
     """
-    # For a single message, `destset` is faster and gives the same result.
-    if stop - start > 1 and _is_vectorized(type(config)):
+    if stop - start == 1:
+        return (_one_router(type(config)) or route_one)(config, batch, start)
+    if stop > start and _is_vectorized(type(config)):
         try:
             return _checked(config, cast(VectorConfig, config).route(batch, start, stop), stop - start)
         except Exception:  # noqa: BLE001  # The scalar form below names the message at fault.
             pass
-    if stop - start == 1:
-        return Routes(_FIRST, (destset(config, batch.message(start)),))
     routes = tuple(destset(config, batch.message(index)) for index in range(start, stop))
     return Routes(np.arange(len(routes), dtype=np.int64), routes)
 

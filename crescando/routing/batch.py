@@ -231,6 +231,8 @@ def submission_error(batch: Submission) -> str:
         return "the submission is empty, too large, or numbered out of bounds"
     if len(table) != n or len(replica) != n:
         return "header columns differ in length"
+    if n == 1 and _is_one_valid(batch):
+        return ""
     has_points = n <= _POINTS_MAX and len(ranges) == n + 1 and _POINTS.startswith(ranges.tobytes())
     if not _are_valid_offsets(payloads, n, len(batch.payload)):
         return "payload offsets do not partition the payload"
@@ -242,6 +244,19 @@ def submission_error(batch: Submission) -> str:
     if kind.tobytes().strip(_KINDS):
         return "unknown message kind"
     return "a data message names no ring range" if not has_points and _lacks_range(kind, ranges) else ""
+
+
+def _is_one_valid(batch: Submission) -> bool:
+    """Return whether a submission of one message, with columns of the right types, is plainly valid."""
+    low, high = batch.range_low, batch.range_high
+    return (
+        batch.payload_offsets.tolist() == [0, len(batch.payload)]
+        and batch.range_offsets.tolist() == [0, low.size]
+        and low.size > 0
+        and low.ndim == 1
+        and (high is low or (high.shape == low.shape and not _exceeds(low, high)))
+        and batch.kind.item(0) in _MEMBERS
+    )
 
 
 def _are_valid_offsets(offsets: I64, n: int, size: int) -> bool:

@@ -88,8 +88,14 @@ class Pump:
 
     def executed(self, result: Any) -> None:
         """Pass the result of slow work to the core."""
-        if self.is_running:
-            self._guard(lambda now_s: self.core.on_executed(result, now_s))
+        if not self.is_running:
+            return
+        try:
+            self.core.on_executed(result, self._now_s())
+        except Exception as error:  # noqa: BLE001  # Any error stops this process.
+            self.fail(error)
+            return
+        self.schedule_turn()
 
     # Callbacks of the transport.
 

@@ -123,7 +123,7 @@ class Leader(Generic[V]):
 
         It stays below every open instance, which another ballot may have decided with a different value.
         """
-        return min(learned, min(self.open, default=learned + 1) - 1)
+        return min(learned + 1, *self.open) - 1 if self.open else learned
 
     def propose(self, value: V | Change | None) -> int:
         """Open the next instance for a value."""

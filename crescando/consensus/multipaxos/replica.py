@@ -458,7 +458,7 @@ class Replica(Follower[V]):
     def _advance(self) -> None:
         super()._advance()
         if self._leader is not None:
-            self._leader.skip_decided(self.learned)
+            self._leader.skip_decided(self.learner.learned)
 
     @property
     def _first_undecided(self) -> int:
@@ -498,7 +498,8 @@ class Replica(Follower[V]):
 
     def _send_accept(self, leader: Leader[V], instance: int) -> None:
         message = leader.accept_message(instance, leader.chosen(self.learned))
-        self._broadcast(message)
+        if self._peers:
+            self._broadcast(message)
         if isinstance(self.acceptor.on_accept(message), Accepted):
             self._count_accepted(leader, self.me, instance)
 

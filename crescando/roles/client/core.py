@@ -152,6 +152,10 @@ class Client:
         self._acks = Acknowledger()
         self._closed = ""
         """Why the client is closed; empty while it is open."""
+        self._has_side_work = True
+        """Whether anything but operations in the log may need attention."""
+        self.is_quiet = False
+        """Whether the last message needs no turn."""
         self._out = Output()
         self._submit([Message(me, 1, MessageKind.CONFIG, -1, (), 0, join)], b"")
         self._offsets = ReplicaOffsets(me.incarnation)
@@ -179,17 +183,16 @@ class Client:
 
     def request_batch(self, batch: TokenBatch) -> None:
         """Queue data operations behind all earlier ones; `flush` sends them."""
-        refusal = self._refusal
+        refusal = self._refusal if self._closed or self._quorum.is_lost else None
         for route, part in batch.split_by_route():
             # Storage processes keep serving basic reads for a while after the routers lose their quorum.
             if refusal is not None and (self._closed or route not in ("basic", "pin")):
                 self._events += [Completion(token, error=refusal) for token in part.tokens]
             elif route == "sequential":
                 self._requests.append(part)
-            elif route == "load":
-                self._uploader.append(part)
             else:
-                self._requests.append_direct(part)
+                self._has_side_work = True
+                (self._uploader.append if route == "load" else self._requests.append_direct)(part)
 
     def submit_config(self, token: int, payload: bytes) -> int | None:
         """Submit a configuration message after all queued operations; return its number unless refused."""
@@ -197,6 +200,7 @@ class Client:
         if refusal is not None:
             self._events.append(Completion(token, error=refusal))
             return None
+        self._has_side_work = True
         self._submit_waiting(None)
         number = self.multicast.next_number
         self._configs.add(number, token)
@@ -209,15 +213,18 @@ class Client:
             # No router welcomes an expelled client, so it may never learn the leader.
             self._events.append(Completion(token, error=ClosedError(self._closed)))
             return
+        self._has_side_work = True
         self._configs.queries.append(token)
         self._send_config_request()
 
     def cancel(self, tokens: Iterable[int]) -> None:
         """Cancel reads and unsubmitted writes at the next flush; other tokens are ignored."""
+        self._has_side_work = True
         self._acks.cancel(tokens)
 
     def send_request(self, token: int, process: ProcessId, make_request: Callable[[int], Any]) -> None:
         """Send ``make_request(number)`` out of band to a storage process or supervisor."""
+        self._has_side_work = True
         if process not in self.reachable and process not in self.supers:
             self._events.append(not_connected(token, process))
         else:
@@ -243,6 +250,7 @@ class Client:
         self._out.connect.extend(self._reconnector.wanted)
 
     def on_connected(self, peer: ProcessId, now_s: float) -> None:
+        self._has_side_work = True
         self._reconnector.cancel(peer)
         if peer.role == "storage":
             self._storage_watch.on_connected(peer, now_s)
@@ -258,6 +266,7 @@ class Client:
             self.multicast.on_connected(peer, now_s)
 
     def on_disconnected(self, peer: ProcessId, now_s: float) -> None:
+        self._has_side_work = True
         self._direct.on_disconnected(peer, now_s)
         self._reconnector.schedule(peer, now_s + self.limits.inquire_s)
         self._events += self._replicas.fail_all(peer, "disconnected before responding")
@@ -274,6 +283,7 @@ class Client:
         self._uploader.on_disconnected(peer)
 
     def on_refused(self, peer: ProcessId, now_s: float) -> None:
+        self._has_side_work = True
         self._reconnector.schedule(peer, now_s + self.limits.inquire_s)
         self.multicast.on_refused(peer, now_s)
 
@@ -282,15 +292,21 @@ class Client:
 
     def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
         """Handle a message from a router, storage process or supervisor."""
+        self.is_quiet = False
+        if type(message) is StableMessage:
+            self._quorum.on_message(peer)
+            self.multicast.on_message(peer, message, now_s)
+            return
         self._storage_watch.on_message(peer, now_s)
+        if type(message) is Results:
+            if (message.rows or message.partials) and is_long(message):
+                self._out.send.append((peer, PageCredit(1)))
+            self._on_results(message, now_s)
+            # The counts of a write that is not stable yet complete nothing.
+            self.is_quiet = not (self._events or self._out.send or self._has_side_work)
+            return
+        self._has_side_work = True
         match message:
-            case StableMessage():
-                self._quorum.on_message(peer)
-                self.multicast.on_message(peer, message, now_s)
-            case Results():
-                if is_long(message):
-                    self._out.send.append((peer, PageCredit(1)))
-                self._on_results(message, now_s)
             case InquiryReply():
                 self._on_inquired(peer, message)
             case PinReply() if message.request >= PINNED_NUMBERS:
@@ -328,57 +344,81 @@ class Client:
 
     def flush(self, now_s: float) -> Output:
         """Process stability events and timeouts, submit queued operations, and return the output."""
-        for event in self.multicast.take_events():
-            if isinstance(event, StableEvent):
+        multicast, operations, requests, out = self.multicast, self._operations, self._requests, self._out
+        inquiries, acks = self._inquiries, self._acks
+        for event in multicast.take_events():
+            if type(event) is StableEvent:
                 self._on_stable(event, now_s)
             elif isinstance(event, ExpelledEvent):
                 self._on_expelled(event, now_s)
-        for lost in self._inquiries.conclude(self._operations, now_s):
-            self._give_up(lost)
-        direct, uploader, configs = self._direct, self._uploader, self._configs
-        has_pending = bool(
-            self._operations or self._requests or direct.is_active or uploader or configs or configs.queries
-        )
+        if inquiries.open:
+            for lost in inquiries.conclude(operations, now_s):
+                self._give_up(lost)
+        has_pending = operations.n + requests.n > 0 or (self._has_side_work and self._has_side_requests)
         if self._quorum.poll(now_s, has_pending=has_pending, is_member=not self._closed):
             self._fail_without_quorum()
-        if self._verdict_by_s is not None and now_s >= self._verdict_by_s:
-            self._verdict_by_s = None
-            self._fail_unstable(self._closed, self.multicast.next_number)
         poll_at_s = self._check_storages(now_s)
-        if self._acks.has_cancelled:
-            self._fail_cancelled()
-        if uploader or uploader.wake_at_s is not None:
-            for step in uploader.flush(now_s, self.multicast.lead, self.reachable):
-                self._requests.append(step)
-        self._submit_waiting(now_s)
-        if direct.is_active:
-            self._send_direct(now_s)
-        self._inquire(now_s)
+        if self._has_side_work:
+            self._begin_side_work(now_s)
+        if requests.n:
+            self._submit_waiting(now_s)
+        if self._has_side_work:
+            self._end_side_work(now_s)
+        if inquiries.is_active:
+            self._inquire(now_s)
         # Let the replicas discard outcomes that have arrived and reads that were cancelled.
-        lowest = self._operations.lowest(self.multicast.next_number)
-        for message in self._acks.take_messages(lowest, now_s, is_idle=not self._operations):
-            self._out.send.extend((peer, message) for peer in self.reachable)
-        self._out.send += self._uploader.take_to_send()
-        self._out.connect += self._reconnector.take_due(now_s)
-        protocol = self.multicast.flush(now_s)
-        out, self._out = self._out, Output()
+        lowest = operations.lowest(multicast.next_number) if operations.n else multicast.next_number
+        for message in acks.take_messages(lowest, now_s, is_idle=not operations.n):
+            out.send.extend((peer, message) for peer in self.reachable)
+        protocol = multicast.flush(now_s)
         out.reset += protocol.reset
         out.connect += protocol.connect
         out.send += protocol.send
         out.wake_at_s = earliest(
+            out.wake_at_s,
             protocol.wake_at_s,
-            self._inquiries.wake_at_s,
-            self._verdict_by_s,
+            inquiries.wake_at_s,
             poll_at_s,
-            self._acks.wake_at_s,
+            acks.wake_at_s,
+            self._quorum.wake_at_s,
+            # Wake only if the stall timeout would permit a submission; otherwise the loop would spin.
+            self._submitted_s + self.limits.stall_s if requests.n and self._may_submit(1e99) else None,
+        )
+        self._out = Output()
+        return out
+
+    # Side work: configuration messages, loads, reads that bypass the log, cancellations and connections.
+
+    @property
+    def _has_side_requests(self) -> bool:
+        """Whether a request that needs the routers is pending, other than an operation in the log."""
+        return bool(self._direct.is_active or self._uploader or self._configs or self._configs.queries)
+
+    def _begin_side_work(self, now_s: float) -> None:
+        """Do the side work that adds operations to the queue or removes them."""
+        if self._verdict_by_s is not None and now_s >= self._verdict_by_s:
+            self._verdict_by_s = None
+            self._fail_unstable(self._closed, self.multicast.next_number)
+        if self._acks.has_cancelled:
+            self._fail_cancelled()
+        if self._uploader or self._uploader.wake_at_s is not None:
+            for step in self._uploader.flush(now_s, self.multicast.lead, self.reachable):
+                self._requests.append(step)
+
+    def _end_side_work(self, now_s: float) -> None:
+        """Collect the messages and timers of the side work, and stop attending to it if none is left."""
+        direct, out = self._direct, self._out
+        if direct.is_active:
+            self._send_direct(now_s)
+        out.send += self._uploader.take_to_send()
+        out.connect += self._reconnector.take_due(now_s)
+        out.wake_at_s = earliest(
+            self._verdict_by_s,
             direct.wake_at_s if direct.is_active else None,
             self._uploader.wake_at_s,
-            self._quorum.wake_at_s,
             self._reconnector.wake_at_s,
-            # Wake only if the stall timeout would permit a submission; otherwise the loop would spin.
-            self._submitted_s + self.limits.stall_s if self._requests and self._may_submit(1e99) else None,
         )
-        return out
+        self._has_side_work = out.wake_at_s is not None or self._has_side_requests or bool(self._replicas)
 
     # Submitting.
 
@@ -387,7 +427,7 @@ class Client:
 
     def _submit_waiting(self, now_s: float | None) -> None:
         """Submit queued operations within the in-flight limits, or all of them if `now_s` is None."""
-        while self._requests and (now_s is None or self._may_submit(now_s)):
+        while self._requests.n and (now_s is None or self._may_submit(now_s)):
             self._submitted_s = now_s if now_s is not None else self._submitted_s
             first, limits = self.multicast.next_number, self.limits
             packing, run = self._requests.pack(first, limits.batch_operations, limits.batch_bytes)
@@ -412,7 +452,7 @@ class Client:
     def _may_submit(self, now_s: float) -> bool:
         """Whether the in-flight limits allow a submission, or `stall_s` has passed since the last one."""
         n_unstable, limits = self.multicast.n_unstable, self.limits
-        if n_unstable < limits.open_submissions and len(self._operations) < limits.open_operations:
+        if n_unstable < limits.open_submissions and self._operations.n < limits.open_operations:
             return True
         return n_unstable < limits.stalled_submissions and now_s >= self._submitted_s + limits.stall_s
 
@@ -431,7 +471,8 @@ class Client:
                 self._report(events)
             for reply in others:
                 self._on_read_reply(results.process, reply)
-        self._on_written(results.written)
+        if results.written:
+            self._on_written(results.written)
         for failed in results.failed:
             self._on_failed(failed)
 
@@ -439,8 +480,8 @@ class Client:
         """Report events, and advance the highest log position that the session has seen."""
         self._events += events
         for each in events:
-            if isinstance(each, ExecutedBatch):
-                self._seen = max(self._seen, max(map(_POSITION, each.outcomes)))
+            if type(each) is ExecutedBatch:
+                self._seen = max(self._seen, *map(_POSITION, each.outcomes))
                 if self._resubmissions:
                     for token in each.tokens:
                         self._resubmissions.pop(token, None)
@@ -467,7 +508,8 @@ class Client:
     def _on_written(self, batches: Iterable[Written]) -> None:
         for written in batches:
             events, others = self._operations.on_written(written)
-            self._report(events)
+            if events:
+                self._report(events)
             for report in others:
                 if operation := self._operations.get(report.number):
                     operation.add_counts(report, written.arcs)
@@ -510,12 +552,13 @@ class Client:
         self._complete(operation, Completion(operation.token, error=error))
 
     def _on_stable(self, event: StableEvent, now_s: float) -> None:
-        if event.exceptions or self._configs:
+        if event.exceptions or (self._has_side_work and self._configs):
             self._on_verdicts(event)
         events, records = self._operations.on_stable(event.upto, now_s)
         if events:
-            self._inquiries.expect(now_s)
-        self._report(events)
+            self._report(events)
+            if self._operations.n:
+                self._inquiries.expect(now_s)
         for operation in records:
             if not operation.is_stable:
                 operation.is_stable, operation.stable_s = True, now_s
@@ -544,6 +587,7 @@ class Client:
             self._resubmit(operation)
 
     def _on_expelled(self, event: ExpelledEvent, now_s: float) -> None:
+        self._has_side_work = True
         self._closed = f"this client was expelled from the cluster at position {event.position}"
         self._verdict_by_s = now_s + self.limits.verdict_s
         if event.learned < max(1, self.multicast.acknowledged):
@@ -577,13 +621,14 @@ class Client:
     def _check_storages(self, now_s: float) -> float | None:
         """Check that the storage processes respond while work is pending; return when to check next."""
         watch = self._storage_watch
-        if not (self._operations or self._requests or self._configs or self._replicas):
+        has_requests = self._has_side_work and (self._configs or self._replicas)
+        if not (self._operations.n or self._requests.n or has_requests):
             # Short pauses keep the schedule, or every blocking call would ping every process.
             if watch.unresponsive:
                 watch.stop()
             return None
-        for peer in watch.poll(now_s, self.multicast.next_number):
-            self._out.send.append((peer, Ping(now_s)))
+        if watch.wake_at_s is None or now_s >= watch.wake_at_s:
+            self._out.send += [(peer, Ping(now_s)) for peer in watch.poll(now_s, self.multicast.next_number)]
         if watch.unresponsive:
             self._fail_unresponsive()
         return watch.wake_at_s

@@ -31,6 +31,7 @@ class QuorumWatch:
         self.unreachable_s = unreachable_s
         self.silence_s = silence_s
         self.is_lost = False
+        self._poll_interval_s = silence_s / 4  # While requests are pending.
         self._has_quorum: dict[ProcessId, bool] = {}
         self._alone_since_s: float | None = None
         self._silent_s = 0.0
@@ -66,11 +67,12 @@ class QuorumWatch:
         """
         self._has_pending = has_pending
         if is_member:
-            self._silent_s += min(now_s - self._polled_s, self._poll_interval_s)
+            elapsed_s = now_s - self._polled_s
+            self._silent_s += elapsed_s if elapsed_s < self._poll_interval_s else self._poll_interval_s
         self._polled_s = now_s
         if self._has_quorum:
             self._alone_since_s = None
-            self.is_lost = not any(self._has_quorum.values()) or self._silent_s >= self.silence_s
+            self.is_lost = True not in self._has_quorum.values() or self._silent_s >= self.silence_s
         elif self._alone_since_s is None:
             self._alone_since_s = now_s
         elif now_s >= self._alone_since_s + self.unreachable_s:
@@ -81,11 +83,6 @@ class QuorumWatch:
     def is_connected(self) -> bool:
         """Whether any router is connected."""
         return bool(self._has_quorum)
-
-    @property
-    def _poll_interval_s(self) -> float:
-        """The interval between polls while requests are pending."""
-        return self.silence_s / 4
 
     @property
     def wake_at_s(self) -> float | None:

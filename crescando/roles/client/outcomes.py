@@ -143,7 +143,9 @@ class Inquiries:
     def __init__(self, limits: ClientLimits) -> None:
         self.limits = limits
         self.wake_at_s: float | None = None
-        self._open: dict[int, _Inquiry] = {}
+        self.open: dict[int, _Inquiry] = {}
+        self.is_active = False
+        """Whether `poll` has anything to do."""
         self._last = 0
         self._is_urgent = False
         self._was_unpromised = False
@@ -151,30 +153,30 @@ class Inquiries:
 
     def expedite(self) -> None:
         """Inquire without delay, because results may have been lost with a connection."""
-        self._is_urgent = True
+        self._is_urgent = self.is_active = True
 
     def expect(self, now_s: float) -> None:
         """Schedule an inquiry for operations that have just become stable."""
-        due_s = now_s + self.limits.inquire_s
+        self.is_active, due_s = True, now_s + self.limits.inquire_s
         if self.wake_at_s is None or due_s < self.wake_at_s:
             self.wake_at_s = due_s
 
     def confirm(self, replicas: Collection[ProcessId]) -> None:
         """Record the leader's list of replicas, which shows whether an inquiry reached them all."""
-        for inquiry in self._open.values():
+        for inquiry in self.open.values():
             inquiry.asks_all = inquiry.asks_all and inquiry.recipients.issuperset(replicas)
             inquiry.is_confirmed = True
 
     def on_disconnected(self, replica: ProcessId) -> None:
         """Stop expecting replies from a replica."""
-        for inquiry in self._open.values():
+        for inquiry in self.open.values():
             if replica in inquiry.unanswered:
                 inquiry.unanswered.discard(replica)
                 inquiry.asks_all = False
 
     def on_inquired(self, replica: ProcessId, message: InquiryReply) -> None:
         """Record a reply and its promises."""
-        inquiry = self._open.get(message.inquiry)
+        inquiry = self.open.get(message.inquiry)
         if inquiry is not None:
             inquiry.unanswered.discard(replica)
             inquiry.has_reply = True
@@ -190,9 +192,9 @@ class Inquiries:
         known: Collection[ProcessId],
     ) -> Inquire | None:
         """Return the inquiry to send now, if any, to the `connected` replicas among the `known` ones."""
-        if not operations:
-            self.wake_at_s, self._is_urgent = None, False
-            self._open.clear()
+        if not operations.n:
+            self.wake_at_s, self._is_urgent, self.is_active = None, False, False
+            self.open.clear()
             return None
         if not self._is_urgent and (self.wake_at_s is None or now_s < self.wake_at_s):
             return None
@@ -201,15 +203,15 @@ class Inquiries:
         waiting = [
             operation
             for operation in operations.stable_for(min_age_s, now_s, n_max)
-            if operation.is_stable and operation.missing and operation.inquiry not in self._open
+            if operation.is_stable and operation.missing and operation.inquiry not in self.open
         ]
         due = [o for o in waiting if self._is_urgent or now_s >= o.stable_s + self.limits.inquire_s]
         message = self._start(due, connected, now_s, len({*connected, *known})) if due else None
         self._is_urgent = self._is_urgent and not due
-        later = (o.stable_s + self.limits.inquire_s for o in waiting if o.inquiry not in self._open)
+        later = (o.stable_s + self.limits.inquire_s for o in waiting if o.inquiry not in self.open)
         deadlines = (
             now_s if inquiry.is_finished else inquiry.sent_s + self.limits.answer_s
-            for inquiry in self._open.values()
+            for inquiry in self.open.values()
         )
         others_s = operations.next_stable_s()
         self.wake_at_s = earliest(
@@ -228,22 +230,22 @@ class Inquiries:
             waited_s[operation.number] = max(0.0, min(now_s - operation.stable_s, self.limits.answer_s))
             operation.inquiry = self._last
             operation.stable_s = now_s
-        self._open[self._last] = _Inquiry(
+        self.open[self._last] = _Inquiry(
             waited_s, now_s, set(connected), asks_all=len(connected) == n_replicas
         )
         return Inquire(self._last, tuple(waited_s))
 
     def conclude(self, operations: InFlightTable, now_s: float) -> Iterator[LostOutcome]:
         """Close finished inquiries, and yield the lost outcomes of each in descending order of number."""
-        if not self._open:
+        if not self.open:
             return
         finished = [
             key
-            for key, inquiry in self._open.items()
+            for key, inquiry in self.open.items()
             if inquiry.is_finished or now_s >= inquiry.sent_s + self.limits.answer_s
         ]
         for key in finished:
-            inquiry = self._open.pop(key)
+            inquiry = self.open.pop(key)
             # Make `poll` schedule the next inquiry.
             self.wake_at_s = now_s
             for number in sorted(inquiry.waited_s, reverse=True):

@@ -18,25 +18,26 @@ from crescando.roles.client.tracking.records import TokenBatch, TokenRequest, Wr
 
 
 class RequestQueue:
-    """One client's unsubmitted operations. `last_write` is the number of the last submitted write."""
+    """One client's `n` unsubmitted operations. `last_write` is the number of the last submitted write."""
 
     def __init__(self, direct: DirectReads) -> None:
         self._waiting: deque[TokenBatch] = deque()
         self.last_write = 0
         self._direct = direct
         self._encodings: Encodings = {}
-        self._n_waiting = self._n_writes_queued = self._n_writes_sent = 0
+        self.n = self._n_writes_queued = self._n_writes_sent = 0
         self._unnumbered: dict[int, list[WriteBarrier]] = {}
         """Barriers whose write is still queued, keyed by the count of writes queued up to that write."""
         self._last_barrier: tuple[int, WriteBarrier] | None = None
 
     def __len__(self) -> int:
-        return self._n_waiting
+        return self.n
 
     def append(self, batch: TokenBatch) -> None:
         """Queue operations that go through the log."""
-        self._n_waiting += len(batch.tokens)
-        self._n_writes_queued += len(batch.tokens) - batch.n_reads()
+        n = len(batch.tokens)
+        self.n += n
+        self._n_writes_queued += n - batch.n_reads()
         self._waiting.append(batch)
 
     def append_direct(self, reads: TokenBatch) -> None:
@@ -55,14 +56,14 @@ class RequestQueue:
 
     def prepend(self, reads: TokenBatch) -> None:
         """Queue reads that are retried, ahead of all other operations."""
-        self._n_waiting += len(reads)
+        self.n += len(reads)
         self._waiting.appendleft(reads)
 
     def pack(self, first: int, n_max: int, bytes_max: int) -> tuple[SubmissionBuilder, SentBatch]:
         """Remove the next submission's operations; return its builder and batch, numbered from `first`."""
         builder = SubmissionBuilder(self._waiting, n_max, bytes_max, self._encodings)
         batch = builder.sent_batch(first)
-        self._n_waiting -= batch.n_open
+        self.n -= batch.n_open
         n_writes = batch.states.count(WRITE)
         if n_writes:
             if self._unnumbered:
@@ -78,7 +79,7 @@ class RequestQueue:
         """Remove all queued operations and return their tokens."""
         tokens = [token for batch in self._waiting for token in batch.tokens]
         self._waiting.clear()
-        self._n_waiting = 0
+        self.n = 0
         return tokens
 
     def take_all(self) -> list[TokenRequest]:
@@ -108,7 +109,7 @@ class RequestQueue:
                     self._uncount_write(n_writes + 1)
         if unsent:
             self._waiting = left
-            self._n_waiting -= len(unsent)
+            self.n -= len(unsent)
         return unsent
 
     def _uncount_write(self, nth: int) -> None:

@@ -16,6 +16,8 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
+from itertools import starmap
+from operator import gt
 from typing import Any
 
 from crescando.engine.base import Failed, Results
@@ -26,7 +28,7 @@ from crescando.roles.membership import submit_config
 from crescando.roles.storage.lock_history import LockHistory
 from crescando.roles.storage.reporting import Reporter
 from crescando.roles.storage.scheduler.admission import Admission, Admitted
-from crescando.roles.storage.validation import PendingCommit, Validation
+from crescando.roles.storage.validation import Footprint, PendingCommit, Validation
 from crescando.routing.base import Multicast
 from crescando.routing.control import CommitVote, Votes
 from crescando.routing.ecast.limits import CONFIG_CREDIT_BYTES
@@ -43,6 +45,9 @@ _COMMIT_SHAPE = Shape(Kind.UPDATE, -1, 0)
 """The shape under which the scheduler learns the cost of commits."""
 
 _WHOLE = (FULL_RING,)
+
+_Layout = dict[ProcessId, tuple[Scope, Scope]]
+"""The ranges that each storage process owns, and those that it owns or receives."""
 
 
 class Certifier:
@@ -74,7 +79,7 @@ class Certifier:
         """The last position for which this process has voted to abort for lack of votes."""
         self._is_credit_lifted = False
         self.locks = LockHistory()
-        self._layout: tuple[StoreConfig, dict[ProcessId, tuple[Scope, Scope]]] | None = None
+        self._layout: tuple[StoreConfig, tuple[_Layout, bool]] | None = None
 
     @property
     def is_paused(self) -> bool:
@@ -97,18 +102,19 @@ class Certifier:
             self.n_aborts += 1
             self._reporter.refuse(first.sender, failed)
             return
-        reads = [
-            (x, spans)
-            for x, spans in zip(steps, certificate.ranges, strict=True)
-            if x.shape.kind is Kind.READ
-        ]
-        writes = list(zip(steps, certificate.ranges, strict=True))[len(reads) :]
-        read = [(step.shape.table, each) for step, ranges in reads for each in ranges]
-        written = [(step.shape.table, each) for step, ranges in writes for each in ranges]
-        layout = self._layout_of(config)
+        reads: list[tuple[Operation, Scope]] = []
+        read: Footprint = []
+        written: Footprint = []
+        for step, ranges in zip(steps, certificate.ranges, strict=True):
+            table, is_check = step.shape.table, step.shape.kind is Kind.READ
+            if is_check:
+                reads.append((step, ranges))
+            for each in ranges:
+                (read if is_check else written).append((table, each))
+        layout, is_divided = self._layout_of(config)
         needed: Scope = ()
         owned, is_voted, is_writer = layout[self._me][0], False, True
-        if any(spans != _WHOLE for spans, _ in layout.values()) or (certificate.locks and len(layout) > 1):
+        if is_divided or (certificate.locks and len(layout) > 1):
             needed, changed = (merged(each for _, each in footprint) for footprint in (read, written))
             writers = {process for process, (_, wanted) in layout.items() if common(wanted, changed)}
             is_voted = not all(covers(layout[process][0], needed) for process in writers)
@@ -123,15 +129,17 @@ class Certifier:
             self._reporter.report([Results(self._me, first.sender, first.position, written=(nothing,))])
             if not is_voted:
                 return
-        checks = []
+        checks: list[tuple[Shape, tuple[object, ...], Scope]] = []
         for step, ranges in reads:
             local_ranges = (
                 owned
                 if owned == _WHOLE
                 else tuple(key_range for key_range in owned if common((key_range,), ranges))
             )
-            scopes = [(key_range,) for key_range in local_ranges] if is_voted else [local_ranges]
-            checks += [(step.shape, step.parameters, scope) for scope in scopes if scope]
+            if is_voted:
+                checks += [(step.shape, step.parameters, (key_range,)) for key_range in local_ranges]
+            elif local_ranges:
+                checks.append((step.shape, step.parameters, local_ranges))
         own_writes = list(steps[len(reads) :]) if is_writer else []
         commit = PendingCommit(
             first.position,
@@ -147,19 +155,16 @@ class Certifier:
         if certificate.locks:
             here = merged(common(owned, needed)) if needed else owned
             commit.has_lost_lock = self.locks.conflicts(commit, certificate.locks, here)
-        if commit.is_waiting or (is_voted and certificate.locks):
+        if is_voted and (own_writes or certificate.locks):
             self._vote_counts[commit.position] = commit, needed, {}
         self._last_position = commit.position
         self._waiting.put_step(commit, _COMMIT_SHAPE, n_bytes)
 
-    def _layout_of(self, config: StoreConfig) -> dict[ProcessId, tuple[Scope, Scope]]:
-        """Return the ranges that each storage process owns, and those that it owns or receives."""
+    def _layout_of(self, config: StoreConfig) -> tuple[_Layout, bool]:
+        """Return the ranges of the storage processes, and whether any owns less than the whole ring."""
         if self._layout is None or self._layout[0] is not config:
-            processes = {self._me, *config.storages}
-            self._layout = (
-                config,
-                {each: (config.owned_arcs(each), config.wanted(each)) for each in processes},
-            )
+            layout = {x: (config.owned_arcs(x), config.wanted(x)) for x in {self._me, *config.storages}}
+            self._layout = config, (layout, any(owned != _WHOLE for owned, _ in layout.values()))
         return self._layout[1]
 
     def on_votes(self, message: Votes) -> None:
@@ -179,13 +184,14 @@ class Certifier:
 
     def admit(self, executed: int, now_s: float) -> tuple[Admitted[Any], Validation | None]:
         """Return the next cycle's work, which ends before the first commit that lacks votes."""
-        if self.is_paused:
+        if self.held and self.is_paused:
             return self._waiting.empty_cycle(), None
         admitted = self.held or self._waiting.take()
         self.held = self._head = None
         if self._last_position <= executed:
             return admitted, None
-        for number, step in enumerate(admitted.steps):
+        # Only a commit that awaits votes can pause a cycle.
+        for number, step in enumerate(admitted.steps if self._vote_counts else ()):
             for index, entry in enumerate(step if isinstance(step, list) else ()):
                 if isinstance(entry, PendingCommit) and entry.is_waiting:
                     self._head, self._since_s = entry, now_s
@@ -202,16 +208,17 @@ class Certifier:
     def on_executed(self, validation: Validation) -> None:
         """Report aborts and submit votes. The writes that the votes reflect are logged by now."""
         self.n_commits += validation.n_commits
-        self.n_aborts += len(validation.aborted)
-        self._reporter.report(validation.aborted)
-        self._submit(validation.votes)
+        if validation.aborted:
+            self.n_aborts += len(validation.aborted)
+            self._reporter.report(validation.aborted)
+        if validation.votes:
+            self._submit(validation.votes)
 
     def flush(self, now_s: float) -> None:
         """Vote to abort all undecided commits if votes are overdue or would soon exhaust the credit."""
         if self._last_position < 0:
             return
-        while self._unstable and self._unstable[0][0] <= self._multicast.acknowledged:
-            self._unstable_bytes -= self._unstable.popleft()[1]
+        self._forget_stable()
         if self.is_paused != self._is_credit_lifted:
             # Withheld confirmations must not keep the votes from being delivered.
             self._is_credit_lifted = self.is_paused
@@ -223,8 +230,13 @@ class Certifier:
             )
             self._abandoned = max(self._vote_counts)
 
+    def _forget_stable(self) -> None:
+        while self._unstable and self._unstable[0][0] <= self._multicast.acknowledged:
+            self._unstable_bytes -= self._unstable.popleft()[1]
+
     def _submit(self, votes: list[CommitVote]) -> None:
         if votes:
+            self._forget_stable()
             n_bytes = 192 + sum(12 + 30 * len(digests or ()) for _, digests in votes)
             self._unstable.append((submit_config(self._multicast, self._me, Votes(tuple(votes))), n_bytes))
             self._unstable_bytes += n_bytes
@@ -232,17 +244,19 @@ class Certifier:
 
 def is_commit(certificate: CommitCertificate, shapes: Sequence[Shape]) -> bool:
     """Return whether steps are checks followed by at least one write, each with valid key ranges."""
-    n_checks = sum(shape.kind is Kind.READ for shape in shapes)
-    return (
-        n_checks < len(shapes) == len(certificate.ranges)
-        and all(ranges and all(low <= high for low, high in ranges) for ranges in certificate.ranges)
-        and all(
-            shape.kind is Kind.READ
-            and not shape.group_by
-            and [x.function for x in shape.aggregates] == ["sum"]
-            for shape in shapes[:n_checks]
-        )
-    )
+    if not shapes or len(shapes) != len(certificate.ranges):
+        return False
+    has_write = False
+    for shape, ranges in zip(shapes, certificate.ranges, strict=True):
+        if not ranges or any(starmap(gt, ranges)):
+            return False
+        if shape.kind is not Kind.READ:
+            has_write = True
+        elif (
+            has_write or shape.group_by or len(shape.aggregates) != 1 or shape.aggregates[0].function != "sum"
+        ):
+            return False
+    return has_write
 
 
 def _refusal(steps: Sequence[Operation], config: StoreConfig) -> Failed | None:
@@ -253,12 +267,13 @@ def _refusal(steps: Sequence[Operation], config: StoreConfig) -> Failed | None:
         if schema is None or schema.version != step.shape.schema_version:
             return Failed(first.number, first.position, (), "schema", (), "a table was altered or dropped")
         # A transaction that only validates its reads ends in a write that matches no row.
-        is_void = isinstance(step.shape.where, Parameter) and step.parameters == (False,)
-        if schema.has_rules and step.shape.kind is not Kind.READ and not is_void and unwritable(schema):
+        is_void = type(step.shape.where) is Parameter and step.parameters == (False,)
+        if step.shape.kind is not Kind.READ and not is_void and schema.has_rules and unwritable(schema):
             kind = "invalid" if schema.view else CONFLICT
             return Failed(first.number, first.position, (), kind, (), unwritable(schema))
         # Keys reserved by a load would reject rows, which no read could foresee.
-        if step.shape.columns and any(x.is_sealed and x.table == schema.id for x in config.loads.open):
+        loads = config.loads.open if step.shape.columns else ()
+        if loads and any(x.is_sealed and x.table == schema.id for x in loads):
             reason = f"a bulk load into table {schema.name!r} is being committed; run the transaction again"
             return Failed(first.number, first.position, (), CONFLICT, (), reason)
     return None

@@ -9,6 +9,8 @@ Invariants:
 - Operations take effect as if executed in log order. One cycle runs at a time; later arrivals wait.
 - Configuration messages are applied one by one, because they determine the tables and their owners.
 - While the queue is over budget, confirmations are withheld and reads that bypass the log are refused.
+- A turn attends to *side work* (loads, transfers, pins, deferred scans, votes, basic reads and diagnostics)
+  only between `_wake`, which precedes every input that can create some, and the turn that finds none left.
 """
 
 from __future__ import annotations
@@ -74,7 +76,7 @@ from crescando.roles.storage.scheduler.deferred import DeferredScans, SliceResul
 from crescando.routing.base import ExpelledEvent, Multicast, ReadsEvent, StableEvent
 from crescando.routing.batch import Delivery, Message
 from crescando.routing.control import Follow, Pin, Votes, decode_control
-from crescando.routing.ecast.messages import Deliver, Lease, ReadRefused
+from crescando.routing.ecast.messages import Deliver, Lease, Pulse, ReadRefused
 from crescando.routing.headroom import ReportHeadroom
 from crescando.routing.loads import LoadOrder
 from crescando.routing.store import StoreConfig
@@ -86,10 +88,21 @@ LIGHT_OPERATIONS, LIGHT_BYTES, LIGHT_S = 64, 1 << 17, 0.02
 """The limits of a light cycle, which may run in the event loop; the time is far below a heartbeat interval.
 """
 
+_OPERATION = {Operation}
+_NONE_CANCELLED: frozenset[tuple[ProcessId, int]] = frozenset()
+
 
 def _is_plain(step: object) -> bool:
     """Whether a step of a cycle is a list of operations, or takes the pin of a transaction."""
     return type(step) is list or (type(step) is TakePin and step.is_transactional)
+
+
+def _are_plain(steps: Iterable[Any]) -> bool:
+    """Whether the steps of a cycle have only single operations and pins of transactions."""
+    for step in steps:
+        if not (set(map(type, step)) == _OPERATION if type(step) is list else _is_plain(step)):
+            return False
+    return True
 
 
 class Storage:
@@ -183,7 +196,12 @@ class Storage:
         """The reads that the running cycle may skip. The scan thread reads this attribute."""
         self.deferred = DeferredScans()
         self._pin_reads = PinReads(self.limits, self.pins, self.reporter, self.deferred, self.arrivals.shapes)
+        self._has_side_work = True
+        self._no_transfers, self._no_pins = self._transfer_work(), self.pins.take_work()
+        self._holds_confirms = False
         self._out = Output()
+        self.is_quiet = False
+        """Whether the last message needs no turn."""
 
     @property
     def config(self) -> StoreConfig:
@@ -210,7 +228,7 @@ class Storage:
     @property
     def is_current(self) -> bool:
         """Whether the engine reflects every delivered message and is not in use. Deferred scans may run."""
-        return not (self._is_busy or self.waiting or self.certifier.held) and self.follower.is_joined
+        return not (self._is_busy or self.waiting.n or self.certifier.held) and self.follower.is_joined
 
     @property
     def held(self) -> Scope:
@@ -232,6 +250,13 @@ class Storage:
 
     # Inputs.
 
+    def _wake(self, now_s: float) -> None:
+        """Attend to side work again. Its components have been idle, and only need the current time."""
+        if not self._has_side_work:
+            self._has_side_work = True
+            self.pins.on_time(now_s)
+            self._flush_bulk(now_s)
+
     def on_start(self, now_s: float) -> None:
         self.multicast.on_start(now_s)
         self.follower.join(self.multicast, self._labels)
@@ -246,6 +271,7 @@ class Storage:
             self.waiting.put(TableChange(None, schema), -1, 0)
 
     def on_connected(self, peer: ProcessId, now_s: float) -> None:
+        self._wake(now_s)
         self.staging.on_connected(peer)
         if peer.role == self.me.role:
             self.transfers.on_connected(peer)
@@ -254,6 +280,7 @@ class Storage:
             self.multicast.on_connected(peer, now_s)
 
     def on_disconnected(self, peer: ProcessId, now_s: float) -> None:
+        self._wake(now_s)
         self.staging.on_disconnected(peer)
         if peer.role == self.me.role:
             self.transfers.on_disconnected(peer, now_s)
@@ -265,6 +292,7 @@ class Storage:
             self.multicast.on_disconnected(peer, now_s)
 
     def on_refused(self, peer: ProcessId, now_s: float) -> None:
+        self._wake(now_s)
         if peer.role == self.me.role:
             self.transfers.on_refused(peer, now_s)
         else:
@@ -272,11 +300,18 @@ class Storage:
 
     def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
         """Dispatch a message from a router, client, supervisor or other storage process."""
+        self.is_quiet = type(message) is OutcomesAck
         match message:
-            case Deliver():  # The most frequent by far.
+            case Deliver() | Pulse():
                 self.multicast.on_message(peer, message, now_s)
-            case Attach() | PageCredit() | OutcomesAck() | Inquire():
+            case OutcomesAck() | PageCredit() | Attach() | Inquire():
                 self.reporter.on_message(peer, message)
+            case _:
+                self._wake(now_s)
+                self._on_side_message(peer, message, now_s)
+
+    def _on_side_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
+        match message:
             case CancelReads():
                 self._to_cancel.setdefault(peer, set()).update(message.numbers)
             case ReadReplica():
@@ -320,30 +355,36 @@ class Storage:
             self.reporter.report(result.results)
             return
         self._is_busy = False
-        if result.deferred and self._cycle_budget is not None:
-            self.deferred.on_cycle(result.deferred, self._cycle_bytes // max(self._cycle_budget.n, 1))
-        self._cycle_bytes = 0
-        if self._cycle_budget is not None:
-            self._cycle_budget.learn(result.cpu_s)
-            if self._cycle_budget.n:
+        budget, reporter = self._cycle_budget, self.reporter
+        if result.deferred or result.pinned_bytes is not None:
+            self._wake(now_s)
+        if budget is not None:
+            if result.deferred:
+                self.deferred.on_cycle(result.deferred, self._cycle_bytes // max(budget.n, 1))
+            budget.learn(result.cpu_s)
+            if budget.n:
                 took_s = result.took_s or now_s - self._busy_since_s
-                self._cycle_stats.add(took_s, self._cycle_budget.n, result.cpu_s or took_s)
-        for request, explained in result.explanations:
-            self._send_explanation(request, explained)
-        self._out.send += result.sizes
-        self.reporter.executed = max(self.executed, result.upto)
-        self.pins.on_executed(result.pinned, result.pinned_bytes, now_s)
-        self._pin_reads.on_executed(result.pinned)
-        if result.pinned_bytes is not None:
-            self._on_measured(result.n_bytes)
-        self.reporter.report(result.results)
+                self._cycle_stats.add(took_s, budget.n, result.cpu_s or took_s)
+        self._cycle_bytes = 0
+        if result.upto > reporter.executed:
+            reporter.executed = result.upto
+        if self._has_side_work:
+            for request, explained in result.explanations:
+                self._send_explanation(request, explained)
+            self._out.send += result.sizes
+            self.pins.on_executed(result.pinned, result.pinned_bytes, now_s)
+            self._pin_reads.on_executed(result.pinned)
+            if result.pinned_bytes is not None:
+                self._on_measured(result.n_bytes)
+        reporter.report(result.results)
         if result.validation is not None:
             self.certifier.on_executed(result.validation)
         while self.feeds.signals:
             reader, table = self.feeds.signals.pop()
-            self.reporter.notify(reader, Changed(table))
-        self.reporter.keep_replayed(result.transferred.replayed)
-        self.transfers.on_executed(result.transferred)
+            reporter.notify(reader, Changed(table))
+        if self._has_side_work:
+            reporter.keep_replayed(result.transferred.replayed)
+            self.transfers.on_executed(result.transferred)
         if self.persistence is not None and result.journal is not None:
             self.persistence.on_executed(result.journal)
 
@@ -354,80 +395,124 @@ class Storage:
 
     def _apply_backpressure(self, now_s: float) -> None:
         """Report a changed memory headroom, and withhold confirmations while too much work is queued."""
-        queued_bytes = self.n_bytes_queued
-        is_restoring = self.memory.is_full and self.staging.is_restoring
-        headroom = self.memory.headroom(queued_bytes, is_restoring=is_restoring)
+        queued_bytes, memory, backlog_s = self.n_bytes_queued, self.memory, self.waiting.backlog_s
+        headroom = memory.headroom(queued_bytes)
+        if headroom == 0 and self.staging.is_restoring:
+            headroom = memory.headroom(queued_bytes, is_restoring=True)
         if headroom != self._headroom and self.follower.is_joined:
             self._headroom = headroom
             self._submit(ReportHeadroom(headroom))
-        backlog_s = self.waiting.backlog_s and self.waiting.backlog_s * self._cycle_stats.wall_ratio
-        if self._is_busy and headroom != 0 and self.memory.may_fill(queued_bytes):
+        if self._is_busy and headroom != 0 and memory.may_fill(queued_bytes):
             # Senders must not get new credit before the next report.
             backlog_s = math.inf
-        is_behind = self._backpressure.should_withhold(backlog_s, now_s)
-        self.multicast.hold_confirms(self._is_over_budget or is_behind)
+        holds = self._is_overdue or queued_bytes > self.limits.queue_bytes
+        if backlog_s or self._holds_confirms:
+            holds |= self._backpressure.should_withhold(backlog_s * self._cycle_stats.wall_ratio, now_s)
+            self._out.wake_at_s = earliest(self._out.wake_at_s, self._backpressure.wake_at_s)
+        self._holds_confirms = holds
+        self.multicast.hold_confirms(holds)
 
     def flush(self, now_s: float) -> Output:
         """End an event loop turn: queue deliveries, start a cycle if none runs, and return the output."""
+        multicast, out, lease = self.multicast, self._out, self._leased_reads.lease
         self._now_s = now_s
         self._is_overdue = self._is_busy and now_s - self._busy_since_s > self.limits.queue_s
-        for event in self.multicast.take_events():
+        for event in multicast.take_events():
             if isinstance(event, Delivery):
                 self.arrivals.take(event)
             elif isinstance(event, ReadsEvent):
                 self._take_reads(event)
             elif isinstance(event, ExpelledEvent):
                 # An expelled process no longer receives writes, so it must stop serving.
-                self._out.stop = self.follower.on_expelled(event)
+                out.stop = self.follower.on_expelled(event)
             elif isinstance(event, StableEvent):
-                self._out.stop = self._out.stop or self.follower.on_stable(event)
-                self._out.send += self._retirement.on_stable(event)
+                out.stop = out.stop or self.follower.on_stable(event)
+                out.send += self._retirement.on_stable(event)
+        if self._has_side_work:
+            self._begin_side_work(now_s)
+            has_work = self._has_operations or self._has_other_work
+        else:
+            has_work = self.waiting.n > 0
+        if has_work and not self._is_busy and not out.stop:
+            self._start_cycle(now_s)
+        if self._has_side_work:
+            self._advance_bulk(now_s)
+        if self.persistence is not None:
+            self._persist(self.persistence, now_s)
+        self._apply_backpressure(now_s)
+        if self.reporter.to_send:
+            out.send += self.reporter.take_to_send()
+        if out.send:
+            # Check the lease as late as possible: it may have expired since the rows were read.
+            out.send = self._leased_reads.check_lease(out.send, now_s)
+        if self._has_side_work:
+            self._end_side_work(now_s)
+        protocol = multicast.flush(now_s)
+        out.reset += protocol.reset
+        out.connect += protocol.connect
+        out.send += protocol.send
+        out.send += lease.request(now_s, multicast.lead)
+        out.wake_at_s = earliest(out.wake_at_s, protocol.wake_at_s, lease.wake_at_s)
+        self._out = Output()
+        return out
+
+    def _begin_side_work(self, now_s: float) -> None:
+        """Do the side work that precedes the selection of a cycle."""
         if not self._leased_reads.is_idle:
             self._take_basic(now_s)
         self.pins.on_time(now_s)
-        for client, numbers in self._to_cancel.items():
-            self._cancel(client, numbers)
-        self._to_cancel.clear()
+        if self._to_cancel:
+            for client, numbers in self._to_cancel.items():
+                self._cancel(client, numbers)
+            self._to_cancel.clear()
         if self.deferred and not self._out.stop:
             if not self._is_busy:
                 self.deferred.between_cycles(self._cancelled, has_queued=self._has_operations)
                 self._cancelled = frozenset()
             self._out.background = self.deferred.next_slice()
-        if not self._is_busy and not self._out.stop and (self._has_operations or self._has_other_work):
-            self._start_cycle(now_s)
-        self.certifier.flush(now_s)
-        self.reporter.caches.flush(now_s)
+
+    def _flush_bulk(self, now_s: float) -> None:
         self.staging.flush(now_s, delivered=self.multicast.delivered)
         self.transfers.flush(now_s, is_full=self.memory.is_full)
-        has_bulk = not (self.staging.is_idle and self.transfers.is_idle and self.pins.is_idle)
-        if has_bulk:
-            self._work_on_bulk(now_s)
-        if self.persistence is not None:
-            self._persist(self.persistence, now_s)
-        self._apply_backpressure(now_s)
-        protocol = self.multicast.flush(now_s)
-        out, self._out = self._out, Output()
-        out.reset += protocol.reset
-        out.connect += protocol.connect
-        # Check the lease as late as possible: it may have expired since the rows were read.
-        out.send = self._leased_reads.check_lease([*out.send, *self.reporter.take_to_send()], now_s)
-        if has_bulk:
-            out.send += self.transfers.take_to_send()
-            out.send += self.staging.take_to_send()
+
+    def _advance_bulk(self, now_s: float) -> None:
+        """Submit the progress of loads and transfers to the log, and manage their connections."""
+        staging, transfers = self.staging, self.transfers
+        self._flush_bulk(now_s)
+        if staging.is_idle and transfers.is_idle:
+            return
+        transfers.set_extra_peers(staging.needed_peers())
+        for body in (*staging.take_to_submit(), *transfers.take_to_submit()):
+            self._submit(body)
+        if not transfers.is_idle:
+            self._out.reset += transfers.take_to_reset()
+            self._out.connect += transfers.take_to_connect(now_s)
+
+    def _end_side_work(self, now_s: float) -> None:
+        """Collect the messages and timers of the side work, and stop attending to it if none is left."""
+        out, caches, is_active = self._out, self.reporter.caches, False
+        self.certifier.flush(now_s)
+        caches.flush(now_s)
+        for part in (self.transfers, self.staging):
+            if not part.is_idle:
+                out.send += part.take_to_send()
+                out.wake_at_s, is_active = earliest(out.wake_at_s, part.wake_at_s), True
+        if not self.pins.is_idle:
             out.send += self.pins.take_to_send(now_s)
-            out.wake_at_s = earliest(self.transfers.wake_at_s, self.pins.wake_at_s, self.staging.wake_at_s)
-        out.send += protocol.send
-        out.send += self._leased_reads.lease.request(now_s, self.multicast.lead)
-        caches_s, backpressure_s = self.reporter.caches.wake_at_s, self._backpressure.wake_at_s
+            out.wake_at_s, is_active = earliest(out.wake_at_s, self.pins.wake_at_s), True
+        expiry_s = caches.wake_at_s
         out.wake_at_s = earliest(
-            out.wake_at_s,
-            protocol.wake_at_s,
-            caches_s,
-            backpressure_s,
-            self._leased_reads.wake_at_s,
-            self.certifier.wake_at_s,
+            out.wake_at_s, expiry_s, self._leased_reads.wake_at_s, self.certifier.wake_at_s
         )
-        return out
+        # Queued steps and the running cycle can create side work too.
+        self._has_side_work = (
+            is_active
+            or expiry_s is not None
+            or not (self.is_idle and self._leased_reads.is_idle)
+            or self.staging.has_requests
+            or self._has_other_work
+            or len(self._transfer_worker) > 0
+        )
 
     @property
     def _has_operations(self) -> bool:
@@ -447,33 +532,28 @@ class Storage:
         return self.pins.has_slow_work or (not self.transfers.is_idle and self.transfers.has_work)
 
     def _start_cycle(self, now_s: float) -> None:
-        if self.deferred.is_saturated:
+        if self._has_side_work and self.deferred.is_saturated:
             return
         cycle = self._out.execute = self._next_cycle()
         self._is_busy, self._busy_since_s = True, now_s
         if self.persistence is not None:
-            has_more = self.waiting or self.certifier.held
-            self.persistence.on_cycle(cycle.steps, cycle.upto if has_more else self.multicast.delivered)
+            has_more = self.waiting.n or self.certifier.held
+            steps = () if cycle.is_bare else cycle.steps
+            self.persistence.on_cycle(steps, cycle.upto if has_more else self.multicast.delivered)
 
     def _persist(self, persistence: Persistence, now_s: float) -> None:
         """Advance checkpoints and confirm what is logged."""
-        if not self.follower.is_joined or self._out.stop:
+        if self._out.stop or not self.follower.is_joined:
             return
-        persistence.advance(acknowledged=self.multicast.acknowledged, is_alone=len(self.config.storages) == 1)
+        if persistence.may_advance:
+            is_alone = len(self.config.storages) == 1
+            persistence.advance(acknowledged=self.multicast.acknowledged, is_alone=is_alone)
         if not self._is_busy:
             if self._has_operations or persistence.status.is_writing:
                 self._start_cycle(now_s)
             elif not self.certifier.held:
                 persistence.logged = self.multicast.delivered
         self.multicast.limit_confirms(persistence.logged)
-
-    def _work_on_bulk(self, now_s: float) -> None:
-        """Submit the progress of loads and transfers to the log, and manage their connections."""
-        self.transfers.set_extra_peers(self.staging.needed_peers())
-        for body in (*self.staging.take_to_submit(), *self.transfers.take_to_submit()):
-            self._submit(body)
-        self._out.reset += self.transfers.take_to_reset()
-        self._out.connect += self.transfers.take_to_connect(now_s)
 
     def _cancel(self, client: ProcessId, numbers: set[int]) -> None:
         """Cancel reads, whether queued, running or waiting to be sent. Writes cannot be cancelled."""
@@ -519,6 +599,7 @@ class Storage:
 
     def _apply_config(self, part: Delivery, index: int) -> None:
         """Apply a configuration message, which may be this process's own join, and queue its effects."""
+        self._wake(self._now_s)
         body = decode_control(part.payload_of(index))
         if isinstance(body, Votes):
             self.certifier.on_votes(body)
@@ -574,66 +655,78 @@ class Storage:
 
     def _stage(self, chunk: ChunkEntry, sender: ProcessId, number: int, at: int, scope: Scope) -> None:
         """Pass the log entry of a load chunk to staging."""
+        self._wake(self._now_s)
         failed = self.staging.on_ordered(chunk, sender, number, at, scope)
         if failed is not None:
             self.reporter.refuse(sender, failed)
 
     def _next_cycle(self) -> Execution:
-        admitted, validation = self.certifier.admit(self.executed, self._now_s)
-        is_small = self._is_small(admitted)
-        is_light = is_small and validation is None and self._is_light(admitted)
-        self._cycle_budget = admitted.budget
+        now_s, executed, memory = self._now_s, self.reporter.executed, self.memory
+        admitted, validation = self.certifier.admit(executed, now_s)
+        steps, budget, written_bytes = admitted.steps, admitted.budget, sum(admitted.written_bytes)
+        self._cycle_budget = budget
         self._cycle_bytes += admitted.n_bytes
-        upto = max(self.executed, admitted.upto)
-        reads, self._replica_reads = self._replica_reads, []
+        self._cancelled = _NONE_CANCELLED
+        if self.certifier.held:
+            self._wake(now_s)
+        is_forced = self._has_side_work and (self._must_measure or len(self._transfer_worker) > 0)
+        measures = memory.begin_cycle(written_bytes, now_s, is_forced=is_forced)
+        is_small = not (
+            measures
+            or budget.n > LIGHT_OPERATIONS
+            or admitted.n_bytes > LIGHT_BYTES
+            or budget.expected_s > LIGHT_S
+            or self.feeds.followed
+            or (self.persistence is not None and self.persistence.status.is_writing)
+        )
+        cycle = Execution(
+            tuple(steps),
+            admitted.upto if admitted.upto > executed else executed,
+            self._cancelled_reads,
+            (),
+            measures,
+            (),
+            tuple(admitted.written_bytes),
+            self._no_transfers,
+            self._no_pins,
+            self._journal,
+            validation=validation,
+            now_s=now_s,
+        )
+        if measures:
+            cycle.reclaim_bytes = memory.reclaim_bytes
+        if self._has_side_work or len(steps) != 1 or type(steps[0]) is not list:
+            self._wake(now_s)
+            is_small = is_small and not (self._has_slow_work or self._transfer_worker)
+            self._add_side_work(cycle, admitted)
+            cycle.is_small = is_small and cycle.pins.is_empty and all(type(x) is list for x in steps)
+            is_small = is_small and len(cycle.pins.reads) <= LIGHT_OPERATIONS
+            is_small = is_small and cycle.pins.expected_s <= LIGHT_S
+            cycle.is_bare = cycle.is_small and len(steps) == 1
+        else:
+            cycle.is_small = cycle.is_bare = is_small
+        if is_small and validation is None and (self.persistence is None or not written_bytes):
+            cycle.is_light = _are_plain(steps)
+        return cycle
+
+    def _cancelled_reads(self) -> frozenset[tuple[ProcessId, int]]:
+        return self._cancelled
+
+    def _add_side_work(self, cycle: Execution, admitted: Admitted[Any]) -> None:
+        """Add the diagnostic requests and the work on transfers and pins to a cycle."""
+        reads, self._replica_reads, self._must_measure = self._replica_reads, [], False
         if reads:
-            admitted.add([self._replica_operation(peer, read, upto) for peer, read in reads])
-        self._cancelled = frozenset()
-        explains, self._explains = tuple(self._explains), []
-        size_requests, self._size_requests = tuple(self._size_requests), []
-        is_forced, self._must_measure = self._must_measure or len(self._transfer_worker) > 0, False
-        measures = self.memory.begin_cycle(sum(admitted.written_bytes), self._now_s, is_forced=is_forced)
+            admitted.add([self._replica_operation(peer, read, cycle.upto) for peer, read in reads])
+            cycle.steps, cycle.written_bytes = tuple(admitted.steps), tuple(admitted.written_bytes)
+        cycle.explains, self._explains = tuple(self._explains), []
+        cycle.size_requests, self._size_requests = tuple(self._size_requests), []
         if self.pins and (any(admitted.written_bytes) or not all(map(_is_plain, admitted.steps))):
             self.pins.on_change(self._now_s)
-        pin_work = self.pins.take_work(self.memory.watermark * self.memory.limit_bytes, measures=measures)
+        total_max = self.memory.watermark * self.memory.limit_bytes
+        cycle.pins = self.pins.take_work(total_max, measures=cycle.measures)
         if self._pin_reads.waiting.n:
-            self._pin_reads.admit(pin_work)
-            is_light = is_light and len(pin_work.reads) <= LIGHT_OPERATIONS and pin_work.expected_s <= LIGHT_S
-        return Execution(
-            tuple(admitted.steps),
-            upto,
-            lambda: self._cancelled,
-            explains,
-            measures,
-            size_requests,
-            tuple(admitted.written_bytes),
-            self._transfer_work(),
-            pin_work,
-            self._journal,
-            self.memory.reclaim_bytes,
-            is_light and not measures,
-            validation,
-            self._now_s,
-            is_small=is_small
-            and not measures
-            and pin_work.is_empty
-            and all(type(x) is list for x in admitted.steps),
-        )
-
-    def _is_small(self, admitted: Admitted[Any]) -> bool:
-        """Whether the cycle has a few cheap entries, and no other work."""
-        budget = admitted.budget
-        if budget.n > LIGHT_OPERATIONS or admitted.n_bytes > LIGHT_BYTES or budget.expected_s > LIGHT_S:
-            return False
-        is_writing = self.persistence is not None and self.persistence.status.is_writing
-        return not (self._has_slow_work or self._transfer_worker or self.feeds.followed or is_writing)
-
-    def _is_light(self, admitted: Admitted[Any]) -> bool:
-        """Whether a small cycle has only plain operations, and no disk access."""
-        for step in admitted.steps:
-            if not (set(map(type, step)) == {Operation} if type(step) is list else _is_plain(step)):
-                return False
-        return self.persistence is None or not any(admitted.written_bytes)
+            self._pin_reads.admit(cycle.pins)
+        cycle.transfers = self._transfer_work()
 
     def _transfer_work(self) -> TransferWork:
         exports, imports = ((), ()) if self.transfers.is_idle else self.transfers.take_work()

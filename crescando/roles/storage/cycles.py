@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import repeat
+from operator import attrgetter, itemgetter
 from typing import Any, cast
 
 from crescando.engine.base import (
@@ -61,6 +62,7 @@ class SizeJob:
 
 
 _NO_TRANSFERS, _NO_PINS = TransferResult(), PinResult()
+_SHAPE, _CHECK_SHAPE = attrgetter("shape"), itemgetter(0)
 
 BULK_SHARE = 0.5
 """The time for transfers, and separately for reads of pins, relative to that of the cycle's operations."""
@@ -114,15 +116,19 @@ class Execution:
     """Whether an engine that can defer long reads does so."""
     is_small: bool = False
     """Like `is_light`, but it may have commits and append to the log on disk."""
+    is_bare: bool = False
+    """Whether it is small and a single list of operations and commits."""
 
     @property
     def has_only_operations(self) -> bool:
         """Whether it is a single list of operations, without work on pins."""
-        return len(self.steps) == 1 and type(self.steps[0]) is list and self.pins.is_empty
+        return self.is_bare or (len(self.steps) == 1 and type(self.steps[0]) is list and self.pins.is_empty)
 
     @property
     def operations(self) -> list[Entry]:
         """The operations of all steps."""
+        if self.is_bare:
+            return self.steps[0]  # type: ignore[return-value]
         return [entry for step in self.steps if type(step) is list for entry in step]
 
     @property
@@ -131,7 +137,7 @@ class Execution:
         shapes: list[Shape | None] = []
         for each in self.operations:
             if isinstance(each, PendingCommit):
-                shapes += [check[0] for check in each.checks] + [write.shape for write in each.writes]
+                shapes += [*map(_CHECK_SHAPE, each.checks), *map(_SHAPE, each.writes)]
             else:
                 shapes.append(getattr(each, "shape", None))
         return shapes
@@ -148,12 +154,50 @@ class Execution:
         defaults to `clock`.
         """
         # Looked up on the class, since the adapter of a plug-in forwards any attribute.
+        run = self._run_bare if self.is_bare else self._run
         if not (self.defers and hasattr(type(engine), "execute_or_defer")):
-            return self._run(engine, engine.execute, clock, cpu_clock)
+            return run(engine, engine.execute, clock, cpu_clock)
         deferring = cast("DeferringEngine", engine)
-        done = self._run(engine, deferring.execute_or_defer, clock, cpu_clock)
+        done = run(engine, deferring.execute_or_defer, clock, cpu_clock)
         done.deferred = deferring.deferred()
         return done
+
+    def _run_bare(
+        self,
+        engine: Engine,
+        execute: Callable[[Sequence[Entry], Cancelled | None], list[Results]],
+        clock: Callable[[], float] | None,
+        cpu_clock: Callable[[], float] | None,
+    ) -> CycleResult:
+        begin_s = 0.0 if clock is None else clock()
+        begin_cpu_s = 0.0 if cpu_clock is None else cpu_clock()
+        step: Any = self.steps[0]
+        journal, validation = self.journal, self.validation
+        results: list[Results] = []
+        for entries in (step,) if validation is None else validation.resolve(step, engine):
+            executed = execute(entries, self.cancelled)
+            results += executed
+            if journal is not None:
+                journal.record(entries, executed)
+        if validation is not None and validation.ahead:
+            validation.vote_ahead(engine)
+        took_s = 0.0 if clock is None else clock() - begin_s
+        cpu_s = took_s if cpu_clock is None else cpu_clock() - begin_cpu_s
+        logged = None if journal is None else journal.commit(took_s)
+        return CycleResult(
+            tuple(results),
+            self.upto,
+            took_s,
+            cpu_s,
+            0,
+            None,
+            (),
+            (),
+            _NO_TRANSFERS,
+            _NO_PINS,
+            logged,
+            validation,
+        )
 
     def _run(
         self,
@@ -165,11 +209,6 @@ class Execution:
         cpu_clock = cpu_clock or clock
         begin_s = 0.0 if clock is None else clock()
         begin_cpu_s = 0.0 if cpu_clock is None else cpu_clock()
-        if self.is_light and self.journal is None and self.has_only_operations:
-            only = tuple(execute(self.steps[0], self.cancelled))  # type: ignore[arg-type]
-            took_s = 0.0 if clock is None else clock() - begin_s
-            cpu_s = 0.0 if cpu_clock is None else cpu_clock() - begin_cpu_s
-            return CycleResult(only, self.upto, took_s, cpu_s, transferred=_NO_TRANSFERS, pinned=_NO_PINS)
         self.pins.release()
         results: list[Results] = []
         worker, has_operations = self.transfers.worker, False

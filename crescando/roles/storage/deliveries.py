@@ -15,6 +15,7 @@ from itertools import pairwise
 from typing import Any
 
 import msgspec
+import numpy as np
 
 from crescando.engine.base import Failed
 from crescando.engine.statement.relations import NOT_STORED
@@ -47,7 +48,12 @@ from crescando.roles.storage.outcome_cache import OutcomeCache
 from crescando.roles.storage.persistence import JournalStep
 from crescando.roles.storage.scheduler.admission import Admission
 from crescando.roles.storage.scheduler.batches import OperationBatch
-from crescando.roles.storage.scheduler.decoding import OPERATION_BYTES, DecodedShape, ShapeCache, decode_runs
+from crescando.roles.storage.scheduler.decoding import (
+    OPERATION_BYTES,
+    DecodedShape,
+    ShapeCache,
+    decode_runs,
+)
 from crescando.routing.batch import Delivery
 from crescando.schema import TableSchema
 from crescando.types import MessageKind, ProcessId, Scope
@@ -58,6 +64,9 @@ _UNDECODABLE = msgspec.MsgspecError, ValueError, IndexError, TypeError, Recursio
 
 LARGE_BYTES = 4096
 """A larger operation is queued separately, because a batch knows only the mean size of its operations."""
+
+RECENT_MAX = 64
+"""The number of shape lists that stay decoded."""
 
 StageChunk = Callable[[ChunkEntry, ProcessId, int, int, Scope], None]
 
@@ -99,7 +108,7 @@ class DeliveryDecoder:
             limits.cycle_operations, limits.cycle_s
         )
         self.shapes = ShapeCache(limits.shapes, limits.shapes_bytes)
-        self._last_shapes = _DeliveryShapes(b"", self.shapes)
+        self._recent_shapes: dict[bytes, _DeliveryShapes] = {}
         self._records_max = limits.records
         self._outcome_cache = outcome_cache
         self._apply = apply
@@ -137,13 +146,9 @@ class DeliveryDecoder:
         self._outcome_cache(sender).keep_failed(failed, self._records_max)
         self._fail(sender, failed)
 
-    def take(self, delivery: Delivery) -> None:
-        """Queue messages from the log."""
-        self._take(delivery, None)
-
     def take_reads(self, delivery: Delivery, at: int) -> None:
         """Queue one client's reads that bypass the log; `at` is the last delivered position."""
-        self._take(msgspec.structs.replace(delivery, number=-delivery.number), at)
+        self.take(msgspec.structs.replace(delivery, number=-delivery.number), at)
 
     def cancel(self, client: ProcessId, numbers: set[int]) -> set[int]:
         """Remove cancelled reads from the queue, and return the numbers that were not in it."""
@@ -157,12 +162,15 @@ class DeliveryDecoder:
             cache.cancel(number)
         return not_queued
 
-    def _take(self, delivery: Delivery, reads_at: int | None) -> None:
-        shapes, done = self._last_shapes, 0
-        if delivery.shared != shapes.encoded:
+    def take(self, delivery: Delivery, reads_at: int | None = None) -> None:
+        """Queue messages from the log, or with `reads_at`, reads that bypass it."""
+        shapes, done, n = self._recent_shapes.get(delivery.shared), 0, delivery.number.size
+        if shapes is None:
             shapes = _DeliveryShapes(delivery.shared, self.shapes)
             if len(delivery.shared) <= LARGE_BYTES:
-                self._last_shapes = shapes
+                if len(self._recent_shapes) >= RECENT_MAX:
+                    self._recent_shapes.clear()
+                self._recent_shapes[delivery.shared] = shapes
         for start, run in decode_runs(delivery, shapes.__getitem__):
             if reads_at is None or run.is_read:
                 self._take_each(delivery, done, start, shapes, reads_at)
@@ -170,18 +178,18 @@ class DeliveryDecoder:
                 if run.is_read or not self._broken_rule(run.shape):
                     self._queue(run, reads_at)
                     done += len(run)
-        self._take_each(delivery, done, len(delivery.number), shapes, reads_at)
+        self._take_each(delivery, done, n, shapes, reads_at)
 
     def _take_each(
         self, delivery: Delivery, start: int, stop: int, shapes: _DeliveryShapes, reads_at: int | None
     ) -> None:
         """Decode messages individually; consecutive plain operations become one batch."""
         sender, payload, scopes = delivery.sender, delivery.payload, delivery.scopes
-        headers = [
-            x[start:stop].tolist()
-            for x in (delivery.kind, delivery.table, delivery.position, delivery.number, delivery.scope)
-        ]
-        spans = pairwise(delivery.payload_offsets[start : stop + 1].tolist())
+        columns = [delivery.kind, delivery.table, delivery.position, delivery.number, delivery.scope]
+        ends = delivery.payload_offsets
+        if stop - start < delivery.number.size:
+            columns, ends = [x[start:stop] for x in columns], ends[start : stop + 1]
+        headers, spans = map(np.ndarray.tolist, columns), pairwise(ends.tolist())
         plain: list[Operation] = []
         n_bytes, is_read = 0, True
         for index, (low, high), kind, table, at, number, scope in zip(
@@ -293,7 +301,6 @@ class _DeliveryShapes(dict[int, DecodedShape | None]):
     """The shapes of one delivery by number, decoded on first use; None if malformed."""
 
     def __init__(self, shared: bytes, shapes: ShapeCache) -> None:
-        self.encoded = shared
         self._shapes = shapes
         try:
             self._bodies = decode_shapes(shared)

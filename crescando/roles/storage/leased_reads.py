@@ -50,6 +50,8 @@ class ServingLease:
     ----------
     floor : int
         No process had learned of a higher log position when the last granted request was sent.
+    wake_at_s : float or None
+        When to renew.
     """
 
     def __init__(self, length_s: float) -> None:
@@ -58,7 +60,7 @@ class ServingLease:
         self._until_s = -math.inf
         self._requested_s = -math.inf
         self._leader: ProcessId | None = None
-        self._is_urgent = False
+        self.wake_at_s: float | None = None
 
     def is_valid(self, now_s: float) -> bool:
         """Return whether the lease is valid."""
@@ -72,24 +74,18 @@ class ServingLease:
 
     def renew_early(self) -> None:
         """Renew early: a read is waiting, and the reply reports how far the log has advanced."""
-        self._is_urgent = True
+        if self._leader is not None:
+            self.wake_at_s = self._requested_s + self.length_s / URGENT_RENEWALS
 
     def request(self, now_s: float, lead: ProcessId | None) -> list[tuple[ProcessId, LeaseRequest]]:
         """Return the request to send to the leader, if one is due or the leader has changed."""
-        if lead is None or (lead == self._leader and now_s < self._due_s):
-            self._leader = self._leader if lead is not None else None
+        if lead is None:
+            self._leader = self.wake_at_s = None
             return []
-        self._leader, self._requested_s, self._is_urgent = lead, now_s, False
+        if lead == self._leader and self.wake_at_s is not None and now_s < self.wake_at_s:
+            return []
+        self._leader, self._requested_s, self.wake_at_s = lead, now_s, now_s + self.length_s / RENEWALS
         return [(lead, LeaseRequest(now_s))]
-
-    @property
-    def _due_s(self) -> float:
-        return self._requested_s + self.length_s / (URGENT_RENEWALS if self._is_urgent else RENEWALS)
-
-    @property
-    def wake_at_s(self) -> float | None:
-        """When to renew."""
-        return None if self._leader is None else self._due_s
 
 
 _READ = MessageKind.READ

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator, Sequence
+from operator import itemgetter
 
 from crescando.protocol.commits import HeldLock, conflicting_stamps
 from crescando.roles.storage.validation import PendingCommit
@@ -22,6 +23,8 @@ GENERATION_MAX = 1 << 15
 """The history of a client covers at least this many of its latest locks, and at most about twice as many."""
 
 CLIENTS_MAX = GAINS_MAX = 32
+
+_SINCE = itemgetter(1)
 
 
 class _Stamps:
@@ -67,19 +70,23 @@ class LockHistory:
         """Record a delivered commit, and return whether it must abort. `owned` are its ranges here."""
         self._settle()
         checked = [each for each in locks if owned and each[1] != NO_POSITION]
-        oldest = min((since for _, since in checked), default=commit.position)
-        is_unknown = oldest < self._floor or any(at > oldest and common(x, owned) for at, x in self._gains)
-        is_conflict = is_unknown or any(
-            others.position_of(other) > since
-            for others in self._of_others(commit.sender, oldest)
-            for stamp, since in checked
-            for other in conflicting_stamps(stamp)
-        )
+        oldest = min(map(_SINCE, checked), default=commit.position)
+        is_conflict = oldest < self._floor
+        for at, gained in self._gains:
+            is_conflict = is_conflict or (at > oldest and bool(common(gained, owned)))
+        for others in self._of_others(commit.sender, oldest):
+            is_conflict = is_conflict or any(
+                others.position_of(other) > since
+                for stamp, since in checked
+                for other in conflicting_stamps(stamp)
+            )
         self._undecided.append((commit, locks))
         return is_conflict
 
     def _of_others(self, client: ProcessId, after: int) -> Iterator[_Stamps]:
-        yield from (x for other, x in self._by_client.items() if other != client and x.latest > after)
+        for other, stamps in self._by_client.items():
+            if other != client and stamps.latest > after:
+                yield stamps
         for commit, locks in self._undecided:
             if commit.sender != client and commit.position > after and not commit.refusal:
                 (stamps := _Stamps()).add(commit.position, locks)
@@ -90,7 +97,8 @@ class LockHistory:
         while self._undecided and self._undecided[0][0].refusal is not None:
             commit, locks = self._undecided.popleft()
             if not commit.refusal:
-                stamps = self._by_client[commit.sender] = self._by_client.pop(commit.sender, _Stamps())
+                known = self._by_client.pop(commit.sender, None)
+                stamps = self._by_client[commit.sender] = _Stamps() if known is None else known
                 stamps.add(commit.position, locks)
                 if len(self._by_client) > CLIENTS_MAX:
                     self._floor = max(self._floor, self._by_client.pop(next(iter(self._by_client))).latest)

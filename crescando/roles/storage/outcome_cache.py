@@ -57,6 +57,7 @@ class WriteOutcomes:
         self._blocks: deque[Written] = deque()
         self._late: list[Written] = []
         """Sorted by first number."""
+        self._last = 0  # The highest number in `_blocks`.
         self._n = 0
         self._returned_bytes = 0
 
@@ -65,12 +66,14 @@ class WriteOutcomes:
 
     def keep(self, written: Written, limit: int) -> None:
         """Add outcomes, evicting the oldest above `limit`. RETURNING rows are kept only if they fit."""
-        if self._blocks and _first_number(written) <= self._blocks[-1].number.item(-1):
+        if self._blocks and written.number.item(0) <= self._last:
             # A load chunk whose data arrived late.
             self.keep_late(written, limit)
             return
+        self._last = written.number.item(-1)
         self._blocks.append(self._account(written))
-        self._evict(limit)
+        if self._n > limit:
+            self._evict(limit)
 
     def keep_late(self, written: Written, limit: int) -> None:
         """Add outcomes that may be out of order."""
@@ -79,6 +82,9 @@ class WriteOutcomes:
 
     def forget(self, upto: int) -> None:
         """Drop the outcomes up to and including a number."""
+        if upto >= self._last and not self._late:
+            self._blocks.clear()
+            self._n = self._returned_bytes = 0
         while self._blocks and self._blocks[0].number.item(-1) <= upto:
             self._count(self._blocks.popleft(), -1)
         if self._blocks and _first_number(self._blocks[0]) <= upto:
@@ -144,7 +150,7 @@ class WriteOutcomes:
             self._count(left, 1)
 
     def _count(self, written: Written, sign: int) -> None:
-        self._n += sign * len(written)
+        self._n += sign * written.number.size
         for remark in written.remarks:
             self._returned_bytes += sign * remark.returned_bytes
 
@@ -213,9 +219,9 @@ class OutcomeCache:
             else written
         )
         # A write that touches only ranges still being received has no outcome here yet.
-        if len(unacked) and unacked.arcs:
+        if unacked.number.size and unacked.arcs:
             self.written.keep(unacked, limit)
-        if len(all_numbers) == 1 and not self.report_all:
+        if all_numbers and all_numbers[0] == all_numbers[-1] and not self.report_all:
             scope = self.scopes.pop(all_numbers[0], _NOTHING)[0]
             part = written if scope in (written.arcs, _WHOLE) else written.within(scope)
             return [part] if part.arcs else []
@@ -311,62 +317,62 @@ class OutcomeCaches:
     def __init__(self, gone_s: float, gone_records: int) -> None:
         self._gone_s = gone_s
         self._gone_records = gone_records
-        self._caches: dict[ProcessId, OutcomeCache] = {}
+        self.by_client: dict[ProcessId, OutcomeCache] = {}
         self._expelled: dict[ProcessId, float] = {}
         """The expiry time of each expelled client's cache, earliest first."""
 
     def __len__(self) -> int:
-        return len(self._caches)
+        return len(self.by_client)
 
     def __iter__(self) -> Iterator[OutcomeCache]:
-        return iter(self._caches.values())
+        return iter(self.by_client.values())
 
     def get(self, client: ProcessId) -> OutcomeCache | None:
-        return self._caches.get(client)
+        return self.by_client.get(client)
 
     def of(self, client: ProcessId, *, is_member: bool) -> OutcomeCache:
         """Return a client's cache, creating it if necessary. A new cache for a non-member is not retained."""
-        found = self._caches.get(client)
+        found = self.by_client.get(client)
         if found is None:
             found = OutcomeCache()
             if is_member:
-                self._caches[client] = found
+                self.by_client[client] = found
         return found
 
     def items(self) -> Iterator[tuple[ProcessId, OutcomeCache]]:
-        yield from self._caches.items()
+        yield from self.by_client.items()
 
     def of_transferred(self, client: ProcessId, now_s: float, *, is_member: bool) -> OutcomeCache:
         """Return the cache for transferred outcomes. A non-member is treated as newly expelled."""
-        if client not in self._caches and not is_member:
-            self._caches[client] = OutcomeCache()
+        if client not in self.by_client and not is_member:
+            self.by_client[client] = OutcomeCache()
             self._expelled[client] = now_s + self._gone_s
         return self.of(client, is_member=is_member)
 
     @property
     def present(self) -> list[ProcessId]:
         """The clients that have a cache and are not known to have left."""
-        return [client for client in self._caches if client not in self._expelled]
+        return [client for client in self.by_client if client not in self._expelled]
 
     def depart(self, client: ProcessId, now_s: float, *, may_return: bool) -> None:
         """Drop a former member's cache, or start its expiry timer if the client may reconnect."""
-        cache = self._caches[client]
+        cache = self.by_client[client]
         if may_return and (cache.scopes or len(cache)):
             self._expelled[client] = now_s + self._gone_s
         else:
-            del self._caches[client]
+            del self.by_client[client]
 
     def flush(self, now_s: float) -> None:
         """Drop the caches of expelled clients that have expired or exceed the total limit."""
         if not self._expelled:
             return
-        n_records = sum(len(self._caches[client]) for client in self._expelled)
+        n_records = sum(len(self.by_client[client]) for client in self._expelled)
         for client, until_s in list(self._expelled.items()):
-            cache = self._caches[client]
+            cache = self.by_client[client]
             if now_s < until_s and n_records <= self._gone_records:
                 break
             n_records -= len(cache)
-            del self._expelled[client], self._caches[client]
+            del self._expelled[client], self.by_client[client]
 
     @property
     def wake_at_s(self) -> float | None:

@@ -138,12 +138,14 @@ class Persistence:
 
     def on_cycle(self, steps: Sequence[object], covered: int) -> None:
         """Note the start of a cycle that executes every write up to a position."""
-        self._steps = [step for step in steps if isinstance(step, JournalStep)]
+        self._steps = [step for step in steps if isinstance(step, JournalStep)] if steps else []
         self._covered = covered
 
     def on_executed(self, status: JournalStatus) -> None:
         """Note the end of that cycle."""
-        self.status, self.logged = status, max(self.logged, self._covered)
+        self.status = status
+        if self._covered > self.logged:
+            self.logged = self._covered
         for step in self._steps:
             if isinstance(step, Deferred):
                 self._submit(step.message)
@@ -155,6 +157,13 @@ class Persistence:
             for message in self._ready_after_this:
                 self._submit(message)
             self._phase, self._rounds, self._round_number = "syncing", 0, 0
+
+    @property
+    def may_advance(self) -> bool:
+        """Whether a checkpoint is due or in progress."""
+        return (
+            self._phase != "idle" or self._is_requested or self.status.is_due or bool(self._ready_after_next)
+        )
 
     def advance(self, *, acknowledged: int, is_alone: bool) -> None:
         """Start a checkpoint, a synchronization round or the trim, whichever is next."""

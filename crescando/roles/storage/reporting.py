@@ -37,11 +37,11 @@ class Reporter:
         self._limits = limits
         self._is_member = is_member
         self._clients: dict[ProcessId, ResultOutbox] = {}
-        self._to_send: list[tuple[ProcessId, Any]] = []
+        self.to_send: list[tuple[ProcessId, Any]] = []
 
     def outcome_cache(self, client: ProcessId) -> OutcomeCache:
         """Return a client's outcome cache."""
-        found = self.caches.get(client)
+        found = self.caches.by_client.get(client)
         return self.caches.of(client, is_member=self._is_member(client)) if found is None else found
 
     def on_message(self, peer: ProcessId, message: Attach | PageCredit | OutcomesAck | Inquire) -> None:
@@ -56,7 +56,7 @@ class Reporter:
             case OutcomesAck():
                 self.outcome_cache(peer).acknowledge(message.upto)
             case Inquire():
-                self._to_send.append((peer, self.outcome_cache(peer).answer(message)))
+                self.to_send.append((peer, self.outcome_cache(peer).answer(message)))
 
     def on_disconnected(self, client: ProcessId) -> None:
         """Drop a client's outbox and the results queued in it."""
@@ -126,10 +126,10 @@ class Reporter:
     def notify(self, client: ProcessId, message: Any) -> None:
         """Send a message to a client, if it is connected."""
         if client in self._clients:
-            self._to_send.append((client, message))
+            self.to_send.append((client, message))
 
     def take_to_send(self) -> list[tuple[ProcessId, Any]]:
-        to_send, self._to_send = self._to_send, []
+        to_send, self.to_send = self.to_send, []
         return to_send
 
     @property
@@ -140,7 +140,9 @@ class Reporter:
     def _report(self, results: Results) -> None:
         cache = self.outcome_cache(results.to)
         limit = self._limits.records
-        reported = [part for written in results.written for part in cache.keep_written(written, limit)]
+        reported: list[Written] = []
+        for written in results.written:
+            reported += cache.keep_written(written, limit)
         for failed in results.failed:
             _, is_write = cache.scopes.get(failed.number, ((), False))
             cache.report_all.discard(failed.number)
@@ -151,11 +153,12 @@ class Reporter:
         )
 
     def _send(self, results: Results) -> None:
-        if not (results.rows or results.partials or results.written or results.failed):
-            return
         # A disconnected client gets nothing, and inquires later.
         outbox = self._clients.get(results.to)
-        if outbox is not None:
+        if not (results.rows or results.partials or results.failed):
+            if results.written and outbox is not None:
+                self.to_send.append((results.to, results))
+        elif outbox is not None:
             room = self._limits.answers_total_bytes - self.unsent_bytes if outbox.is_saturated else 0
             self._send_all(results.to, *outbox.offer(results, room))
         else:
@@ -166,7 +169,7 @@ class Reporter:
         if ended:
             self.outcome_cache(client).remove_pending(ended)
         if client in self._clients:
-            self._to_send += [(client, results) for results in to_send]
+            self.to_send += [(client, results) for results in to_send]
 
 
 def _grouped(blocks: Sequence[Written]) -> Iterator[list[Written]]:

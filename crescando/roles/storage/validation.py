@@ -131,6 +131,12 @@ class Validation:
 
         The caller must execute each list before it asks for the next.
         """
+        if len(entries) == 1 and isinstance(only := entries[0], PendingCommit) and not only.is_voted:
+            # A commit that is alone shares no scan, and no write can outdate its checks.
+            self._decide(only, _evaluate((only,), engine)[only])
+            if self._count(only):
+                yield [*only.writes]
+            return
         ready: list[Entry] = []
         found: dict[PendingCommit, Digests] = {}
         written_since, scanned_at, n_ahead = _WrittenRanges(), -AHEAD_MAX, AHEAD_MAX
@@ -149,22 +155,31 @@ class Validation:
                     upcoming, scanned_at = _upcoming(entries[index : index + n_ahead]), index
                     found = _evaluate([x for x in upcoming if x.refusal is None and not x.is_waiting], engine)
                     written_since = _WrittenRanges()
-                digests = found[entry]
-                if entry.is_voted:
-                    self._vote(entry, digests)
-                elif digests is None:
-                    entry.refusal = CONFLICT_MESSAGE
-                else:
-                    entry.decide(digests.values())
-            if entry.writes and entry.refusal:
-                failed = Failed(entry.number, entry.position, (), CONFLICT, (), entry.refusal)
-                self.aborted.append(Results(_NO_PROCESS, entry.sender, entry.position, failed=(failed,)))
-            elif entry.writes:
-                self.n_commits += 1
+                self._decide(entry, found[entry])
+            if self._count(entry):
                 ready += entry.writes
                 written_since.add(entry.written)
         if ready:
             yield ready
+
+    def _decide(self, commit: PendingCommit, digests: Digests) -> None:
+        if commit.is_voted:
+            self._vote(commit, digests)
+        elif digests is None:
+            commit.refusal = CONFLICT_MESSAGE
+        else:
+            commit.decide(digests.values())
+
+    def _count(self, commit: PendingCommit) -> bool:
+        """Record the outcome of a decided commit; return whether it has writes to execute."""
+        if not commit.writes:
+            return False
+        if commit.refusal:
+            failed = Failed(commit.number, commit.position, (), CONFLICT, (), commit.refusal)
+            self.aborted.append(Results(_NO_PROCESS, commit.sender, commit.position, failed=(failed,)))
+            return False
+        self.n_commits += 1
+        return True
 
     def vote_ahead(self, engine: Engine) -> None:
         """Vote on the commit at which the cycle pauses, and on later ones that do not depend on it."""
@@ -189,19 +204,21 @@ class Validation:
 
 def _evaluate(commits: Sequence[PendingCommit], engine: Engine) -> dict[PendingCommit, Digests]:
     """Execute the checks of some commits as one batch, and sum their digests by scope."""
-    checks = [(commit, check) for commit in commits if not commit.has_lost_lock for check in commit.checks]
-    reads = [
-        Operation(commits[0].position, _NO_PROCESS, number, *check)
-        for number, (_, check) in enumerate(checks)
-    ]
+    found: dict[PendingCommit, Digests] = {}
+    reads: list[Operation] = []
+    owners: list[PendingCommit] = []
+    for commit in commits:
+        found[commit] = None if commit.has_lost_lock else {}
+        for check in () if commit.has_lost_lock else commit.checks:
+            reads.append(Operation(commits[0].position, _NO_PROCESS, len(reads), *check))
+            owners.append(commit)
     answers: dict[int, int] = {}
     for results in engine.execute(reads) if reads else ():
         for page in results.partials:
             answers.update(zip(page.number.tolist(), digests_of(page), strict=True))
-    found: dict[PendingCommit, Digests] = {each: None if each.has_lost_lock else {} for each in commits}
-    for number, (commit, (_, _, scope)) in enumerate(checks):
-        if number not in answers:
+    for commit, read in zip(owners, reads, strict=True):
+        if read.number not in answers:
             found[commit] = None
         elif (digests := found[commit]) is not None:
-            digests[scope] = (digests.get(scope, 0) + answers[number]) & WORD
+            digests[read.scope] = (digests.get(read.scope, 0) + answers[read.number]) & WORD
     return found

@@ -246,7 +246,8 @@ class Application:
         )
         if message.upto <= self.acknowledged and not exceptions:
             return
-        self.acknowledged = max(self.acknowledged, message.upto)
+        if message.upto > self.acknowledged:
+            self.acknowledged = message.upto
         self._outgoing.drop_stable(self.acknowledged)
         self._events.append(StableEvent(self.acknowledged, exceptions))
 
@@ -276,7 +277,7 @@ class Application:
                     submission = msgspec.structs.replace(submission, acknowledged=self.acknowledged)
                 self._out.send.append((self.lead, RouteRequest(submission)))
         if self._confirm_to is not None and not self._holds_confirms:
-            upto = min(self.delivered, self._confirm_limit)
+            upto = self.delivered if self.delivered < self._confirm_limit else self._confirm_limit
             if upto > self.confirmed or upto == self.delivered:
                 self._out.send.append((self._confirm_to, Confirm(upto)))
                 self.confirmed, self._reported_starved = upto, False

@@ -22,7 +22,10 @@ class InstanceBatch(msgspec.Struct, frozen=True, array_like=True, tag="batch"):
 
     @property
     def n_bytes(self) -> int:
-        return sum(submission.n_bytes for submission in self.submissions)
+        n_bytes = 0
+        for submission in self.submissions:
+            n_bytes += submission.n_bytes
+        return n_bytes
 
 
 class RouterHello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):

@@ -68,8 +68,8 @@ class SendQueue:
             if head.last <= self.sent:
                 self._mark_sent(head)
                 continue
-            n = self._n_allowed(head)
-            if n < len(head.kind):
+            is_within_credit = head.n_bytes <= self.credit - self._data_bytes
+            if not is_within_credit and (n := self._n_allowed(head)) < len(head):
                 self.waiting.appendleft(head.slice(n, len(head)))
                 if n == 0:
                     break
@@ -80,7 +80,7 @@ class SendQueue:
         return taken
 
     def _mark_sent(self, part: Submission) -> None:
-        config = part.config_bytes
+        config = part.config_bytes if part.has_config else 0
         self._in_flight.append(part)
         self._config_bytes += config
         self._data_bytes += part.n_bytes - config
@@ -106,7 +106,7 @@ class SendQueue:
         self._stable = upto
         while self._in_flight and self._in_flight[0].last <= upto:
             part = self._in_flight.popleft()
-            config = part.config_bytes
+            config = part.config_bytes if part.has_config else 0
             self._config_bytes -= config
             self._data_bytes -= part.n_bytes - config
         while self.waiting and self.waiting[0].first <= upto:

@@ -105,11 +105,16 @@ class Proposer(Generic[C]):
     @property
     def open_bytes(self) -> tuple[int, int]:
         """The data bytes and configuration bytes that are proposed but not yet learned."""
-        for _ in range(len(self._open) - self.broadcast.n_open):
+        for _ in range(len(self._open) - self.broadcast.n_open) if self._open else ():
             data, config = self._open.popleft()
             self._open_data -= data
             self._open_config -= config
         return self._open_data, self._open_config
+
+    @property
+    def held_bytes(self) -> int:
+        """The size of the messages that are queued, or proposed but not yet learned."""
+        return self.n_bytes + sum(self.open_bytes) if self._open else self.n_bytes
 
     def _count_open(self, data: int, config: int) -> None:
         self._open.append((data, config))
@@ -141,10 +146,10 @@ class Proposer(Generic[C]):
         elif queue.config_bytes > 2 * CONFIG_CREDIT_BYTES:
             return False
         self._last_accepted[sender] = submission.last
+        if not queue.waiting:
+            self._enqueue(sender, submission, self._new_senders)
         queue.waiting.append(submission)
         self._count(sender, queue, submission, 1)
-        if len(queue.waiting) == 1:
-            self._enqueue(sender, submission, self._new_senders)
         return True
 
     def forget(self, sender: ProcessId) -> None:
@@ -166,7 +171,7 @@ class Proposer(Generic[C]):
         n_messages, n_bytes = sign * len(part.kind), sign * part.n_bytes
         queue.n_messages += n_messages
         queue.n_bytes += n_bytes
-        if part.begins_with_config:
+        if part.has_config and part.begins_with_config:
             queue.config_bytes += n_bytes
         self.n_bytes += n_bytes
         if sender not in self._blocked:
@@ -174,7 +179,7 @@ class Proposer(Generic[C]):
             self._ready_bytes += n_bytes
 
     def _enqueue(self, sender: ProcessId, head: Submission, turns: Turns) -> None:
-        if head.begins_with_config:
+        if head.has_config and head.begins_with_config:
             turns = self._config_senders
         turns[sender] = None
 
@@ -186,7 +191,7 @@ class Proposer(Generic[C]):
             return False
         self._unblock(window, config)
         proposed = False
-        while self._should_propose() and self.broadcast.can_propose():
+        while self._ready_messages and self._should_propose() and self.broadcast.can_propose():
             draft = self._draft(window)
             if not draft.submissions:
                 break
@@ -199,8 +204,8 @@ class Proposer(Generic[C]):
 
     def _should_propose(self) -> bool:
         """Propose at once if no instance is open; otherwise let a batch grow to the eager thresholds."""
-        if not self._ready_messages or not self.broadcast.n_open:
-            return self._ready_messages > 0
+        if not self.broadcast.n_open:
+            return True
         return (
             self._ready_messages >= self.limits.eager_messages or self._ready_bytes >= self.limits.eager_bytes
         )
@@ -247,7 +252,9 @@ class Proposer(Generic[C]):
             sender, _ = senders.popitem(last=False)
             queue = self._queues[sender]
             head = queue.waiting[0]
-            n, n_waiting = self._n_in_turn(head, draft), len(head.kind)
+            n = n_waiting = len(head.kind)
+            if self._new_senders or self._backlogged or n > draft.messages or head.n_bytes > draft.n_bytes:
+                n = self._n_in_turn(head, draft)
             if n == 0:
                 draft.is_full = True
                 senders[sender] = None
@@ -274,7 +281,7 @@ class Proposer(Generic[C]):
                     queue.waiting.appendleft(rest)
                     self._count(sender, queue, rest, 1)
                 self._enqueue(sender, queue.waiting[0], self._backlogged)
-            n_bytes, config_bytes = part.n_bytes, part.config_bytes
+            n_bytes, config_bytes = part.n_bytes, part.config_bytes if part.has_config else 0
             draft.submissions.append(part)
             draft.messages -= n
             draft.n_bytes -= n_bytes

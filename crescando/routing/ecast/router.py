@@ -102,6 +102,7 @@ class Router(Generic[C]):
         self._acknowledged: dict[ProcessId, int] = {}  # By sender, the last outcome that it has received.
         self._lead_ballot: Ballot | None = None  # Set while this router acts as the leader.
         self._must_reset = False  # Whether a snapshot has invalidated the leader state.
+        self._credit_for = (-1, -1), 0  # The last arguments and result of `RouterLimits.credit`.
         self._pulse_at_s = 0.0
         self._pulsed: deque[ProcessId] = deque()  # The processes yet to get a heartbeat in this rotation.
         self._snapshot_for: dict[ProcessId, None] = {}
@@ -182,6 +183,9 @@ class Router(Generic[C]):
         if kind is Confirm:
             # Checked first, because half of a leader's messages are confirmations.
             self.is_quiet = not self._confirm(peer, message.position, message.is_starved)
+        elif kind is RouteRequest:
+            self.is_quiet = False
+            self._on_route(peer, message.submission)
         elif kind in ECAST_MESSAGES:
             self.is_quiet = False
             self._dispatch(peer, message, now_s)
@@ -193,8 +197,6 @@ class Router(Generic[C]):
 
     def _dispatch(self, peer: ProcessId, message: Any, now_s: float) -> None:
         match message:
-            case RouteRequest():
-                self._on_route(peer, message.submission)
             case RouterHello():
                 self._on_hello(peer, message)
             case Resume():
@@ -265,7 +267,7 @@ class Router(Generic[C]):
 
     def _confirm(self, peer: ProcessId, position: int, is_starved: bool = False) -> bool:
         """Record a confirmation; return whether there may now be something to report, send or propose."""
-        window = self.window
+        window = self.log.window
         settled = window.confirm(peer, position)
         if settled:
             self.log.settle(settled)
@@ -283,17 +285,17 @@ class Router(Generic[C]):
             # Only the current leader receives confirmations. A deposed one would see every process as
             # lagging.
             lagging = self.lag_monitor.overdue(now_s)
-        config = self.mseq.config.encode() if message.wants_config else b""
-        storages = sorted(member for member in self.mseq.config.members() if member.role == "storage")
+        config = self.log.mseq.config.encode() if message.wants_config else b""
+        storages = sorted(member for member in self.log.mseq.config.members() if member.role == "storage")
         nodes = getattr(self.broadcast, "lost_nodes", ())
-        lost = sorted(x for x in self.mseq.config.members() if x.role != "client" and x.node in nodes)
-        state = ConfigState(self.mseq.position, config, lagging, tuple(storages), tuple(lost))
+        lost = sorted(x for x in self.log.mseq.config.members() if x.role != "client" and x.node in nodes)
+        state = ConfigState(self.log.mseq.position, config, lagging, tuple(storages), tuple(lost))
         self._out.send.append((peer, state))
 
     def _on_lease_request(self, peer: ProcessId, message: LeaseRequest) -> None:
         if not self._is_leading or peer not in self._connected:
             return
-        if peer in self.mseq.departed or (self._has_position(peer) and self._is_forgotten(peer)):
+        if peer in self.log.mseq.departed or (self._has_position(peer) and self._is_forgotten(peer)):
             self._expel(peer)
         else:
             self.leases.add(peer, message.sent_s, self.broadcast.round + 1)
@@ -301,26 +303,28 @@ class Router(Generic[C]):
     @property
     def _credit(self) -> int:
         """The number of unstable bytes that a sender may currently have in flight."""
-        held = self.window.n_bytes + self.proposer.n_bytes + sum(self.proposer.open_bytes)
-        return self.limits.credit(held, len(self._connected))
+        load = self.log.window.n_bytes + self.proposer.held_bytes, len(self._connected)
+        if load != self._credit_for[0]:
+            self._credit_for = load, self.limits.credit(*load)
+        return self._credit_for[1]
 
     def _welcome(self, peer: ProcessId) -> None:
-        if peer in self.mseq.departed:
+        if peer in self.log.mseq.departed:
             self._expel(peer)
             return
-        learned = self._taken(peer) if self._is_leading else self.mseq.learned_of(peer)
+        learned = self._taken(peer) if self._is_leading else self.log.mseq.learned_of(peer)
         leader = self.broadcast.leader
         ballot = self._lead_ballot or self.broadcast.ballot
         self._out.send.append((peer, RouterWelcome(ballot, self._is_leading, leader, learned, self._credit)))
 
     def _expel(self, peer: ProcessId) -> None:
         """Notify a process that it is not a member. Its departure record may have been evicted."""
-        departure = self.mseq.departed.get(peer) or Departure(self.mseq.position, 0)
+        departure = self.log.mseq.departed.get(peer) or Departure(self.log.mseq.position, 0)
         self._out.send.append((peer, Expelled(departure.position, departure.learned)))
 
     def _taken(self, sender: ProcessId) -> int:
         """Return a sender's last number that is queued, proposed or learned."""
-        return max(self.proposer.last_accepted(sender), self.mseq.learned_of(sender))
+        return max(self.proposer.last_accepted(sender), self.log.mseq.learned_of(sender))
 
     def _on_route(self, peer: ProcessId, submission: Submission) -> None:
         """Queue a submission's new messages. After a gap, ask for a resend; on invalid input, disconnect."""
@@ -328,7 +332,7 @@ class Router(Generic[C]):
         if submission.sender != peer or submission_error(submission) or n_undecided > self.limits.undecided:
             self._out.reset.append(peer)
             return
-        if not self._is_leading or peer in self.mseq.departed:
+        if self._lead_ballot is None or peer in self.log.mseq.departed:
             self._welcome(peer)
             return
         self._acknowledge(peer, submission.acknowledged)
@@ -338,7 +342,7 @@ class Router(Generic[C]):
             if self._is_forgotten(peer):
                 self._expel(peer)
                 return
-            if not self.mseq.config.is_member(peer):
+            if not self.log.mseq.config.is_member(peer):
                 self._out.reset.append(peer)
                 return
         if n_known < 0:
@@ -353,17 +357,18 @@ class Router(Generic[C]):
 
     def _has_position(self, peer: ProcessId) -> bool:
         """Return whether a process has received a log position, which shows that it is or was a member."""
-        outbox = self.window.outboxes.get(peer)
+        outbox = self.log.window.outboxes.get(peer)
         return outbox is not None and outbox.previous >= 0
 
     def _is_forgotten(self, peer: ProcessId) -> bool:
         """Return whether a process is certainly not a member, even without a departure record."""
-        return self.proposer.is_caught_up and not self.mseq.config.is_member(peer)
+        return self.proposer.is_caught_up and not self.log.mseq.config.is_member(peer)
 
     def _acknowledge(self, sender: ProcessId, acknowledged: int) -> None:
         if acknowledged > self._acknowledged.get(sender, 0):
             self._acknowledged[sender] = acknowledged
-            self.window.forget_lost(sender, acknowledged)
+            if self.log.window.lost:
+                self.log.window.forget_lost(sender, acknowledged)
 
     # Learning.
 
@@ -375,11 +380,11 @@ class Router(Generic[C]):
         self._out.send += result.send
         if result.stop:
             # Consensus detects a divergent digest, but does not know which plug-in produced it.
-            named = str(getattr(self.mseq.config, "plugin", "routing plug-in"))
+            named = str(getattr(self.log.mseq.config, "plugin", "routing plug-in"))
             self._out.stop = self._out.stop or result.stop.replace("routing plug-in", named)
         if result.install is not None:
             self._install(*result.install)
-            self.broadcast.attest(result.install[0], self.mseq.config.digest())
+            self.broadcast.attest(result.install[0], self.log.mseq.config.digest())
         for instance, batch in result.learned:
             if batch is not None:
                 self._on_learned(instance, batch)
@@ -389,10 +394,10 @@ class Router(Generic[C]):
             self._snapshot_for |= dict.fromkeys(result.snapshot_for)
 
     def _on_learned(self, instance: int, batch: InstanceBatch) -> None:
-        before = self.mseq.config
-        learned = self.log.learn(instance, batch, routes=self._is_leading)
-        if self.mseq.config is not before:
-            self.broadcast.attest(instance, self.mseq.config.digest())
+        before = self.log.mseq.config
+        learned = self.log.learn(instance, batch, routes=self._lead_ballot is not None)
+        if self.log.mseq.config is not before:
+            self.broadcast.attest(instance, self.log.mseq.config.digest())
         if learned.suspected or learned.gaps or learned.void:
             for process in sorted(learned.suspected):
                 self.proposer.forget(process)
@@ -407,7 +412,7 @@ class Router(Generic[C]):
                 self._welcome(sender)
         for sender in sorted((learned.void - learned.gaps) | learned.suspected):
             # Resending cannot help a process that was suspected or whose join failed.
-            if sender in self._connected and (self._is_leading or sender in self.mseq.departed):
+            if sender in self._connected and (self._is_leading or sender in self.log.mseq.departed):
                 self._expel(sender)
 
     def _install(self, instance: int, snapshot: RouterSnapshot) -> None:
@@ -428,7 +433,9 @@ class Router(Generic[C]):
             self._out.connect += self.peers.due(now_s)
         # Reads arrive only in messages, so none can appear during the rest of this method.
         is_reading = not reads.is_idle
-        needed_round = max(reads.needed_round, self.leases.needed_round)
+        needed_round = self.leases.needed_round
+        if reads.needed_round > needed_round:
+            needed_round = reads.needed_round
         if needed_round and broadcast.answered_round == broadcast.round < needed_round:
             # One round runs at a time. Reads and lease requests that arrive meanwhile share the next.
             broadcast.begin_round(now_s)
@@ -439,7 +446,7 @@ class Router(Generic[C]):
         if self.log.hint is not None and not self._is_leading and self.log.apply_hint(broadcast.learned):
             self._forget_non_members()
         is_leading, is_behind, sent_snapshots = broadcast.is_leader, False, False
-        if self._snapshot_for or (is_leading and not self._is_leading):
+        if self._snapshot_for or (is_leading and self._lead_ballot is None):
             is_behind = not self._catch_up()
             sent_snapshots = not is_behind and self._provide_snapshots()
             # The consensus leader does not act as the E-Cast leader until its backlog is routed.
@@ -448,7 +455,7 @@ class Router(Generic[C]):
         if self._must_reset or (lead_ballot is not self._lead_ballot and lead_ballot != self._lead_ballot):
             self._lead_ballot, self._must_reset = lead_ballot, False
             self._change_leadership()
-        if (is_leading and self.proposer.propose(self.window, self.mseq.config)) or sent_snapshots:
+        if (is_leading and self.proposer.propose(self.log.window, self.log.mseq.config)) or sent_snapshots:
             self._flush_broadcast(now_s)
         wake_at_s = self._broadcast_wake_at_s
         if is_leading:
@@ -458,7 +465,7 @@ class Router(Generic[C]):
             if self.leases.needed_round:
                 confirmed = broadcast.answered_round if self.proposer.is_caught_up else 0
                 self._out.send += self.leases.replies(
-                    confirmed, self.mseq, self.window, broadcast.ballot, self._credit
+                    confirmed, self.log.mseq, self.log.window, broadcast.ballot, self._credit
                 )
             if wake_at_s is None or self._pulse_at_s < wake_at_s:
                 wake_at_s = self._pulse_at_s
@@ -529,21 +536,21 @@ class Router(Generic[C]):
         for peer in self._connected:
             # Deliver nothing until the destination reports its position, since another leader may have served
             # it.
-            if peer in self.window.outboxes:
-                self.window.outboxes[peer].close()
+            if peer in self.log.window.outboxes:
+                self.log.window.outboxes[peer].close()
             self._welcome(peer)
             self.log.settled[peer] = None
 
     def _route_reads(self, now_s: float) -> None:
         self.reads.route_ready(
-            self.mseq, self.window.outboxes, confirmed_round=self._confirmed_round, now_s=now_s
+            self.log.mseq, self.log.window.outboxes, confirmed_round=self._confirmed_round, now_s=now_s
         )
         self.log.due.update(dict.fromkeys(self.reads.waiting))
 
     def _forward(self) -> None:
         """Send the pending deliveries and reads of each destination, in order and within its credit."""
         ballot, credit_bytes = self.broadcast.ballot, self.limits.credit_bytes
-        outboxes, send, reads = self.window.outboxes, self._out.send, self.reads
+        outboxes, send, reads = self.log.window.outboxes, self._out.send, self.reads
         waiting = reads.waiting
         due, self.log.due = self.log.due, {}
         for peer in due:
@@ -569,13 +576,13 @@ class Router(Generic[C]):
     def _pulse(self, now_s: float) -> None:
         """Do the leader's periodic work: heartbeats, lag checks and the stability notice for followers."""
         self._pulse_at_s = now_s + self.limits.pulse_s
-        self._out.connect += self.lag_monitor.to_connect(self.window, self._connected, now_s)
+        self._out.connect += self.lag_monitor.to_connect(self.log.window, self._connected, now_s)
         self._out.connect += self.peers.former_to_notify(now_s)
         self._report_presence(self.broadcast.is_backed(now_s), now_s)
-        self.lag_monitor.check(self.window, now_s)
+        self.lag_monitor.check(self.log.window, now_s)
         ballot, credit = self.broadcast.ballot, self._credit
         for peer in self._next_pulsed():
-            outbox = self.window.outboxes.get(peer)
+            outbox = self.log.window.outboxes.get(peer)
             if outbox is None or not outbox.is_open:
                 continue
             if outbox.previous >= 0 and self._is_forgotten(peer):
@@ -583,7 +590,7 @@ class Router(Generic[C]):
                 outbox.close()
                 continue
             # Only current and former members may receive a position; `_has_position` relies on this.
-            idle = self.mseq.position if self.mseq.config.is_member(peer) else NO_POSITION
+            idle = self.log.mseq.position if self.log.mseq.config.is_member(peer) else NO_POSITION
             self._out.send.append((peer, Pulse(ballot, outbox.previous if outbox.entries else idle, credit)))
         self._forget_non_members()
         notice = self.log.notice(self.broadcast.learned)
@@ -591,8 +598,8 @@ class Router(Generic[C]):
 
     def _forget_non_members(self) -> None:
         """Discard the window's state for forgotten senders and disconnected non-members."""
-        senders = self.mseq.learned.keys() | self.mseq.departed.keys()
-        self.window.retain(senders, lambda p: p in self._connected or self.mseq.config.is_member(p))
+        senders = self.log.mseq.learned.keys() | self.log.mseq.departed.keys()
+        self.log.window.retain(senders, lambda p: p in self._connected or self.log.mseq.config.is_member(p))
 
     def _next_pulsed(self) -> list[ProcessId]:
         if not self._pulsed:
@@ -602,5 +609,7 @@ class Router(Generic[C]):
 
     def _report_stable(self) -> None:
         settled, self.log.settled = self.log.settled, {}
-        present = [sender for sender in settled if sender in self._connected]
-        self._out.send += stable_notices(present, self.mseq, self.window, self._acknowledged, self._credit)
+        present = filter(self._connected.__contains__, settled)
+        self._out.send += stable_notices(
+            present, self.log.mseq, self.log.window, self._acknowledged, self._credit
+        )

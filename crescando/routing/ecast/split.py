@@ -16,6 +16,9 @@ from crescando.routing.base import Config, Refusal, Routes
 from crescando.routing.batch import HEADER_BYTES, I64, Delivery, Submission, gather
 from crescando.types import ProcessId, Scope
 
+_FIRST_SCOPE = np.zeros(1, np.int64)
+_FIRST_SCOPE.flags.writeable = False
+
 
 class RunSplit:
     """One run of a submission, split by destination. Refused messages have no destination.
@@ -56,8 +59,9 @@ class RunSplit:
             if not isinstance(target, Refusal) and n:
                 ends = batch.payload_offsets
                 size = ends.item(start + n) - ends.item(start) + HEADER_BYTES * n
-                self.last = dict.fromkeys(target, positions.item(n - 1))
-                self.sizes = dict.fromkeys(target, fixed + size)
+                last_position = positions.item(n - 1)
+                for process in target:
+                    self.last[process], self.sizes[process] = last_position, fixed + size
             return
         last, sizes = self._by_group()
         for group, target in enumerate(routes.routes):
@@ -88,7 +92,9 @@ class RunSplit:
 
     def of(self, process: ProcessId) -> Delivery:
         """Return the delivery for one destination."""
-        part = self._of(process)
+        routes = self._routes.routes
+        # No refusal has destinations.
+        part = self._all(routes[0][process]) if len(routes) == 1 else self._of(process)  # type: ignore[index]
         if self._joined is not None and process == self._batch.sender:
             # The Config is not counted in `sizes`, since a process joins only once.
             return msgspec.structs.replace(part, config=self._joined.encode())
@@ -96,8 +102,6 @@ class RunSplit:
 
     def _of(self, process: ProcessId) -> Delivery:
         routes = self._routes.routes
-        if len(routes) == 1:
-            return self._all(routes[0][process])  # type: ignore[index]  # No refusal has shares.
         groups = self._groups[process]
         n = len(self._positions)
         scopes = tuple(dict.fromkeys(scope for _, scope in groups))
@@ -125,15 +129,16 @@ class RunSplit:
         """Return the whole run with one scope, sharing the columns between calls."""
         whole = self._whole
         if whole is None:
-            n = len(self._positions)
-            run = self._batch.slice(self._start, self._start + n)
+            n, run = self._positions.size, self._batch
+            if n < run.kind.size:
+                run = run.slice(self._start, self._start + n)
             whole = self._whole = Delivery(
                 run.sender,
                 np.arange(run.first, run.first + n, dtype=np.int64),
                 self._positions,
                 run.kind,
                 run.table,
-                np.zeros(n, np.int64),
+                _FIRST_SCOPE if n == 1 else np.zeros(n, np.int64),
                 (scope,),
                 run.payload_offsets,
                 run.payload,
@@ -156,6 +161,8 @@ class Deliveries(Mapping[ProcessId, tuple[Delivery, ...]]):
     def __getitem__(self, process: ProcessId) -> tuple[Delivery, ...]:
         if process not in self._destinations:
             raise KeyError(process)
+        if len(self._splits) == 1:
+            return (self._splits[0].of(process),)
         return tuple([run.of(process) for run in self._splits if process in run.last])
 
     def __iter__(self) -> Iterator[ProcessId]:

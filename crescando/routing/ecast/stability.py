@@ -29,7 +29,7 @@ from crescando.routing.batch import Delivery, Submission
 from crescando.routing.ecast.mseq import MessageRun
 from crescando.routing.ecast.split import Deliveries, RunSplit
 from crescando.routing.ecast.split import split as split
-from crescando.types import KeyRange, MessageKind, ProcessId, Scope, position
+from crescando.types import INDEX_BITS, KeyRange, MessageKind, ProcessId, Scope, position
 
 C = TypeVar("C", bound=Config)
 
@@ -157,6 +157,8 @@ def entry_of(instance: int, runs: list[MessageRun[C]], suspected: set[ProcessId]
     The processes in `suspected` are not awaited, although they remain destinations of the messages that
     precede their suspicion.
     """
+    if len(runs) == 1 and not suspected and not runs[0].submission.has_config:
+        return _entry_of_run(instance, runs)
     splits: list[RunSplit] = []
     addressed: dict[ProcessId, set[ProcessId]] = {}
     n_bytes = config_bytes = 0
@@ -192,6 +194,19 @@ def entry_of(instance: int, runs: list[MessageRun[C]], suspected: set[ProcessId]
         n_bytes=n_bytes,
         config_bytes=config_bytes,
         sizes=sizes,
+    )
+
+
+def _entry_of_run(instance: int, runs: list[MessageRun[C]]) -> WindowEntry[C]:
+    """Return the entry of an instance that has one run of data messages and suspects no process."""
+    run = runs[0]
+    submission, begin = run.submission, instance << INDEX_BITS | run.base
+    run_split = RunSplit(submission, run.start, run.routes, np.arange(begin + run.start, begin + run.stop))
+    last = run_split.last
+    group = SenderGroup(frozenset(last), [submission.sender], not last)
+    deliveries = Deliveries((run_split,), last)
+    return WindowEntry(
+        instance, runs, deliveries, last, set(last), [group], set(), submission.n_bytes, 0, run_split.sizes
     )
 
 
@@ -329,7 +344,8 @@ class SendWindow(Generic[C]):
             if group.is_complete:
                 settled.update(self._settle(entry, group))
             else:
-                waiting |= dict.fromkeys(group.senders, group)
+                for sender in group.senders:
+                    waiting[sender] = group
         for run in entry.runs:
             submission = run.submission
             sender_group = waiting.get(submission.sender)
@@ -413,7 +429,7 @@ class SendWindow(Generic[C]):
 
     def _settle(self, entry: WindowEntry[C], group: SenderGroup) -> Iterable[ProcessId]:
         """Record the lost messages of a group that awaits no more confirmations, and complete it."""
-        for sender, number in entry.lost(group):
+        for sender, number in () if group.destinations <= entry.confirmed else entry.lost(group):
             self.lost.setdefault(sender, set()).add(number)
         return self._advance(group)
 

@@ -15,6 +15,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from operator import gt
 from types import MappingProxyType
 from typing import Self
 
@@ -23,7 +24,7 @@ import numpy as np
 
 from crescando.errors import RemoteProtocolError, SpecError
 from crescando.registry import Plugin, select
-from crescando.routing.base import Refusal, Route, Routes
+from crescando.routing.base import Refusal, Route, Routes, route_one
 from crescando.routing.batch import Message, Submission
 from crescando.routing.catalog import EMPTY_CATALOG, Catalog, loads_after
 from crescando.routing.control import (
@@ -99,15 +100,20 @@ _CONFIG, _READ = MessageKind.CONFIG, MessageKind.READ
 _ENCODER = msgspec.msgpack.Encoder(order="deterministic")
 _DECODER = msgspec.msgpack.Decoder(_EncodedConfig)
 
+ROUTES_MAX = 4096
+"""The number of routes of single messages that a Config caches."""
+
 
 class _Memo:
     """The lazily computed values of one Config."""
 
-    __slots__ = ("cover", "encoded")
+    __slots__ = ("cover", "encoded", "routes")
 
     def __init__(self) -> None:
         self.cover: Cover | None = None
         self.encoded: bytes | None = None
+        self.routes: dict[tuple[ProcessId, int, int, int], Routes] = {}
+        """The routes of single data messages, by sender, table, mask of key ranges and replica choice."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -367,6 +373,26 @@ class Rubberband:
             return Routes(np.zeros(n, np.int64), (outcome,) if n else ())
         routes = route_run(self._cover(), self.catalog, batch, start, stop)
         return self.headroom.filter_all(routes, batch, start, stop)
+
+    def _route_one(self, batch: Submission, index: int) -> Routes:
+        """Return `route_one` of a message; that of a data message is cached."""
+        if batch.kind.size > 1 or batch.has_config or self.headroom.limits or not self.ring.ids:
+            return route_one(self, batch, index)
+        lows, highs = batch.range_low.tolist(), batch.range_high.tolist()
+        if any(map(gt, lows, highs)):
+            return route_one(self, batch, index)
+        mask, choice = self.ring.mask(zip(lows, highs, strict=True)), -1
+        if mask and batch.kind.item(0) == _READ:
+            choice = batch.replica_offset.item(0) % self._cover().n_choices(mask)
+        known, key = self._memo.routes, (batch.sender, batch.table.item(0), mask, choice)
+        routes = known.get(key)
+        if routes is None:
+            if len(known) >= ROUTES_MAX:
+                known.clear()
+            routes = route_one(self, batch, index)
+            if not isinstance(routes.routes[0], Refusal):  # Its traceback would retain the message.
+                known[key] = routes
+        return routes
 
     def encode(self) -> bytes:
         if self._memo.encoded is None:

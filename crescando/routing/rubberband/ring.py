@@ -15,7 +15,7 @@ partitions and successors wrap at its end. Masks of primary partitions are defin
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
 import numpy as np
@@ -139,7 +139,7 @@ class Ring:
             each for each, owners in zip(self.key_ranges, self._owners, strict=True) if process in owners
         )
 
-    def mask(self, ranges: Sequence[KeyRange]) -> int:
+    def mask(self, ranges: Iterable[tuple[int, int]]) -> int:
         """Return the mask of the key ranges that intersect any of the given non-empty intervals."""
         touched = 0
         for low, high in ranges:

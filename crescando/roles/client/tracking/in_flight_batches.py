@@ -58,12 +58,12 @@ class SentBatch:
         states: bytearray,
         ranges: Sequence[Scope],
     ) -> None:
-        self.first, self.last = first, first + len(states) - 1
+        self.n_open = len(states)
+        self.first, self.last = first, first + self.n_open - 1
         self.tokens = tokens
         self.requests = requests
         self.states = states
         self.ranges = ranges
-        self.n_open = len(states)
         self.stable_upto = first - 1
         self.stable_s = 0.0
         self.outcomes: dict[int, WriteOutcome] = {}
@@ -71,16 +71,16 @@ class SentBatch:
 
 
 class InFlightTable:
-    """Operations without an outcome, by ascending number. Looking one up creates its `InFlight` record."""
+    """The `n` operations without an outcome, by number. Looking one up creates its `InFlight` record."""
 
     def __init__(self) -> None:
         self._batches: list[SentBatch] = []
         self._firsts: list[int] = []
         self._records: dict[int, InFlight] = {}
-        self._n = 0
+        self.n = 0
 
     def __len__(self) -> int:
-        return self._n
+        return self.n
 
     def __iter__(self) -> Iterator[int]:
         for batch in list(self._batches):
@@ -92,12 +92,14 @@ class InFlightTable:
         """Add a batch whose numbers follow all earlier ones."""
         self._batches.append(batch)
         self._firsts.append(batch.first)
-        self._n += len(batch.states)
+        self.n += batch.n_open
 
     def lowest(self, default: int) -> int:
         """Return the lowest number in flight, or `default` if there is none."""
         for batch in self._batches:
-            return batch.first + len(batch.states) - len(batch.states.lstrip(_CLOSED))
+            if batch.states[0] != CLOSED:
+                return batch.first
+            return batch.last + 1 - len(batch.states.lstrip(_CLOSED))
         return default
 
     # Single operations.
@@ -210,7 +212,7 @@ class InFlightTable:
         return record
 
     def _count_closed(self, batch: SentBatch, n: int) -> None:
-        self._n -= n
+        self.n -= n
         batch.n_open -= n
         if not batch.n_open:
             index = bisect_left(self._firsts, batch.first)
@@ -226,6 +228,14 @@ class InFlightTable:
         events: list[StableBatch | ExecutedBatch] = []
         records: list[InFlight] = []
         for batch in self._batches[: bisect_right(self._firsts, upto)]:
+            if batch.last <= upto and len(batch.outcomes) == len(batch.states):
+                # Only writes, all of which have their counts.
+                batch.stable_upto, batch.stable_s = batch.last, now_s
+                outcomes = list(map(batch.outcomes.pop, range(batch.n_open)))
+                events += StableBatch(batch.tokens), ExecutedBatch(batch.tokens, outcomes)
+                batch.states[:] = bytes(batch.n_open)
+                self._count_closed(batch, batch.n_open)
+                continue
             start, stop = batch.stable_upto + 1 - batch.first, min(upto, batch.last) + 1 - batch.first
             if start >= stop:
                 continue
@@ -309,34 +319,39 @@ class InFlightTable:
 
     def on_written(self, written: Written) -> tuple[list[ExecutedBatch], list[WriteReport]]:
         """Record the results of writes; return the completion events and the reports left to the caller."""
-        reports, reported = list(written.reports()), written.arcs
+        reported = written.arcs
         others: list[WriteReport] = []
         tokens: list[int] = []
         outcomes: list[WriteOutcome] = []
         ranges: Scope | None = None
         left: Scope = ()
         fresh, is_full_scope = reported, reported == _FULL_SCOPE
-        for batch, start, stop in self._by_batch([report.number for report in reports]):
+        batch: SentBatch | None = None
+        for report in written.reports():
+            number, counts = report.number, report.counts
+            if batch is None or not batch.first <= number <= batch.last:
+                batch = self._batch_of(number)
             if batch is None:
-                others.append(reports[start])
+                others.append(report)
                 continue
-            states, n_before = batch.states, len(tokens)
-            for report in reports[start:stop]:
-                slot, counts = report.number - batch.first, report.counts
-                if not is_full_scope and batch.ranges[slot] is not ranges:
-                    ranges = batch.ranges[slot]
-                    left, fresh = coverage(ranges, reported)
-                if left or not fresh or states[slot] != WRITE:
-                    others.append(report)
-                    continue
-                if fresh is not reported and len(fresh) < len(reported):
-                    counts = tuple([count for count in counts if count.key_range in fresh])
-                outcome = WriteOutcome(report.position, counts)  # type: ignore[arg-type]
-                if report.number > batch.stable_upto:
-                    states[slot], batch.outcomes[slot] = COUNTED, outcome
-                else:
-                    states[slot] = CLOSED
-                    tokens.append(batch.tokens[slot])
-                    outcomes.append(outcome)
-            self._count_closed(batch, len(tokens) - n_before)
+            slot, states = number - batch.first, batch.states
+            if not is_full_scope and batch.ranges[slot] is not ranges:
+                ranges = batch.ranges[slot]
+                left, fresh = coverage(ranges, reported)
+            if left or not fresh or states[slot] != WRITE:
+                others.append(report)
+                continue
+            if fresh is not reported and len(fresh) < len(reported):
+                counts = tuple([count for count in counts if count.key_range in fresh])
+            outcome = WriteOutcome(report.position, counts)  # type: ignore[arg-type]
+            if number > batch.stable_upto:
+                states[slot], batch.outcomes[slot] = COUNTED, outcome
+                continue
+            states[slot] = CLOSED
+            tokens.append(batch.tokens[slot])
+            outcomes.append(outcome)
+            self.n -= 1
+            batch.n_open -= 1
+            if not batch.n_open:
+                self._count_closed(batch, 0)
         return [ExecutedBatch(tokens, outcomes)] if tokens else [], others

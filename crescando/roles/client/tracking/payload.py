@@ -68,7 +68,12 @@ class ReplicaOffsets:
     def take(self, n: int) -> U32:
         """Return the next `n` offsets."""
         if n <= 32:
-            return np.array([next(self) for _ in range(n)], np.uint32)
+            state, taken = self._state, []
+            for _ in range(n):
+                state = (state * 1664525 + 1013904223) & 0xFFFFFFFF
+                taken.append(state >> 8)
+            self._state = state
+            return np.array(taken, np.uint32)
         factors, increments = _steps(n)
         states = factors * np.uint32(self._state) + increments
         self._state = int(states[-1])
@@ -117,8 +122,9 @@ class SubmissionBuilder:
             waiting.popleft()
             if n < len(tokens):
                 waiting.appendleft(TokenBatch(tokens[n:], requests[n:]))
-            self.tokens += tokens[:n]
-            parts.append(requests[:n])
+                tokens, requests = tokens[:n], requests[:n]
+            self.tokens += tokens
+            parts.append(requests)
         self.requests = parts[0] if len(parts) == 1 else _RequestChain(parts)
 
     def __len__(self) -> int:
@@ -133,12 +139,9 @@ class SubmissionBuilder:
             if request.is_config:
                 payload, kind, table, grows, self._room = request.entry, _CONFIG_MESSAGE, -1, False, 0
             elif request.entry and request.steps:
-                payload = encode_call(CERTIFIED, request.entry, tuple(map(self._call, request.steps)))
-                kind, table, grows = (
-                    _WRITE_MESSAGE,
-                    request.steps[0].shape.table,
-                    any(x.shape.may_grow for x in request.steps),
-                )
+                calls, grows = self._calls(request.steps)
+                payload = encode_call(CERTIFIED, request.entry, calls)
+                kind, table = _WRITE_MESSAGE, request.steps[0].shape.table
             elif request.entry and shape.kind is _READ:
                 payload, kind, table, grows = (
                     encode_call(CUT, request.entry),
@@ -151,26 +154,24 @@ class SubmissionBuilder:
                 kind, table, grows = _WRITE_MESSAGE, shape.table, True
             else:
                 code, kind, table, grows = headers.get(id(shape)) or self._header(shape)
-                steps: tuple[CallPayload, ...] = ()
-                if request.steps:
-                    steps = tuple(map(self._call, request.steps))
-                    grows = grows or any(step.shape.may_grow for step in request.steps)
-                payload = encode_call(code, encode_parameters(shape, request.parameters), steps)
+                calls, others_grow = self._calls(request.steps) if request.steps else ((), False)
+                payload = encode_call(code, encode_parameters(shape, request.parameters), calls)
+                grows |= others_grow
             if grows:
                 self._growing.append(len(kinds))
             kinds.append(kind)
             self._tables.append(table)
             self._ranges.append(request.ranges)
             self._payloads.append(payload)
-            self._lengths.append(len(payload))
-            self._room -= len(payload)
+            self._lengths.append(n_bytes := len(payload))
+            self._room -= n_bytes
             if self._room <= 0:
                 break
         return len(kinds) - n_before
 
     def _take_uniform(self, requests: Any) -> int:
         """Like `_take_each`, for a `RequestBatch`, without creating a `Request` per operation."""
-        code, kind, table, grows = self._header(requests.shape)
+        code, kind, table, grows = self._headers.get(id(requests.shape)) or self._header(requests.shape)
         n = 0
         while n < len(requests) and (self._room > 0 or not n):
             payload, lengths = encode_calls(code, requests.parameters[n : n + ENCODE_BATCH])
@@ -188,18 +189,24 @@ class SubmissionBuilder:
         self._ranges += requests.ranges[:n]
         return n
 
-    def _call(self, step: BatchStep) -> CallPayload:
-        return CallPayload(self._header(step.shape)[0], encode_parameters(step.shape, step.parameters))
+    def _calls(self, steps: Sequence[BatchStep]) -> tuple[tuple[CallPayload, ...], bool]:
+        """Encode the steps of a message; return them, and whether any may add data."""
+        calls, any_grows = [], False
+        for step in steps:
+            code, _, _, grows = self._headers.get(id(step.shape)) or self._header(step.shape)
+            calls.append(CallPayload(code, encode_parameters(step.shape, step.parameters)))
+            any_grows |= grows
+        return tuple(calls), any_grows
 
     def _header(self, shape: Shape) -> _Header:
-        header = self._headers.get(id(shape))
-        if header is None:
-            _, encoded, grows = self._encodings.get(id(shape)) or self._encode(shape)
-            if encoded not in self._shapes:
-                self._room -= len(encoded)
-            code = self._shapes.setdefault(encoded, len(self._shapes))
-            kind = _READ_MESSAGE if shape.kind is _READ else _WRITE_MESSAGE
-            header = self._headers[id(shape)] = code, kind, shape.table, grows
+        """Add a shape that `_headers` lacks."""
+        key, shapes = id(shape), self._shapes
+        _, encoded, grows = self._encodings.get(key) or self._encode(shape)
+        if encoded not in shapes:
+            self._room -= len(encoded)
+            shapes[encoded] = len(shapes)
+        kind = _READ_MESSAGE if shape.kind is _READ else _WRITE_MESSAGE
+        header = self._headers[key] = shapes[encoded], kind, shape.table, grows
         return header
 
     def _encode(self, shape: Shape) -> tuple[Shape, bytes, bool]:
@@ -219,14 +226,14 @@ class SubmissionBuilder:
     ) -> Submission:
         """Return the messages, numbered from `first`; `offsets` spreads reads over the replicas."""
         shared = encode_shapes(tuple(self._shapes))
-        if len(self._kinds) == 1 and len(self._ranges[0]) == 1:
+        if len(self._kinds) == 1 and (scope := self._ranges[0]):
             kind, table, ranges, ends = _single_message_columns(
-                self._kinds[0], self._tables[0], self._lengths[0]
+                self._kinds[0], self._tables[0], len(scope), self._lengths[0]
             )
             offset = np.array((next(offsets) | (GROWS if self._growing else 0),), np.uint32)
-            start, end = self._ranges[0][0]
-            low = np.array((start,), np.uint64)
-            high = low if start == end else np.array((end,), np.uint64)
+            lows, highs = zip(*scope, strict=True)
+            low = np.array(lows, np.uint64)
+            high = low if lows == highs else np.array(highs, np.uint64)
             payload = self._payloads[0]
             return Submission(
                 sender, first, kind, table, offset, ranges, low, high, ends, payload, shared, acknowledged
@@ -281,9 +288,9 @@ _STATES = bytes(READ if kind == _READ_MESSAGE else WRITE for kind in range(256))
 
 
 @lru_cache(1024)
-def _single_message_columns(kind: int, table: int, n_bytes: int) -> tuple[U8, I64, I64, I64]:
-    """Return the read-only kind, table, range offsets and payload offsets of one message with one range."""
-    numbers = np.array((table, 0, 1, 0, n_bytes), np.int64)
+def _single_message_columns(kind: int, table: int, n_ranges: int, n_bytes: int) -> tuple[U8, I64, I64, I64]:
+    """Return the read-only kind, table, range offsets and payload offsets of one message."""
+    numbers = np.array((table, 0, n_ranges, 0, n_bytes), np.int64)
     numbers.flags.writeable = False
     return np.frombuffer(bytes((kind,)), np.uint8), numbers[:1], numbers[1:3], numbers[3:]
 

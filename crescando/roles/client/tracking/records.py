@@ -16,6 +16,8 @@ import msgspec
 from crescando.engine.statement.shape import Kind
 from crescando.protocol.requests import Isolation, ReadOutcome, Request, RequestBatch, WriteOutcome
 
+_READ = Kind.READ
+
 
 class Completion(msgspec.Struct, frozen=True, gc=False):
     """The failure of a data operation, or the end of any other request.
@@ -115,13 +117,21 @@ class TokenBatch(msgspec.Struct, frozen=True, gc=False, eq=False):
         requests = self.requests
         if type(requests) is RequestBatch:
             return len(requests) if requests.shape.kind is Kind.READ else 0
-        return [request.shape.kind for request in requests].count(Kind.READ)
+        n = 0
+        for request in requests:
+            n += request.shape.kind is _READ
+        return n
 
     def split_by_route(self) -> list[tuple[Route, TokenBatch]]:
         """Split the batch, in order, wherever the route changes."""
         requests = self.requests
         if type(requests) is RequestBatch:
             return [(requests.isolation, self)]
+        for request in requests:
+            if request.isolation != "sequential" or request.load is not None or request.pin:
+                break
+        else:
+            return [("sequential", self)]
         routes: list[Route] = [
             "load" if x.load is not None else "pin" if x.pin else x.isolation for x in requests
         ]

@@ -207,6 +207,11 @@ class LoadStaging:
         """Whether no chunk is retained or missing, and there is nothing to send."""
         return not (self._buffered or self._missing or self._to_submit or self._to_send)
 
+    @property
+    def has_requests(self) -> bool:
+        """Whether a status request waits for a later delivery."""
+        return bool(self._status_requests)
+
     def needed_peers(self) -> frozenset[ProcessId]:
         """Return the storage processes from which chunks are being fetched."""
         return frozenset(

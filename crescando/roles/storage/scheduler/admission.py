@@ -17,7 +17,7 @@ from collections import deque
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from operator import attrgetter
-from typing import Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar, cast
 
 import msgspec
 
@@ -25,7 +25,13 @@ from crescando.engine.statement.load_steps import LoadStep
 from crescando.engine.statement.operations import Entry
 from crescando.engine.statement.shape import Kind, Operation, Shape
 from crescando.roles.storage.scheduler.batches import WEIGHT_BYTES, OperationBatch
-from crescando.roles.storage.scheduler.budget import TARGET_FACTOR_MAX, CostModel, CycleBudget, ScanCost
+from crescando.roles.storage.scheduler.budget import (
+    TARGET_FACTOR_MAX,
+    CostModel,
+    CycleBudget,
+    ScanCost,
+    Weights,
+)
 from crescando.roles.storage.validation import PendingCommit
 from crescando.types import ProcessId
 
@@ -73,6 +79,12 @@ class AtomicWork(msgspec.Struct, Generic[C], eq=False, gc=False):
     n_bytes: int
     expected_s: float = 0.0
     shape: Shape | None = None
+    sender: ProcessId | None = None
+
+    @property
+    def weight(self) -> float:
+        """The number of operations that it counts as in time estimates."""
+        return self.n_bytes / WEIGHT_BYTES if self.n_bytes > WEIGHT_BYTES else 1.0
 
     def __len__(self) -> int:
         return 1
@@ -140,7 +152,8 @@ class Admitted(Generic[C]):
         """Append work taken from the queue."""
         for each in items:
             self.n_bytes += each.n_bytes
-            self.upto = max(self.upto, each.last_position)
+            if each.last_position > self.upto:
+                self.upto = each.last_position
             if isinstance(each, OperationBatch):
                 self.add(each.entries, 0 if each.is_read else each.n_bytes)
             elif isinstance(each.work, (LoadStep, PendingCommit)):
@@ -180,7 +193,7 @@ class Admission(Generic[C]):
         self._operations_max = operations_max
         self._target_s = target_s
         self._sections: deque[_Section[C]] = deque()
-        self._unsorted: list[OperationBatch] = []
+        self._unsorted: list[QueueItem[C]] = []
         """Arrivals after `_sections`. They are sorted into per-client queues only if they have to compete."""
         self._arrivals = 0
         self._was_brief = False
@@ -198,31 +211,35 @@ class Admission(Generic[C]):
         item: AtomicWork[C] = AtomicWork(cast("C", work), position, n_bytes)
         if isinstance(work, (list, tuple)):
             item.work = tuple(work)
-            weight = max(1.0, n_bytes / WEIGHT_BYTES)
-            item.expected_s = weight * self.costs.of(work[0].shape).each_s
+            item.expected_s = item.weight * self.costs.of(work[0].shape).each_s
         self._count_in(item)
         self._sort_arrivals()
         self._put_in_order(item)
 
     def put_step(self, step: LoadStep | PendingCommit, shape: Shape, n_bytes: int) -> None:
         """Queue a load step or a commit, whose cost is learned under `shape`."""
-        each_s = self.costs.of(shape).each_s
-        weight = max(1.0, n_bytes / WEIGHT_BYTES)
-        item: AtomicWork[C] = AtomicWork(step, step.position, n_bytes, weight * each_s, shape)
-        self._count_in(item)
-        self._sort_arrivals()
-        self._put_in_order(item)
+        item: AtomicWork[C] = AtomicWork(step, step.position, n_bytes, 0.0, shape, step.sender)
+        item.expected_s = item.weight * self.costs.of(shape).each_s
+        self.n += 1
+        self.n_bytes += n_bytes
+        self.backlog_s += item.expected_s
+        self._unsorted.append(item)
 
     def put_batch(self, batch: OperationBatch) -> None:
         """Queue a non-empty batch."""
         batch.each_s = self.costs.each_s(batch)
-        self._count_in(batch)
+        self.n += batch.n
+        self.n_bytes += batch.n_bytes
+        self.backlog_s += batch.each_s * batch.n
         self._unsorted.append(batch)
 
     def _sort_arrivals(self) -> None:
         """Move new batches into the sections: reads by client and shape, the rest in log order."""
-        for batch in self._unsorted:
-            for part in batch.split_reads():
+        for item in self._unsorted:
+            if not isinstance(item, OperationBatch):
+                self._put_in_order(item)
+                continue
+            for part in item.split_reads():
                 (self._put_reads if part.is_read else self._put_in_order)(part)
         self._unsorted.clear()
 
@@ -260,16 +277,18 @@ class Admission(Generic[C]):
         self._since_contended += 1
         unsorted = self._unsorted
         if self.n == 1 and unsorted and not self._sections:
-            batch, n_bytes = unsorted.pop(), self.n_bytes
-            budget.admit_only(batch)
+            item: Any = unsorted.pop()
+            n_bytes, is_batch = self.n_bytes, type(item) is OperationBatch
+            budget.admit_only(item.shape, item.weight)
             self.n, self.n_bytes, self.backlog_s, self._was_brief = 0, 0, 0.0, False
-            written_bytes = 0 if batch.is_read else n_bytes
-            return Admitted(budget, [[*batch.entries]], [written_bytes], batch.last_position, n_bytes)
-        admitted: Admitted[C] = Admitted(budget)
+            entries = [*item.entries] if is_batch else [item.work]
+            written_bytes = 0 if is_batch and item.is_read else n_bytes
+            return Admitted(budget, [entries], [written_bytes], item.last_position, n_bytes)
+        admitted: Admitted[C] = Admitted(budget, [], [])
         is_contended = self._sections or (
             self.n > INTERACTIVE_READS and len({each.sender for each in unsorted}) > 1
         )
-        if not is_contended and budget.admit_all(unsorted, self.n):
+        if not is_contended and budget.admit(self._weights_of(unsorted), self.n, is_atomic=self.n == 1):
             admitted.extend(unsorted)
             self._unsorted, self.n, self.n_bytes, self.backlog_s, self._was_brief = [], 0, 0, 0.0, False
             return admitted
@@ -297,6 +316,16 @@ class Admission(Generic[C]):
             self._sections.popleft()
         budget.is_full = bool(self._sections)
         return admitted
+
+    def _weights_of(self, arrivals: Iterable[QueueItem[C]]) -> Weights:
+        weights: Weights = {}
+        for item in arrivals:
+            if isinstance(item, OperationBatch):
+                self.costs.add_weights(item, 0, item.n, weights)
+            elif item.shape is not None:
+                cost = self.costs.of(item.shape)
+                weights[cost] = weights.get(cost, 0.0) + item.weight
+        return weights
 
     def _interactive_clients(self, turns: Sequence[_ClientReads]) -> list[_ClientReads]:
         """Return the interactive clients for a brief cycle, if the bulk clients' reads would take longer."""
@@ -413,7 +442,7 @@ def _split_admitted(
     shapes = [each.shape for each in item.entries] if item.shape is None else [item.shape]
     if not shapes:
         budget.on_barrier()
-    elif not budget.admit_atomic(shapes, max(1.0, item.n_bytes / WEIGHT_BYTES)):
+    elif not budget.admit_atomic(shapes, item.weight):
         return None, item
     return item, None
 

@@ -95,7 +95,7 @@ class MemoryGauge:
         A restore may use the memory above the watermark, since the store that was backed up could.
         """
         free = self.limit_bytes - self.n_bytes
-        if (self.is_full and not is_restoring) or queued_bytes > free:
+        if (self.n_bytes > self.watermark * self.limit_bytes and not is_restoring) or queued_bytes > free:
             return 0
         # Rounded down to a power of two, so that reports are rare.
         return None if free >= REQUEST_BYTES_MAX else (1 << free.bit_length()) >> 1

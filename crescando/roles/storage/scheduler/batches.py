@@ -12,6 +12,7 @@ from crescando.engine.statement.shape import Kind, Operation, Shape
 from crescando.types import ProcessId
 
 _READ = Kind.READ
+_NO_SHAPE, _NO_SENDER = Shape(_READ, -1, 0), ProcessId("", "")
 
 WEIGHT_BYTES = 1024
 """The size that counts as one operation in time estimates, because an insert may have many rows."""
@@ -33,6 +34,14 @@ class OperationBatch(msgspec.Struct, eq=False, gc=False):
         Its sequence number among the queued reads.
     n_admitted : int
         The length of the prefix that the next cycle takes.
+    n, n_bytes : int
+        The number of operations and their approximate memory.
+    weight : float
+        The number of operations that each counts as in time estimates; see `WEIGHT_BYTES`.
+    shape, sender, last_position
+        The shape of the first operation, the client, and the position of the last operation.
+    entries : sequence
+        The engine's input.
     """
 
     work: Operations | Sequence[Operation]
@@ -41,47 +50,35 @@ class OperationBatch(msgspec.Struct, eq=False, gc=False):
     each_s: float = 0.0
     arrival: int = 0
     n_admitted: int = 0
+    # Read often, so computed once in `__post_init__`.
+    n: int = 0
+    n_bytes: int = 0
+    weight: float = 1.0
+    shape: Shape = _NO_SHAPE
+    sender: ProcessId = _NO_SENDER
+    last_position: int = -1
+    entries: Sequence[Entry] = ()
+
+    def __post_init__(self) -> None:
+        work = self.work
+        self.n = n = len(work)
+        self.n_bytes = n * self.bytes_each
+        if self.bytes_each > WEIGHT_BYTES:
+            self.weight = self.bytes_each / WEIGHT_BYTES
+        if isinstance(work, Operations):
+            self.shape, self.sender, self.entries = work.shape, work.sender, (work,)
+            self.last_position = work.position.item(-1) if n else -1
+        elif n:
+            self.shape, self.sender, self.entries = work[0].shape, work[0].sender, work
+            self.last_position = work[-1].position
 
     def __len__(self) -> int:
-        return len(self.work)
-
-    @property
-    def weight(self) -> float:
-        """The number of operations that each counts as in time estimates; see `WEIGHT_BYTES`."""
-        return max(1.0, self.bytes_each / WEIGHT_BYTES)
-
-    @property
-    def n_bytes(self) -> int:
-        """The approximate memory."""
-        return self.bytes_each * len(self.work)
+        return self.n
 
     @property
     def expected_s(self) -> float:
         """The estimated time on arrival."""
-        return self.each_s * len(self.work)
-
-    @property
-    def shape(self) -> Shape:
-        """The shape of the first operation."""
-        work = self.work
-        return work.shape if isinstance(work, Operations) else work[0].shape
-
-    @property
-    def sender(self) -> ProcessId:
-        """The client."""
-        work = self.work
-        return work.sender if isinstance(work, Operations) else work[0].sender
-
-    @property
-    def last_position(self) -> int:
-        """The position of the last operation."""
-        work = self.work
-        return int(work.position[-1]) if isinstance(work, Operations) else work[-1].position
-
-    @property
-    def entries(self) -> Sequence[Entry]:
-        """The engine's input."""
-        return (self.work,) if isinstance(self.work, Operations) else self.work
+        return self.each_s * self.n
 
     def cut(self, start: int, stop: int) -> OperationBatch:
         """Return operations ``start:stop``."""

@@ -253,7 +253,7 @@ class CostModel:
 
     def each_s(self, batch: OperationBatch) -> float:
         """Return the mean estimated time of a batch's operations, excluding scans."""
-        n = len(batch.work)
+        n = batch.n
         if n == 1:
             return self.of(batch.shape).each_s * batch.weight
         return _work_s(self.add_weights(batch, 0, n, {})) / n
@@ -364,17 +364,10 @@ class CycleBudget:
         self.n += n
         return True
 
-    def admit_all(self, batches: Sequence[OperationBatch], n: int) -> bool:
-        """Admit the `n` operations of some batches if all fit."""
-        weights: Weights = {}
-        for batch in batches:
-            self._costs.add_weights(batch, 0, len(batch.work), weights)
-        return self.admit(weights, n, is_atomic=n == 1)
-
-    def admit_only(self, batch: OperationBatch) -> None:
+    def admit_only(self, shape: Shape, weight: float) -> None:
         """Admit the cycle's only operation, which always fits."""
-        cost = self._costs.of(batch.shape)
-        self.weights[cost] = weight = batch.weight
+        cost = self._costs.of(shape)
+        self.weights[cost] = weight
         self._scanned.add(cost.scan)
         self.n, self._scans_s, self._each_s = 1, cost.scan.seconds, cost.each_s * weight
 
@@ -402,12 +395,13 @@ class CycleBudget:
     def learn(self, took_s: float) -> None:
         """Update the estimates from the cycle's CPU time; 0 means that it was not measured."""
         if took_s > 0.0 and self.n:
-            if self.n > 1 or max(took_s, self.expected_s) > NEGLIGIBLE_S:
+            expected_s = self._scans_s + self._each_s
+            if self.n > 1 or took_s > NEGLIGIBLE_S or expected_s > NEGLIGIBLE_S:
                 self._costs.learn(self.weights, took_s)
             if self.is_brief:
                 # Trials concern the bulk clients, which a brief cycle excludes.
                 return
-            self._costs.trials.learn(self.n, took_s, self.expected_s, is_full=self.is_full)
+            self._costs.trials.learn(self.n, took_s, expected_s, is_full=self.is_full)
 
     @property
     def n_scans(self) -> int:
