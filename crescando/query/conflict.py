@@ -18,13 +18,13 @@ from crescando.client.expressions.expression import Call, ColumnName, Expr, InLi
 from crescando.client.expressions.functions import all_of, any_of
 from crescando.client.expressions.translate import name_of
 from crescando.constraints import Unique
-from crescando.engine.expressions.python_values import python_values
-from crescando.engine.statement.shape import STEPS_MAX
+from crescando.engine.expressions.python_values import python_value, python_values
+from crescando.engine.statement.shape import STEPS_MAX, Row
 from crescando.errors import NotSupportedError
 from crescando.protocol.requests import Request
 from crescando.query.plans import Binding, ParamValues
 from crescando.query.writes import WriteScope
-from crescando.schema import TableSchema
+from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.tree import Node
 
 _WIDTHS: tuple[int, ...] = (1, 4, 16, 32, 72)
@@ -83,6 +83,19 @@ class ConflictUpdate:
         self._dispatcher, self._schema, self._template, self._key = dispatcher, schema, template, key
         self._used = set(key)
         self._bindings = {1: self._binding(1)}
+        self._nulls = dict.fromkeys(_key(name, 0) for name in self._used)
+        self._key_parameters = [_key(name, 0) for name in key]
+
+    def around_row(self, insert: Request, columns: Sequence[ColumnDef], values: ParamValues) -> list[Request]:
+        """Like `around`, for the insert of a `Row` with these columns."""
+        assert isinstance(insert.parameters, Row)
+        values.update(self._nulls)
+        for column, value in zip(columns, insert.parameters.values, strict=False):
+            if column.name in self._used:
+                values[_key(column.name, 0)] = python_value(column.type, value)
+        if None in map(values.__getitem__, self._key_parameters):
+            return [insert]
+        return [self._bindings[1].request(values), insert]
 
     def around(self, inserts: list[Request], intake: TypedRows, values: ParamValues) -> list[Request]:
         """Return the inserts of `intake` with the updates before and after them."""

@@ -16,7 +16,7 @@ from crescando.client.bulk.rows import Rows
 from crescando.client.bulk.tickets import LoadRuleName, LoadTicket, LoadWriteName, make_begin
 from crescando.client.data.answer import Answer
 from crescando.client.data.arrow import arrow_table
-from crescando.client.data.coercion import coerced, coerced_column
+from crescando.client.data.coercion import coerced_column
 from crescando.client.data.columns import (
     column_from_list,
     null_column,
@@ -28,9 +28,9 @@ from crescando.client.data.sources import is_generated
 from crescando.client.execution.batches import combine_writes
 from crescando.client.execution.clauses import BoundTerms
 from crescando.client.execution.defaults import default_expression, supplied_error, with_defaults
-from crescando.client.execution.inserts import RowPlan, insert_shape, load_requests, row_plan
+from crescando.client.execution.inserts import insert_shape, load_requests
 from crescando.client.execution.outcome import WriteResult
-from crescando.client.expressions.expression import Call, ColumnName, Expr, Placeholder
+from crescando.client.expressions.expression import ColumnName, Placeholder
 from crescando.client.expressions.parameters import NOW, current_time
 from crescando.client.write_batch import BATCH_ROWS_MAX
 from crescando.engine.statement.shape import Kind
@@ -45,20 +45,16 @@ from crescando.errors import (
 )
 from crescando.protocol.requests import Arbiters, Request
 from crescando.query.conflict import ConflictScope, ConflictUpdate, Excluded
-from crescando.query.plans import ParamValues, PlanContext, constant
+from crescando.query.insert_row import DEFAULT, SingleRow, cell_value
+from crescando.query.plans import ParamValues, PlanContext
 from crescando.query.running import StatementRun
 from crescando.query.writes import WritePlan, WriteScope
-from crescando.schema import DataType
-from crescando.sql.constant import AssumedUtc
 from crescando.sql.lexer import Parameter
 from crescando.sql.tree import Node
 from crescando.types import NAMELESS
 
 LEASE_S = 300.0
 """How long the staged rows of a client that has died stay in memory."""
-
-_DEFAULT = object()
-"""The keyword DEFAULT in a row."""
 
 
 class InsertPlan(WritePlan):
@@ -100,27 +96,20 @@ class InsertPlan(WritePlan):
         self._shape = (
             with_name_check(shape, self.schema) if names_all else msgspec.structs.replace(shape, names=-1)
         )
-        self._row_plan: RowPlan | None = None
         self._bound: BoundTerms = {}
-        if len(self._rows) == 1 and self._update is None and self._arbiters is None:
-            self._plan_row()
+        self._single = self._single_row() if len(self._rows) == 1 else None
 
-    def _plan_row(self) -> None:
-        """Prepare the conversion of a single row without arrays."""
-        cells = [_DEFAULT if index is None else self._rows[0][index] for index in self._indexes]
-        omitted = {at: x for at, x in enumerate(self._columns) if cells[at] is _DEFAULT and is_generated(x)}
+    def _single_row(self) -> SingleRow | None:
+        cells = [DEFAULT if index is None else self._rows[0][index] for index in self._indexes]
+        omitted = {at: x for at, x in enumerate(self._columns) if cells[at] is DEFAULT and is_generated(x)}
         if omitted and self._kind is not Kind.INSERT:
-            return
+            return None
         for at, column in omitted.items():
             cells[at] = None if column.identity else default_expression(column)
         generated = [at for at, column in omitted.items() if column.identity]
-        self._row_plan = row_plan(self._shape, self.schema, self._columns, self._bytes_max, generated)
-        self._row = cells
-        keys: list[Any] = [cell.key if isinstance(cell, Placeholder) else None for cell in cells]
-        # If the row consists of exactly the statement's parameters, it is a selection of them.
-        self._row_keys = keys if set(keys) == set(self.keys) else []
-        self._key_set = set(self.keys)
-        self._n_positional = len(self.keys) if self._key_set == set(range(len(self.keys))) else -1
+        return SingleRow(
+            self._shape, self.schema, self._columns, cells, generated, self.keys, self._bytes_max
+        )
 
     def _identities(self, overriding: str) -> None:
         """Refuse or, with OVERRIDING USER VALUE, ignore the values that identity columns must not take."""
@@ -130,7 +119,7 @@ class InsertPlan(WritePlan):
             if overriding == "user":
                 self._indexes[at] = None
             elif column.identity.is_always and (
-                self._query is not None or any(row[index] is not _DEFAULT for row in self._rows)
+                self._query is not None or any(row[index] is not DEFAULT for row in self._rows)
             ):
                 raise supplied_error(self.schema, column)
 
@@ -184,7 +173,7 @@ class InsertPlan(WritePlan):
         self._rows: list[list[Any]] = []
         self._query: Placeholder | None = None
         if not source:
-            self._rows, self._has_default = [[_DEFAULT] * len(self._targets)], True
+            self._rows, self._has_default = [[DEFAULT] * len(self._targets)], True
         elif source.key != "values" or source.args.get("with_"):
             self._query = scope.subquery(source)
         else:
@@ -205,7 +194,7 @@ class InsertPlan(WritePlan):
     def _value(self, scope: WriteScope, node: Node) -> object:
         if node.key == "default":
             self._has_default = True
-            return _DEFAULT
+            return DEFAULT
         return scope.expression(node)
 
     def _mismatch(self, what: str, n_values: int) -> str:
@@ -216,30 +205,28 @@ class InsertPlan(WritePlan):
 
     def request(self, params: Any) -> Request:
         """Return the request that writes all rows."""
-        plan = self._row_plan
-        if plan is not None and self._row_keys:
-            kind = type(params)
-            fits = (
-                len(params) == self._n_positional
-                if kind is tuple
-                else kind is dict and params.keys() == self._key_set
+        single = self._single
+        request = None if single is None else single.compiled_request(params)
+        if request is not None and self._update is None:
+            return (
+                request
+                if self._arbiters is None
+                else msgspec.structs.replace(request, arbiters=self._arbiters)
             )
-            if fits and (request := plan.request(map(params.__getitem__, self._row_keys))) is not None:
-                return request
         values = self.with_coerced(params)
-        values.setdefault(NOW.key, current_time())
-        if plan is not None:
-            row = [
-                _cell(cell, column.type, values, self._bound)
-                for cell, column in zip(self._row, self._columns, strict=True)
-            ]
-            if (request := plan.request(row)) is not None:
-                return request
-        intake = self._intake(values)
-        parts = load_requests(self._kind, self.schema, intake, (), self._bytes_max, by_position=True)
-        requests = [msgspec.structs.replace(each, shape=self._shape) for each in parts]
-        if self._update is not None:
-            requests = self._update.around(requests, intake, values)
+        if request is None:
+            values.setdefault(NOW.key, current_time())
+            request = None if single is None else single.request(params, values)
+        if request is not None:
+            requests = (
+                [request] if self._update is None else self._update.around_row(request, self._columns, values)
+            )
+        else:
+            intake = self._intake(values)
+            parts = load_requests(self._kind, self.schema, intake, (), self._bytes_max, by_position=True)
+            requests = [msgspec.structs.replace(each, shape=self._shape) for each in parts]
+            if self._update is not None:
+                requests = self._update.around(requests, intake, values)
         if self._arbiters is not None:
             requests[0] = msgspec.structs.replace(requests[0], arbiters=self._arbiters)
         return requests[0] if len(requests) == 1 else checked_size(combine_writes(requests), self._bytes_max)
@@ -281,10 +268,12 @@ class InsertPlan(WritePlan):
                     continue
                 columns.append(null_column(column, n_rows))
             elif answer is None:
-                if self._has_default and any(is_default := [row[index] is _DEFAULT for row in self._rows]):
+                if self._has_default and any(is_default := [row[index] is DEFAULT for row in self._rows]):
                     omitted[column.name] = np.array(is_default * len(sets))
                 bound = self._bound if len(self._rows) == 1 else None
-                cells = [_cell(x[index], column.type, values, bound) for values in sets for x in self._rows]
+                cells = [
+                    cell_value(x[index], column.type, values, bound) for values in sets for x in self._rows
+                ]
                 columns.append(column_from_list(cells, fillable(column, column.name in omitted)))
             else:
                 columns.append(coerced_column(answer._columns[index], fillable(column, False)))
@@ -365,14 +354,3 @@ class InsertPlan(WritePlan):
         what = "Update or insert" if self._update else self._kind.value.capitalize()
         rows = counted(len(self._rows), "row") if self._query is None else "the rows of a query"
         return [f"{what} {rows} into {self.schema.name} at one log position", *super().explain(run, params)]
-
-
-def _cell(cell: Any, kind: DataType, values: ParamValues, bound: BoundTerms | None = None) -> Any:
-    if isinstance(cell, Expr):
-        value = constant(cell, values, "VALUES", bound)
-        # now() fits both timestamp types, as it does in SET.
-        is_instant = (
-            kind is DataType.TIMESTAMP_NTZ and isinstance(cell, Call) and getattr(value, "tzinfo", None)
-        )
-        cell = AssumedUtc.of(value) if is_instant else value
-    return None if cell is _DEFAULT else coerced(cell, kind)

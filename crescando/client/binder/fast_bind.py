@@ -17,10 +17,11 @@ from typing import Any
 
 import numpy as np
 
-from crescando.client.expressions.parameters import NOW, Rebind, Slot, fill_slot
+from crescando.client.expressions.parameters import NOW, Rebind, Slot, current_time, fill_slot
 from crescando.datatypes import TYPES
+from crescando.datatypes.datetimes import microseconds
 from crescando.schema import DataType
-from crescando.sql.constant import INTEGER_RANGE, physical
+from crescando.sql.constant import INTEGER_RANGE, AssumedUtc, physical
 
 Signature = tuple[type, ...]
 """The exact types of an operation's values, in order."""
@@ -41,6 +42,9 @@ class FastFill:
         self._integers: list[tuple[int, int, int]] = []
         self._strings: list[int] = []
         self._sources: list[tuple[int, Callable[[Any], Any] | None]] = []
+        self._reads_clock = any(slot.source is NOW for slot in slots)
+        if self._reads_clock or not signature:  # The time is a further value. A constant may name any value.
+            self._reads_clock, signature, keys = True, (*signature, AssumedUtc), (*keys, NOW.key)
         indexes = {key: index for index, key in enumerate(keys)}
         for slot in slots:
             index = 0 if slot.is_fixed else indexes[slot.source.key]
@@ -55,6 +59,8 @@ class FastFill:
 
     def fill(self, values: tuple[Any, ...]) -> tuple[Any, ...]:
         """Return the parameters of one operation, or raise `Rebind` or `TypeMismatchError`."""
+        if self._reads_clock:
+            values += (current_time(),)
         for index, low, high in self._integers:
             if not low <= values[index] <= high:
                 raise Rebind
@@ -67,6 +73,8 @@ class FastFill:
 
     def fill_all(self, columns: Sequence[Sequence[Any]]) -> list[Sequence[Any]]:
         """Like `fill`, for many operations, column by column."""
+        if self._reads_clock:
+            columns = [*columns, [current_time()] * len(columns[0])]
         for index, low, high in self._integers:
             if min(columns[index]) < low or max(columns[index]) > high:
                 raise Rebind
@@ -79,9 +87,9 @@ class FastFill:
 
 def fast_fill(slots: Sequence[Slot], signature: Signature, keys: Sequence[int | str]) -> FastFill | None:
     """Return a `FastFill`, or None if the slots or the types need the general path."""
-    if not slots or not keys or not _STABLE_TYPES.issuperset(signature):
+    if not _STABLE_TYPES.issuperset(signature):
         return None
-    if any(slot.source is NOW or (type(slot.source) is tuple and not slot.is_fixed) for slot in slots):
+    if any(type(slot.source) is tuple and not slot.is_fixed for slot in slots):
         return None
     return FastFill(slots, signature, keys)
 
@@ -103,6 +111,8 @@ def _converter(slot: Slot, value_type: type) -> Callable[[Any], Any] | None:
             and PHYSICAL_TYPES.get(slot.peer_type or slot.kind) is value_type
         ):
             return None
+        if value_type is AssumedUtc and slot.kind.is_timestamp and slot.source is NOW:
+            return microseconds
         if value_type is dt.datetime and slot.kind.is_timestamp:
             zone = dt.UTC if slot.kind is DataType.TIMESTAMP else None
             return lambda value: physical(value) if value.tzinfo is zone else fill_slot(slot, value)

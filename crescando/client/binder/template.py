@@ -356,6 +356,6 @@ class Prepared:
             if max(len(self._plans), len(self._fast)) >= PLANS_MAX:
                 self._plans, self._fast = {}, {}
             self._plans[signature] = plan
-            if filler := fast_fill(plan.slots, types, self._keys):
+            if plan.slots and self._keys and (filler := fast_fill(plan.slots, types, self._keys)):
                 self._fast[types] = plan, filler
         return plan, parameters

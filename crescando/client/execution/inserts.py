@@ -194,7 +194,7 @@ def row_plan(
 ) -> RowPlan | None:
     """Return the fast path for single rows, if the table has one. The caller supplies the `Rebindable`.
 
-    The identity columns at the indexes `generated` take None.
+    The values at the indexes `generated` are physical and valid, or None for an identity column.
     """
     source = _InsertSource(shape.kind, (schema,), columns, (), False)
     return (
