@@ -440,14 +440,11 @@ class TransactionDispatcher(Dispatcher):
         return self._locker.count_others(table.id) if self._locker else 0
 
     def read_locked(self, request: Request, strength: LockStrength) -> StatementFlight | None:
-        """Queue a read of one key that locks its row; return None if it needs the general way."""
+        """Queue a read of one row that locks it; return None if it needs the general way."""
         schema = request.schema
         if schema is None or not (self.mode.locks and self.mode.is_read_committed and schema.primary_key):
             return None
-        if (
-            len(layout_of(self, schema).named_keys(request)[0] or ()) != 1
-            or strength is LockStrength.KEY_SHARE
-        ):
+        if strength is LockStrength.KEY_SHARE or not layout_of(self, schema).names_one_row(request):
             return None
         self.check_usable()
         self._check_writable()

@@ -37,6 +37,16 @@ def conjuncts(where: Term | None) -> list[Term]:
     return [] if where is None else [where]
 
 
+def fixed_columns(where: Term | None) -> set[int]:
+    """Return the ids of the columns that a predicate requires to equal a parameter."""
+    return {
+        term.args[0].column
+        for term in conjuncts(where)
+        if isinstance(term, Apply) and term.op == "="
+        if isinstance(term.args[0], ColumnRef) and isinstance(term.args[1], Parameter)
+    }
+
+
 def is_total(term: Term, constants: list[tuple[Term, ColumnDef | None]] | None = None) -> bool:
     """Return whether a term fails on no row, provided that the terms added to `constants` do not fail."""
     if not isinstance(term, Apply):
@@ -73,12 +83,7 @@ class _Analysis:
         self._columns = {column.id: column for column in schema.columns}
         self._constants: list[tuple[Term, ColumnDef | None]] = []
         terms = conjuncts(shape.where)
-        fixed = {
-            self._columns[term.args[0].column].name
-            for term in terms
-            if isinstance(term, Apply) and term.op == "="
-            if isinstance(term.args[0], ColumnRef) and isinstance(term.args[1], Parameter)
-        }
+        fixed = {self._columns[each].name for each in fixed_columns(shape.where)}
         self.is_by_key = bool(schema.primary_key) and fixed.issuperset(schema.primary_key)
         self._is_safe = all(is_total(term, self._constants) for term in terms) and all(
             self._fits(each.term, self._columns[each.column]) for each in shape.assignments

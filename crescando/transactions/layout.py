@@ -21,7 +21,7 @@ from crescando.client.execution.inserts import place_rows
 from crescando.client.execution.local_rows import hashable
 from crescando.client.expressions.parameters import literal_type
 from crescando.client.integrity.checks import BoundCheck
-from crescando.constraints import Check
+from crescando.constraints import Check, Unique
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.row_hash import hash_rows
 from crescando.engine.statement.partition import carries_positions, position_of, with_positions
@@ -47,6 +47,7 @@ from crescando.engine.statement.shape import (
 )
 from crescando.protocol.requests import Request
 from crescando.schema import DataType, TableSchema
+from crescando.transactions.infallible import fixed_columns
 from crescando.transactions.locks import Name
 from crescando.types import FULL_RING, KeyRange
 
@@ -236,6 +237,20 @@ class TableLayout:
         if where is not shape.where:
             shape = self.shape(Kind.READ, where, projections=self._all_columns)
         return Request(shape, parameters, key_ranges(self.schema, where, parameters), schema=self.schema)
+
+    def whole_rows(self, where: Term | None) -> Shape:
+        """Return the shared shape that reads all columns of the matching rows."""
+        return self.shared_shape(Kind.READ, where, projections=self._all_columns)
+
+    def names_one_row(self, request: Request) -> bool:
+        """Return whether a predicate fixes the primary key or another unique key."""
+        if (keys := self.named_keys(request)[0]) is not None:
+            return len(keys) == 1
+        fixed = fixed_columns(request.shape.where)
+        return any(
+            isinstance(each, Unique) and fixed.issuperset(self.ids[x] for x in self.indices_of(each.columns))
+            for each in self.schema.enforced
+        )
 
     def noop_write(self) -> Request:
         """Return a write that changes nothing, for the commit of a read-only transaction."""

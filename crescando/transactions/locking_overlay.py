@@ -193,11 +193,8 @@ class LockingOverlay(KeyedOverlay):
         outcomes = []
         for (request,) in parts:
             keys, where = self.layout.named_keys(request)
-            if not (keys or self.log):
-                outcomes.append((yield from self._read_stored(request)))
-                continue
             if not keys:
-                outcomes += yield from super().read_unrecorded(sender, [(request,)])
+                outcomes.append((yield from self._read_unlocked(request)))
                 continue
             rows = dict(self._current(filter(self.has_read, keys)))
             if unknown := [key for key in keys if key not in rows]:
@@ -206,6 +203,18 @@ class LockingOverlay(KeyedOverlay):
             outcomes.append(self._combine(request, where, rows.items(), None))
         return outcomes
 
+    def _read_unlocked(self, request: Request) -> Steps[ReadOutcome]:
+        if not self.log:
+            return (yield from self._read_stored(request))
+        layout, where = self.layout, request.shape.where
+        after = self.locker.read_after(layout.schema.id)
+        # A few rows are cheaper to replace here than to exclude in the store.
+        if now := self._rounds.read_now(layout.whole_rows(where), request.parameters, after):
+            self.reads.position = Position(now[0])
+            rows = dict(zip(map(layout.key_of, now[1]), now[1], strict=True)) | self._rows
+            return self._combine(request, where, rows.items(), None)
+        return (yield from self.read_together(self._sender, [(self, request)], is_recorded=False))[0]
+
     def _read_stored(self, request: Request) -> Steps[ReadOutcome]:
         after = self.locker.read_after(self.layout.schema.id)
         if now := self._rounds.read_now(request.shape, request.parameters, after):
@@ -213,11 +222,8 @@ class LockingOverlay(KeyedOverlay):
         return (yield from ReadSet.run_unrecorded(self._sender, [request]))[0]
 
     def read_locked(self, request: Request, strength: LockStrength) -> Steps[ReadOutcome]:
-        """Execute a read of one key, and keep its row locked if it matches."""
-        keys, where = self.layout.named_keys(request)
-        keys = yield from self._worth_waiting_for(keys or [], where, request.parameters)
-        yield from self.claim(keys, strength)
-        rows = self._current(keys)
+        """Execute a read of at most one row, and keep that locked if it matches."""
+        where, rows = yield from self._locked_rows(request, strength)
         if self._matching(where, request.parameters, rows):
             self._tentative.clear()
         return self._combine(request, where, rows, None)
@@ -235,6 +241,9 @@ class LockingOverlay(KeyedOverlay):
 
     def _candidates(self, request: Request) -> Steps[tuple[Term | None, LocalRows]]:
         strength = LockStrength.UPDATE if request.shape.kind is Kind.DELETE else LockStrength.NO_KEY_UPDATE
+        return self._locked_rows(request, strength)
+
+    def _locked_rows(self, request: Request, strength: LockStrength) -> Steps[tuple[Term | None, LocalRows]]:
         keys, where = self.layout.named_keys(request)
         if keys is None:
             return request.shape.where, (yield from self._found(request, strength))

@@ -39,6 +39,8 @@ ONE_ROW = [
     "INSERT INTO parent VALUES ({k}, NULL, 1) ON CONFLICT (id) DO UPDATE SET n = parent.n + 10",
     "INSERT INTO child VALUES ({fresh}, 1, {k})",
     "SELECT n FROM parent WHERE id = {k} FOR {strength}",
+    "SELECT n FROM parent WHERE code = {k} AND n > 0 LIMIT 21 FOR {strength}",
+    "SELECT id, n FROM parent WHERE code = {k}",
     "SELECT n FROM parent WHERE id = {k} FOR {strength} NOWAIT",
     "SELECT id FROM parent ORDER BY id LIMIT 1 FOR {strength} SKIP LOCKED",
     "SELECT * FROM parent ORDER BY id",
