@@ -8,6 +8,7 @@ memory.
 from __future__ import annotations
 
 from itertools import pairwise
+from operator import itemgetter
 from typing import Any
 
 import msgspec
@@ -120,6 +121,13 @@ class TupleBlock(ResultBlock):
 
     def __len__(self) -> int:
         return len(self.tuples)
+
+    def with_rows(self, rows: list[Row], width: int | None) -> TupleBlock:
+        """Return a block of other rows with these columns, keeping only the first `width` of them."""
+        block = TupleBlock.__new__(TupleBlock)
+        block.names, block._projections, block._columns = self.names[:width], self._projections[:width], ()
+        block.tuples = rows if block.names == self.names else list(map(itemgetter(slice(width)), rows))
+        return block
 
     def rows(self, start: int, stop: int) -> list[Row]:
         """See `ResultBlock.rows`."""

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from crescando.client.binder.sizes import bytes_of_all, checked_size
+from crescando.client.binder.sizes import are_short, bytes_of_all, checked_size
 from crescando.client.binder.template import Params, Template
 from crescando.client.bulk.load import Load, StagedPart
 from crescando.client.bulk.rows import Rows
@@ -33,7 +33,7 @@ from crescando.client.execution.outcome import WriteResult
 from crescando.client.expressions.expression import ColumnName, Placeholder
 from crescando.client.expressions.parameters import NOW, current_time
 from crescando.client.write_batch import BATCH_ROWS_MAX
-from crescando.engine.statement.shape import Kind
+from crescando.engine.statement.shape import Kind, Row
 from crescando.engine.validate import with_name_check
 from crescando.errors import (
     NotSupportedError,
@@ -229,7 +229,13 @@ class InsertPlan(WritePlan):
                 requests = self._update.around(requests, intake, values)
         if self._arbiters is not None:
             requests[0] = msgspec.structs.replace(requests[0], arbiters=self._arbiters)
-        return requests[0] if len(requests) == 1 else checked_size(combine_writes(requests), self._bytes_max)
+        if len(requests) == 1:
+            return requests[0]
+        combined = combine_writes(requests)
+        is_short = isinstance(row := requests[-1].parameters, Row) and are_short(
+            (*requests[0].parameters, *row.values)
+        )
+        return combined if is_short else checked_size(combined, self._bytes_max)
 
     def requests(self, params_list: Sequence[Any]) -> list[Request]:
         """Return one insert of all rows, if their order allows it."""

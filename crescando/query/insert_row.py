@@ -6,7 +6,9 @@ constants, and run compiled expressions. What fails there is repeated in the gen
 
 from __future__ import annotations
 
+import datetime as dt
 from collections.abc import Callable, Sequence
+from decimal import Decimal
 from functools import partial
 from types import NoneType
 from typing import Any
@@ -14,14 +16,14 @@ from typing import Any
 import msgspec
 
 from crescando.client.binder.bind import Binder
-from crescando.client.binder.fast_bind import PHYSICAL_TYPES, FastFill, fast_fill
+from crescando.client.binder.fast_bind import PHYSICAL_TYPES, FastFill, decimal_units, fast_fill
 from crescando.client.binder.template import PLANS_MAX
 from crescando.client.data.coercion import coerced
 from crescando.client.execution.clauses import BoundTerms
 from crescando.client.execution.inserts import RowPlan, row_plan
 from crescando.client.expressions.expression import Call, Expr, Literal, Placeholder
 from crescando.client.expressions.parameters import Rebind
-from crescando.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN
+from crescando.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN, microseconds
 from crescando.engine.expressions.python_values import python_value
 from crescando.engine.scalar.terms import prepare_term
 from crescando.engine.statement.functions import Cause
@@ -30,7 +32,7 @@ from crescando.errors import StatementError
 from crescando.protocol.requests import Request
 from crescando.query.plans import ParamValues, constant
 from crescando.schema import ColumnDef, DataType, TableSchema
-from crescando.sql.constant import AssumedUtc, normalise
+from crescando.sql.constant import AssumedUtc, normalise, to_stored
 
 DEFAULT = object()
 """The keyword DEFAULT in a row."""
@@ -128,6 +130,10 @@ class SingleRow:
             kind = column.type
             if isinstance(cell, Placeholder):
                 index = keys.index(cell.key)
+                if (convert := _to_physical(types[index], kind)) is not None:
+                    copies.append((at, index, convert))
+                    physical.append(at)
+                    continue
                 copies.append(
                     (at, index, None if _fits(types[index], kind) else partial(_from_parameter, kind))
                 )
@@ -166,6 +172,18 @@ def _fits(value_type: type | None, kind: DataType) -> bool:
     return value_type is NoneType or (
         value_type in (int, float, bool) and PHYSICAL_TYPES.get(kind) is value_type
     )
+
+
+def _to_physical(value_type: type, kind: DataType) -> Convert:
+    """Return the direct conversion of a parameter for a column, if there is one."""
+    if value_type is Decimal and kind.is_decimal:
+        return partial(decimal_units, kind, lambda value: to_stored(_from_parameter(kind, value), kind))
+    if value_type is dt.datetime and kind.is_timestamp:
+        zone = dt.UTC if kind is DataType.TIMESTAMP else None
+        return lambda value: _valid_timestamp(
+            microseconds(value) if value.tzinfo is zone else to_stored(_from_parameter(kind, value), kind)
+        )
+    return None
 
 
 def _from_parameter(kind: DataType, value: Any) -> Any:

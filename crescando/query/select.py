@@ -24,6 +24,7 @@ from crescando.client.data.columns import take
 from crescando.client.execution.clauses import BoundTerms, RowEvaluator, sort_and_slice
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ReadHandle, StepsHandle
+from crescando.client.execution.local_rows import LocalGroups, Values, sorted_rows
 from crescando.client.execution.merge import Finish, Resent, count_row_answer, merged_groups, rows_answer
 from crescando.client.expressions.expression import (
     Call,
@@ -41,9 +42,11 @@ from crescando.client.expressions.expression import (
 from crescando.client.expressions.parameters import placeholders
 from crescando.client.futures.waiting import Steps
 from crescando.engine.expressions.values import from_column, sort_keys
-from crescando.engine.statement.shape import Column, Kind
+from crescando.engine.statement.functions import aggregate_type
+from crescando.engine.statement.shape import Column, ColumnRef, Kind, Projection, Shape
 from crescando.errors import PredicateError, TableChangedError
-from crescando.protocol.requests import ReadOutcome, Request
+from crescando.protocol.requests import GroupsPage, ReadOutcome, Request, ResultPage
+from crescando.protocol.result_block import TupleBlock
 from crescando.query import analytic
 from crescando.query.analytic.extracts import system_columns
 from crescando.query.expansion import opened
@@ -419,6 +422,19 @@ class GroupClauses:
         self.is_distinct = select.is_distinct and select.is_grouped
         if not self.keys and not self.aggregates:
             self.aggregates[""] = AggregateCall("count", None)
+        self._selection = self._plain_selection()
+        self._shapes: tuple[Shape, Shape] | None = None
+
+    def _plain_selection(self) -> tuple[list[int], list[tuple[int, bool]]] | None:
+        """Return the outputs and sort keys as indexes of keys and aggregates, if no clause needs more."""
+        indexes = {name: at for at, name in enumerate([*self.keys, *self.aggregates])}
+        found = [indexes[each.name] for each in self.terms() if isinstance(each, ColumnName)]
+        if self.having is not None or self.is_distinct or len(found) < len(self.terms()):
+            return None
+        n = len(self.outputs)
+        return found[:n], [
+            (at, is_descending) for at, (_, is_descending) in zip(found[n:], self.order, strict=True)
+        ]
 
     def _over_groups(self, term: Expr, select: Select) -> Expr:
         """Rewrite an expression over rows as one over groups, whose columns are named by `identity_of`."""
@@ -470,8 +486,30 @@ class GroupClauses:
         """Build the result of a read."""
         if isinstance(outcome, Resent):
             return outcome.answer()
+        block = outcome.block if self._selection and type(outcome) is GroupsPage else None
+        if type(block) is LocalGroups and (rows := block.finished()) is not None:
+            return Answer(outcome.position, outcome.latest, self._page(block.shape, rows, offset, limit))
         columns = self.apply(values, offset, limit, merged_groups(outcome))
         return Answer.of(outcome.position, self.names, columns, outcome.latest)
+
+    def _page(self, shape: Shape, rows: list[Values], offset: int, limit: int | None) -> ResultPage:
+        """Like `apply`, for the groups of a few rows."""
+        assert self._selection is not None
+        outputs, order = self._selection
+        if order or offset or limit is not None:
+            rows = sorted_rows(rows, [*order, *((at, False) for at in range(len(self.keys)))], limit, offset)
+        if rows and outputs != list(range(len(rows[0]))):
+            columns = list(zip(*rows, strict=True))
+            rows = list(zip(*map(columns.__getitem__, outputs), strict=True))
+        if (shapes := self._shapes) is None or shapes[0] is not shape:
+            kinds = [each.type for each in shape.group_by]
+            kinds += [
+                aggregate_type(x.function, None if x.term is None else x.term.type) for x in shape.aggregates
+            ]
+            pairs = zip(self.names, outputs, strict=True)
+            projections = tuple(Projection(name, ColumnRef(at, kinds[at])) for name, at in pairs)
+            shapes = self._shapes = shape, Shape(Kind.READ, 0, 0, projections=projections)
+        return ResultPage((), TupleBlock(shapes[1], rows), 0, len(rows))
 
     def apply(
         self, values: ParamValues, offset: int, limit: int | None, columns: Sequence[Column]
@@ -567,6 +605,11 @@ class TableQuery(RequestPlan):
         return (
             dispatcher.track(ReadHandle(self._home, finish, flight)) if outcome is None else finish(outcome)
         )
+
+    def run(self, run: StatementRun, params: Params) -> Answer:
+        run.check(is_change=False)
+        started = self.run_or_submit(run.dispatcher, params)
+        return started if isinstance(started, Answer) else run.track(started).result(run.left_s)
 
     def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, Finish[Answer]]:
         with suppress(UnmergeableError):

@@ -21,13 +21,14 @@ from crescando.client.expressions.parameters import NOW, Rebind, Slot, current_t
 from crescando.datatypes import TYPES
 from crescando.datatypes.datetimes import microseconds
 from crescando.schema import DataType
-from crescando.sql.constant import INTEGER_RANGE, AssumedUtc, physical
+from crescando.sql.constant import INTEGER_RANGE, AssumedUtc, Numeral, UuidString, physical
 
 Signature = tuple[type, ...]
 """The exact types of an operation's values, in order."""
 
 _STABLE_TYPES = frozenset(
     {NoneType, bool, int, float, str, bytes, Decimal, dt.date, dt.datetime, tuple, list, np.int64, np.float64}
+    | {Numeral, AssumedUtc, UuidString}
 )
 """All values of one of these types normalise to the same type, so they can share a plan."""
 
@@ -116,4 +117,31 @@ def _converter(slot: Slot, value_type: type) -> Callable[[Any], Any] | None:
         if value_type is dt.datetime and slot.kind.is_timestamp:
             zone = dt.UTC if slot.kind is DataType.TIMESTAMP else None
             return lambda value: physical(value) if value.tzinfo is zone else fill_slot(slot, value)
-    return partial(fill_slot, slot)
+        if value_type is Decimal and slot.target is not None and slot.target.type.is_decimal:
+            return partial(decimal_units, slot.target.type, partial(fill_slot, slot))
+    if value_type in (tuple, list, str, bytes):  # These may change, or be too large to retain.
+        return partial(fill_slot, slot)
+    latest: tuple[object, Any] = object(), None
+
+    def convert(value: object) -> Any:
+        # The literals of a statement are the same objects at each execution.
+        nonlocal latest
+        if (known := latest)[0] is not value:
+            known = latest = value, fill_slot(slot, value)
+        return known[1]
+
+    return convert
+
+
+def decimal_units(kind: DataType, otherwise: Callable[[Decimal], Any], value: Decimal) -> Any:
+    """Return the physical value of a number that a decimal type holds exactly; `otherwise` takes others."""
+    _, digits, exponent = value.as_tuple()
+    scale = kind.scale
+    if (
+        type(exponent) is not int
+        or not -scale <= exponent <= 0
+        or len(digits) + exponent > kind.precision - scale
+    ):
+        return otherwise(value)
+    numerator, denominator = value.as_integer_ratio()
+    return numerator * 10**scale // denominator

@@ -134,7 +134,15 @@ class _Handle(Generic[T]):
                 left_s = max(0.0, timeout_s - (time.monotonic() - began_s))
         if (result := self._peek()) is not PENDING:
             return result  # type: ignore[no-any-return]
-        return (yield from self.wait(left_s).__await__())
+        try:
+            return self._returned((yield from wait_async(self._steps(), left_s, what=self._name)))
+        except asyncio.CancelledError:
+            self._abandon()
+            raise
+
+    def _returned(self, result: T) -> T:
+        """Return what the caller receives for the result of `_steps`."""
+        return result
 
     def _first_attempt(self) -> Promise[Any] | None:
         """Return the promise after whose success `_peek` has the result, if there is one."""
@@ -222,7 +230,8 @@ class ReadHandle(_Handle[T], msgspec.Struct, Generic[T], gc=False, eq=False):
         operation = self._operation
         if operation._value is None or timeout_s is not None:
             timeout_s = self._block_on(operation, timeout_s)
-        return super().result(timeout_s) if operation._value is None else self._finish(operation._value)
+        outcome = operation.peek()
+        return super().result(timeout_s) if outcome is None else self._finish(outcome)
 
     def _first_attempt(self) -> Promise[Any] | None:
         return self._operation if type(self._operation) is SentOperation else None
@@ -401,6 +410,20 @@ class WriteHandle(_WriteHandleBase[WriteResult], msgspec.Struct, gc=False, eq=Fa
             if withdraw := getattr(getattr(each, "flight", each), "withdraw", None):
                 withdraw(is_abandoned=is_abandoned)
 
+    def _steps(self) -> Steps[WriteResult]:
+        if len(self._operations) > 1:
+            return (yield from super()._steps())
+        try:
+            outcome = yield from self._operations[0].outcome_steps()
+        except Exception:
+            self._mark_read()
+            raise
+        self._mark_read()
+        return self._summary((outcome,))
+
+    def _returned(self, result: WriteResult) -> WriteResult:
+        return self._checked(result, True) if result.rejected else result
+
     def _result_steps(self) -> Steps[WriteResult]:
         outcomes: list[WriteOutcome] = yield from _all_parts(
             each.outcome_steps() for each in self._operations
@@ -420,8 +443,7 @@ class WriteHandle(_WriteHandleBase[WriteResult], msgspec.Struct, gc=False, eq=Fa
         if others or (outcome := operation.peek()) is None:
             return PENDING
         self._dispatcher.unread.held.pop(id(self), None)
-        result = self._summary((outcome,))
-        return self._checked(result, True) if result.rejected else result
+        return self._returned(self._summary((outcome,)))
 
     def _stable_steps(self) -> Steps[None]:
         try:
@@ -548,6 +570,9 @@ class WriteBatchHandle(_WriteHandleBase[tuple[WriteResult, ...]]):
     async def wait(self, timeout_s: float | None = None, *, check: bool = True) -> tuple[WriteResult, ...]:
         """Like `result`, but awaitable."""
         return self._checked(await super().wait(timeout_s), check)
+
+    def _returned(self, result: tuple[WriteResult, ...]) -> tuple[WriteResult, ...]:
+        return self._checked(result, True)
 
     def _checked(self, results: tuple[WriteResult, ...], check: bool) -> tuple[WriteResult, ...]:
         return tuple(each._checked(result, check) for each, result in zip(self._writes, results, strict=True))

@@ -7,6 +7,9 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Sequence
+from functools import partial
+from operator import add, itemgetter
+from types import NoneType
 from typing import Any
 
 import numpy as np
@@ -18,7 +21,7 @@ from crescando.engine.expressions.values import normalise_zero, to_column
 from crescando.engine.statement.shape import Column, Shape, Term
 from crescando.protocol.requests import GroupBlock, GroupsPage, ReadOutcome, SinglePageRead
 from crescando.protocol.result_block import TupleBlock
-from crescando.schema import DataType
+from crescando.schema import DIGITS_MAX, DataType
 from crescando.types import Position
 
 Values = tuple[Any, ...]
@@ -40,6 +43,60 @@ def outcome_of(shape: Shape, rows: list[Values], position: Position) -> ReadOutc
     """Return the outcome of a read, given the values of `outputs_of` for each matching row."""
     if shape.projections:
         return SinglePageRead((), TupleBlock(shape, rows), 0, len(rows), position)
+    return GroupsPage((), LocalGroups(shape, rows), 0, position)
+
+
+class LocalGroups(GroupBlock):
+    """The input rows of a grouped read. Arrays cost more than a few rows do, so they are built on demand."""
+
+    __slots__ = ("_partials", "_rows", "shape")
+
+    def __init__(self, shape: Shape, rows: list[Values]) -> None:
+        self.shape, self._rows = shape, rows
+        self._partials: Partials | None = None
+
+    @property
+    def partials(self) -> Partials:  # type: ignore[override]
+        """The partial aggregates, as a storage process would send them."""
+        if self._partials is None:
+            self._partials = _partials_of(self.shape, self._rows)
+        return self._partials
+
+    def count(self, index: int) -> int:
+        """See `GroupBlock.count`."""
+        groups = self.finished()
+        return GroupBlock(self.partials).count(index) if groups is None else int(groups[0][0])
+
+    def finished(self) -> list[Values] | None:
+        """Return the keys and aggregates of each group, or None if that needs the engine's arithmetic."""
+        shape, rows = self.shape, self._rows
+        width = index = len(shape.group_by)
+        if any(each.type.is_float for each in outputs_of(shape)):
+            return None
+        if not shape.aggregates:
+            return list(dict.fromkeys(rows))
+        groups: dict[Values, list[Values]] = {} if width else {(): rows}
+        for row in rows if width else ():
+            groups.setdefault(row[:width], []).append(row)
+        results = []
+        for aggregate in shape.aggregates:
+            if aggregate.term is None:
+                results.append(list(map(len, groups.values())))
+                continue
+            if (function := _AGGREGATES.get(aggregate.function)) is None:
+                return None
+            inputs = [[x[index] for x in members if x[index] is not None] for members in groups.values()]
+            results.append([function(each) if each or function is len else None for each in inputs])
+            if function is sum and max(map(abs, filter(None, results[-1])), default=0) >= 10**DIGITS_MAX:
+                return None
+            index += 1
+        return list(map(add, groups, zip(*results, strict=True)))
+
+
+_AGGREGATES: dict[str, Any] = {"count": len, "sum": sum, "min": min, "max": max}
+
+
+def _partials_of(shape: Shape, rows: list[Values]) -> Partials:
     index = len(shape.group_by)
     numbers: dict[Values, int] = {} if index else {(): 0}
     groups = np.array([numbers.setdefault(hashable(row[:index]), len(numbers)) for row in rows], np.int64)
@@ -56,8 +113,28 @@ def outcome_of(shape: Shape, rows: list[Values], position: Position) -> ReadOutc
         for at, term in enumerate(shape.group_by)
     )
     zero = np.zeros(1, np.int64)
-    partials = Partials(zero, zero, zero, ((),), np.array([0, len(numbers)]), keys, tuple(states))
-    return GroupsPage((), GroupBlock(partials), 0, position)
+    return Partials(zero, zero, zero, ((),), np.array([0, len(numbers)]), keys, tuple(states))
+
+
+def sorted_rows(
+    rows: list[Values], keys: Sequence[tuple[int, bool]], limit: int | None, offset: int
+) -> list[Values]:
+    """Like `clauses.sort_and_slice`, for physical rows. `keys` are (column index, is_descending) pairs."""
+    rows = rows[:]
+    for index, is_descending in reversed(keys):
+        value_of = itemgetter(index)
+        is_plain = _UNORDERED.isdisjoint(map(type, map(value_of, rows)))
+        rows.sort(key=value_of if is_plain else partial(_rank, index), reverse=is_descending)
+    return rows[offset : None if limit is None else offset + limit]
+
+
+_UNORDERED = frozenset({NoneType, float})
+"""The types with a value that Python cannot order."""
+
+
+def _rank(index: int, row: Values) -> tuple[int, Any]:
+    value = row[index]
+    return (0, 0) if value is None else (1, value) if value == value else (2, 0)
 
 
 def physical_rows(outcome: ReadOutcome) -> list[Values]:

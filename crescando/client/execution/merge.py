@@ -16,12 +16,13 @@ import numpy as np
 from crescando.client.data.answer import Answer
 from crescando.client.data.columns import concatenate
 from crescando.client.execution.clauses import Clauses, sort_and_slice
+from crescando.client.execution.local_rows import sorted_rows
 from crescando.engine.expressions.aggregate import finish
 from crescando.engine.expressions.grouping import merge_groups
 from crescando.engine.statement.shape import Column
 from crescando.errors import InvariantError
 from crescando.protocol.requests import GroupsPage, ReadOutcome, ResultBlock, ResultPage, SinglePageRead
-from crescando.protocol.result_block import SLICE_ROWS
+from crescando.protocol.result_block import SLICE_ROWS, TupleBlock
 from crescando.schema import DataType
 
 T = TypeVar("T")
@@ -67,6 +68,11 @@ def rows_answer(
             return Answer(outcome.position, outcome.position, outcome)
         if isinstance(outcome, Resent):
             return outcome.answer()
+        if type(outcome) is SinglePageRead and type(block := outcome.block) is TupleBlock:
+            ties = [(at, False) for at, _ in enumerate(block.names)] if limit is not None or offset else []
+            rows = sorted_rows(block.tuples[outcome.start : outcome.stop], [*order, *ties], limit, offset)
+            page = ResultPage((), block.with_rows(rows, n_outputs), 0, len(rows))
+            return Answer(outcome.position, outcome.position, page)
         pages = _pages(outcome)
         names = pages[0].names
         # Small results are concatenated only if their columns are requested. Large ones release their pages.
