@@ -19,7 +19,7 @@ from crescando.client.binder.template import Params
 from crescando.client.data.answer import Answer
 from crescando.client.data.columns import take
 from crescando.client.execution.dispatcher import Dispatcher
-from crescando.client.execution.handles import ReadHandle, StepsHandle
+from crescando.client.execution.handles import PENDING, ReadHandle, StepsHandle
 from crescando.client.execution.local_rows import hashable
 from crescando.client.expressions.expression import Literal
 from crescando.errors import StatementError
@@ -93,6 +93,11 @@ class LockingQuery(SqlPlan):
         request, finish = self.query.bind(params)
         flight = dispatcher.read_locked(request, self._lock.strength)
         return flight and ReadHandle(dispatcher.home, finish, flight)  # type: ignore[arg-type]
+
+    def run_or_submit(self, dispatcher: Dispatcher, params: Params) -> Any:
+        """See `SqlPlan.run_or_submit`."""
+        handle = self.try_submit(dispatcher, params)
+        return handle if handle is None or (answer := handle._peek()) is PENDING else answer
 
     def run(self, run: StatementRun, params: Params) -> Any:
         """Execute the query."""

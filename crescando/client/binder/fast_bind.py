@@ -17,6 +17,7 @@ from typing import Any
 
 import numpy as np
 
+from crescando.client.data.lengths import fitted_value
 from crescando.client.expressions.parameters import NOW, Rebind, Slot, current_time, fill_slot
 from crescando.datatypes import TYPES
 from crescando.datatypes.datetimes import microseconds
@@ -105,6 +106,10 @@ def _converter(slot: Slot, value_type: type) -> Callable[[Any], Any] | None:
     """Return the function that converts a value for a slot, or None if it needs no conversion."""
     if slot.is_fixed:
         return lambda _: slot.stored
+    if value_type is str and slot.target is not None and slot.target.type is DataType.STRING:
+        limit = slot.target.max_length
+        if limit and getattr(slot.convert, "func", None) is fitted_value:
+            return lambda value: value if len(value) <= limit and value.isascii() else fill_slot(slot, value)
     if slot.convert is None and not slot.many:
         # Compared with another type, a constant's type can depend on its value.
         if (

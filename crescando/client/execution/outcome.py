@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import Any
 
 import msgspec
@@ -20,6 +21,8 @@ from crescando.errors import ReturnedLostError
 from crescando.protocol.requests import WriteOutcome
 from crescando.schema import TableSchema
 from crescando.types import Position
+
+_NAME = attrgetter("name")
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,10 +77,11 @@ def summarise(
     Raises `ReturnedLostError` if RETURNING produced more rows than storage processes retain.
     """
     # A write by key has one count. This path takes 0.3 µs and the general one 2.5 µs (AMD EPYC, Python 3.11).
-    if len(outcomes) == 1 and len(outcomes[0].counts) == 1 and not returning:
+    if len(outcomes) == 1 and len(outcomes[0].counts) == 1:
         position, (count,) = outcomes[0].position, outcomes[0].counts
-        if count.rejection is None:
-            return WriteResult(position, count.affected, count.rejected, None, (position,))
+        if count.rejection is None and (not returning or (count.affected and count.returned)):
+            rows = Answer.of(position, tuple(map(_NAME, returning)), count.returned) if returning else None
+            return WriteResult(position, count.affected, count.rejected, None, (position,), rows)
     counts = [count for outcome in outcomes for count in outcome.counts]
     rejections = [count.rejection for count in counts if count.rejection is not None]
     smallest = min(rejections, key=rank_of, default=None)

@@ -628,7 +628,7 @@ def _parameters(bind: messages.Bind, plan: Plan) -> tuple[Any, ...]:
         )
     decoders = (_cached_decoders if count <= 100 else _new_decoders)(plan.parameter_oids, formats)
     if None not in values:
-        return tuple(map(call, decoders, values))
+        return tuple(map(call, decoders, values))  # type: ignore[arg-type]
     return tuple([None if x is None else decode(x) for decode, x in zip(decoders, values, strict=True)])
 
 
