@@ -17,7 +17,7 @@ from __future__ import annotations
 import os
 import threading
 import time
-from asyncio import _get_running_loop
+from asyncio import AbstractEventLoop, _get_running_loop
 from collections import OrderedDict
 from collections.abc import Hashable, Sequence
 from concurrent.futures import Future
@@ -387,17 +387,7 @@ class Dispatcher:
         """Run steps in the background. They must end when the session closes."""
         if self.party is not None and self.has_replica:  # A thread per write would cost a server too much.
             loop = self.backend.event_loop
-
-            def resume() -> None:
-                for promise in steps:
-                    if not promise.done():
-                        promise.add_done_callback(resume_soon)
-                        return
-
-            def resume_soon(_: object = None) -> None:
-                (loop.call_soon if _get_running_loop() is loop else loop.call_soon_threadsafe)(resume)
-
-            (resume if _get_running_loop() is loop else resume_soon)()
+            (_resume if _get_running_loop() is loop else _resume_soon)(loop, steps)
             return
 
         def run() -> None:
@@ -460,6 +450,18 @@ class _Unordered(Dispatcher):
 
     def spawn(self, steps: Steps[None], name: str) -> None:
         self._session.spawn(steps, name)
+
+
+def _resume(loop: AbstractEventLoop, steps: Steps[None]) -> None:
+    # Closures that name each other would leave a reference cycle for each write.
+    for promise in steps:
+        if not promise.done():
+            promise.add_done_callback(partial(_resume_soon, loop, steps))
+            return
+
+
+def _resume_soon(loop: AbstractEventLoop, steps: Steps[None], _: object = None) -> None:
+    (loop.call_soon if _get_running_loop() is loop else loop.call_soon_threadsafe)(_resume, loop, steps)
 
 
 _READ = Kind.READ
