@@ -14,7 +14,14 @@ from dataclasses import replace
 from crescando.client.binder.template import Template
 from crescando.client.data.intake import TypedRows
 from crescando.client.execution.dispatcher import Dispatcher
-from crescando.client.expressions.expression import Call, ColumnName, Expr, InList, Placeholder, resolve
+from crescando.client.expressions.expression import (
+    Call,
+    ColumnName,
+    Expr,
+    Placeholder,
+    resolve,
+    with_columns,
+)
 from crescando.client.expressions.functions import all_of, any_of
 from crescando.client.expressions.translate import name_of
 from crescando.constraints import Unique
@@ -135,25 +142,21 @@ class ConflictUpdate:
         cells = {name: [Placeholder(_key(name, index)) for index in range(width)] for name in key}
         matches = [all_of(ColumnName(name) == cells[name][index] for name in key) for index in range(width)]
 
-        def bound(term: Expr) -> Expr:
-            if isinstance(term, Excluded):
-                self._used.add(term.name)
-                kind = self._schema.column(term.name).type
-                *others, last = (Placeholder(_key(term.name, index)).cast(kind) for index in range(width))
-                branches = [each for pair in zip(matches, others, strict=False) for each in pair]
-                return Call("case", (*branches, last)) if others else last
-            if isinstance(term, InList):
-                return InList(bound(term.term), term.values)
-            return (
-                Call(term.op, tuple(map(bound, term.args)), term.target) if isinstance(term, Call) else term
-            )
+        def proposed(column: ColumnName) -> Expr:
+            if not isinstance(column, Excluded):
+                return column
+            self._used.add(column.name)
+            kind = self._schema.column(column.name).type
+            *others, last = (Placeholder(_key(column.name, index)).cast(kind) for index in range(width))
+            branches = [each for pair in zip(matches, others, strict=False) for each in pair]
+            return Call("case", (*branches, last)) if others else last
 
         conditions = [ColumnName(name).isin(cells[name]) for name in key if width > 1]
         if width == 1 or len(key) > 1:
             conditions.append(any_of(matches))
         if template.where is not None:
-            conditions.append(bound(template.where))
-        assignments = tuple((name, bound(term)) for name, term in template.assignments)
+            conditions.append(with_columns(template.where, proposed))
+        assignments = tuple((name, with_columns(term, proposed)) for name, term in template.assignments)
         return Binding(
             self._dispatcher,
             replace(template, where=all_of(conditions), assignments=assignments),

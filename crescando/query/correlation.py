@@ -5,9 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 
 from crescando.client.execution.dispatcher import Catalog
-from crescando.sql.tree import Node
-
-_SET_OPERATIONS = ("union", "intersect", "except")
+from crescando.sql.tree import SET_OPERATIONS, Node
 
 
 def outer_column(
@@ -82,7 +80,7 @@ def _item_names(item: Node, catalog: Catalog) -> set[str]:
 
 def _output_names(query: Node, catalog: Catalog | None) -> set[str]:
     """Return a query's output names. Those of ``*`` need a `catalog`."""
-    while query.key in ("subquery", "lateral", "paren", "cte", *_SET_OPERATIONS):
+    while query.key in ("subquery", "lateral", "paren", "cte", *SET_OPERATIONS):
         query = query.this
     if query.key != "select":
         return set()

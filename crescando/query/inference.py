@@ -22,14 +22,13 @@ from crescando.query.analytic.scalars import ScalarCompiler, argument_types
 from crescando.query.analytic.scope import CompiledField, FromItem, NameScope, Query, find_field
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.sql.lexer import Parameter
-from crescando.sql.tree import COMPARISONS, DEFINITIONS, Node, Parsed
+from crescando.sql.tree import COMPARISON_SYMBOLS, DEFINITIONS, WRITES, Node, Parsed
 
 _BOOL, _INT, _STRING = DataType.BOOL, DataType.INT32, DataType.STRING
 
 _LOGIC = frozenset({"and", "or", "not", "is_true", "is_false", "is_unknown"})
 _ARITHMETIC = frozenset({"+", "-", "*", "%", "div", "floordiv", "truediv", "neg"})
 _CHOOSING = frozenset({"coalesce", "greatest", "least", "nullif"})
-_COMPARING = frozenset(COMPARISONS.values())
 
 
 def sample(kind: DataType | None) -> Any:
@@ -113,7 +112,7 @@ class _Inference:
             return self._unify(args, wanted) is not None
         if op in _ARITHMETIC:
             return self._arithmetic(op, args, wanted)
-        if op in _COMPARING:
+        if op in COMPARISON_SYMBOLS:
             self._unify(args, None)
             return True
         # The last type also stands for all further arguments.
@@ -157,7 +156,7 @@ class _Inference:
         return shared
 
     def _bound_type(self, term: Expr) -> DataType | None:
-        if isinstance(term, Call) and (term.op in _COMPARING or term.op in ("and", "or", "not")):
+        if isinstance(term, Call) and (term.op in COMPARISON_SYMBOLS or term.op in ("and", "or", "not")):
             return _BOOL
         columns = tuple(ColumnDef(name, x.type, True, n) for n, (name, x) in enumerate(self._leaves.items()))
         with suppress(StatementError):
@@ -179,7 +178,7 @@ class _Compiler(QueryCompiler):
                 self._expect([each.expression], [DataType.INT64])
             elif each.key == "function":
                 self._expect(each.expressions, argument_types(each))
-        if node.key in ("insert", "update", "delete"):
+        if node.key in WRITES:
             self._write(node)
         self.outputs(node)
 

@@ -28,7 +28,7 @@ from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.local_rows import hashable
 from crescando.client.execution.outcome import WriteResult
-from crescando.client.expressions.expression import ColumnName, Expr, resolve
+from crescando.client.expressions.expression import CLOCKS, ColumnName, Expr, resolve
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.row_hash import hash_rows
 from crescando.engine.expressions.values import from_column
@@ -62,7 +62,7 @@ from crescando.query.writes import (
 )
 from crescando.schema import DataType
 from crescando.sql import tree
-from crescando.sql.tree import QUERIES, Node, identifier, literal, table_alias
+from crescando.sql.tree import QUERIES, Node, connected, identifier, literal, table_alias
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.layout import TableLayout, condition, shifted
 from crescando.transactions.overlay import CHANGED_MAX
@@ -116,13 +116,7 @@ def _filtered(select: Node, conditions: Sequence[Node]) -> Node:
     """Return a copy of a query with further conditions."""
     where = select.args.get("where")
     conditions = [where.this, *conditions] if where else conditions
-    whole = Node("and", expressions=list(conditions)) if len(conditions) > 1 else next(iter(conditions), None)
-    return select.copy(where=whole and Node("where", this=whole))
-
-
-def _conjuncts(node: Node) -> list[Node]:
-    node = node.unnest()
-    return [x for each in node.expressions for x in _conjuncts(each)] if node.key == "and" else [node]
+    return select.copy(where=Node("where", this=connected("and", conditions)) if conditions else None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,7 +139,7 @@ class _JoinKeys:
         sources, where = _sources(node), node.args.get("where")
         if len(sources) != 1 or not where or uses_target(sources[0]):
             return None
-        conjuncts = _conjuncts(where.this)
+        conjuncts = where.this.conjuncts()
         pairs = [(each.this, each.expression) for each in conjuncts if each.key == "eq"]
         for own, other in (*pairs, *(pair[::-1] for pair in pairs)):
             if not (own.key == other.key == "column" and uses_target(own)) or uses_target(other):
@@ -186,8 +180,8 @@ class _JoinedReturning(ReturningScope):
 
     def _is_foreign(self, column: Node) -> bool:
         name, known = (column.args["table"], self.qualifiers()) if column.table else (column.this, self.names)
-        is_clock = name.name.lower() in ("current_date", "current_timestamp")
-        return self._has_sources and not is_clock and resolve(name_of(self.parsed, name), known) not in known
+        is_known = name.name.lower() in CLOCKS or resolve(name_of(self.parsed, name), known) in known
+        return self._has_sources and not is_known
 
     def expression(self, node: Node) -> Expr:
         if node.key != "column" or not self._is_foreign(node):

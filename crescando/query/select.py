@@ -35,9 +35,11 @@ from crescando.client.expressions.expression import (
     Ordering,
     Placeholder,
     call,
+    conjuncts,
     connect,
     identity_of,
     resolve,
+    with_children,
 )
 from crescando.client.expressions.parameters import placeholders
 from crescando.client.futures.waiting import Steps
@@ -61,11 +63,11 @@ from crescando.query.plans import (
     constant,
 )
 from crescando.query.running import StatementHandle, StatementRun
-from crescando.query.translate import AGGREGATES, COMPARISONS, TableScope, name_of
+from crescando.query.translate import AGGREGATES, TableScope, name_of
 from crescando.schema import DataType, TableSchema
 from crescando.sql.constant import INT64_MAX, Numeral
 from crescando.sql.information_schema import is_system_table
-from crescando.sql.tree import QUERIES, Node
+from crescando.sql.tree import COMPARISON_SYMBOLS, QUERIES, Node
 from crescando.types import Position
 
 _AGGREGATE = "aggregate_"
@@ -345,14 +347,9 @@ def _both(first: Expr | None, second: Expr) -> Expr:
     return second if first is None else connect("and", first, second)
 
 
-def conjuncts(predicate: Expr) -> Sequence[Expr]:
-    """Return the operands of an AND, or else the predicate alone."""
-    return predicate.args if isinstance(predicate, Call) and predicate.op == "and" else (predicate,)
-
-
 def _is_comparison(term: Expr) -> bool:
     """Return whether a condition only compares columns and constants, and so cannot fail."""
-    is_test = isinstance(term, InList) or (isinstance(term, Call) and term.op in COMPARISONS.values())
+    is_test = isinstance(term, InList) or (isinstance(term, Call) and term.op in COMPARISON_SYMBOLS)
     return is_test and not any(each.children() for each in term.children())
 
 
@@ -445,8 +442,6 @@ class GroupClauses:
             # ``x * 1.50`` may be selected with the key ``x * 1.5``, but has a value and type of its own.
             self.keys.setdefault(name, term)
             return ColumnName(name)
-        if isinstance(term, InList):
-            return InList(self._over_groups(term.term, select), term.values)
         if isinstance(term, ColumnName):
             key = select.primary_key(term.name)
             if not key or any(identity_of(ColumnName(each)) not in self.keys for each in key):
@@ -460,9 +455,8 @@ class GroupClauses:
                 raise select.parsed.error(next(uses, select.node), problem, "42803")
             self.keys[name] = term  # The primary key determines it.
             return ColumnName(name)
-        assert isinstance(term, Call)
-        if not term.op.startswith(_AGGREGATE):
-            return Call(term.op, tuple(self._over_groups(arg, select) for arg in term.args), term.target)
+        if not (isinstance(term, Call) and is_aggregate(term)):
+            return with_children(term, lambda each: self._over_groups(each, select))
         function, (argument,) = term.op.removeprefix(_AGGREGATE), term.args
         counts_rows = function == "count" and isinstance(argument, Literal) and argument.value is not None
         self.aggregates[name] = AggregateCall(function, None if counts_rows else argument)

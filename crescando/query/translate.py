@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.expression import (
+    CLOCKS,
     ColumnName,
     Expr,
     Literal,
@@ -73,6 +74,11 @@ def check_column(parsed: Parsed, node: Node) -> None:
     check_args(parsed, node, "this", "table", "db" if node.db.lower() == information_schema.NAME else "")
 
 
+def is_clock(column: Node) -> bool:
+    """Return whether a column reference is one of `CLOCKS`, provided that no column has its name."""
+    return column.name.lower() in CLOCKS and not (column.table or column.this.quoted)
+
+
 def is_constant_query(node: Node) -> bool:
     """Check for ``(SELECT literal)``, whose type adapts like that of the literal."""
     if node.key != "subquery" or node.this.key != "select":
@@ -135,10 +141,8 @@ class TableScope(StatementTranslator):
         """Return a node as an expression, or raise `StatementError`."""
         if node.key != "column":
             return super().expression(node)
-        name = name_of(self.parsed, node.this)
-        is_clock = name.name.lower() in ("current_date", "current_timestamp") and not name.is_quoted
-        if is_clock and not node.table and resolve(name, self.names) not in self.names:
-            return call(name.name.lower())
+        if is_clock(node) and resolve(name_of(self.parsed, node.this), self.names) not in self.names:
+            return call(node.name.lower())
         return self.column(self.qualifier(node), node.this)
 
     def qualifiers(self) -> Sequence[str]:

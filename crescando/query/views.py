@@ -26,6 +26,7 @@ from crescando.query.plans import PlanContext
 from crescando.query.running import StatementRun, verified
 from crescando.schema import ColumnDef, DataType, TableSchema, dependent_views, sources_of
 from crescando.sql.parser import parse, quote_name
+from crescando.sql.printer import quoted
 from crescando.sql.tree import Parsed
 
 
@@ -196,7 +197,6 @@ def _dropped(
 def create_view_statement(view: TableSchema) -> str:
     """Return the CREATE VIEW for a view, without a semicolon."""
     columns = ", ".join(
-        quote_name(x.name) + (x.declared and " DECLARED '{}'".format(x.declared.replace("'", "''")))
-        for x in view.columns
+        quote_name(x.name) + (x.declared and f" DECLARED {quoted(x.declared)}") for x in view.columns
     )
     return f"CREATE VIEW {quote_name(view.name)} ({columns}) AS\n{view.view}"

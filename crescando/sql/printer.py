@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from crescando.constraints import quoted as quoted_name
 from crescando.errors import PostgresError
 from crescando.schema import DataType
 from crescando.sql.constant import Numeral
 from crescando.sql.dialects import CRESCANDO, Level
-from crescando.sql.tree import BINARY, SET_OPERATIONS, Node
+from crescando.sql.tree import BINARY, GROUPINGS, QUERIES, SET_OPERATIONS, Node
+
+__all__ = ["printed", "quoted", "quoted_name"]
 
 _TYPE_NAMES = {DataType.STRING: "text", DataType.TIMESTAMP: "timestamptz"}
-_GROUPINGS = {"tuple": "", "rollup": "ROLLUP ", "cube": "CUBE ", "groupingsets": "GROUPING SETS "}
 _PREFIXES = {"paren": "", "neg": "-", "exists": "EXISTS "}
 _TESTS = ("in", "between", "like", "ilike", "is")
 _LEVELS = {
@@ -29,15 +31,9 @@ def quoted(string: str) -> str:
     return "'" + string.replace("'", "''") + "'"
 
 
-def quoted_name(name: str) -> str:
-    """Return a name in double quotes, which the store matches exactly."""
-    return '"' + name.replace('"', '""') + '"'
-
-
 def printed(node: Node, level: int = Level.ANY) -> str:
     """Return the SQL of a node, in parentheses unless it binds at least as tightly as `level`."""
-    is_query = node.key in ("select", "values", "subquery", *SET_OPERATIONS)
-    sql = _query(node) if is_query else _expression(node)
+    sql = _query(node) if node.key in QUERIES else _expression(node)
     return sql if _LEVELS.get(node.key, Level.ATOM) >= level else f"({sql})"
 
 
@@ -67,8 +63,8 @@ def _expression(node: Node) -> str:
             left = level if node.this.key == key else Level.ATOM
         right = Level.ATOM if key == "dpipe" else max(level + 1, Level.SUM)
         return f"{printed(node.this, left)} {BINARY[key]} {printed(node.expression, right)}"
-    if key in _GROUPINGS:
-        return f"{_GROUPINGS[key]}({_list(node.expressions)})"
+    if key in GROUPINGS:
+        return f"{GROUPINGS[key]}({_list(node.expressions)})"
     if key in _PREFIXES:
         return f"{_PREFIXES[key]}({printed(node.this)})"
     if key in _TESTS:

@@ -16,6 +16,9 @@ from crescando.errors import NotSupportedError, SqlError
 
 SET_OPERATIONS = ("union", "intersect", "except")
 QUERIES = frozenset({"select", "values", "subquery", *SET_OPERATIONS})
+GROUPINGS = {"tuple": "", "rollup": "ROLLUP ", "cube": "CUBE ", "groupingsets": "GROUPING SETS "}
+"""The items of GROUP BY that list others, and the words before their parentheses."""
+
 WRITES = frozenset({"insert", "update", "delete"})
 DEFINITIONS = frozenset(
     {f"{verb} {kind}" for verb in ("create", "alter", "drop") for kind in ("table", "view", "index")}
@@ -27,6 +30,7 @@ COMPARISONS = {"eq": "=", "neq": "<>", "lt": "<", "lte": "<=", "gt": ">", "gte":
 BINARY = {**COMPARISONS, "add": "+", "sub": "-", "mul": "*", "div": "/", "mod": "%", "dpipe": "||"}
 """The symbol of each kind of operator."""
 
+COMPARISON_SYMBOLS = frozenset(COMPARISONS.values())
 OPERATOR_KEYS = {symbol: key for key, symbol in BINARY.items()}
 
 NODES_MAX = 1_000_000
@@ -153,6 +157,11 @@ class Node:
             node = node.this
         return node
 
+    def conjuncts(self) -> list[Node]:
+        """Return the conditions that AND connects at any depth, without their parentheses."""
+        node = self.unnest()
+        return [x for each in node.expressions for x in each.conjuncts()] if node.key == "and" else [node]
+
     def walk(self, prune: Callable[[Node], bool] | None = None) -> Iterator[Node]:
         """Yield this node and those below it, in the order of their arguments; `prune` skips children."""
         pending = [self]
@@ -254,6 +263,11 @@ def function(name: str, *arguments: Node, **clauses: Any) -> Node:
 def binary(left: Node, symbol: str, right: Node) -> Node:
     """Return a comparison, an arithmetic operation or a concatenation."""
     return Node(OPERATOR_KEYS[symbol], -1, symbol, this=left, expression=right)
+
+
+def connected(word: str, tests: Sequence[Node]) -> Node:
+    """Join one or more conditions with ``and`` or ``or``."""
+    return Node(word, expressions=list(tests)) if len(tests) > 1 else tests[0]
 
 
 def table_alias(name: str, columns: Sequence[str] = ()) -> Node:

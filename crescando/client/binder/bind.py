@@ -26,6 +26,7 @@ from crescando.client.data.coercion import coerced
 from crescando.client.data.lengths import fitted_value
 from crescando.client.expressions.exact import SCALE_MAX, cast_operand, compared, operand, ratio_part
 from crescando.client.expressions.expression import (
+    CLOCKS,
     INTERVAL,
     Aliased,
     Call,
@@ -83,8 +84,6 @@ _ARITHMETIC = frozenset({"+", "-", "*", "div", "truediv", "floordiv", "%", "neg"
 _CHOICES = frozenset({"coalesce", "greatest", "least"})
 _EXACT = _CHOICES | {"case", "+", "-", "*", "%", "neg", "abs", "round", "trunc"}
 """Operators whose result is a decimal if their operands are."""
-
-_CLOCK = frozenset({"current_date", "current_timestamp"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -270,7 +269,7 @@ class Binder:
         match expression:
             case ColumnName():
                 name = resolve(expression, self._names)
-                if isinstance(expression, Identifier) and name.lower() in _CLOCK and name not in self._names:
+                if isinstance(expression, Identifier) and name.lower() in CLOCKS and name not in self._names:
                     return self._clock(name.lower())
                 if expression.is_quoted and name not in self._names:
                     literal = name.replace("'", "''")
@@ -334,7 +333,7 @@ class Binder:
 
     def _call(self, expression: Call) -> Term | _Untyped:
         op, args = expression.op, expression.args
-        if op in _CLOCK:
+        if op in CLOCKS:
             return self._clock(op)
         if op in _MIRRORED:
             with self._decimal_context(expression):

@@ -17,6 +17,7 @@ from crescando.client.execution.backend import Backend
 from crescando.client.execution.claims import furthest_in
 from crescando.client.execution.clauses import RowEvaluator
 from crescando.client.expressions.expression import (
+    CLOCKS,
     Call,
     ColumnName,
     Expr,
@@ -36,8 +37,6 @@ from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.sql.constant import INTEGER_RANGE
 
 _ONE_ROW = (Column(DataType.BOOL, np.ones(1, np.bool_)),)
-
-_CLOCKS = ("current_timestamp", "current_date")
 
 _NOW = re.compile(r"(?i)[\s(]*(?:current_timestamp|now\s*\(|datetime\s*\(\s*'now')[\s)]*")
 
@@ -145,14 +144,14 @@ def _parsed(default: str, kind: DataType) -> tuple[Expr, Column | None]:
 
 
 def _reads_clock(expression: Expr) -> bool:
-    if isinstance(expression, Identifier) and expression.name.lower() in _CLOCKS:
+    if isinstance(expression, Identifier) and expression.name.lower() in CLOCKS:
         return True
     if isinstance(expression, ColumnName | Placeholder):
         raise SpecError("it cannot refer to columns or parameters; write strings in single quotes")
     if isinstance(expression, InList):
         return _reads_clock(expression.term)
     return isinstance(expression, Call) and any(
-        [expression.op in _CLOCKS, *map(_reads_clock, expression.args)]
+        [expression.op in CLOCKS, *map(_reads_clock, expression.args)]
     )
 
 

@@ -7,7 +7,7 @@ nothing, so constructs that need a truth value raise an error.
 from __future__ import annotations
 
 import datetime as dt
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from decimal import Decimal
 from typing import Any, ClassVar, NoReturn
 
@@ -26,6 +26,9 @@ SIZE_MAX = NODES_MAX
 
 INTERVAL = "interval_"
 """Prefix of interval calls such as ``interval_day``. A call named just ``interval_`` adds intervals."""
+
+CLOCKS = frozenset({"current_date", "current_timestamp"})
+"""The calls that SQL writes without parentheses. A column of the same name takes precedence."""
 
 Operand = Any
 """An `Expr`, or a Python or NumPy scalar that becomes a literal."""
@@ -483,6 +486,34 @@ _PREFIX = {"not": "~", "neg": "-"}
 def _parenthesized(expression: Expr) -> str:
     text = repr(expression)
     return f"({text})" if isinstance(expression, Call) and expression.op in {**_INFIX, **_PREFIX} else text
+
+
+def with_children(expression: Expr, convert: Callable[[Expr], Expr]) -> Expr:
+    """Return an expression with its direct operands converted."""
+    if isinstance(expression, Call):
+        return Call(expression.op, tuple(map(convert, expression.args)), expression.target)
+    if isinstance(expression, InList):
+        return InList(convert(expression.term), expression.values)
+    return expression
+
+
+def with_columns(expression: Expr, replace: Callable[[ColumnName], Expr]) -> Expr:
+    """Return an expression with its column references replaced."""
+    if isinstance(expression, ColumnName):
+        return replace(expression)
+    return with_children(expression, lambda each: with_columns(each, replace))
+
+
+def references(expression: Expr) -> list[ColumnName]:
+    """Return the column references of an expression, from left to right."""
+    if isinstance(expression, ColumnName):
+        return [expression]
+    return [column for each in expression.children() for column in references(each)]
+
+
+def conjuncts(predicate: Expr) -> Sequence[Expr]:
+    """Return the operands of an AND, or else the predicate alone."""
+    return predicate.args if isinstance(predicate, Call) and predicate.op == "and" else (predicate,)
 
 
 def identity_of(expression: Expr) -> str:

@@ -20,7 +20,7 @@ from fractions import Fraction
 from typing import Any
 
 from crescando.client.expressions.exact import compared
-from crescando.client.expressions.expression import Expr, InList, Placeholder
+from crescando.client.expressions.expression import Expr, InList, Literal, Placeholder, with_children
 from crescando.errors import PredicateError, TypeMismatchError, counted
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType
 from crescando.sql.constant import (
@@ -321,6 +321,15 @@ def _bound_value(value: object) -> Value:
 
 
 _PLAIN = frozenset({str, float, bool, type(None)})
+
+
+def with_values(expression: Expr, values: Mapping[int | str, Value]) -> Expr:
+    """Return an expression with literals in place of its placeholders."""
+    if isinstance(expression, Placeholder):
+        return Literal(values[expression.key])
+    if isinstance(expression, InList):
+        return InList(with_values(expression.term, values), list_values(expression.values, values))
+    return with_children(expression, lambda each: with_values(each, values))
 
 
 def placeholders(expressions: Iterable[Expr]) -> tuple[int | str, ...]:

@@ -12,19 +12,14 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
-from typing import Any
 
 from crescando.client.expressions.expression import (
-    Call,
     ColumnName,
     Expr,
     Identifier,
-    InList,
-    Literal,
-    Placeholder,
     resolve,
 )
-from crescando.client.expressions.parameters import bindings, placeholders
+from crescando.client.expressions.parameters import bindings, placeholders, with_values
 from crescando.client.expressions.translate import Translator
 from crescando.errors import PredicateError, SqlError
 from crescando.sql.dialects import EXPRESSION
@@ -170,26 +165,7 @@ def parse_output(text: str, first_positional: int = 0) -> tuple[str, Expr]:
 def substitute(expression: Expr, params: Sequence[object] | Mapping[str, object]) -> Expr:
     """Replace placeholders with literals; raise `PredicateError` if values are missing or left over."""
     values = bindings(placeholders([expression]), params)
-    return _substituted(expression, values) if values else expression
-
-
-def _substituted(expression: Expr, values: Mapping[int | str, Any]) -> Expr:
-    match expression:
-        case Placeholder():
-            return Literal(values[expression.key])
-        case Call():
-            return Call(
-                expression.op, tuple(_substituted(arg, values) for arg in expression.args), expression.target
-            )
-        case InList():
-            source = expression.values
-            listed = (
-                values[source.key]
-                if isinstance(source, Placeholder)
-                else tuple(values[each.key] if isinstance(each, Placeholder) else each for each in source)
-            )
-            return _substituted(expression.term, values).isin(listed)
-    return expression
+    return with_values(expression, values) if values else expression
 
 
 def _split(tokens: Sequence[Token], text: str) -> list[list[Token]]:

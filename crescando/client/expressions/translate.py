@@ -28,7 +28,7 @@ from crescando.engine.functions import by_name
 from crescando.engine.statement.functions import OPERATORS
 from crescando.errors import NotSupportedError, PredicateError
 from crescando.schema import DataType
-from crescando.sql.tree import BINARY, COMPARISONS, Node, Parsed
+from crescando.sql.tree import BINARY, COMPARISONS, WRITES, Node, Parsed
 
 AGGREGATES = frozenset({"count", "sum", "min", "max", "avg"})
 
@@ -99,7 +99,7 @@ def check_args(parsed: Parsed, node: Node, *understood: str) -> None:
     for name, value in node.args.items():
         if name not in understood and value:
             clause = _CLAUSE_NAMES.get(name) or name.replace("_", " ").strip().upper()
-            owner = f"in {node.key.upper()}" if node.key in ("insert", "update", "delete") else "here"
+            owner = f"in {node.key.upper()}" if node.key in WRITES else "here"
             first = value[0] if isinstance(value, list) else value
             raise parsed.unsupported(
                 first if isinstance(first, Node) else node, f"{clause} is not supported {owner}"

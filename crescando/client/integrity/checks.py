@@ -8,7 +8,12 @@ from typing import Any
 
 from crescando.client.binder.bind import Binder
 from crescando.client.data.column_rows import ColumnRows
-from crescando.client.expressions.expression import Call, ColumnName, Expr, Identifier, InList, resolve
+from crescando.client.expressions.expression import (
+    ColumnName,
+    Identifier,
+    references,
+    resolve,
+)
 from crescando.client.expressions.parameters import NOW, placeholders
 from crescando.client.expressions.parser import ExpressionLexer, parse_where
 from crescando.client.integrity.violations import unsatisfied
@@ -34,18 +39,18 @@ def canonical_check(sql: str, schema: TableSchema) -> str:
         raise SpecError(
             f"CHECK ({sql}) cannot use a parameter or the current time; use only the row's values"
         )
-    n_references = len(_references(expression))
-    used = {each.name for each in _references(expression) if isinstance(each, Identifier)}
+    n_references = len(references(expression))
+    used = {each.name for each in references(expression) if isinstance(each, Identifier)}
     for token in reversed(ExpressionLexer(sql).tokens):
         if token.kind == "word" and token.text in used:
             # The same word may be a function, a type or a date part elsewhere, which only the parser knows.
             candidate = _with_token(sql, token, quoted(resolve(Identifier(unquoted(token)), names)))
             with suppress(StatementError):
-                before, after = _references(parse_where(sql)), _references(parse_where(candidate))
+                before, after = references(parse_where(sql)), references(parse_where(candidate))
                 if len(after) == n_references and _n_unquoted(after) < _n_unquoted(before):
                     sql = candidate
     stored = Check(sql).columns
-    found = _references(parse_where(sql))
+    found = references(parse_where(sql))
     if _n_unquoted(found) or set(stored) != {each.name for each in found}:
         raise PredicateError(f"in CHECK ({sql}), write the column names, and only those, in double quotes")
     return sql.strip()
@@ -53,14 +58,6 @@ def canonical_check(sql: str, schema: TableSchema) -> str:
 
 def _with_token(sql: str, token: Token, replacement: str) -> str:
     return sql[: token.start] + replacement + sql[token.start + len(token.text) :]
-
-
-def _references(expression: Expr) -> list[ColumnName]:
-    if isinstance(expression, Call):
-        return [name for each in expression.args for name in _references(each)]
-    if isinstance(expression, InList):
-        return _references(expression.term)
-    return [expression] if isinstance(expression, ColumnName) else []
 
 
 def _n_unquoted(references: Sequence[ColumnName]) -> int:

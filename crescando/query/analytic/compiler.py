@@ -28,11 +28,9 @@ from crescando.query.translate import check_args, label_of, name_of, named_table
 from crescando.schema import COLUMNS_MAX, DataType, TableSchema
 from crescando.sql.information_schema import is_system_table
 from crescando.sql.routines import SystemSession
-from crescando.sql.tree import Node, Parsed
+from crescando.sql.tree import GROUPINGS, SET_OPERATIONS, WRITES, Node, Parsed
 
-_SET_OPERATIONS = ("union", "intersect", "except")
 _TAIL = ("order", "limit", "offset")
-_GROUPINGS = {"rollup": "ROLLUP", "cube": "CUBE", "groupingsets": "GROUPING SETS", "tuple": ""}
 _ROWS_MAX = 1 << 62
 """DuckDB's largest LIMIT."""
 
@@ -96,7 +94,7 @@ class QueryCompiler:
 
     def outputs(self, node: Node) -> Sequence[CompiledField]:
         """Return the columns of a query, or of a write's RETURNING list."""
-        if node.key not in ("insert", "update", "delete"):
+        if node.key not in WRITES:
             return self.program(node).fields
         if not node.args.get("returning"):
             return ()
@@ -134,7 +132,7 @@ class QueryCompiler:
             clauses = ("expressions", "distinct", "from_", "joins", "where", "group", "having", "qualify")
             self._only(node, *allowed, *clauses, "windows")
             query = self._select(node, scope)
-        elif node.key in _SET_OPERATIONS:
+        elif node.key in SET_OPERATIONS:
             self._only(node, *allowed, "this", "expression", "distinct")
             query = self._set_operation(node, scope)
         elif node.key == "values":
@@ -199,7 +197,7 @@ class QueryCompiler:
 
     def _set_operation(self, root: Node, scope: NameScope) -> Query:
         chain = [root]  # Iterative, since a chain may be hundreds long.
-        while chain[0].this.key in _SET_OPERATIONS:
+        while chain[0].this.key in SET_OPERATIONS:
             chain.insert(0, chain[0].this)
             self._only(chain[0], "this", "expression", "distinct")
         queries = [self._query(each, scope) for each in (chain[0].this, *(n.expression for n in chain))]
@@ -294,8 +292,8 @@ class QueryCompiler:
 
     def _group(self, node: Node, scalars: ScalarCompiler) -> str:
         def key(item: Node) -> str:
-            if item.key in _GROUPINGS:
-                return f"{_GROUPINGS[item.key]}({', '.join(map(key, item.expressions))})"
+            if item.key in GROUPINGS:
+                return f"{GROUPINGS[item.key]}({', '.join(map(key, item.expressions))})"
             return self._key(scalars, item, prefers_output=False)
 
         keys = list(map(key, node.expressions))
@@ -351,7 +349,7 @@ class QueryCompiler:
                 source = self._scan(node.this.value, node.this.value.column_names, alias)
             else:
                 source = self._series(node.this, alias, lateral or outer)
-        elif _is_parenthesized_item(node):
+        elif node.key == "subquery" and not node.holds_query:
             if alias:
                 raise self._parsed.unsupported(alias, "an alias for a join is not supported; use a subquery")
             self._only(node, "this", "joins")
@@ -515,12 +513,3 @@ def _set_operator(node: Node) -> str:
 
 def _position(value: CompiledField, outputs: Sequence[CompiledField]) -> str:
     return next((str(n) for n, each in enumerate(outputs, 1) if each.sql == value.sql), value.sql)
-
-
-def _is_parenthesized_item(node: Node) -> bool:
-    """Distinguish ``(a JOIN b)`` from a query in parentheses."""
-    while node.key == "subquery":
-        node = node.this
-        if node.key == "table" or (node.key == "subquery" and (node.alias or node.args.get("joins"))):
-            return True
-    return False

@@ -11,21 +11,19 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from crescando.client.expressions.expression import (
-    Call,
     ColumnName,
     Expr,
-    InList,
-    Literal,
-    Placeholder,
     connect,
+    with_columns,
 )
-from crescando.client.expressions.parameters import Value, list_values
+from crescando.client.expressions.parameters import Value, with_values
 from crescando.engine.statement.shape import Apply, ColumnRef, Term
 from crescando.query.analytic.extracts import TableExtract
-from crescando.query.analytic.terms import COMPARISONS, can_fail
+from crescando.query.analytic.terms import can_fail
 from crescando.schema import ColumnDef, TableSchema
+from crescando.sql.tree import COMPARISON_SYMBOLS
 
-_STRICT = COMPARISONS | {"in", "like", "ilike", "starts_with", "ends_with", "contains"}
+_STRICT = COMPARISON_SYMBOLS | {"in", "like", "ilike", "starts_with", "ends_with", "contains"}
 
 
 @dataclass(eq=False)
@@ -49,6 +47,11 @@ class _Filter:
     scan: TableScan
     columns: tuple[tuple[str, str], ...]
     """Each name in the expression, and the column that it stands for."""
+
+    def renamed(self) -> Expr:
+        """Return the expression over the table's own column names."""
+        names = dict(self.columns)
+        return with_columns(self.expression, lambda each: ColumnName(names[each.name]))
 
 
 class Pushdown:
@@ -98,7 +101,7 @@ class Pushdown:
         """Return one extract per table, which serves all its scans."""
         filters: dict[TableScan, list[Expr]] = {}
         for each in self._implied():
-            filters.setdefault(each.scan, []).append(self._rewritten(each.expression, dict(each.columns)))
+            filters.setdefault(each.scan, []).append(with_values(each.renamed(), self._values))
         extracts = []
         for scans, (schema, used) in zip(self._scans.values(), self.used(), strict=True):
             columns = tuple(each.name for each in used) or schema.column_names[:1]
@@ -128,21 +131,6 @@ class Pushdown:
                     seen.add(copy)
                     filters.append(copy)
         return filters
-
-    def _rewritten(self, expression: Expr, columns: Mapping[str, str]) -> Expr:
-        """Substitute the table's column names and the parameters' values."""
-        match expression:
-            case ColumnName():
-                return ColumnName(columns[expression.name])
-            case Placeholder():
-                return Literal(self._values[expression.key])
-            case InList():
-                listed = list_values(expression.values, self._values)
-                return InList(self._rewritten(expression.term, columns), listed)
-            case Call():
-                args = tuple(self._rewritten(arg, columns) for arg in expression.args)
-                return Call(expression.op, args, expression.target)
-        return expression
 
 
 def _is_equijoin(term: Term) -> bool:

@@ -14,7 +14,17 @@ from typing import Any, cast
 
 from crescando.client.binder.bind import Binder
 from crescando.client.expressions.exact import SCALE_MAX, compared
-from crescando.client.expressions.expression import Call, ColumnName, Expr, InList, Literal, Placeholder
+from crescando.client.expressions.expression import (
+    CLOCKS,
+    Call,
+    ColumnName,
+    Expr,
+    Literal,
+    Placeholder,
+    conjuncts,
+    references,
+    with_children,
+)
 from crescando.client.expressions.interval import UNITS, parts_of, steps_of
 from crescando.client.expressions.parameters import UNBOUND, Value, current_time
 from crescando.engine.statement.functions import aggregate_type, common_type
@@ -30,7 +40,13 @@ from crescando.query.analytic.common_types import (
 from crescando.query.analytic.pushdown import Pushdown, TableScan
 from crescando.query.analytic.scope import CompiledField, NameScope, Query, find
 from crescando.query.analytic.terms import Bindings, TermWriter, bounded, can_fail, sql_type
-from crescando.query.translate import AGGREGATES, COMPARISONS, StatementTranslator, is_constant_query
+from crescando.query.translate import (
+    AGGREGATES,
+    COMPARISONS,
+    StatementTranslator,
+    is_clock,
+    is_constant_query,
+)
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, TableSchema
 from crescando.sql.constant import Constant
 from crescando.sql.routines import JSON_LIST
@@ -78,7 +94,6 @@ FUNCTIONS = frozenset({*_SIGNATURES, "generate_series"}) - AGGREGATES
 """The functions that need DuckDB."""
 
 _CLAUSES = ("over", "filter", "within")
-_CLOCK = ("current_date", "current_timestamp")
 _INTERVALS = {"add_months": "to_months", "date_add": "to_days", "add_micros": "to_microseconds"}
 
 
@@ -195,7 +210,7 @@ class ScalarCompiler(StatementTranslator):
             try:
                 return self._leaf(self.scope.column(node))
             except UnknownColumnError:
-                if node.name.lower() not in _CLOCK or node.table or node.this.quoted:
+                if not is_clock(node):
                     raise
                 return self._clock(node.name.lower())
         if key == "function" and (node.this in _SIGNATURES or any(map(node.args.get, _CLAUSES))):
@@ -218,7 +233,7 @@ class ScalarCompiler(StatementTranslator):
             operator = f"{COMPARISONS[key]} {node.expression.key.upper()}"
             return self._quantified(node.this, operator, node.expression.this)
         result = super().expression(node)
-        return self._clock(result.op) if isinstance(result, Call) and result.op in _CLOCK else result
+        return self._clock(result.op) if isinstance(result, Call) and result.op in CLOCKS else result
 
     def _routine_call(self, node: Node) -> CompiledField:
         # A template may take a subquery for its rows, so even a constant one remains a query.
@@ -242,9 +257,7 @@ class ScalarCompiler(StatementTranslator):
         return ColumnName(label)
 
     def _leaves_of(self, expression: Expr) -> dict[str, CompiledField]:
-        if isinstance(expression, ColumnName):
-            return {expression.name: self._leaves[expression.name]}
-        return {k: v for child in expression.children() for k, v in self._leaves_of(child).items()}
+        return {each.name: self._leaves[each.name] for each in references(expression)}
 
     def _constant(self, expression: Expr) -> Value:
         if isinstance(expression, Placeholder):
@@ -258,10 +271,8 @@ class ScalarCompiler(StatementTranslator):
             if _adapts(value) and value.constant is not UNBOUND:
                 return Literal(cast(Constant, value.constant))
             return self._leaf(value.exact() if is_exact else value)
-        if isinstance(expression, InList):
-            return InList(self._adapted(expression.term), expression.values)
         if not isinstance(expression, Call):
-            return expression
+            return with_children(expression, self._adapted)
         op, args = expression.op, expression.args
         is_value = [op != "case" or n % 2 == 1 or n == len(args) - 1 for n in range(len(args))]
         operands = [x for arg in compress(args, is_value) for x in self._leaves_of(arg).values()]
@@ -295,14 +306,14 @@ class ScalarCompiler(StatementTranslator):
         return CompiledField("expression", sql, term.type, None, constant, scale), term
 
     def _condition(self, whole: Expr, scans: Sequence[TableScan]) -> str:
-        conjuncts = []
-        for expression in whole.args if isinstance(whole, Call) and whole.op == "and" else (whole,):
+        parts = []
+        for expression in conjuncts(whole):
             value, term = self._bound(expression, is_predicate=True)
             origins = {label: each.origin for label, each in self._leaves_of(expression).items()}
             self._context.pushdown.offer(expression, term, origins, scans)
-            conjuncts.append((can_fail(term), value.sql))
+            parts.append((can_fail(term), value.sql))
         # Guards come first; the conjuncts stay separate so that DuckDB finds the join keys.
-        return bounded(" AND ".join(sql for _, sql in sorted(conjuncts, key=lambda pair: pair[0])))
+        return bounded(" AND ".join(sql for _, sql in sorted(parts, key=lambda pair: pair[0])))
 
     def _subquery(self, node: Node, width: int) -> Query:
         query = self._context.query(node, self.scope)

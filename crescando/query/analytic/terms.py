@@ -20,6 +20,7 @@ from crescando.errors import StatementError
 from crescando.query.analytic.routines import NAMES, RoutineCall
 from crescando.schema import DataType
 from crescando.sql.routines import Routine
+from crescando.sql.tree import COMPARISON_SYMBOLS
 
 SQL_MAX = 4 << 20
 """Characters of generated SQL. Operators that repeat an operand double it at each level of nesting."""
@@ -30,8 +31,6 @@ FLOAT_DIGITS = 15
 _LIST_MAX = 32
 """A longer IN list is one parameter."""
 
-COMPARISONS = frozenset({"=", "<>", "<", "<=", ">", ">="})
-
 _EQUIVALENTS = {
     "not": "(NOT {})",
     "is_null": "({} IS NULL)",
@@ -40,7 +39,7 @@ _EQUIVALENTS = {
     "is_false": "({} IS FALSE)",
 }
 
-_INFALLIBLE = {*_EQUIVALENTS, *COMPARISONS, "and", "or", "in", "nullif"}
+_INFALLIBLE = {*_EQUIVALENTS, *COMPARISON_SYMBOLS, "and", "or", "in", "nullif"}
 
 
 class Callback(NamedTuple):
@@ -170,7 +169,7 @@ class TermWriter:
     def _equivalent(self, term: Apply) -> str | None:
         """Return native SQL with exactly the engine's result, or None if a callback is needed."""
         op, args, kind = term.op, term.args, term.type
-        if op in COMPARISONS:
+        if op in COMPARISON_SYMBOLS:
             return self._comparison(term)
         if op in ("+", "-", "*", "%", "div"):
             return self._arithmetic(term)

@@ -10,7 +10,7 @@ from importlib.util import find_spec
 from typing import Any
 
 from crescando.client.binder.template import Params
-from crescando.client.expressions.expression import ColumnName, Expr, connect
+from crescando.client.expressions.expression import ColumnName, Expr, connect, with_columns
 from crescando.client.expressions.parameters import NOW, current_time
 from crescando.client.futures.waiting import wait
 from crescando.errors import (
@@ -24,7 +24,7 @@ from crescando.errors import (
 from crescando.protocol.requests import SchemaChanged
 from crescando.query.joins.binding import JoinTemplate
 from crescando.query.joins.local import run_locally
-from crescando.query.joins.query import Body, JoinQuery, UnshareableError, split_name, with_columns
+from crescando.query.joins.query import Body, JoinQuery, UnshareableError, split_name
 from crescando.query.joins.reader import Reader
 from crescando.query.joins.rounds import Statistics
 from crescando.query.joins.tree import Branch

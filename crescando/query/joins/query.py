@@ -8,13 +8,23 @@ query, and any other subquery becomes a table with a `Body`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 
 from crescando.client.binder.template import AggregateCall
-from crescando.client.expressions.expression import Call, ColumnName, Expr, InList, Ordering, call
+from crescando.client.expressions.expression import (
+    Call,
+    ColumnName,
+    Expr,
+    Ordering,
+    call,
+    conjuncts,
+    references,
+    with_children,
+    with_columns,
+)
 from crescando.engine.statement.relations import RELATIONS_MAX, JoinKind
 from crescando.query.analytic.scope import find
 from crescando.query.merging import UnmergeableError
@@ -23,21 +33,18 @@ from crescando.query.select import (
     GroupClauses,
     Select,
     aggregate,
-    conjuncts,
     has_aggregate,
     is_aggregate,
     is_analytic,
     view_columns,
 )
-from crescando.query.translate import TableScope, output_name
+from crescando.query.translate import TableScope, is_clock, output_name
 from crescando.schema import TableSchema
 from crescando.sql.information_schema import is_system_table
 from crescando.sql.tree import Node
 
 SCALAR = "scalar"
 """The call around the value of a scalar subquery, whose constants must not adapt to their surroundings."""
-
-_CLOCK = ("current_date", "current_timestamp")
 
 
 class UnshareableError(Exception):  # A signal, not an error.
@@ -148,9 +155,7 @@ class JoinQuery(Select):
         """Make the uncorrelated subqueries available to groups, each of which has a row with their value."""
         if any(term is each for each in self._uncorrelated):
             return aggregate("max", term)
-        if not isinstance(term, Call) or is_aggregate(term):
-            return term
-        return Call(term.op, tuple(map(self._per_group, term.args)), term.target)
+        return term if is_aggregate(term) else with_children(term, self._per_group)
 
     def _add(self, source: TableSchema | Body, kind: JoinKind) -> JoinTable:
         if len(self.all_tables) == RELATIONS_MAX:
@@ -276,14 +281,10 @@ class JoinQuery(Select):
         self.conditions.append(predicate)
 
     def _where(self, node: Node) -> None:
-        pending = [node.args["where"].this] if node.args.get("where") else []
-        while pending:
-            each = pending.pop().unnest()
+        for each in node.args["where"].this.conjuncts() if node.args.get("where") else ():
             is_negated = each.key == "not"
             test = each.this.unnest() if is_negated else each
-            if each.key == "and":
-                pending += reversed(each.expressions)
-            elif test.key == "exists":
+            if test.key == "exists":
                 self._check_args(test, "this")
                 self._semi_join(test.this, "anti" if is_negated else "semi", ())
             elif test.key == "in" and test.args.get("query"):
@@ -357,7 +358,7 @@ class JoinQuery(Select):
             return self._columns[key]
         if output is not None:
             return output
-        if node.name.lower() not in _CLOCK or node.this.quoted:
+        if not is_clock(node):
             raise UnshareableError
         return call(node.name.lower())
 
@@ -401,25 +402,6 @@ def split_name(column: str) -> tuple[int, str]:
     return int(number), name
 
 
-def columns_of(term: Expr) -> Iterator[str]:
-    """Yield the name of each column reference in an expression."""
-    if isinstance(term, ColumnName):
-        yield term.name
-    for child in term.children():
-        yield from columns_of(child)
-
-
 def tables_of(term: Expr) -> set[int]:
     """Return the numbers of the tables that an expression reads."""
-    return {split_name(name)[0] for name in columns_of(term)}
-
-
-def with_columns(term: Expr, replace: Callable[[ColumnName], Expr]) -> Expr:
-    """Return an expression with its column references replaced."""
-    if isinstance(term, ColumnName):
-        return replace(term)
-    if isinstance(term, InList):
-        return InList(with_columns(term.term, replace), term.values)
-    if isinstance(term, Call):
-        return Call(term.op, tuple(with_columns(arg, replace) for arg in term.args), term.target)
-    return term
+    return {split_name(each.name)[0] for each in references(term)}

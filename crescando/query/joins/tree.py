@@ -11,11 +11,10 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import chain
 
-from crescando.client.expressions.expression import Call, ColumnName, Expr, connect, identity_of
+from crescando.client.expressions.expression import Call, ColumnName, Expr, conjuncts, connect, identity_of
 from crescando.client.expressions.parameters import placeholders
 from crescando.engine.statement.relations import JoinKind
 from crescando.query.joins.query import Body, JoinTable, UnshareableError, tables_of
-from crescando.query.select import conjuncts
 from crescando.schema import TableSchema
 
 _ARMS_MAX = 16

@@ -6,6 +6,7 @@ It descends recursively, in layers: `cursor`, `expressions`, `calls`, `queries` 
 
 from __future__ import annotations
 
+from crescando.constraints import quoted
 from crescando.errors import SqlError
 from crescando.sql.dialects import CRESCANDO
 from crescando.sql.lexer import Scanner
@@ -85,4 +86,4 @@ def quote_name(name: str) -> str:
     """Return a table or column name as SQL, in double quotes unless it is a plain word."""
     is_keyword = name.lower() in CRESCANDO.reserved or name.lower() in _UNRESERVED
     is_plain = name.isascii() and name.isidentifier() and not is_keyword
-    return name if is_plain else '"' + name.replace('"', '""') + '"'
+    return name if is_plain else quoted(name)

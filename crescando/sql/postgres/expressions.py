@@ -16,7 +16,7 @@ from crescando.sql.postgres.scope import FIELD, Query, Scope, check_qualifiers, 
 from crescando.sql.postgres.system import SystemCatalog
 from crescando.sql.postgres.types import BOOL, BPCHAR, BY_OID, INT8, INTERVAL, NUMERIC, RECORD, TEXT, UNKNOWN
 from crescando.sql.postgres.values import NULL, Inputs, Literal, Value, converted, required, scalar
-from crescando.sql.tree import BINARY, COMPARISONS, Node, binary, identifier, literal
+from crescando.sql.tree import BINARY, COMPARISON_SYMBOLS, Node, binary, identifier, literal
 
 _LIKES = {"~~": "like", "~~*": "ilike", "!~~": "like", "!~~*": "ilike"}
 _ESCAPED = ("like_escape", 2)
@@ -172,7 +172,7 @@ class Expressions(ABC):
             operands = self.listed(list(map(without_text_cast, other.expressions)) if is_escaped else [other])
             return predicate(operators.like(left, _LIKES[symbol], *operands), is_negated=symbol[0] == "!")
         right = self.expression(other)
-        if symbol in COMPARISONS.values():
+        if symbol in COMPARISON_SYMBOLS:
             return operators.compared(left, symbol, right)
         if symbol not in ("+", "-", "*", "/", "%", "^"):
             return operators.other(left, symbol, right)

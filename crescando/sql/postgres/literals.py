@@ -9,6 +9,7 @@ from datetime import UTC
 from decimal import Decimal
 from typing import Any, NoReturn
 
+from crescando.engine.expressions.datetimes import DAY_US
 from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX, DataType
 from crescando.sql.constant import Numeral
@@ -19,8 +20,6 @@ from crescando.sql.postgres.inputs.invalid import bad_syntax, out_of_range
 from crescando.sql.postgres.inputs.numbers import fit_numeric, parse_numeric, with_scale
 from crescando.sql.postgres.types import NUMERIC, Type
 from crescando.sql.tree import Node, literal
-
-DAY_US = 86_400_000_000
 
 _INTEGER = re.compile(r"\s*[-+]?[0-9]{1,400}\s*", re.ASCII)
 _PART = re.compile(r"\s*(?:([-+]?)(\d{1,9}):(\d\d?)(?::(\d\d?\.?\d*))?|([-+]?\d{1,18}\.?\d*)\s*([a-z]*))\s*")

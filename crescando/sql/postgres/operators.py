@@ -8,10 +8,11 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from crescando.engine.expressions.datetimes import DAY_US
 from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX
 from crescando.sql.postgres import arrays
-from crescando.sql.postgres.literals import DAY_US, digits, unsupported
+from crescando.sql.postgres.literals import digits, unsupported
 from crescando.sql.postgres.scope import select_list
 from crescando.sql.postgres.types import (
     APPROXIMATE,
@@ -45,7 +46,7 @@ from crescando.sql.postgres.values import (
     scalar,
     unified,
 )
-from crescando.sql.tree import Node, binary, function, literal
+from crescando.sql.tree import Node, binary, connected, function, literal
 
 _ONE = Value(literal(1), INT4)
 
@@ -57,11 +58,6 @@ def _missing(a: Value, symbol: str, b: Value) -> PostgresError:
 def predicate(node: Node, *, is_negated: bool = False) -> Value:
     """Return a boolean expression."""
     return Value(Node("not", this=node) if is_negated else node, BOOL)
-
-
-def connected(word: str, tests: Sequence[Node]) -> Node:
-    """Join one or more conditions with ``and`` or ``or``."""
-    return Node(word, expressions=list(tests)) if len(tests) > 1 else tests[0]
 
 
 def ignores_spaces(values: Sequence[Value]) -> bool:

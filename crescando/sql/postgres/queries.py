@@ -35,11 +35,9 @@ from crescando.sql.postgres.values import (
     unified,
     widened,
 )
-from crescando.sql.tree import SET_OPERATIONS, Node, literal
+from crescando.sql.tree import GROUPINGS, SET_OPERATIONS, Node, literal
 
 UNNAMED = "?column?"
-
-_GROUPINGS = ("rollup", "cube", "groupingsets", "tuple")
 
 
 class Queries(Sources):
@@ -189,7 +187,7 @@ class Queries(Sources):
 
     def _group_key(self, node: Node, query: Query) -> Node:
         node = node.unnest()
-        if node.key in _GROUPINGS:
+        if node.key in GROUPINGS:
             self.scope.has_null_rows |= node.key != "tuple"
             return Node(
                 node.key, node.start, expressions=[self._group_key(x, query) for x in node.expressions]
