@@ -18,9 +18,10 @@ from crescando.engine.functions import FUNCTIONS
 from crescando.errors import StatementError
 from crescando.query.analytic import Cancellation
 from crescando.query.analytic.compiler import QueryCompiler
-from crescando.query.analytic.scalars import ScalarCompiler, argument_types
+from crescando.query.analytic.scalars import ScalarCompiler
 from crescando.query.analytic.scope import CompiledField, FromItem, NameScope, Query, find_field
 from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.sql.aggregates import aggregate_of
 from crescando.sql.lexer import Parameter
 from crescando.sql.tree import COMPARISON_SYMBOLS, DEFINITIONS, WRITES, Node, Parsed
 
@@ -176,8 +177,10 @@ class _Compiler(QueryCompiler):
         for each in node.walk():
             if each.key in ("limit", "offset"):
                 self._expect([each.expression], [DataType.INT64])
-            elif each.key == "function":
-                self._expect(each.expressions, argument_types(each))
+            elif each.key == "function" and each.this == "generate_series":
+                self._expect(each.expressions, [DataType.INT64] * 3)
+            elif entry := aggregate_of(each):
+                self._expect(each.expressions, entry.arguments[entry.is_ordered_set :])
         if node.key in WRITES:
             self._write(node)
         self.outputs(node)

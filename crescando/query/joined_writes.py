@@ -105,7 +105,7 @@ def _sources(node: Node) -> list[Node]:
         return []
     items = [first.copy(joins=[])]
     for join in first.args.get("joins") or ():
-        if any(value for name, value in join.args.items() if name != "this"):
+        if not join.is_comma:
             items[-1].args.setdefault("joins", []).append(join.copy())
         else:
             items.append(join.this.copy())

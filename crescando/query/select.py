@@ -163,7 +163,6 @@ class Select(TableScope):
             self.having = self.clause(node, "having")
         self.order_by: list[Ordering] = []
         if args.get("order"):
-            self._check_args(args["order"], "expressions")
             self.order_by = list(map(self._ordering, args["order"].expressions))
         self.bounds = self._row_count(args.get("offset")), self._row_count(args.get("limit"))
         self.has_limit, self.has_offset = bool(args.get("limit")), bool(args.get("offset"))
@@ -288,7 +287,6 @@ class Select(TableScope):
         return self.items[term.value - 1][1]
 
     def _group_by(self, node: Node) -> list[Expr]:
-        self._check_args(node, "expressions", "all")
         if node.args.get("all") and not node.expressions:
             return [term for _, term in self.items if not has_aggregate(term)]
         items = [
@@ -302,7 +300,6 @@ class Select(TableScope):
         return keys
 
     def _ordering(self, node: Node) -> Ordering:
-        self._check_args(node, "this", "desc", "nulls_first")
         # Here alone, an output name takes precedence over a column.
         term = self._output(node.this.this) if node.this.key == "column" and not node.this.table else None
         term = self._key(node.this, "ORDER BY") if term is None else term

@@ -15,7 +15,6 @@ from crescando.client.expressions.expression import (
     resolve,
 )
 from crescando.client.expressions.translate import (
-    AGGREGATES,
     Translator,
     check_args,
     name_of,
@@ -24,6 +23,7 @@ from crescando.errors import UnknownColumnError, UnknownTableError
 from crescando.query.expansion import visible_names
 from crescando.schema import TableSchema
 from crescando.sql import information_schema
+from crescando.sql.aggregates import AGGREGATES
 from crescando.sql.tree import COMPARISONS, WRITES, Node, Parsed
 
 __all__ = ["AGGREGATES", "COMPARISONS", "StatementTranslator", "TableScope", "check_args", "name_of"]
@@ -183,21 +183,16 @@ class TableScope(StatementTranslator):
     def clause(self, owner: Node, name: str) -> Expr | None:
         """Return the predicate of a WHERE or HAVING clause, if there is one."""
         node = owner.args.get(name)
-        if not node:
-            return None
-        self._check_args(node, "this")
-        return self.expression(node.this)
+        return self.expression(node.this) if node else None
 
     def outputs(self, items: Sequence[Node]) -> list[tuple[str, Expr]]:
         """Return the names and expressions of a SELECT or RETURNING list."""
         outputs: list[tuple[str, Expr]] = []
         for item in items:
-            star = item.this if item.key == "column" else item
-            if star.key == "star":
-                self._check_args(star)
+            if item.is_star:
                 if not self.names:
                     raise self._error(item, "SELECT * needs a FROM clause")
-                qualifier = "" if star is item else self.qualifier(item)
+                qualifier = self.qualifier(item) if item.key == "column" else ""
                 outputs += ((name, self.reference(qualifier, name)) for name in self.names)
             elif item.key == "column":
                 outputs.append((resolve(name_of(self.parsed, item.this), self.names), self.expression(item)))

@@ -14,14 +14,13 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from crescando.client.execution.dispatcher import Catalog
-from crescando.client.expressions.expression import resolve
 from crescando.constraints import ViewSource
 from crescando.engine.expressions.case import lower
 from crescando.errors import RefusedError, StatementError
 from crescando.query.analytic import Cancellation
 from crescando.query.analytic.compiler import Program, QueryCompiler
 from crescando.query.expansion import ViewCatalog, opened, visible_names
-from crescando.query.translate import name_of, named_table, output_name
+from crescando.query.translate import output_name
 from crescando.schema import TableSchema
 from crescando.sql.lexer import Scanner
 from crescando.sql.parser import parse, quote_name
@@ -85,15 +84,14 @@ class _Rewriter:
 
     def __init__(self, view: TableSchema, catalog: Catalog, old: TableSchema, new: TableSchema) -> None:
         self._view, self._old, self._new = view, old, new
-        self._catalog, self._parsed = ViewCatalog(view, catalog), parse(view.view)
-        self._nodes = list(self._parsed.tree.walk())
+        self._catalog, parsed = ViewCatalog(view, catalog), parse(view.view)
+        self._nodes = list(parsed.tree.walk())
         self._ends = {each.start: each.start + len(each.text) for each in Scanner(view.view).tokens}
         self._names = dict(zip(old.column_names, new.column_names, strict=True))
-        self._tables = {
-            node: named_table(self._parsed, node, self._catalog)
-            for node in self._nodes
-            if node.key == "table" and node.this.key == "identifier" and not self._is_cte(node)
-        }
+        compiler = QueryCompiler(parsed, self._catalog, {}, Cancellation(), expands_views=False)
+        compiler.program(parsed.tree)
+        self._scans, self._columns = compiler.tables, compiler.columns
+        self._tables = {node: scan.schema for node, scan in self._scans.items()}
 
     def candidates(self) -> Iterator[TableSchema]:
         """Yield definitions, the most readable first."""
@@ -111,7 +109,7 @@ class _Rewriter:
         """Rename the references to columns; `qualifies` those that a new name could make ambiguous."""
         taken = {lower(new) for old, new in self._names.items() if old != new}
         for node in self._nodes:
-            if node.key == "column" and (found := self._resolved(node)):
+            if found := self._resolved(node):
                 name = self._names[found.name] if found.is_own else found.name
                 is_qualified = qualifies and found.label and not node.table and lower(name) in taken
                 if is_qualified or name != found.name:
@@ -174,72 +172,20 @@ class _Rewriter:
             start = self._view.view.find(item.source, max(0, last + 1 - len(item.source)))
             end = start + len(item.source)
             if 0 <= start <= start_of(item) and any(start <= each[0] < end for each in edits):
-                column = self._resolved(item) if item.key == "column" else None
+                column = self._resolved(item)
                 found.add((end, end, f" AS {quote_name(column.name if column else output_name(item))}"))
         return found
 
-    def _match(self, identifier: Node, names: Iterable[str]) -> str | None:
-        candidates = tuple(names)
-        name = resolve(name_of(self._parsed, identifier), candidates)
-        return name if name in candidates else None
-
-    def _is_cte(self, table: Node) -> bool:
-        """Return whether a table name refers to a WITH query."""
-        path = _path(table)
-        for node in path:
-            clause = node.args.get("with_")
-            for cte in clause.expressions if clause and not table.db else ():
-                is_step = cte.parent.args.get("recursive") and cte.this.expression in path
-                if (is_step or cte not in path) and self._match(table.this, [cte.alias]):
-                    return True
-                if cte in path:
-                    break
-        return False
-
-    def _resolved(self, column: Node) -> _Column | None:
-        """Return the column of a FROM item that a reference most likely means."""
-        if column.is_star:
+    def _resolved(self, node: Node) -> _Column | None:
+        """Return the column of a FROM item that a node refers to, if any."""
+        found, scope = self._columns.get(node, (None, None))
+        if found is None or scope is None or (label := scope.label(found)) is None:
             return None
-        for select in (each for each in _path(column) if each.key == "select"):
-            is_sort_key = select.args.get("order") in _path(column)[2:3] and not column.table
-            if is_sort_key and self._match(column.this, map(output_name, select.expressions)):
-                return None
-            for item in _from_items(select):
-                table, alias = self._tables.get(item), item.args.get("alias")
-                label = item.alias or (table.name if table else item.name)
-                if column.table and not self._match(column.args["table"], [label]):
-                    continue
-                if name := self._match(column.this, self._columns(item)):
-                    is_aliased = alias and any(each.name == name for each in alias.columns)
-                    return _Column(label, name, table is self._old and not is_aliased)
-                if column.table:
-                    return None
-        return None
-
-    def _columns(self, item: Node) -> list[str]:
-        """Return the column names of a FROM item, as far as they are evident."""
-        aliases = [each.name for each in item.args["alias"].columns] if item.args.get("alias") else []
-        if item in self._tables:
-            return [*aliases, *visible_names(self._tables[item], self._catalog)[len(aliases) :]]
-        return aliases or list(map(output_name, item.this.expressions if item.key == "subquery" else ()))
-
-
-def _path(node: Node) -> list[Node]:
-    """Return a node and those above it."""
-    path = [node]
-    while path[-1].parent is not None:
-        path.append(path[-1].parent)
-    return path
-
-
-def _from_items(select: Node) -> list[Node]:
-    clauses = [select.args.get("from_"), *(select.args.get("joins") or ())]
-    items = [each.this for each in clauses if each]
-    for item in items:
-        items += [each.this for each in item.args.get("joins") or ()]
-        if item.key == "subquery" and item.this.key in ("table", "subquery") and not item.alias:
-            items.append(item.this)
-    return items
+        for table, scan in self._scans.items():
+            if found.origin and found.origin[0] is scan and scan.schema is self._old:
+                aliases = table.args["alias"].columns if table.alias else ()
+                return _Column(label, found.name, all(each.name != found.name for each in aliases))
+        return _Column(label, found.name, False)
 
 
 def _joined(left: str, right: str) -> str:

@@ -139,6 +139,11 @@ class Node:
         return self.key == "star" or (self.key == "column" and self.this.key == "star")
 
     @property
+    def is_comma(self) -> bool:
+        """Whether a join is written as a comma, which binds less tightly than JOIN."""
+        return not any(value for name, value in self.args.items() if name != "this")
+
+    @property
     def holds_query(self) -> bool:
         """Whether parentheses in FROM enclose a query, and not a join."""
         inner: Node = self.this

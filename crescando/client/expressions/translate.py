@@ -28,9 +28,8 @@ from crescando.engine.functions import by_name
 from crescando.engine.statement.functions import OPERATORS
 from crescando.errors import NotSupportedError, PredicateError
 from crescando.schema import DataType
+from crescando.sql.aggregates import AGGREGATES
 from crescando.sql.tree import BINARY, COMPARISONS, WRITES, Node, Parsed
-
-AGGREGATES = frozenset({"count", "sum", "min", "max", "avg"})
 
 _CLAUSE_NAMES = {
     "catalog": "a schema name",

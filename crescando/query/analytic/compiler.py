@@ -15,17 +15,18 @@ from typing import Any, NamedTuple
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.parameters import Value
 from crescando.constraints import ViewSource
-from crescando.errors import TypeMismatchError, UnknownColumnError, counted
+from crescando.errors import TypeMismatchError, counted
 from crescando.query.analytic.cancellation import Cancellation
 from crescando.query.analytic.common_types import shared_field, shared_type
 from crescando.query.analytic.extracts import TableExtract
 from crescando.query.analytic.pushdown import Pushdown, TableScan
-from crescando.query.analytic.scalars import CompileContext, ScalarCompiler, is_aggregate
-from crescando.query.analytic.scope import CompiledField, FromItem, NameScope, Query, find_field
+from crescando.query.analytic.scalars import CompileContext, ScalarCompiler
+from crescando.query.analytic.scope import CompiledField, FromItem, NameScope, Query, find_field, join_columns
 from crescando.query.analytic.terms import Bindings, bounded
 from crescando.query.expansion import opened, visible_names
 from crescando.query.translate import check_args, label_of, name_of, named_table, output_name
 from crescando.schema import COLUMNS_MAX, DataType, TableSchema
+from crescando.sql.aggregates import aggregate_of
 from crescando.sql.information_schema import is_system_table
 from crescando.sql.routines import SystemSession
 from crescando.sql.tree import GROUPINGS, SET_OPERATIONS, WRITES, Node, Parsed
@@ -77,6 +78,9 @@ class QueryCompiler:
         self._names: list[str] = []
         self._stored: dict[tuple[int, str], dict[str, str]] = {}
         """The generated column names of each table."""
+        self.tables: dict[Node, TableScan] = {}
+        """The scan of each table name that has been compiled."""
+        self.columns = self._context.columns
 
     def program(self, node: Node) -> Program:
         """Compile a query, or raise `StatementError`."""
@@ -153,11 +157,9 @@ class QueryCompiler:
     def _with(self, node: Node | None, outer: NameScope) -> tuple[str, NameScope]:
         if not node:
             return "", outer
-        self._only(node, "expressions", "recursive")
         ctes: dict[str, Query] = {}
         scope, definitions = NameScope(self._parsed, outer, ctes=ctes), []
         for cte in node.expressions:
-            self._only(cte, "this", "alias", "materialized")
             if cte.alias in ctes:
                 raise self._parsed.error(cte, f"the WITH query {cte.alias!r} is defined twice", "42712")
             relation, body = next(self._relations), cte.this
@@ -199,7 +201,6 @@ class QueryCompiler:
         chain = [root]  # Iterative, since a chain may be hundreds long.
         while chain[0].this.key in SET_OPERATIONS:
             chain.insert(0, chain[0].this)
-            self._only(chain[0], "this", "expression", "distinct")
         queries = [self._query(each, scope) for each in (chain[0].this, *(n.expression for n in chain))]
         fields = self._shared(root, [each.fields for each in queries])
         sql, *others = (self._context.projected(each, [f.type for f in fields]) for each in queries)
@@ -259,16 +260,11 @@ class QueryCompiler:
         return Query(sql + rest, fields, source.scans if is_transparent else ())
 
     def _outputs(self, item: Node, scalars: ScalarCompiler) -> list[CompiledField]:
-        star = item.this if item.key == "column" else item
-        if star.key != "star":
+        if not item.is_star:
             value = scalars.value(item.unalias())
             is_named = item.key == "column" and value.name.lower() == item.name.lower()
             return [value if is_named else value._replace(name=output_name(item))]
-        self._only(star)
-        fields = scalars.scope.source.fields if star is item else scalars.scope.table(item)
-        if not fields:
-            raise self._parsed.error(item, "SELECT * needs a FROM clause")
-        select = item.parent
+        fields, select = scalars.scope.star(item), item.parent
         if (
             select.parent
             and select.parent.key == "exists"
@@ -375,7 +371,9 @@ class QueryCompiler:
             }
             source = self._aliased(f"({query.sql})", [named[name] for name in names], alias, schema.name)
             return source._replace(scans=query.scans)
-        return self._scan(schema, names, alias)
+        source = self._scan(schema, names, alias)
+        self.tables[node] = source.scans[0]
+        return source
 
     def _scan(self, schema: TableSchema, names: Sequence[str], alias: Node | None) -> FromItem:
         if (key := (schema.id, schema.name)) not in self._stored:
@@ -402,7 +400,7 @@ class QueryCompiler:
                 if node.key != "select" or clauses - {"expressions", "from_", "joins", "where"}:
                     return self._query(node, scope)
                 if any(
-                    each.key == "window" or is_aggregate(each) for x in node.expressions for each in x.walk()
+                    each.key == "window" or aggregate_of(each) for x in node.expressions for each in x.walk()
                 ):
                     return self._query(node, scope)
                 query = self._select(node, scope, is_transparent=True)
@@ -440,9 +438,8 @@ class QueryCompiler:
     def _joins(self, left: FromItem, joins: Sequence[Node], outer: NameScope) -> FromItem:
         before = FromItem()  # The items before the last comma, which binds less tightly than JOIN.
         for join in joins:
-            self._only(join, "this", "on", "using", "side", "kind", "method")
             right = self._item(join.this, outer, outer.over(before.joined(",", left)))
-            if any(value for name, value in join.args.items() if name != "this"):
+            if not join.is_comma:
                 left = self._join(join, left, right, outer.over(before))
             else:
                 before, left = before.joined(",", left), right
@@ -458,39 +455,17 @@ class QueryCompiler:
         # The condition removes no rows from the preserved side of an outer join.
         filtered = {"INNER": both.scans, "LEFT": right.scans, "RIGHT": left.scans, "FULL": ()}[side]
         conditions = [scalars.condition(on, filtered)] if on else []
-        merged, fields = [], both.fields
-        for pair in self._join_columns(node, left, right):
+        pairs, merged = join_columns(self._parsed, node, left, right), []
+        for pair in pairs:
             conditions.append(scalars.equality(pair[0], pair[1], filtered))
             merged.append(pair[side == "RIGHT"])
             if side == "FULL":
                 kind = shared_type(pair, "USING")
                 listed = ", ".join(self._context.coerced(each, kind) for each in pair)
                 merged[-1] = CompiledField(pair[0].name, f"coalesce({listed})", kind)
-            fields = tuple(each for each in fields if each not in pair)
         for scan in {"INNER": (), "FULL": both.scans}.get(side, filtered):
             scan.is_nullable = True
-        return both._replace(
-            sql=f"{both.sql} ON {' AND '.join(conditions) or 'TRUE'}", fields=(*merged, *fields)
-        )
-
-    def _join_columns(
-        self, node: Node, left: FromItem, right: FromItem
-    ) -> list[tuple[CompiledField, CompiledField]]:
-        """Return the columns that USING or NATURAL equates."""
-
-        def column(name: Node, source: FromItem) -> CompiledField:
-            if found := find_field(self._parsed, name, source.fields):
-                return found.use()
-            raise UnknownColumnError(name.name, source.tables[-1][0], tuple(f.name for f in source.fields))
-
-        names = node.args.get("using") or []
-        if node.args.get("method"):
-            names = [Node("identifier", this=each.name) for each in left.fields]
-            names = [name for name in names if find_field(self._parsed, name, right.fields)]
-        pairs = [(column(name, left), column(name, right)) for name in names]
-        if len(set(pairs)) < len(pairs):
-            raise self._parsed.error(node, "USING names a column twice", "42701")
-        return pairs
+        return both.merging(pairs, merged)._replace(sql=f"{both.sql} ON {' AND '.join(conditions) or 'TRUE'}")
 
 
 def _always_has_a_row(query: Node) -> bool:
@@ -504,7 +479,7 @@ def _always_has_a_row(query: Node) -> bool:
     parts = (
         x for each in query.expressions for x in each.walk(lambda node: node.key in ("subquery", "exists"))
     )
-    return any(is_aggregate(each) and "over" not in each.args for each in parts)
+    return any(aggregate_of(each) and "over" not in each.args for each in parts)
 
 
 def _set_operator(node: Node) -> str:

@@ -29,7 +29,7 @@ from crescando.client.expressions.interval import UNITS, parts_of, steps_of
 from crescando.client.expressions.parameters import UNBOUND, Value, current_time
 from crescando.engine.statement.functions import aggregate_type, common_type
 from crescando.engine.statement.shape import Apply, Term
-from crescando.errors import TypeMismatchError, UnknownColumnError, counted
+from crescando.errors import TypeMismatchError, counted
 from crescando.query.analytic.aggregates import corrected
 from crescando.query.analytic.common_types import (
     are_decimals,
@@ -44,53 +44,19 @@ from crescando.query.translate import (
     AGGREGATES,
     COMPARISONS,
     StatementTranslator,
-    is_clock,
     is_constant_query,
 )
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, TableSchema
+from crescando.sql.aggregates import SIGNATURES, aggregate_of
 from crescando.sql.constant import Constant
 from crescando.sql.routines import JSON_LIST
 from crescando.sql.tree import QUERIES, Node
 
 _BOOL, _INT, _FLOAT, _STRING = DataType.BOOL, DataType.INT64, DataType.FLOAT64, DataType.STRING
 
-_Signature = tuple[int, tuple[DataType | None, ...], DataType | None]
-"""The number of required arguments, the types of all (None: any) and the result (None: as the first)."""
-
-
-def _each(names: str, signature: _Signature) -> dict[str, _Signature]:
-    return dict.fromkeys(names.split(), signature)
-
-
-_WINDOW_FUNCTIONS = {
-    **_each("row_number rank dense_rank", (0, (), _INT)),
-    **_each("percent_rank cume_dist", (0, (), _FLOAT)),
-    **_each("ntile", (1, (_INT,), _INT)),
-    **_each("lag lead", (1, (None, _INT, None), None)),
-    **_each("first_value last_value", (1, (None,), None)),
-    **_each("nth_value", (2, (None, _INT), None)),
-}
-_SIGNATURES = {
-    **_WINDOW_FUNCTIONS,
-    **_each("count", (0, (None,), _INT)),
-    **_each("sum avg min max any_value mode", (1, (None,), None)),
-    **_each("total median stddev stddev_pop stddev_samp variance var_pop var_samp", (1, (_FLOAT,), _FLOAT)),
-    **_each("corr covar_pop covar_samp regr_slope regr_intercept", (2, (_FLOAT, _FLOAT), _FLOAT)),
-    **_each("percentile_cont quantile_cont", (2, (_FLOAT, _FLOAT), _FLOAT)),
-    **_each("percentile_disc quantile_disc", (2, (None, _FLOAT), None)),
-    **_each("arg_min arg_max", (2, (None, None), None)),
-    **_each("bool_and bool_or every", (1, (_BOOL,), _BOOL)),
-    **_each("string_agg group_concat", (1, (_STRING, _STRING), _STRING)),
-    **_each("bit_and bit_or", (1, (_INT,), _INT)),
-    JSON_LIST: (1, (None,), _STRING),
-    **_each("grouping", (1, (None,) * 31, _INT)),
-}
-_ORDERED_SETS = ("percentile_cont", "percentile_disc", "mode")
-_WITH_CONSTANT = ("percentile", "quantile", "string_agg", "group_concat")
-"""Prefixes of the aggregates whose second argument must be a constant."""
 _RENAMED = {"every": "bool_and"}
 
-FUNCTIONS = frozenset({*_SIGNATURES, "generate_series"}) - AGGREGATES
+FUNCTIONS = frozenset({*SIGNATURES, "generate_series"}) - AGGREGATES
 """The functions that need DuckDB."""
 
 _CLAUSES = ("over", "filter", "within")
@@ -108,6 +74,8 @@ class CompileContext:
     now: datetime = field(default_factory=current_time)
     on_expression: Callable[[Expr, Mapping[str, CompiledField], DataType | None], None] | None = None
     """Receives each expression before it is typed, with its columns and the type that is expected of it."""
+    columns: dict[Node, tuple[CompiledField, NameScope]] = field(default_factory=dict)
+    """What each column reference has resolved to, and where."""
 
     def session(self, node: Node) -> Any:
         """Return the `SystemSession` of a routine or relation, if it has one."""
@@ -128,19 +96,6 @@ class CompileContext:
             return f"({query.sql})"
         items = ", ".join(f"{self.coerced(each, kind)} AS {each.sql}" for each, kind in pairs)
         return f"(SELECT {items} FROM ({query.sql}))"
-
-
-def is_aggregate(node: Node) -> bool:
-    """Return whether a node calls an aggregate or window function."""
-    return bool(node.key == "function" and node.this in _SIGNATURES)
-
-
-def argument_types(call: Node) -> Sequence[DataType | None]:
-    """Return the types that the arguments of a call of `FUNCTIONS` must have; None where any will do."""
-    if call.this == "generate_series":
-        return (_INT,) * 3
-    kinds = _SIGNATURES[call.this][1] if call.this in _SIGNATURES else ()
-    return kinds[1:] if call.this in _ORDERED_SETS else kinds
 
 
 def _row_comparison(op: str, left: Sequence[str], right: Sequence[str]) -> str:
@@ -194,10 +149,8 @@ class ScalarCompiler(StatementTranslator):
 
     def order(self, node: Node, key: Callable[[Node], str] | None = None) -> str:
         """Compile an ORDER BY clause."""
-        self._check_args(node, "this", "expressions")
         items = []
         for item in node.expressions:
-            self._check_args(item, "this", "desc", "nulls_first")
             sql = key(item.this) if key else self.value(item.this).sql
             nulls = "FIRST" if item.args.get("nulls_first") else "LAST"
             items.append(f"{sql}{' DESC' if item.args.get('desc') else ''} NULLS {nulls}")
@@ -207,13 +160,11 @@ class ScalarCompiler(StatementTranslator):
         """Translate a node, replacing what the binder does not know with a column."""
         key = node.key
         if key == "column":
-            try:
-                return self._leaf(self.scope.column(node))
-            except UnknownColumnError:
-                if not is_clock(node):
-                    raise
+            if (found := self.scope.column(node)) is None:
                 return self._clock(node.name.lower())
-        if key == "function" and (node.this in _SIGNATURES or any(map(node.args.get, _CLAUSES))):
+            self._context.columns[node] = found, self.scope
+            return self._leaf(found)
+        if key == "function" and (node.this in SIGNATURES or any(map(node.args.get, _CLAUSES))):
             return self._leaf(self._call(node))
         if key == "function" and node.this == "generate_series":
             raise self.parsed.unsupported(node, "generate_series() is not supported outside FROM")
@@ -224,7 +175,6 @@ class ScalarCompiler(StatementTranslator):
         if key == "routine":
             return self._leaf(self._routine_call(node))
         if key == "exists":
-            self._check_args(node, "this")
             sql = self._context.query(node.this, self.scope).sql
             return self._leaf(CompiledField("EXISTS", f"(EXISTS ({sql}))", _BOOL))
         if key == "in" and node.args.get("query"):
@@ -346,15 +296,15 @@ class ScalarCompiler(StatementTranslator):
     def _call(self, node: Node) -> CompiledField:
         """Compile an aggregate or window function with its clauses."""
         name, nodes, clauses = node.this, node.expressions, {k: v for k, v in node.args.items() if v}
-        if name not in _SIGNATURES:
-            known = ", ".join(sorted(_SIGNATURES.keys() - {JSON_LIST}))
+        if (entry := aggregate_of(node)) is None:
+            known = ", ".join(sorted(SIGNATURES.keys() - {JSON_LIST}))
             raise self._error(node, f"expected an aggregate or window function: {known}")
         if name == "count" and [each.key for each in nodes] == ["star"] and "distinct" not in clauses:
             nodes = ()
-        if name in _WINDOW_FUNCTIONS and "over" not in clauses:
+        if entry.needs_window and "over" not in clauses:
             raise self._error(node, f"the window function {name}() needs an OVER clause", "42809")
         within = clauses.get("within")
-        if within and (name not in _ORDERED_SETS or len(within.expressions) != 1):
+        if within and (not entry.is_ordered_set or len(within.expressions) != 1):
             raise self.parsed.unsupported(within, f"this WITHIN GROUP is not supported for {name}()")
         if not within and name.startswith("percentile"):
             raise self._error(node, f"write {name}(fraction) WITHIN GROUP (ORDER BY value)")
@@ -394,14 +344,15 @@ class ScalarCompiler(StatementTranslator):
     ) -> tuple[list[str], list[DataType], DataType]:
         """Return the SQL and the types of a call's arguments, and the type of its result."""
         name = call.this
-        least, wanted, result = _SIGNATURES[name]
-        if not least <= len(nodes) <= len(wanted):
+        entry = SIGNATURES[name]
+        wanted, result = entry.arguments, entry.result
+        if not 0 <= len(wanted) - len(nodes) <= entry.n_optional:
             raise self._error(call, f"wrong number of arguments for {name}()", "42883")
         values: list[CompiledField] = []
         kinds = []
         for node, kind in zip(nodes, wanted, strict=False):
             expression = self.expression(node)
-            is_constant = values and name.startswith(_WITH_CONSTANT)
+            is_constant = values and entry.has_constant
             value = self._guarded(
                 expression.cast(kind) if kind is _STRING else expression, "" if is_constant else guard
             )

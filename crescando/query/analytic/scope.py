@@ -1,4 +1,4 @@
-"""Name resolution for the compiler: the columns, tables and WITH queries visible at a point in a query."""
+"""Name resolution for queries on several tables: the columns, tables and WITH queries that a part can see."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from crescando.engine.expressions import case
 from crescando.errors import UnknownColumnError
 from crescando.query.analytic.pushdown import Origin, TableScan
 from crescando.query.analytic.terms import sql_type
-from crescando.query.translate import check_column, name_of
+from crescando.query.translate import check_column, is_clock, name_of
 from crescando.schema import DIGITS_MAX, DataType
 from crescando.sql.tree import Node, Parsed
 
@@ -53,6 +53,9 @@ class CompiledField(NamedTuple):
         return self
 
 
+Pair = tuple[CompiledField, CompiledField]
+
+
 class Query(NamedTuple):
     """A compiled query. The `sql` of each field is the name of its output column."""
 
@@ -76,6 +79,11 @@ class FromItem(NamedTuple):
         sql = f"{self.sql}{word} {other.sql}" if self.sql else other.sql
         return FromItem(sql, self.fields + other.fields, self.tables + other.tables, self.scans + other.scans)
 
+    def merging(self, pairs: Sequence[Pair], merged: Iterable[CompiledField]) -> FromItem:
+        """Return the item in which the columns `merged` come first, and replace the `pairs` of USING."""
+        others = (each for each in self.fields if not any(each in pair for pair in pairs))
+        return self._replace(fields=(*merged, *others))
+
 
 def find(parsed: Parsed, identifier: Node, candidates: Iterable[tuple[str, T]]) -> T | None:
     """Return the candidate with this name, ignoring case if it is unquoted and has no exact match.
@@ -93,6 +101,24 @@ def find(parsed: Parsed, identifier: Node, candidates: Iterable[tuple[str, T]]) 
 def find_field(parsed: Parsed, identifier: Node, fields: Iterable[CompiledField]) -> CompiledField | None:
     """Like `find`, for fields."""
     return find(parsed, identifier, ((each.name, each) for each in fields))
+
+
+def join_columns(parsed: Parsed, join: Node, left: FromItem, right: FromItem) -> list[Pair]:
+    """Return the columns that USING or NATURAL equates."""
+
+    def column(name: Node, source: FromItem) -> CompiledField:
+        if found := find_field(parsed, name, source.fields):
+            return found.use()
+        raise UnknownColumnError(name.name, source.tables[-1][0], tuple(f.name for f in source.fields))
+
+    names = join.args.get("using") or []
+    if join.args.get("method"):
+        names = [Node("identifier", this=each.name) for each in left.fields]
+        names = [name for name in names if find_field(parsed, name, right.fields)]
+    pairs = [(column(name, left), column(name, right)) for name in names]
+    if len(set(pairs)) < len(pairs):
+        raise parsed.error(join, "USING names a column twice", "42701")
+    return pairs
 
 
 @dataclass
@@ -130,13 +156,26 @@ class NameScope:
                 return fields
         raise self.parsed.error(column, f"there is no table or alias {column.table!r} here", "42P01")
 
-    def column(self, node: Node) -> CompiledField:
-        """Resolve a column: to an input, innermost first, or else to an output of this query."""
+    def label(self, column: CompiledField) -> str | None:
+        """Return the name that qualifies a column of a FROM item; None for any other value."""
+        tables = (each for level in self._levels() for each in level.source.tables)
+        return next((name for name, fields in tables if column in fields), None)
+
+    def star(self, item: Node) -> Sequence[CompiledField]:
+        """Return the columns that ``*`` or ``table.*`` selects."""
+        if fields := self.table(item) if item.key == "column" else self.source.fields:
+            return fields
+        raise self.parsed.error(item, "SELECT * needs a FROM clause")
+
+    def column(self, node: Node) -> CompiledField | None:
+        """Resolve a column: to an input, innermost first, or else to an output; None if it is a clock."""
         inputs = [level.source.fields for level in self._levels()]
         choices = [self.table(node)] if node.table else [*inputs, self.outputs]
         for fields in choices:
             if found := find_field(self.parsed, node.this, fields):
                 return found.use()
+        if is_clock(node):
+            return None
         table = node.table or ", ".join(name for name, _ in self.source.tables if name) or "subquery"
         hint = "if you mean a string, use single quotes" if node.this.quoted else ""
         raise UnknownColumnError(node.name, table, tuple(f.name for each in choices for f in each), hint)

@@ -2,8 +2,8 @@
 
 It accepts inner and left joins, [NOT] EXISTS and [NOT] IN as conjuncts of WHERE, and scalar subqueries that
 aggregate or name a key; other queries run in DuckDB. Column ``c`` of table number ``n`` is named ``n.c``.
-Names resolve as they do on the DuckDB path. A merged view adds its tables and conditions to those of the
-query, and any other subquery becomes a table with a `Body`.
+Names resolve in the `NameScope` of the DuckDB path. A merged view adds its tables and conditions to those
+of the query, and any other subquery becomes a table with a `Body`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from crescando.client.expressions.expression import (
     with_columns,
 )
 from crescando.engine.statement.relations import RELATIONS_MAX, JoinKind
-from crescando.query.analytic.scope import find
+from crescando.query.analytic.scope import CompiledField, FromItem, NameScope, find_field, join_columns
 from crescando.query.merging import UnmergeableError
 from crescando.query.plans import PlanContext
 from crescando.query.select import (
@@ -38,7 +38,7 @@ from crescando.query.select import (
     is_analytic,
     view_columns,
 )
-from crescando.query.translate import TableScope, is_clock, output_name
+from crescando.query.translate import TableScope, output_name
 from crescando.schema import TableSchema
 from crescando.sql.information_schema import is_system_table
 from crescando.sql.tree import Node
@@ -92,23 +92,6 @@ def _numbers(tables: Sequence[JoinTable]) -> set[int]:
     return {number for each in tables for number in each.numbers}
 
 
-@dataclass(eq=False)
-class _FromItem:
-    """A table or a view."""
-
-    label: str
-    fields: list[tuple[str, str]]
-    """The name of each column, and its key in `JoinQuery._columns`."""
-
-
-@dataclass
-class _Names:
-    """The names of one query level."""
-
-    tables: list[_FromItem]
-    fields: list[tuple[str, str]]
-
-
 class JoinQuery(Select):
     """A SELECT on several tables, or a view or subquery of `outer`; only one that `is_nested` sees its names.
 
@@ -132,8 +115,9 @@ class JoinQuery(Select):
         self.all_tables: list[JoinTable] = [] if outer is None else outer.all_tables
         self.has_output_subquery = False
         self._columns: dict[str, Expr] = outer._columns if outer else {}
-        self._outer_levels: list[_Names] = outer._levels if outer and is_nested else []
-        self._levels: list[_Names] = []
+        """The expression behind each field of the scopes, by its `CompiledField.sql`."""
+        self._is_nested = is_nested
+        self._scope: NameScope = outer._scope if outer and is_nested else NameScope(context.parsed)
         self._uncorrelated: list[Expr] = []
         if node.key != "select" or not node.args.get("from_"):
             raise UnshareableError
@@ -164,7 +148,7 @@ class JoinQuery(Select):
         self.tables.append(table)
         return table
 
-    def _table(self, node: Node, kind: JoinKind) -> _FromItem:
+    def _table(self, node: Node, kind: JoinKind) -> FromItem:
         scope = TableScope(self.parsed, self._context.catalog, node)
         schema = scope.schema
         if is_system_table(schema):
@@ -174,9 +158,10 @@ class JoinQuery(Select):
         else:
             number = self._add(schema, kind).number
             terms = {name: ColumnName(f"{number}.{name}") for name in scope.names}
-        keys = [f"{len(self._columns)}.{name}" for name in scope.names]
-        self._columns.update(zip(keys, map(terms.__getitem__, scope.names), strict=True))
-        return _FromItem(scope.label, list(zip(scope.names, keys, strict=True)))
+        first = len(self._columns)
+        fields = tuple(CompiledField(x, f"{first}.{x}", schema.column(x).type) for x in scope.names)
+        self._columns.update({each.sql: terms[each.name] for each in fields})
+        return FromItem("", fields, ((scope.label, fields),))
 
     def _view_terms(self, view: TableSchema, kind: JoinKind) -> dict[str, Expr]:
         """Add a view, and return the expression behind each of its columns."""
@@ -239,37 +224,25 @@ class JoinQuery(Select):
         return table, list(map(renamed, groups.outputs))
 
     def _sources(self, node: Node) -> tuple[str, ...]:
-        first = self._table(node.args["from_"].this, "inner")
-        items = [_Names([first], first.fields)]  # One per comma, which binds less tightly than JOIN.
+        outer, left = self._scope, self._table(node.args["from_"].this, "inner")
+        before = FromItem()  # The items before the last comma, which binds less tightly than JOIN.
         for join in node.args.get("joins") or ():
             self._check_args(join, "this", "on", "using", "side", "kind")
-            on, using = join.args.get("on"), join.args.get("using") or ()
-            side, kind = join.text("side"), join.text("kind")
-            kinds = {"": ("", "INNER", "CROSS"), "LEFT": ("", "OUTER")}.get(side, ())
-            if kind not in kinds or (on and using):
+            side = join.text("side")
+            if side not in ("", "LEFT"):
                 raise UnshareableError
-            table = self._table(join.this, "left" if side else "inner")
-            if not (on or using or kind or side):
-                items.append(_Names([], []))
-            names, conditions = items[-1], self.tables[-1].conditions if side else self.conditions
-            pairs = [(self._field(each, names.fields), self._field(each, table.fields)) for each in using]
-            merged = [each for pair in pairs for each in pair]
-            if len(set(merged)) < len(merged):
-                raise UnshareableError
-            conditions += (self._columns[left[1]] == self._columns[right[1]] for left, right in pairs)
-            names.tables.append(table)
-            names.fields = merged[::2] + [x for x in names.fields + table.fields if x not in merged]
-            self._levels = [*self._outer_levels, names]
-            conditions += self._conjuncts(on) if on else ()
-        own = _Names([t for x in items for t in x.tables], [f for x in items for f in x.fields])
-        self._levels = [*self._outer_levels, own]
+            right = self._table(join.this, "left" if side else "inner")
+            if join.is_comma:
+                before, left = before.joined(",", left), right
+                continue
+            conditions = self.tables[-1].conditions if side else self.conditions
+            pairs = join_columns(self.parsed, join, left, right)
+            conditions += (self._columns[a.sql] == self._columns[b.sql] for a, b in pairs)
+            left = left.joined(" JOIN", right).merging(pairs, (each for each, _ in pairs))
+            self._scope = outer.over(left)
+            conditions += self._conjuncts(join.args["on"]) if join.args.get("on") else ()
+        self._scope = outer.over(before.joined(",", left))
         return ("joins",)
-
-    def _field(self, identifier: Node, fields: Sequence[tuple[str, str]]) -> tuple[str, str]:
-        found = find(self.parsed, identifier, ((each[0], each) for each in fields))
-        if found is None:
-            raise UnshareableError
-        return found
 
     def _conjuncts(self, node: Node) -> Sequence[Expr]:
         whole = self.expression(node)
@@ -285,11 +258,8 @@ class JoinQuery(Select):
             is_negated = each.key == "not"
             test = each.this.unnest() if is_negated else each
             if test.key == "exists":
-                self._check_args(test, "this")
                 self._semi_join(test.this, "anti" if is_negated else "semi", ())
             elif test.key == "in" and test.args.get("query"):
-                self._check_args(test, "this", "query")
-                self._check_args(test.args["query"], "this")
                 tested = test.this.expressions if test.this.key == "tuple" else [test.this]
                 self._semi_join(test.args["query"].this, "not in" if is_negated else "semi", tested)
             else:
@@ -341,52 +311,28 @@ class JoinQuery(Select):
             return self._scalar(node)
         return self._column(node) if node.key == "column" else super().expression(node)
 
-    def _input(self, node: Node) -> str | None:
-        """Return the key of the column that a reference names, if it names one."""
-        self._check_args(node, "this", "table")
-        if node.table:
-            return self._field(node.this, self._qualified(node).fields)[1]
-        found = (find(self.parsed, node.this, level.fields) for level in reversed(self._levels))
-        return next(filter(None, found), None)
-
     def _column(self, node: Node) -> Expr:
-        is_own = node.table or find(self.parsed, node.this, self._levels[-1].fields)
-        output = None if is_own else self._output(node.this)
-        if output is not None and self._outer_levels:
-            raise UnshareableError  # The name may be that of an outer column too.
-        if key := self._input(node):
-            return self._columns[key]
-        if output is not None:
+        is_own = node.table or find_field(self.parsed, node.this, self._scope.source.fields)
+        if not is_own and (output := self._output(node.this)) is not None:
+            if self._is_nested:
+                raise UnshareableError  # The name may be that of an outer column too.
             return output
-        if not is_clock(node):
-            raise UnshareableError
-        return call(node.name.lower())
-
-    def _qualified(self, column: Node) -> _FromItem:
-        for level in reversed(self._levels):
-            if table := find(self.parsed, column.args["table"], ((x.label, x) for x in level.tables)):
-                return table
-        raise UnshareableError
+        found = self._scope.column(node)
+        return call(node.name.lower()) if found is None else self._columns[found.sql]
 
     def outputs(self, items: Sequence[Node]) -> list[tuple[str, Expr]]:
         """See `TableScope.outputs`."""
         outputs: list[tuple[str, Expr]] = []
         for item in items:
-            star = item.this if item.key == "column" else item
-            if star.key == "star":
-                self._check_args(star)
-                if star is not item:
-                    self._check_args(item, "this", "table")
-                source = self._levels[-1] if star is item else self._qualified(item)
-                outputs += ((name, self._columns[key]) for name, key in source.fields)
+            if item.is_star:
+                outputs += ((each.name, self._columns[each.sql]) for each in self._scope.star(item))
                 continue
             if any(each.key == "subquery" for each in item.walk()):
                 self.has_output_subquery = True
                 if item.key != "alias":
                     raise UnshareableError  # The name would come from the subquery.
-            term = self.expression(item.unalias())
-            key = self._input(item) if item.key == "column" else None
-            outputs.append((split_name(key)[1] if key else output_name(item), term))
+            found = self._scope.column(item) if item.key == "column" else None
+            outputs.append((found.name if found else output_name(item), self.expression(item.unalias())))
         return outputs
 
     def primary_key(self, column: str) -> Sequence[str]:

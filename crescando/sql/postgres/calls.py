@@ -10,6 +10,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from crescando.errors import PostgresError
+from crescando.sql.aggregates import SIGNATURES
 from crescando.sql.postgres import arrays, functions, values
 from crescando.sql.postgres.expressions import Expressions, without_text_cast
 from crescando.sql.postgres.literals import unsupported
@@ -61,7 +62,7 @@ class Calls(Expressions, ABC):
             if not self.system and _OF_SERVER.fullmatch(name):
                 raise needs_server(name)
             raise _missing(node)
-        if name not in functions.AGGREGATES or "over" in node.args:
+        if not functions.is_aggregate(name) or "over" in node.args:
             return self._called(name, node)
         levels = self.scope.levels()
         before = [each.n_references for each in levels]
@@ -118,7 +119,7 @@ class Calls(Expressions, ABC):
         clauses: dict[str, Any] = {}
         if "filter" in args:
             clauses["filter"] = Node("where", this=self.condition(args["filter"].this, "FILTER"))
-        if ("within" in args) != (name in functions.ORDERED_SETS):
+        if ("within" in args) != (name in SIGNATURES and SIGNATURES[name].is_ordered_set):
             problem = "cannot have" if "within" in args else "requires"
             raise PostgresError("42809", f"{name} {problem} WITHIN GROUP")
         if "within" in args:

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from crescando.engine.functions import by_name
 from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX
+from crescando.sql.aggregates import SIGNATURES
 from crescando.sql.postgres import arrays, operators
 from crescando.sql.postgres.arrays import Call
 from crescando.sql.postgres.literals import exact, unsupported
@@ -52,36 +53,11 @@ _ALIASES = {
     "transaction_timestamp": "now",
     "statement_timestamp": "now",
 }
-_PAIRED = ("corr", "covar_pop", "covar_samp", "regr_slope", "regr_intercept")
-# Beside the registered scalar functions, these mean the same in the store. Each has one signature.
-_PLAIN: dict[str, tuple[Sequence[Type], Type]] = {
-    "now": ((), TIMESTAMPTZ),
-    **dict.fromkeys(("bool_and", "bool_or"), ((BOOL,), BOOL)),
-    "string_agg": ((TEXT, TEXT), TEXT),
-    **dict.fromkeys(_PAIRED, ((FLOAT8, FLOAT8), FLOAT8)),
-    **dict.fromkeys(("row_number", "rank", "dense_rank"), ((), INT8)),
-    **dict.fromkeys(("percent_rank", "cume_dist"), ((), FLOAT8)),
-    "ntile": ((INT4,), INT4),
-}
+_AGGREGATES = {name: each for name, each in SIGNATURES.items() if each.in_postgres}
+_PLAIN: dict[str, tuple[Sequence[Type], Type]] = {"now": ((), TIMESTAMPTZ), "ntile": ((INT4,), INT4)}
+"""The signatures of functions that mean the same in the store, unless their registry has PostgreSQL's."""
+
 _MEANS = ("avg", "stddev", "stddev_pop", "stddev_samp", "variance", "var_pop", "var_samp")
-_COLLECTORS = ("array_agg", "json_agg", "bit_and", "bit_or")
-ORDERED_SETS = ("percentile_cont", "percentile_disc", "mode")
-AGGREGATES = frozenset(
-    (
-        "count",
-        "sum",
-        "min",
-        "max",
-        "bool_and",
-        "bool_or",
-        "every",
-        "string_agg",
-        *_COLLECTORS,
-        *_MEANS,
-        *_PAIRED,
-        *ORDERED_SETS,
-    )
-)
 _CLOCK_FIELDS = ("hour", "minute", "second", "milliseconds", "microseconds")
 _DATE_FIELDS = ("year", "quarter", "month", "day", "doy", "dow", "isodow", "week", "isoyear")
 _PATTERN_FIELDS = {"YYYY": "year", "MM": "month", "DD": "day", "HH24": "hour", "MI": "minute", "SS": "second"}
@@ -97,7 +73,12 @@ def _joined(*parts: Node) -> Node:
 
 def is_known(name: str) -> bool:
     """Return whether a function is supported."""
-    return any(name in names for names in (by_name("postgres"), _PLAIN, _SPECIAL, _ALIASES, ORDERED_SETS))
+    return any(name in names for names in (by_name("postgres"), _PLAIN, _SPECIAL, _ALIASES, _AGGREGATES))
+
+
+def is_aggregate(name: str) -> bool:
+    """Return whether a supported function aggregates rows without OVER."""
+    return not SIGNATURES[name].needs_window if name in SIGNATURES else name in ("array_agg", "json_agg")
 
 
 def called(name: str, arguments: Sequence[Value], call: Call) -> Value:
@@ -124,6 +105,8 @@ def _plain(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
 
     if name in _PLAIN:
         signatures = [_PLAIN[name]]
+    elif (own := _AGGREGATES.get(name)) and own.result:
+        signatures = [([OF_STORED[x] for x in own.arguments if x], OF_STORED[own.result])]
     else:
         entry = by_name("postgres")[name]
         name = (entry.names or (entry.operator,))[0]
