@@ -34,7 +34,7 @@ from crescando.engine.scan.cycle import Cycle
 from crescando.engine.scan.fast_paths import single_read
 from crescando.engine.scan.fast_paths.by_key import KeyExecutor
 from crescando.engine.scan.generations import LONG_ROWS, Generation, Generations
-from crescando.engine.scan.joins.reads import JoinReads, JoinRefusedError, read_stamp, refusal_kind
+from crescando.engine.scan.joins.reads import JoinReads, JoinRefusedError, JoinRun, read_stamp, refusal_kind
 from crescando.engine.scan.match.explain import explain
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.sampling import SampledTable, TableSample
@@ -329,7 +329,7 @@ class ScanEngine(OldEngineMethods):
             self._count(len(joins))
             tables = {x: SampledTable(self._tables[x], self._sample(self._tables[x])) for x in plan.schemas}
             with np.errstate(all="ignore"):
-                deque(self._joins.run(plan, joins, tables, builder, bool, cancelled or tuple), 0)
+                deque(self._joins.run(JoinRun(plan, tables, builder, bool, cancelled or tuple), joins), 0)
         self._executed = max(self._executed, last_position(entries[-1]))
         return builder.take(self._executed)
 
@@ -337,10 +337,8 @@ class ScanEngine(OldEngineMethods):
         """Execute a generation of joins; see `generations.Runner`."""
         self._count(generation.n_reads)
         self._counters["rows_scanned"] += sum(each.table.n_stored for each in generation.tables.values())
-        joins, tables = singles(generation.entries), generation.tables
-        return self._joins.run(
-            plan, joins, tables, builder, generation.must_pause, lambda: generation.cancelled
-        )
+        run = JoinRun(plan, generation.tables, builder, generation.must_pause, lambda: generation.cancelled)
+        return self._joins.run(run, singles(generation.entries))
 
     def limit_memory(self, n_bytes: int) -> None:
         """Lower the memory that one pass of joins can hold; 0 changes nothing."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Hashable, Iterator, Mapping, Sequence
 from functools import cached_property
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 import numpy as np
@@ -81,6 +81,16 @@ class TableCopy:
         return SampledTable(table, TableSample(table))
 
 
+class JoinRun(NamedTuple):
+    """What all passes over the joins of one plan share."""
+
+    plan: JoinPlan
+    tables: Mapping[int, SampledTable]
+    builder: ResultBuilder
+    should_pause: Callable[[], bool]
+    cancelled: Callable[[], Collection[tuple[ProcessId, int]]]
+
+
 class JoinReads:
     """The joins of an engine, and of the readers of its pins."""
 
@@ -149,16 +159,9 @@ class JoinReads:
         self._copies.move_to_end(key)
         return self._copies[key][0]
 
-    def run(
-        self,
-        plan: JoinPlan,
-        operations: Sequence[Operation],
-        tables: Mapping[int, SampledTable],
-        builder: ResultBuilder,
-        should_pause: Callable[[], bool],
-        cancelled: Callable[[], Collection[tuple[ProcessId, int]]],
-    ) -> Iterator[bool]:
+    def run(self, run: JoinRun, operations: Sequence[Operation]) -> Iterator[bool]:
         """Execute admitted joins of one plan; see `generations.Runner`."""
+        plan, _, builder, _, cancelled = run
         alike: dict[Hashable, list[Operation]] = {}
         for each in operations:
             keys = msgspec.msgpack.encode([each.parameters[index] for index in plan.key_parameters])
@@ -169,7 +172,7 @@ class JoinReads:
             if not chosen:
                 continue
             try:
-                yield from self._run_pass(plan, chosen, tables, builder, should_pause, cancelled)
+                yield from self._run_pass(run, chosen)
             except PassFailed as failure:
                 if len(chosen) > 1:
                     passes[:0] = chosen[: len(chosen) // 2], chosen[len(chosen) // 2 :]
@@ -178,15 +181,8 @@ class JoinReads:
             if passes:
                 yield True
 
-    def _run_pass(
-        self,
-        plan: JoinPlan,
-        operations: Sequence[Operation],
-        tables: Mapping[int, SampledTable],
-        builder: ResultBuilder,
-        should_pause: Callable[[], bool],
-        cancelled: Callable[[], Collection[tuple[ProcessId, int]]],
-    ) -> Iterator[bool]:
+    def _run_pass(self, run: JoinRun, operations: Sequence[Operation]) -> Iterator[bool]:
+        plan, tables, builder, should_pause, cancelled = run
         ((_, members),), copies = by_shape(operations), _copies_of(plan, operations[0])
         group = ShapeGroup(plan.output, members, Constants(members.parameters))
         queries = Queries(members.rows(), group.constants, self._evaluator, (1 << len(members)) - 1)
