@@ -62,6 +62,9 @@ MISTAKES = {
     "SELECT a FROM t LIMIT -1": "non-negative",
     "SELECT a FROM t LIMIT ?": "1 parameter",
     "SELECT a FROM t WHERE a = 'x'": "'x'",
+    "SELECT a FROM t WHERE a = ANY(1, 2)": "take a subquery",
+    "SELECT a FROM t WHERE a = ANY(1)": "take a subquery",
+    "SELECT a FROM t WHERE a > ALL(?)": "take a subquery",
     "SELECT uper(s) FROM t": "no function uper",
     "INSERT INTO t VALUES (3, 1, 'x'), (4, 1)": "row 2 has 2 values",
     "INSERT INTO t VALUES (3, 1, 'x'), (4, 1.5, 'x')": "column 'a'",
@@ -89,6 +92,23 @@ def test_refused_statements_change_nothing(store):
             assert problem in str(caught.value).splitlines()[0], text
     assert store.tables() == ("t",)
     assert store.sql("SELECT * FROM t ORDER BY id").rows() == ROWS
+
+
+def test_any_and_all_take_a_list_parameter(store):
+    def ids(query, listed):
+        return sorted(each for (each,) in store.sql(query, [listed]).rows())
+
+    for query in (
+        "SELECT id FROM t WHERE {}",
+        "SELECT id FROM t JOIN t u USING (id) WHERE {}",
+        "SELECT id FROM t WHERE {} UNION SELECT 0 WHERE false",
+        "UPDATE t SET a = a WHERE {} RETURNING id",
+    ):
+        assert ids(query.format("id = ANY($1)"), [2, 7]) == [2]
+        assert ids(query.format("id = SOME(?)"), []) == []
+        assert ids(query.format("id <> ALL($1)"), [2, 7]) == [1]
+        assert ids(query.format("id != ALL($1)"), [2, None]) == []
+    assert store.describe("SELECT a FROM t WHERE s = ANY($1)").parameters == (crescando.DataType.STRING,)
 
 
 def test_unreserved_words_are_names(store):

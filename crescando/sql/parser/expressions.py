@@ -168,10 +168,20 @@ class Expressions(Cursor, ABC):
         if self.dialect.levels.get(key, Level.OTHER) <= Level.ORDERING and self._is_quantifier():
             quantifier = "all" if self.take().text.lower() == "all" else "any"
             operand = self.subquery() if self.is_query() else self._parenthesized()
-            return Node(_KEYS[key], token.start, this=left, expression=Node(quantifier, this=operand))
+            if self.is_postgres or operand.unnest().key == "subquery":
+                return Node(_KEYS[key], token.start, this=left, expression=Node(quantifier, this=operand))
+            return self._list_membership(left, f"{_KEYS[key]} {quantifier}", operand.unnest(), token.start)
         return Node(
             _KEYS.get(key, "operator"), token.start, key, this=left, expression=self.expression(above)
         )
+
+    def _list_membership(self, left: Node, test: str, listed: Node, start: int) -> Node:
+        """Return ``= ANY(?)`` or ``<> ALL(?)`` as IN or NOT IN; the store's dialect has no other arrays."""
+        if listed.key != "placeholder" or test not in ("eq any", "neq all"):
+            message = "ANY and ALL take a subquery; for a list, write IN (a, b), or = ANY(?) with a parameter"
+            raise self.failure(message, start)
+        node = Node("in", start, this=left, field=listed)
+        return node if test == "eq any" else Node("not", this=node)
 
     def _is_quantifier(self) -> bool:
         return self.key() in ("any", "some", "all") and self.key(1) == "(" and self.dialect.has_queries
