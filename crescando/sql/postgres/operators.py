@@ -86,7 +86,7 @@ def comparable(values: Sequence[Value], symbol: str) -> list[Value]:
         raise unsupported(f"comparison of {kind} values")
     if ignores_spaces(values):
         return [each if each.type.name == "bpchar" else converted(each, BPCHAR) for each in values]
-    if kind.category == "string":
+    if kind.category == "string" and kind.name != "name":
         kind = TEXT
     kind = NUMERIC if kind == APPROXIMATE else kind
     is_time = kind.category == "time"

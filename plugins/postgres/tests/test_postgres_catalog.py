@@ -360,13 +360,12 @@ def test_drivers_look_up_types(loaded):
     async def fetch():
         connection = await asyncpg.connect(loaded.url)
         try:  # asyncpg has no built-in codec for int2[], so it reads pg_type.
-            return await connection.fetchval(
-                "SELECT conkey FROM pg_constraint WHERE conname = $1", "book_pkey"
-            )
+            statement = await connection.prepare("SELECT conkey FROM pg_constraint WHERE conname = $1")
+            return [each.name for each in statement.get_parameters()], await statement.fetchval("book_pkey")
         finally:
             await connection.close()
 
-    assert asyncio.run(fetch()) == [1, 2]
+    assert asyncio.run(fetch()) == (["name"], [1, 2])
     with psycopg.connect(loaded.conninfo) as connection:
         found = TypeInfo.fetch(connection, "timestamptz")
         assert (found.oid, found.array_oid, found.regtype) == (1184, 1185, "timestamp with time zone")
