@@ -158,8 +158,8 @@ class JoinQuery(Select):
         else:
             number = self._add(schema, kind).number
             terms = {name: ColumnName(f"{number}.{name}") for name in scope.names}
-        first = len(self._columns)
-        fields = tuple(CompiledField(x, f"{first}.{x}", schema.column(x).type) for x in scope.names)
+        first, types = len(self._columns), {each.name: each.type for each in schema.columns}
+        fields = tuple(CompiledField(x, f"{first}.{x}", types[x]) for x in scope.names)
         self._columns.update({each.sql: terms[each.name] for each in fields})
         return FromItem("", fields, ((scope.label, fields),))
 

@@ -99,7 +99,7 @@ def _bind_copy(node: Node, binder: Binder) -> None:
     columns = []
     for each in renamed(outputs, [each.name for each in node.expressions]):
         columns.append(Node("add column", this=identifier(each.name)))
-        if each.type.stored == "text":
+        if each.type.is_stored_as_string:
             columns[-1].args["to"] = kind = column_type_of(each.type)
             if each.type in unenforced:
                 kind.value = replace(kind.value, max_length=0)
@@ -123,7 +123,7 @@ def _bind_view(node: Node, binder: Binder) -> None:
         kind = each.type
         columns.append(identifier(each.name))
         # The column declares a type that the store's own would not convey.
-        if kind.name != "text" if kind.stored == "text" else kind.name == "numeric" and not kind.length:
+        if kind.name != "text" if kind.is_stored_as_string else kind.name == "numeric" and not kind.length:
             columns[-1].value = f"{kind.name}({kind.length})" if kind.length else kind.name
     node.value = stored_sql(query)
     node.args.update(expression=query, columns=columns)

@@ -62,7 +62,7 @@ class Reader(Parser):
 def column_type_of(kind: Type) -> Node:
     """Return the type of a column that holds values of `kind`, and enforces its length."""
     column = ColumnDef("", kind.data_type)
-    if kind.stored == "text" and kind != TEXT:
+    if kind.is_stored_as_string and kind != TEXT:
         declared = str(StringType(kind.name, kind.length))
         column = ColumnDef("", kind.data_type, declared=declared, max_length=kind.length)
     return Node("column type", -1, column)

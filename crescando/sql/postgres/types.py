@@ -15,10 +15,6 @@ _OTHERS = {x.name: x for x in oids.TYPES.values() if x.category and x.name not i
 _OIDS = [name for name, x in _OTHERS.items() if x.category == "number"]
 _INTEGERS = frozenset({"int2", "int4", "int8", *_OIDS})
 
-_STORED = {name: kind.value for name, kind in STORED_AS.items() if kind is not DataType.STRING}
-_STORED |= {"numeric": f"decimal({DIGITS_MAX},0)", "timestamptz": "timestamptz", "interval": "", "record": ""}
-_STORED |= dict.fromkeys(_OIDS, "int64")
-
 # Within a category, a later type holds the values of an earlier one.
 _FACTS = {
     **POSTGRES,
@@ -91,18 +87,20 @@ class Type(NamedTuple):
         return self.category in ("number", "string") or self.oid in DESCRIBED
 
     @property
-    def stored(self) -> str:
-        """The name of the store's type for these values."""
-        if self.is_array:
-            return "text"
-        if self.name == "numeric" and self.length:
-            return f"decimal({min(self.length, DIGITS_MAX)},{self.scale})"
-        return "float64" if self.is_approximate else _STORED.get(self.name, "text")
-
-    @property
     def data_type(self) -> DataType:
         """The store's type for these values."""
-        return DataType({"text": "string", "timestamptz": "timestamp"}.get(self.stored, self.stored))
+        if self.is_array:
+            return DataType.STRING
+        if self.is_approximate:
+            return DataType.FLOAT64
+        if self.name == "numeric":
+            return DataType.decimal(min(self.length or DIGITS_MAX, DIGITS_MAX), self.scale)
+        return DataType.INT64 if self.name in _OIDS else STORED_AS.get(self.name, DataType.STRING)
+
+    @property
+    def is_stored_as_string(self) -> bool:
+        """Whether the store keeps these values as strings."""
+        return self.data_type is DataType.STRING
 
     def field(self, name: str, origin: tuple[int, int]) -> Field:
         """Describe a result column of this type."""

@@ -345,7 +345,7 @@ def converted(value: Value, kind: Type) -> Value:
             return converted(routine(f"{source.name} output", value), kind)
         if source == BOOL:
             return Value(binary(constant(""), "||", value.node), kind)
-        if source.stored != "text":
+        if not source.is_stored_as_string:
             return cast(value.node, kind)
         if kind.name == "bpchar" and source.name != "bpchar":
             return Value(function("rtrim", value.node), kind)
