@@ -51,6 +51,9 @@ _QUERY = re.compile(r"(?is)[\s(]*(SELECT|VALUES|TABLE|EXPLAIN|WITH(?!.*\b(INSERT
 _VOLATILE = re.compile(r"(?i)random|now\(|_timestamp\(|current_(time|date)|localtime|backend_pid|version\(")
 _ENDLESS = re.compile(r"(?s)pg_sleep|RECURSIVE(?!.*WHERE)")
 _HIDDEN_KEY = re.compile(r"(?<=key )\(-?\d{5,}, \d+\)")
+_SIZE_READ = "aggregates=((count, None, n))"
+"""Ends the shape that refreshes the statistics of a join."""
+
 _PARAMETER_TYPES = {"int": (int, 23), "decimal": (Decimal, 1700), "float": (float, 701), "str": (str, 25)}
 _PARAMETER_TYPES["unknown"] = str, 0
 
@@ -145,9 +148,11 @@ class _Recorder:
         return "error" not in outcome
 
     def _requests(self, schemas):
-        shapes = sorted({_shape(each, schemas) for each in self._shapes if each is not None})
-        is_join = len({each.split()[1] for each in shapes}) > 1 and all(x.startswith("read") for x in shapes)
-        path = "duckdb" if self._used_duckdb else "shared join" if is_join else "scan" if shapes else "none"
+        sent = [each for each in self._shapes if each is not None]
+        if not self._used_duckdb and any(getattr(each, "relation", None) for each in sent):
+            return {"path": "shared join", "shapes": []}  # Its tree depends on the age of the statistics.
+        shapes = sorted(x for x in {_shape(each, schemas) for each in sent} if not x.endswith(_SIZE_READ))
+        path = "duckdb" if self._used_duckdb else "scan" if shapes else "none"
         return {"path": path, "shapes": shapes}
 
     def _setup(self, sql, parameters):
