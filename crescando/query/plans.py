@@ -18,7 +18,7 @@ from crescando.client.expressions.parameters import bindings
 from crescando.client.prepared import shared_plan
 from crescando.engine.statement.shape import Column
 from crescando.errors import StatementError, TableChangedError
-from crescando.protocol.requests import Explanations, Request
+from crescando.protocol.requests import Explanations, ReadOutcome, Request
 from crescando.query.running import StatementRun
 from crescando.schema import DataType, TableSchema
 from crescando.sql.bound import parsed_from
@@ -179,6 +179,11 @@ class Binding:
             self._prepared, self._constants = shared_plan(dispatcher, template, schema)
         except (StatementError, Uncacheable):
             self._prepared, self._constants = Prepared(*self._written), ()
+
+    def read_now(self, session: Dispatcher, params: Params) -> ReadOutcome | None:
+        """Like `Dispatcher.read_now`. A read that is not sent needs no request and no key ranges."""
+        found = self._prepared.unrouted(params, self._constants, self.is_for_one_version)
+        return None if found is None else session.read_now(*found)
 
     def request(self, params: Any) -> Request:
         """Return the request for exactly the template's parameters, or `ParamValues` that include them."""

@@ -533,6 +533,9 @@ def _depends_on(term: Expr, known: set[str]) -> bool:
 class TableQuery(RequestPlan):
     """A SELECT on one table."""
 
+    _was_direct = False
+    """Whether the latest execution completed at once, so that the next one probably needs no request."""
+
     def __init__(self, context: PlanContext, node: Node, select: Select | None = None) -> None:
         super().__init__(context, node)
         select = select or _merged(context, node)
@@ -590,9 +593,15 @@ class TableQuery(RequestPlan):
         return dispatcher.track(ReadHandle(self._home, finish, dispatcher.send_one(request, self, params)))  # type: ignore[arg-type]
 
     def run_or_submit(self, dispatcher: Dispatcher, params: Params) -> Answer | ReadHandle[Answer]:
+        # Only the home of a session that runs one statement at a time has a party.
+        if self._was_direct and dispatcher.party is not None and type(params) is tuple:
+            outcome = self._binding.read_now(dispatcher, params)
+            if outcome is not None and self._finish is not None:
+                return self._finish(outcome)
         request, finish = self.bind(params)
         flight: Any = dispatcher.send_one(request, self, params)
         outcome = flight.peek()
+        self._was_direct = outcome is not None and self._finish is not None
         return (
             dispatcher.track(ReadHandle(self._home, finish, flight)) if outcome is None else finish(outcome)
         )

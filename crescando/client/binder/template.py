@@ -268,6 +268,18 @@ class Prepared:
             checked_size(request, self._bytes_max)
         return replace(request, is_atomic=True) if self._assigns_key else request
 
+    def unrouted(
+        self, params: Params, constants: tuple[Value, ...], is_exact: bool
+    ) -> tuple[Shape, tuple[Any, ...]] | None:
+        """Return the shape and parameters of `request`, or None if only that can decide on their validity."""
+        try:
+            plan, parameters = self._fill(params, constants)
+        except StatementError:
+            return None
+        if plan.may_be_long and not are_short(parameters):
+            return None
+        return plan.exact_shape if is_exact else plan.shape, parameters
+
     def requests(self, params_list: Sequence[Params]) -> Sequence[Request]:
         """Return one request per set of values, or raise `StatementError`. The list must not be empty."""
         if self._assigns_key:

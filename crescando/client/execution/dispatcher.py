@@ -49,7 +49,7 @@ from crescando.errors import (
     StatementError,
     UnknownTableError,
 )
-from crescando.protocol.requests import Request, RequestBatch, SchemaChanged
+from crescando.protocol.requests import ReadOutcome, Request, RequestBatch, SchemaChanged
 from crescando.schema import TableSchema
 from crescando.types import Position
 
@@ -349,7 +349,10 @@ class Dispatcher:
         if request.shape.kind is _READ:
             # Tasks share batches, and one that never waited would keep the others from running.
             is_direct = self.has_replica and (self.party is not None or _get_running_loop() is None)
-            if is_direct and self._read_now(request, sent):
+            is_direct = is_direct and request.isolation == "sequential" and request.pin is None
+            if is_direct and (outcome := self.read_now(request.shape, request.parameters)) is not None:
+                sent.number, sent.source, sent.inputs = self.backend.take_number(), None, None
+                sent.fulfil(outcome)
                 return sent
         elif _has_rules(request):
             sent.shape = request.shape
@@ -363,16 +366,12 @@ class Dispatcher:
         """Whether the store runs in this process, with one storage process that `read_now` may reach."""
         return getattr(self.backend, "has_replica", False) is True
 
-    def _read_now(self, request: Request, sent: Pending) -> bool:
-        if request.isolation != "sequential" or request.pin is not None:
-            return False
-        if found := self.backend.read_now(
-            request.shape, request.parameters, None if self.party is None else 0
-        ):
-            position, rows = found
-            sent.number, sent.source, sent.inputs = self.backend.take_number(), None, None
-            sent.fulfil(outcome_of(request.shape, rows, Position(position + 1)))
-        return found is not None
+    def read_now(self, shape: Shape, parameters: tuple[Any, ...]) -> ReadOutcome | None:
+        """On `home`, read by key from the replica in this process; return None if the read must be sent."""
+        if self._is_closed or self._generation != _forks.generation or not self.has_replica:
+            return None
+        found = self.backend.read_now(shape, parameters, None if self.party is None else 0)
+        return None if found is None else outcome_of(shape, found[1], Position(found[0] + 1))
 
     def send_together(self, requests: Sequence[Request]) -> Any:
         """Return a `ConsistentReads` for reads that must see one state; see `handles.read_together`."""
