@@ -257,11 +257,20 @@ class Processes:
             self._release(hosted, reason)
             ended()
 
-        replica = after_turn = None
+        replica = take_work = after_turn = None
         if self.sole_replica is not None and isinstance(core, Storage) and not self.of_role("storage"):
             replica, after_turn = self.sole_replica, partial(self.sole_replica.update, core, engine)
+            take_work = core.take_work  # Its peers share the loop, so they cannot run during a cycle anyway.
         scheduler = self._loop.scheduler
-        pump = Pump(core, self._transport, scheduler, execute=execute, after_turn=after_turn, stopped=stopped)
+        pump = Pump(
+            core,
+            self._transport,
+            scheduler,
+            execute=execute,
+            take_work=take_work,
+            after_turn=after_turn,
+            stopped=stopped,
+        )
         hosted = self._hosted[core.me] = HostedProcess(core, pump, engine)
         pump.start()
 

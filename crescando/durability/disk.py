@@ -57,6 +57,8 @@ class Disk(ReadableDisk, Protocol):
 TEMP_SUFFIX = ".tmp"
 """Suffix of a file that `Disk.write` has not renamed yet."""
 
+_APPEND = os.O_WRONLY | os.O_APPEND | getattr(os, "O_BINARY", 0)
+
 
 class MemoryDisk:
     """A `Disk` whose files last as long as the object."""
@@ -101,6 +103,7 @@ class LocalDisk:
 
     def __init__(self, root: Path) -> None:
         self.root = root
+        self._prefix = f"{root}/"
         self._refusal: DiskError | None = None
         self._mutex = threading.RLock()
 
@@ -129,19 +132,24 @@ class LocalDisk:
             _sync_directory(target.parent)
 
     def append(self, path: str, data: bytes | bytearray, *, sync: bool) -> None:
-        # Opening each time detects a log that was deleted under a running store.
-        with self._writing(path):
-            descriptor = os.open(
-                f"{self.root}/{path}", os.O_WRONLY | os.O_APPEND | getattr(os, "O_BINARY", 0)
-            )
+        # This is `_writing` without the cost of a context manager, which every commit would pay.
+        with self._mutex:
+            if self._refusal is not None:
+                raise self._refusal
             try:
-                rest = memoryview(data)
-                while rest:
-                    rest = rest[os.write(descriptor, rest) :]
-                if sync:
-                    _sync(descriptor)
-            finally:
-                os.close(descriptor)
+                # Opening each time detects a log that was deleted under a running store.
+                descriptor = os.open(self._prefix + path, _APPEND)
+                try:
+                    n_written = os.write(descriptor, data)
+                    while n_written < len(data):
+                        n_written += os.write(descriptor, memoryview(data)[n_written:])
+                    if sync:
+                        _sync(descriptor)
+                finally:
+                    os.close(descriptor)
+            except OSError as error:
+                self._refusal = unwritable(self.describe(path), error)
+                raise self._refusal from error
 
     def link(self, source: str, target: str) -> None:
         with self._writing(target):

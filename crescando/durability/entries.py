@@ -74,7 +74,7 @@ def _one_value(kind: DataType, value: Any) -> stored.Values:
         offsets += len(heap).to_bytes(8, "little")
     data = _PACKERS[PHYSICAL[kind]](0 if value is None else value)
     valid = memoryview(b"\0") if value is None else None
-    return stored.Values(kind.value, memoryview(data), valid, memoryview(offsets), memoryview(heap))
+    return stored.Values(kind._value_, memoryview(data), valid, memoryview(offsets), memoryview(heap))
 
 
 def _raw(array: NDArray[Any], dtype: Any) -> memoryview:

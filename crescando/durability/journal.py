@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from functools import cache
+from operator import attrgetter
 
 from msgspec.structs import replace
 
@@ -30,6 +32,12 @@ from crescando.scopes import merged
 from crescando.spec import Durability
 from crescando.types import ProcessId, Scope
 
+STATEMENTS_MAX = 256
+"""The number of shapes whose logged form is cached."""
+
+_POSITION = attrgetter("position")
+_status = cache(JournalStatus)
+
 
 class DiskJournal:
     """Implements `roles.storage.persistence.Journal` within one generation (see `directory`)."""
@@ -48,6 +56,8 @@ class DiskJournal:
         self._position = -1
         self._record = stored.Record([], [])
         self._shapes: dict[int, tuple[int, Shape]] = {}  # Index in `_record`, by ``id(shape)``.
+        self._statements: dict[int, tuple[Shape, stored.Statement]] = {}
+        """The logged form of recent shapes by id. Each shape is kept, so that its id is not reused."""
         self._logged_bytes = self._checkpoint_bytes = 0
         self._staged_bytes: Counter[str] = Counter()
         """The part of `_logged_bytes` that belongs to each open load."""
@@ -88,10 +98,16 @@ class DiskJournal:
 
     def record(self, entries: Sequence[Entry], results: Sequence[Results]) -> None:
         # A failed operation changed nothing on any replica, and its parameters may be malformed.
-        failed = {(result.to, each.number) for result in results for each in result.failed}
+        failed: set[tuple[ProcessId, int]] = set()
+        for result in results:
+            for each in result.failed:
+                failed.add((result.to, each.number))
         logged = self._record.entries
         for entry in writes_of(entries):
-            if not isinstance(entry, LoadStep):
+            if type(entry) is Operation:
+                if not failed or (entry.sender, entry.number) not in failed:
+                    logged.append(self._write(entry))
+            elif not isinstance(entry, LoadStep):
                 logged += [
                     self._write(x)
                     for x in singles((entry,))
@@ -113,27 +129,31 @@ class DiskJournal:
         if n_bytes:
             self._replay_s += took_s
         # At twice the log's pace a checkpoint finishes under any load.
-        self._continue_checkpoint(max(1, 2 * n_bytes))
+        if self._writing is not None:
+            self._continue_checkpoint(max(1, 2 * n_bytes))
         # A checkpoint during a load would only copy its staged rows again.
-        settled_bytes = self._logged_bytes - sum(self._staged_bytes.values())
-        is_long = settled_bytes > max(self._settings.checkpoint_bytes, self._checkpoint_bytes)
-        return JournalStatus(
-            is_writing=self._writing is not None,
-            is_due=is_long or self._replay_s > self._settings.checkpoint_s,
-            is_dirty=self._logged_bytes > 0,
-        )
+        settled_bytes = self._logged_bytes - (self._staged_bytes.total() if self._staged_bytes else 0)
+        is_long = settled_bytes > self._settings.checkpoint_bytes and settled_bytes > self._checkpoint_bytes
+        is_due = is_long or self._replay_s > self._settings.checkpoint_s
+        return _status(self._writing is not None, is_due, self._logged_bytes > 0)
 
     def _write(self, operation: Operation) -> stored.Write:
         shape = operation.shape
         known = self._shapes.get(id(shape))
         if known is None:
             known = self._shapes[id(shape)] = len(self._record.statements), shape
-            self._record.statements.append(statement_of(shape))
+            self._record.statements.append((self._statements.get(id(shape)) or self._convert(shape))[1])
         if shape.columns:
             return stored.Write(
                 operation.position, operation.step, known[0], (), values_of(operation.parameters)
             )
         return stored.Write(operation.position, operation.step, known[0], operation.parameters, ())
+
+    def _convert(self, shape: Shape) -> tuple[Shape, stored.Statement]:
+        if len(self._statements) >= STATEMENTS_MAX:
+            self._statements.clear()
+        found = self._statements[id(shape)] = shape, statement_of(shape)
+        return found
 
     def _log_config(self, step: LogConfig) -> None:
         known = self._state.tables if step.config.tables is self._schemas else None
@@ -158,7 +178,7 @@ class DiskJournal:
             return 0
         self._record, self._shapes = stored.Record([], []), {}
         # A chunk whose bytes arrived late has an earlier position than its neighbours.
-        self._position = max(self._position, max(entry.position for entry in record.entries))
+        self._position = max(self._position, *map(_POSITION, record.entries))
         n_bytes = self._log.append(record, sync=self._settings.sync == "fsync")
         self._logged_bytes += n_bytes
         return n_bytes

@@ -36,7 +36,7 @@ class Meter:
     def instrument(self, layer: str, part: Any) -> None:
         """Wrap the methods of a core, or of a part of one, so that their time counts towards `layer`."""
         self.spent_ns.setdefault(layer, 0)
-        for name in (*INPUTS, "take_events"):
+        for name in (*INPUTS, "take_events", "take_work"):
             method = getattr(part, name, None)
             if method is not None:
                 setattr(part, name, self._timed(layer, method))

@@ -31,6 +31,9 @@ class Pump:
     execute : callable, optional
         Receives `Output.execute` and `Output.background`. It calls `executed` when the work is done, possibly
         at once.
+    take_work : callable, optional
+        Called with the time before `flush`. It may return the slow work early, so that work which `execute`
+        finishes at once is reported in the same turn. The turn's messages then wait for that work.
     after_turn : callable, optional
         Called after each turn, to collect the results that users wait for.
     stopped : callable, optional
@@ -44,6 +47,7 @@ class Pump:
         scheduler: Scheduler,
         *,
         execute: Callable[[Any], None] | None = None,
+        take_work: Callable[[float], Any] | None = None,
         after_turn: Callable[[], None] | None = None,
         stopped: Callable[[str], None] | None = None,
     ) -> None:
@@ -52,6 +56,7 @@ class Pump:
         self._transport = transport
         self._scheduler = scheduler
         self._execute = execute
+        self._take_work = take_work
         self._after_turn = after_turn
         self._stopped = stopped
         self._may_be_quiet = hasattr(core, "is_quiet")
@@ -173,10 +178,14 @@ class Pump:
         self.schedule_turn()
 
     def _take_turn(self) -> None:
-        self._has_turn = False
-        if not self.is_running:
-            return
         try:
+            if self._take_work and self._execute and self.is_running:
+                self._has_turn = True  # The result needs no further turn.
+                if (work := self._take_work(self._now_s())) is not None:
+                    self._execute(work)
+            self._has_turn = False
+            if not self.is_running:
+                return
             self._carry_out(self.core.flush(self._now_s()))
             if self._after_turn is not None:
                 self._after_turn()
@@ -198,12 +207,8 @@ class Pump:
     def _carry_out(self, output: Output) -> None:
         """Perform a turn's output: close, connect, send, start slow work, then stop or set the timer."""
         channels = self._channels
-        for peer in output.reset:
-            channel = channels.get(peer)
-            if channel is not None:
-                channel.close()
-        for peer in output.connect:
-            self._transport.connect(self.core.me, peer)
+        if output.reset or output.connect:
+            self._manage_connections(output)
         if output.send:
             for peer, message in output.send:
                 channel = channels.get(peer)
@@ -225,6 +230,14 @@ class Pump:
         # re-arm itself is cheaper than resetting it each time.
         if wake_at_s is not None and wake_at_s < self._armed_s and self.is_running:
             self._arm(wake_at_s)
+
+    def _manage_connections(self, output: Output) -> None:
+        for peer in output.reset:
+            channel = self._channels.get(peer)
+            if channel is not None:
+                channel.close()
+        for peer in output.connect:
+            self._transport.connect(self.core.me, peer)
 
     def _arm(self, wake_at_s: float) -> None:
         if self._wake is not None:

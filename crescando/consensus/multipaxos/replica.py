@@ -211,8 +211,16 @@ class Replica(Follower[V]):
     def propose(self, value: V) -> int:
         if not self.can_propose():
             raise RuntimeError("only a leader with room in its window can propose; check can_propose() first")
-        assert self._leader is not None
-        return self._propose(self._leader, value)
+        leader, learner = self._leader, self.learner
+        assert leader is not None
+        instance = leader.next_instance
+        if self._peers or learner.learned + 1 != instance or leader.ballot != self.acceptor.promised:
+            return self._propose(leader, value)
+        # The only router's vote decides. A later promise reports the value as chosen, so no vote is kept.
+        leader.next_instance += 1
+        learner.decided[instance], learner.learned = value, instance
+        self._out.learned.append((instance, value))
+        return instance
 
     def _propose(self, leader: Leader[V], value: V | Change | None) -> int:
         instance = leader.propose(value)

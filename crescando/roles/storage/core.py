@@ -412,12 +412,20 @@ class Storage:
         self._holds_confirms = holds
         self.multicast.hold_confirms(holds)
 
-    def flush(self, now_s: float) -> Output:
-        """End an event loop turn: queue deliveries, start a cycle if none runs, and return the output."""
-        multicast, out, lease = self.multicast, self._out, self._leased_reads.lease
-        self._now_s = now_s
+    def take_work(self, now_s: float) -> Execution | None:
+        """Queue the deliveries and return a cycle for them, unless there is side work. `flush` must follow.
+
+        Calling it is optional: `flush` does the same.
+        """
+        self._take_events(now_s)
+        if self._has_side_work or self._is_busy or not self.waiting.n or self._out.stop:
+            return None
+        return self._start_cycle(now_s)
+
+    def _take_events(self, now_s: float) -> None:
+        out, self._now_s = self._out, now_s
         self._is_overdue = self._is_busy and now_s - self._busy_since_s > self.limits.queue_s
-        for event in multicast.take_events():
+        for event in self.multicast.take_events():
             if isinstance(event, Delivery):
                 self.arrivals.take(event)
             elif isinstance(event, ReadsEvent):
@@ -428,13 +436,18 @@ class Storage:
             elif isinstance(event, StableEvent):
                 out.stop = out.stop or self.follower.on_stable(event)
                 out.send += self._retirement.on_stable(event)
+
+    def flush(self, now_s: float) -> Output:
+        """End an event loop turn: queue deliveries, start a cycle if none runs, and return the output."""
+        multicast, out, lease = self.multicast, self._out, self._leased_reads.lease
+        self._take_events(now_s)
         if self._has_side_work:
             self._begin_side_work(now_s)
             has_work = self._has_operations or self._has_other_work
         else:
             has_work = self.waiting.n > 0
         if has_work and not self._is_busy and not out.stop:
-            self._start_cycle(now_s)
+            out.execute = self._start_cycle(now_s)
         if self._has_side_work:
             self._advance_bulk(now_s)
         if self.persistence is not None:
@@ -450,7 +463,8 @@ class Storage:
         protocol = multicast.flush(now_s)
         out.reset += protocol.reset
         out.connect += protocol.connect
-        out.send += protocol.send
+        # Confirmations go first, because they reach the client through a router.
+        out.send = protocol.send + out.send
         out.send += lease.request(now_s, multicast.lead)
         out.wake_at_s = earliest(out.wake_at_s, protocol.wake_at_s, lease.wake_at_s)
         self._out = Output()
@@ -531,15 +545,16 @@ class Storage:
             return True
         return self.pins.has_slow_work or (not self.transfers.is_idle and self.transfers.has_work)
 
-    def _start_cycle(self, now_s: float) -> None:
+    def _start_cycle(self, now_s: float) -> Execution | None:
         if self._has_side_work and self.deferred.is_saturated:
-            return
-        cycle = self._out.execute = self._next_cycle()
+            return None
+        cycle = self._next_cycle()
         self._is_busy, self._busy_since_s = True, now_s
         if self.persistence is not None:
             has_more = self.waiting.n or self.certifier.held
             steps = () if cycle.is_bare else cycle.steps
             self.persistence.on_cycle(steps, cycle.upto if has_more else self.multicast.delivered)
+        return cycle
 
     def _persist(self, persistence: Persistence, now_s: float) -> None:
         """Advance checkpoints and confirm what is logged."""
@@ -550,7 +565,7 @@ class Storage:
             persistence.advance(acknowledged=self.multicast.acknowledged, is_alone=is_alone)
         if not self._is_busy:
             if self._has_operations or persistence.status.is_writing:
-                self._start_cycle(now_s)
+                self._out.execute = self._start_cycle(now_s)
             elif not self.certifier.held:
                 persistence.logged = self.multicast.delivered
         self.multicast.limit_confirms(persistence.logged)

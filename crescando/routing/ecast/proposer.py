@@ -69,6 +69,8 @@ class Proposer(Generic[C]):
         self.limits = limits
         self.n_bytes = 0
         self.first_proposed: int | None = None
+        self._only: Submission | None = None
+        """The only waiting submission, if it has just data. It enters a queue once it has to compete."""
         self._queues: dict[ProcessId, _SenderQueue] = {}
         self._config_senders: Turns = OrderedDict()
         self._new_senders: Turns = OrderedDict()
@@ -136,6 +138,19 @@ class Proposer(Generic[C]):
         A correct sender has at most its credit, or one oversized message, in flight, plus a bounded amount of
         configuration messages.
         """
+        if self._only is None and not (self._queues or submission.has_config):
+            self._only, self.n_bytes = submission, submission.n_bytes
+            self._last_accepted[submission.sender] = submission.last
+            return True
+        self._queue_only()
+        return self._queue(submission)
+
+    def _queue_only(self) -> None:
+        if (only := self._only) is not None:
+            self._only, self.n_bytes = None, 0
+            self._queue(only)
+
+    def _queue(self, submission: Submission) -> bool:
         sender = submission.sender
         queue = self._queues.get(sender)
         if queue is None:
@@ -154,6 +169,7 @@ class Proposer(Generic[C]):
 
     def forget(self, sender: ProcessId) -> None:
         """Drop a sender's queued messages, which are void or will be sent again."""
+        self._queue_only()
         self._last_accepted.pop(sender, None)
         queue = self._queues.pop(sender, None)
         if queue is None:
@@ -187,6 +203,19 @@ class Proposer(Generic[C]):
 
     def propose(self, window: SendWindow[C], config: C) -> bool:
         """Propose batches while consensus has room; return whether any was proposed."""
+        if (only := self._only) is not None:
+            limits, broadcast = self.limits, self.broadcast
+            if (
+                not (window.slow or broadcast.n_open)
+                and only.kind.size <= limits.batch_messages
+                and only.n_bytes <= limits.batch_bytes
+                and window.n_bytes < limits.window_bytes
+                and broadcast.can_propose()
+            ):
+                self._only, self.n_bytes, self._owes_turn = None, 0, False
+                self._propose((only,), only.n_bytes, 0)
+                return True
+            self._queue_only()
         if not self._queues:
             return False
         self._unblock(window, config)
@@ -195,12 +224,16 @@ class Proposer(Generic[C]):
             draft = self._draft(window)
             if not draft.submissions:
                 break
-            instance = self.broadcast.propose(InstanceBatch(tuple(draft.submissions)))
-            if self.first_proposed is None:
-                self.first_proposed = instance
-            self._count_open(draft.data_bytes, draft.config_bytes)
+            self._propose(tuple(draft.submissions), draft.data_bytes, draft.config_bytes)
             proposed = True
         return proposed
+
+    def _propose(self, submissions: tuple[Submission, ...], data_bytes: int, config_bytes: int) -> None:
+        instance = self.broadcast.propose(InstanceBatch(submissions))
+        if self.first_proposed is None:
+            self.first_proposed = instance
+        if self.broadcast.n_open:
+            self._count_open(data_bytes, config_bytes)
 
     def _should_propose(self) -> bool:
         """Propose at once if no instance is open; otherwise let a batch grow to the eager thresholds."""
@@ -252,9 +285,7 @@ class Proposer(Generic[C]):
             sender, _ = senders.popitem(last=False)
             queue = self._queues[sender]
             head = queue.waiting[0]
-            n = n_waiting = len(head.kind)
-            if self._new_senders or self._backlogged or n > draft.messages or head.n_bytes > draft.n_bytes:
-                n = self._n_in_turn(head, draft)
+            n, n_waiting = self._n_in_turn(head, draft), len(head.kind)
             if n == 0:
                 draft.is_full = True
                 senders[sender] = None
