@@ -184,7 +184,14 @@ class Written(msgspec.Struct, frozen=True, array_like=True):
 
     def reports(self) -> Iterator[WriteReport]:
         """Yield one report per write or write batch."""
-        per_write, numbers, positions = self._counts(), self.number.tolist(), self.position.tolist()
+        numbers, positions = self.number.tolist(), self.position.tolist()
+        if numbers and numbers[0] == numbers[-1] and len(self.arcs) == 1 and not self.remarks:
+            # One write or write batch.
+            each = zip(self.affected.tolist(), self.step.tolist(), strict=True)
+            counts = tuple([Count(self.arcs[0], n, 0, None, (), step) for n, step in each])
+            yield WriteReport(numbers[0], positions[0], counts)
+            return
+        per_write = self._counts()
         if len(set(numbers)) == len(numbers):
             yield from map(WriteReport, numbers, positions, per_write)
             return

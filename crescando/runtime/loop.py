@@ -44,7 +44,7 @@ class LoopScheduler:
     threads.
 
     It runs queued callbacks back to back, because an iteration of the event loop costs as much as a turn and
-    one write takes ten turns. Under load the queue is never empty, so it yields after `TURNS_S`.
+    one write takes five or six turns. Under load the queue is never empty, so it yields after `TURNS_S`.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:

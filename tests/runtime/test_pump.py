@@ -354,3 +354,30 @@ def test_nothing_reaches_a_stopped_core() -> None:
 
     assert len(desk.core.log) == before
     assert desk.stopped == []
+
+
+def test_work_that_is_taken_early_and_finishes_at_once_needs_no_second_turn() -> None:
+    works: list[str] = []
+    desk = Desk(
+        take_work=lambda _: works.pop() if works else None, execute=lambda x: desk.pump.executed(x.upper())
+    )
+    desk.core.log.clear()
+    works.append("cycle")
+
+    desk.give(Output())
+
+    assert desk.core.log == [("executed", "CYCLE"), ("flush", 0.0)]
+
+
+def test_work_that_is_taken_early_and_finishes_later_gets_its_own_turn() -> None:
+    works: list[str] = []
+    running: list[str] = []
+    desk = Desk(take_work=lambda _: works.pop() if works else None, execute=running.append)
+    desk.core.log.clear()
+    works.append("cycle")
+
+    desk.give(Output())
+    desk.pump.executed(running.pop())
+    desk.agenda.run_until(0.0)
+
+    assert desk.core.log == [("flush", 0.0), ("executed", "cycle"), ("flush", 0.0)]

@@ -46,6 +46,8 @@ _COMMIT_SHAPE = Shape(Kind.UPDATE, -1, 0)
 
 _WHOLE = (FULL_RING,)
 
+ACCEPTED_MAX = 256
+
 _Layout = dict[ProcessId, tuple[Scope, Scope]]
 """The ranges that each storage process owns, and those that it owns or receives."""
 
@@ -79,6 +81,7 @@ class Certifier:
         """The last position for which this process has voted to abort for lack of votes."""
         self._is_credit_lifted = False
         self.locks = LockHistory()
+        self._accepted: dict[int, Shape] = {}
         self._layout: tuple[StoreConfig, tuple[_Layout, bool]] | None = None
 
     @property
@@ -98,7 +101,8 @@ class Certifier:
     ) -> None:
         """Queue a delivered commit, whose steps `is_commit` has accepted."""
         first = steps[0]
-        if failed := _refusal(steps, config):
+        layout, is_divided = self._layout_of(config)
+        if failed := _refusal(steps, config, self._accepted):
             self.n_aborts += 1
             self._reporter.refuse(first.sender, failed)
             return
@@ -111,7 +115,6 @@ class Certifier:
                 reads.append((step, ranges))
             for each in ranges:
                 (read if is_check else written).append((table, each))
-        layout, is_divided = self._layout_of(config)
         needed: Scope = ()
         owned, is_voted, is_writer = layout[self._me][0], False, True
         if is_divided or (certificate.locks and len(layout) > 1):
@@ -163,6 +166,7 @@ class Certifier:
     def _layout_of(self, config: StoreConfig) -> tuple[_Layout, bool]:
         """Return the ranges of the storage processes, and whether any owns less than the whole ring."""
         if self._layout is None or self._layout[0] is not config:
+            self._accepted = {}
             layout = {x: (config.owned_arcs(x), config.wanted(x)) for x in {self._me, *config.storages}}
             self._layout = config, (layout, any(owned != _WHOLE for owned, _ in layout.values()))
         return self._layout[1]
@@ -259,10 +263,15 @@ def is_commit(certificate: CommitCertificate, shapes: Sequence[Shape]) -> bool:
     return has_write
 
 
-def _refusal(steps: Sequence[Operation], config: StoreConfig) -> Failed | None:
-    """Return the failure of a commit that the Config alone rules out."""
+def _refusal(steps: Sequence[Operation], config: StoreConfig, accepted: dict[int, Shape]) -> Failed | None:
+    """Return the failure of a commit that the Config alone rules out.
+
+    `accepted` caches, by id, the shapes that this Config allows with any parameters.
+    """
     first = steps[0]
     for step in steps:
+        if id(step.shape) in accepted:
+            continue
         schema = config.catalog.by_id(step.shape.table)
         if schema is None or schema.version != step.shape.schema_version:
             return Failed(first.number, first.position, (), "schema", (), "a table was altered or dropped")
@@ -276,4 +285,8 @@ def _refusal(steps: Sequence[Operation], config: StoreConfig) -> Failed | None:
         if loads and any(x.is_sealed and x.table == schema.id for x in loads):
             reason = f"a bulk load into table {schema.name!r} is being committed; run the transaction again"
             return Failed(first.number, first.position, (), CONFLICT, (), reason)
+        if not is_void:
+            if len(accepted) >= ACCEPTED_MAX:
+                accepted.clear()
+            accepted[id(step.shape)] = step.shape
     return None

@@ -197,6 +197,7 @@ class Storage:
         self.deferred = DeferredScans()
         self._pin_reads = PinReads(self.limits, self.pins, self.reporter, self.deferred, self.arrivals.shapes)
         self._has_side_work = True
+        self._expiry_s: float | None = None  # When buffered chunks or outcomes expire, which is side work.
         self._no_transfers, self._no_pins = self._transfer_work(), self.pins.take_work()
         self._holds_confirms = False
         self._out = Output()
@@ -424,6 +425,8 @@ class Storage:
 
     def _take_events(self, now_s: float) -> None:
         out, self._now_s = self._out, now_s
+        if self._expiry_s is not None and now_s >= self._expiry_s:
+            self._wake(now_s)
         self._is_overdue = self._is_busy and now_s - self._busy_since_s > self.limits.queue_s
         for event in self.multicast.take_events():
             if isinstance(event, Delivery):
@@ -466,7 +469,7 @@ class Storage:
         # Confirmations go first, because they reach the client through a router.
         out.send = protocol.send + out.send
         out.send += lease.request(now_s, multicast.lead)
-        out.wake_at_s = earliest(out.wake_at_s, protocol.wake_at_s, lease.wake_at_s)
+        out.wake_at_s = earliest(out.wake_at_s, protocol.wake_at_s, lease.wake_at_s, self._expiry_s)
         self._out = Output()
         return out
 
@@ -514,14 +517,11 @@ class Storage:
         if not self.pins.is_idle:
             out.send += self.pins.take_to_send(now_s)
             out.wake_at_s, is_active = earliest(out.wake_at_s, self.pins.wake_at_s), True
-        expiry_s = caches.wake_at_s
-        out.wake_at_s = earliest(
-            out.wake_at_s, expiry_s, self._leased_reads.wake_at_s, self.certifier.wake_at_s
-        )
+        self._expiry_s = earliest(caches.wake_at_s, self.staging.expiry_s)
+        out.wake_at_s = earliest(out.wake_at_s, self._leased_reads.wake_at_s, self.certifier.wake_at_s)
         # Queued steps and the running cycle can create side work too.
         self._has_side_work = (
             is_active
-            or expiry_s is not None
             or not (self.is_idle and self._leased_reads.is_idle)
             or self.staging.has_requests
             or self._has_other_work

@@ -49,6 +49,8 @@ def route_run(cover: Cover, catalog: Catalog, batch: Submission, start: int, sto
     kinds = batch.kind[start:stop]
     if kinds.tobytes().strip(_DATA):
         raise ValueError("only data messages can be routed in batches")
+    if not unknown and (common := _common_route(cover, batch, start, stop)) is not None:
+        return Routes(np.zeros(stop - start, np.int64), (common,))
     if stop - start <= SHORT_RUN and not unknown:
         found = _route_short(cover, batch, start, stop)
         cover.cache_run(batch, start, stop, found)
@@ -86,6 +88,18 @@ def route_run(cover: Cover, catalog: Catalog, batch: Submission, start: int, sto
     if not unknown:
         cover.cache_run(batch, start, stop, found)
     return found
+
+
+def _common_route(cover: Cover, batch: Submission, start: int, stop: int) -> Route | None:
+    """Return the route of all the messages, if the ring is undivided and reads go where writes do."""
+    if len(cover.ring.key_ranges) > 1 or start == stop or cover.n_choices(1) > 1:
+        return None
+    route, offsets = cover.write(1), batch.range_offsets[start : stop + 1]
+    here = slice(offsets.item(0), offsets.item(-1))
+    is_malformed = (offsets[1:] == offsets[:-1]).any() or (
+        batch.range_low[here] > batch.range_high[here]
+    ).any()
+    return None if is_malformed or route != cover.read(1, 0) else route
 
 
 def _route_short(cover: Cover, batch: Submission, start: int, stop: int) -> Routes:

@@ -48,6 +48,7 @@ def test_few_messages_are_judged_as_many(data: st.DataObject) -> None:
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(batches, "FEW", -1)
+        patch.setattr(batches, "_is_one_valid", lambda _: False)
         assert submission_error(messages) == told
         # Nor does it matter that each message has one point, as most have.
         patch.setattr(batches, "_POINTS_MAX", 0)

@@ -11,6 +11,7 @@ from itertools import pairwise
 import msgspec
 import pytest
 
+from crescando.routing import base
 from crescando.routing.base import Refusal, Routes, destset
 from crescando.routing.batch import Message, submission
 from crescando.routing.rubberband import Join, Rubberband, cover, run
@@ -84,6 +85,11 @@ def test_scalar_and_vectorised_routes_are_those_of_the_twin(seed: int, short_run
             assert one.reason == other.reason
     assert list(map(plain, outcomes(part))) == list(map(plain, scalar[start:stop]))
     assert set(part.group.tolist()) == set(range(len(part.routes)))
+    # The second pass finds the routes of single messages cached.
+    for message, expected in 2 * list(zip(messages, scalar, strict=True)):
+        assert plain(base.route(config, submission([message]), 0, 1).routes[0]) == plain(expected), (
+            f"seed {seed}"
+        )
 
 
 @pytest.mark.parametrize("seed", range(scaled(5, 20)))

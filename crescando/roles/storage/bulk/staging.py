@@ -204,8 +204,8 @@ class LoadStaging:
 
     @property
     def is_idle(self) -> bool:
-        """Whether no chunk is retained or missing, and there is nothing to send."""
-        return not (self._buffered or self._missing or self._to_submit or self._to_send)
+        """Whether no chunk is missing, and there is nothing to send."""
+        return not (self._missing or self._to_submit or self._to_send)
 
     @property
     def has_requests(self) -> bool:
@@ -522,9 +522,13 @@ class LoadStaging:
     def wake_at_s(self) -> float | None:
         """When to try the next source or to expire buffered data."""
         return earliest(
-            min((each.retry_at_s for each in self._missing.values()), default=None),
-            next(iter(self._buffered.values())).until_s if self._buffered else None,
+            min((each.retry_at_s for each in self._missing.values()), default=None), self.expiry_s
         )
+
+    @property
+    def expiry_s(self) -> float | None:
+        """When buffered data expires."""
+        return next(iter(self._buffered.values())).until_s if self._buffered else None
 
 
 def _attempt_of(chunk: ChunkEntry) -> Attempt:
