@@ -10,6 +10,7 @@ the client prepares it again. A malformed chunk from another process raises `Inv
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from hashlib import blake2b
 from typing import Any
 
@@ -147,6 +148,42 @@ def validate_scalars(shape: Shape, declared: tuple[Parameter, ...], parameters: 
             raise TypeMismatchError(f"parameter {parameter.index} must be a tuple of values")
         for item in value:
             _validate_scalar(parameter, item)
+
+
+def scalar_checker(shape: Shape, declared: tuple[Parameter, ...]) -> Callable[[tuple[Any, ...]], bool]:
+    """Return a function that reports whether `validate_scalars` passes, and is quick for common values."""
+    quick = []
+    for each in declared:
+        kind, stored = each.type, each.type.descriptor.stored
+        high = 10**kind.precision if kind.is_decimal else 1 << 8 * PHYSICAL[kind].itemsize - 1
+        low = 1 - high if kind.is_decimal else -high
+        is_special = kind is DataType.FLOAT32 or each == shape.limit
+        quick.append((each.index, each.many, None if is_special else stored, low, high))
+    n_parameters = max((each.index + 1 for each in declared), default=0)
+
+    def is_valid(parameters: tuple[Any, ...]) -> bool:
+        if len(parameters) < n_parameters:
+            return False
+        for index, many, stored, low, high in quick:
+            value = parameters[index]
+            if not many:
+                if type(value) is not stored or (stored is int and not low <= value < high):
+                    break
+            elif (
+                type(value) is not tuple
+                or {*map(type, value)} != {stored}
+                or (stored is int and not low <= min(value) <= max(value) < high)
+            ):
+                break
+        else:
+            return True
+        try:
+            validate_scalars(shape, declared, parameters)
+        except StatementError:
+            return False
+        return True
+
+    return is_valid
 
 
 def parameters_of(shape: Shape) -> tuple[Parameter, ...]:

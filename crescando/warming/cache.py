@@ -26,6 +26,7 @@ SOURCES = Path(kernels.__file__).resolve().parent
 
 FIRST = (
     "comparing",
+    "rows",
     "query_sets",
     "reducing",
     "grouping",
@@ -36,7 +37,7 @@ FIRST = (
     "strings",
     "string_offsets",
 )
-"""The modules in the order of their use by scans, in which they are compiled. The others follow."""
+"""The modules in the order of their use, in which they are compiled. The others follow."""
 
 _READY = "ready"
 _IMPORTED = re.compile(rb"^from crescando\.engine\.kernels\.(\w+) import", re.MULTILINE)

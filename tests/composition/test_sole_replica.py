@@ -33,8 +33,9 @@ def is_direct(store, query="SELECT * FROM t WHERE k = 1"):
 def test_only_a_read_by_key_bypasses_the_log_and_it_has_the_same_result(store):
     assert is_direct(store)
     assert is_direct(store, "SELECT n + 1 FROM t WHERE k IN (1, 2) AND s = 'a' LIMIT 21")
-    assert not is_direct(store, "SELECT * FROM t WHERE s = 'a'")
-    direct, scanned = (store.sql(f"SELECT * FROM t WHERE {each}") for each in ("k = 1", "s = 'a'"))
+    assert is_direct(store, "SELECT * FROM t WHERE s = 'a'")
+    assert not is_direct(store, "SELECT * FROM t WHERE s >= 'a'")
+    direct, scanned = (store.sql(f"SELECT * FROM t WHERE {each}") for each in ("k = 1", "s >= 'a'"))
     assert direct.rows() == scanned.rows() == [ROW]
     assert direct.to_arrow() == scanned.to_arrow()
     assert store.sql("SELECT * FROM t WHERE k = 2").to_arrow().schema == scanned.to_arrow().schema

@@ -20,6 +20,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine import kernels
+from crescando.engine.columns.descriptor import Descriptor
 from crescando.engine.columns.pages import with_capacity
 from crescando.engine.columns.string_heap import (
     NARROW_BYTES,
@@ -28,6 +29,7 @@ from crescando.engine.columns.string_heap import (
     offsets_of,
     shrink_offsets,
 )
+from crescando.engine.kernels.rows import LONGEST, N_STRINGS
 from crescando.engine.kernels.searching import search_order
 from crescando.engine.kernels.string_offsets import (
     GROUP,
@@ -107,7 +109,6 @@ class Dictionary:
     __slots__ = (
         "_heap",
         "_n_hashed",
-        "_n_strings",
         "_offsets",
         "_ranks",
         "_sorted",
@@ -116,7 +117,9 @@ class Dictionary:
         "_translations",
         "_views",
         "binary",
+        "descriptor",
         "longest",
+        "n_strings",
     )
 
     def __init__(self, strings: Iterable[Any] = (), *, binary: bool = False) -> None:
@@ -124,7 +127,7 @@ class Dictionary:
         self.binary = first.binary if len(first) else binary
         self._heap: U8 = _NO_BYTES
         self._offsets: NDArray[Any] = np.zeros(1, np.uint32)
-        self._n_strings = 0
+        self.n_strings = 0
         self.longest = 0  # In bytes.
         self._table: U32 = np.zeros(_SLOTS_MIN, np.uint32)
         self._n_hashed = 0  # Strings in `_table`, the hash table; the others are added on demand.
@@ -134,14 +137,16 @@ class Dictionary:
         self._translations: dict[tuple[int, bool], tuple[Dictionary, int, int, I64]] = {}
         self._views: tuple[Callable[[], Dictionary | None], ...] = ()
         """Weak references to the snapshots' `DictionaryView` objects, which may share the hash table."""
+        self.descriptor = Descriptor()
+        """Cleared before every growth, new hash table and new view."""
         if len(first):
             self.intern_array(first)
         else:
             # The empty string is not hashed until the first lookup, which often never comes.
-            self._n_strings, self._offsets = 1, np.zeros(2, np.uint32)
+            self.n_strings, self._offsets = 1, np.zeros(2, np.uint32)
 
     def __len__(self) -> int:
-        return self._n_strings
+        return self.n_strings
 
     @property
     def strings(self) -> StringArray:
@@ -151,15 +156,15 @@ class Dictionary:
         heap = self._heap[: self._end]
         if self._offsets.dtype == np.uint8:
             # Not cached, because plain offsets take several times as much memory as grouped ones.
-            _, lengths = self._slices(np.arange(self._n_strings))
+            _, lengths = self._slices(np.arange(self.n_strings))
             return StringArray(heap, offsets_of(lengths), self.binary)
-        self._strings = StringArray(heap, self._offsets[: self._n_strings + 1], self.binary)
+        self._strings = StringArray(heap, self._offsets[: self.n_strings + 1], self.binary)
         return self._strings
 
     @property
     def _end(self) -> int:
         """The heap offset of the next new string."""
-        return self._start(self._n_strings)
+        return self._start(self.n_strings)
 
     def _start(self, code: int) -> int:
         if self._offsets.itemsize > 1:
@@ -195,12 +200,12 @@ class Dictionary:
     @property
     def string_bytes(self) -> int:
         """The size of the strings alone, with a four-byte offset each."""
-        return self._end + 4 * self._n_strings
+        return self._end + 4 * self.n_strings
 
     @property
     def n_bytes(self) -> int:
         """The memory in use by the strings, the hash table and the sort order."""
-        n = self._n_strings
+        n = self.n_strings
         is_grouped = self._offsets.itemsize == 1
         used = self._end + (grouped_size(n) if is_grouped else n * self._offsets.itemsize)
         order, prefixes = self._sorted
@@ -208,7 +213,7 @@ class Dictionary:
 
     def reserve(self, n_more: int) -> None:
         """Size the hash table for about `n_more` new strings, to avoid repeated growth."""
-        total, size = self._n_strings + n_more, len(self._table)
+        total, size = self.n_strings + n_more, len(self._table)
         if 6 * total > _LOAD_SIXTHS * size:
             # At least double, so that a string is rehashed once on average.
             self._resize(max(_size_for_estimate(total), 2 * size if size > _SLOTS_MIN else 0))
@@ -258,10 +263,8 @@ class Dictionary:
 
     def _intern(self, heap: U8, starts: I64, lengths: I64, hashes: U64) -> NDArray[Any]:
         """Add the absent strings and return all codes. A hash table that a view shares is copied first."""
-        self._update_table()
-        if self._views and any(
-            (view := each()) is not None and view._table is self._table for each in self._views
-        ):
+        self.update_table()
+        if self._views and self._shares_table():
             found = self._find(heap, starts, lengths, hashes)
             if found.min(initial=0) >= 0:
                 return found.astype(np.int32)
@@ -270,7 +273,7 @@ class Dictionary:
         done, n = 0, len(hashes)
         self._grow_heap(lengths)
         while True:
-            first = self._n_strings
+            first = self.n_strings
             new_codes, n_strings, count = kernels.selected(intern_slices)(
                 self._table,
                 _code_bits(self._table),
@@ -286,7 +289,7 @@ class Dictionary:
             if n_strings > first:
                 if n_strings > CODES_MAX:
                     raise InvariantError(f"a column can hold at most {CODES_MAX} distinct strings")
-                self._n_strings = self._n_hashed = int(n_strings)
+                self.n_strings = self._n_hashed = int(n_strings)
                 self._strings = None
             if done == 0:
                 codes = new_codes
@@ -297,9 +300,42 @@ class Dictionary:
                 return codes
             self._grow_table(n - done)
 
+    def _shares_table(self) -> bool:
+        return any((view := each()) is not None and view._table is self._table for each in self._views)
+
+    def describe(self) -> None:
+        """Fill `descriptor`. A kernel may then add strings as far as they fit into the present arrays."""
+        self.descriptor.clear()
+        offsets, table, hold = self._offsets, self._table, self.descriptor.hold
+        is_grouped = offsets.itemsize == 1
+        n_slots = len(offsets) // GROUP_BYTES * GROUP if is_grouped else len(offsets)
+        n_max = 0 if self._shares_table() else min(n_slots - 1, _LOAD_SIXTHS * len(table) // 6, CODES_MAX)
+        heap_max = len(self._heap) - HEAP_PADDING
+        self.descriptor.publish(
+            [
+                *(self.n_strings, self.longest, self.binary, hold(self._heap, self._end)),
+                *(hold(offsets), offsets.itemsize),
+                *(hold(None if self.n_unhashed else table), len(table), _code_bits(table)),
+                *(n_max, heap_max if offsets.itemsize == 8 else min(heap_max, NARROW_BYTES - 1)),
+                LENGTH_MAX if is_grouped else heap_max,
+            ]
+        )
+
+    def count_added(self) -> None:
+        """Take note of the strings that a kernel has added through `descriptor`."""
+        words = self.descriptor.words
+        if (n := words.item(N_STRINGS)) > self.n_strings:
+            self.n_strings, self._n_hashed, self.longest, self._strings = n, n, words.item(LONGEST), None
+
+    @property
+    def n_unhashed(self) -> int:
+        """The number of strings that the next lookup must add to the hash table first."""
+        return self.n_strings - self._n_hashed
+
     def _grow_heap(self, lengths: I64) -> int:
         """Reserve heap and offsets for strings that may all be new; return the heap offset of the first."""
-        first, n = self._n_strings, self._n_strings + len(lengths)
+        self.descriptor.clear()
+        first, n = self.n_strings, self.n_strings + len(lengths)
         begin = self._end
         end = begin + int(lengths.sum())
         self.longest = max(self.longest, int(lengths.max(initial=0)))
@@ -320,9 +356,9 @@ class Dictionary:
 
     def _convert_offsets(self, grouped: bool) -> None:
         """Rewrite the offsets in the grouped or the plain layout; see `kernels.string_offsets`."""
-        _, lengths = self._slices(np.arange(self._n_strings))
+        _, lengths = self._slices(np.arange(self.n_strings))
         if grouped:
-            self._offsets = np.zeros(grouped_size(self._n_strings), np.uint8)
+            self._offsets = np.zeros(grouped_size(self.n_strings), np.uint8)
             write_offsets(self._offsets, 0, 0, lengths)
         else:
             self._offsets = offsets_of(lengths)
@@ -340,6 +376,11 @@ class Dictionary:
         code = self.find(string)
         return code if code >= 0 else int(self.intern((string,))[0])
 
+    def find_all(self, strings: Iterable[StrOrBytes]) -> list[int]:
+        """Return the code of each Python string, or -1."""
+        codes: list[int] = self.find_array(StringArray.of(strings)).tolist()
+        return codes
+
     def find_array(self, strings: StringArray) -> I64:
         """Return the code of each string in an array, or -1."""
         if len(strings) == 0:
@@ -350,7 +391,7 @@ class Dictionary:
 
     def decode(self, codes: NDArray[Any]) -> list[Any]:
         """Return the strings with the given codes as Python objects."""
-        if self._n_strings <= DECODED_MAX:
+        if self.n_strings <= DECODED_MAX:
             decoded = self.strings.to_list()
             return [decoded[code] for code in codes.tolist()]
         return self.take(codes).to_list()
@@ -362,7 +403,7 @@ class Dictionary:
     def subset(self, codes: I64) -> Dictionary:
         """Return a new dictionary that maps ``codes[i]`` to i. `codes` is sorted and not empty."""
         dictionary = Dictionary(binary=self.binary)
-        dictionary._n_strings = 0
+        dictionary.n_strings = 0
         dictionary._append(self._heap, *self._slices(codes))
         return dictionary
 
@@ -371,7 +412,7 @@ class Dictionary:
             raise InvariantError("strings and bytes cannot share a dictionary")
 
     def _find(self, heap: U8, starts: I64, lengths: I64, hashes: U64) -> I64:
-        self._update_table()
+        self.update_table()
         table = self._table
         found: I64 = kernels.selected(find_codes)(
             table, _code_bits(table), self._heap, self._offsets, hashes, heap, starts, lengths
@@ -380,32 +421,33 @@ class Dictionary:
 
     def _append(self, heap: U8, starts: I64, lengths: I64) -> None:
         """Append strings that are known to be new and distinct, without hashing them."""
-        first, begin = self._n_strings, self._grow_heap(lengths)
+        first, begin = self.n_strings, self._grow_heap(lengths)
         cuts, at = np.flatnonzero(np.diff(np.cumsum(lengths) // _COPY_BYTES)) + 1, begin
         for chunk in zip(np.split(starts, cuts), np.split(lengths, cuts), strict=True):
             copied = kernels.selected(gather_slices)(heap, *chunk)
             self._heap[at : at + len(copied)] = copied
             at += len(copied)
         write_offsets(self._offsets, first, begin, lengths)
-        self._n_strings = first + len(lengths)
+        self.n_strings = first + len(lengths)
         self._strings = None
 
-    def _update_table(self) -> None:
+    def update_table(self) -> None:
         """Bring the hash table up to date."""
-        if self._n_hashed != self._n_strings:
+        if self._n_hashed != self.n_strings:
             self._grow_table(0)
 
     def _grow_table(self, n_more: int) -> None:
         """Rebuild the hash table with room for some of the `n_more` strings that remain to be interned."""
-        n = self._n_strings
+        n = self.n_strings
         self._resize(_size_for(n + min(n_more, n + 16)))
 
     def _resize(self, size: int) -> None:
         """Rebuild the hash table with `size` slots."""
-        n = self._n_strings
+        n = self.n_strings
         table = np.zeros(size, np.uint32)
         hashes = hash_strings(self._heap, *self._slices(np.arange(n)))
         kernels.selected(insert_codes)(table, _code_bits(table), hashes, 0)
+        self.descriptor.clear()
         self._table = table
         self._n_hashed = n
 
@@ -424,7 +466,7 @@ class Dictionary:
 
     def _sort(self) -> _SortOrder:
         """Merge the strings added since the last call into the sort order."""
-        current, n = self._sorted, self._n_strings
+        current, n = self._sorted, self.n_strings
         done = len(current.order)
         if done == n:
             return current

@@ -13,6 +13,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.engine.columns.descriptor import Descriptor
 from crescando.engine.columns.dictionary import I64, U8, U64, Dictionary
 
 
@@ -24,7 +25,8 @@ class DictionaryView(Dictionary):
     def __init__(self, source: Dictionary) -> None:
         for name in Dictionary.__slots__:
             setattr(self, name, getattr(source, name))
-        self._translations, self._views = {}, ()
+        self._translations, self._views, self.descriptor = {}, (), Descriptor()
+        source.descriptor.clear()
         self._source: Dictionary | None = source
         source._views = (*(each for each in source._views if each() is not None), weakref.ref(self))
 
@@ -38,6 +40,7 @@ class DictionaryView(Dictionary):
                 return codes.astype(np.int32)
             # Rare: the table replaced its dictionary before a write that is replayed here.
             self._source = None
+            self.descriptor.clear()
             self._heap, self._offsets = self._heap[: self._end].copy(), self._offsets.copy()
             self._table = self._table.copy()
         return super()._intern(heap, starts, lengths, hashes)
@@ -47,6 +50,7 @@ class DictionaryView(Dictionary):
         source, self._source = self._source, None
         if source is None:
             return
+        source.descriptor.clear()
         source._views = tuple(each for each in source._views if each() is not self)
         if len(self._sorted.order) > len(source._sorted.order):
             source._sorted, source._ranks = self._sorted, self._ranks

@@ -16,8 +16,10 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine import kernels
+from crescando.engine.columns.descriptor import Descriptor
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.kernels.packing import take_bits
+from crescando.engine.kernels.rows import FLOATING, SIGNED, UNSIGNED
 
 
 class EncodedColumn(ABC):
@@ -35,6 +37,10 @@ class EncodedColumn(ABC):
         """Return the value of one row as a Python number."""
         return self[np.array([row])].item(0)
 
+    def describe(self, descriptor: Descriptor, capacity: int) -> list[int]:
+        """Return the column's words of a segment's descriptor, from `kernels.rows.ENCODING` on."""
+        raise NotImplementedError(f"no kernel reads a {type(self).__name__}")
+
     @abstractmethod
     def buffers(self, n_rows: int) -> list[tuple[NDArray[Any], int]]:
         """Return each underlying array, with the number of its bytes that the first `n_rows` rows use."""
@@ -47,6 +53,14 @@ ColumnData = NDArray[Any] | EncodedColumn
 def column_buffers(column: ColumnData, n_rows: int) -> list[tuple[NDArray[Any], int]]:
     """Return `EncodedColumn.buffers` for either kind of storage."""
     return [(column, column.itemsize * n_rows)] if isinstance(column, np.ndarray) else column.buffers(n_rows)
+
+
+def describe_column(column: ColumnData, descriptor: Descriptor, capacity: int) -> list[int]:
+    """Return `EncodedColumn.describe` for either kind of storage."""
+    if isinstance(column, EncodedColumn):
+        return column.describe(descriptor, capacity)
+    encoding = {"i": SIGNED, "u": UNSIGNED, "b": UNSIGNED, "f": FLOATING}[column.dtype.kind]
+    return [encoding, descriptor.hold(column, capacity), column.itemsize, 0, 1, 0, 0]
 
 
 U8 = NDArray[np.uint8]

@@ -16,10 +16,12 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine import kernels
+from crescando.engine.columns.descriptor import Descriptor
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.encoded import EncodedColumn
 from crescando.engine.columns.sort_keys import Mask
 from crescando.engine.kernels.packing import divide, pack, pack_bytes, take_bytes, widen, widen_bytes
+from crescando.engine.kernels.rows import DIVIDED, SIGNED
 from crescando.engine.kernels.string_codes import NO_MASK
 from crescando.schema import DataType
 
@@ -108,6 +110,11 @@ class FrameOfReference(EncodedColumn):
     def buffers(self, n_rows: int) -> list[tuple[NDArray[Any], int]]:
         """Return the array of numbers and its used size."""
         return [(self.numbers, self.width * n_rows)]
+
+    def describe(self, descriptor: Descriptor, capacity: int) -> list[int]:
+        """Return the column's words of a segment's descriptor, from `kernels.rows.ENCODING` on."""
+        encoding, data = SIGNED if self.scale > 0 else DIVIDED, descriptor.hold(self.numbers, capacity)
+        return [encoding, data, self.width, self.base, self.scale, 64 - 8 * self.dtype.itemsize, 0]
 
     def with_numbers(self, numbers: Numbers) -> FrameOfReference:
         """Return a column of other numbers with the same base and scale."""

@@ -14,8 +14,10 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine import kernels
+from crescando.engine.columns.descriptor import Descriptor
 from crescando.engine.columns.encoded import EncodedColumn
 from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.engine.kernels.rows import SEQUENTIAL
 from crescando.engine.kernels.sequential_codes import (
     decode_sequential,
     encode_sequential,
@@ -47,8 +49,8 @@ class SequentialCodes(EncodedColumn):
     def __init__(self, words: NDArray[np.uint64], bases: I32, last: int, rows: I32, codes: I32) -> None:
         self._words = words
         self._bases = bases
-        self._last = last
-        """The highest code appended so far."""
+        self._last = np.array([last], np.int64)
+        """The highest code appended so far; an array, since `kernels.rows_compiled` appends in place."""
         self._exception_rows = rows
         self._exception_codes = codes
 
@@ -67,7 +69,7 @@ class SequentialCodes(EncodedColumn):
         codes = np.ascontiguousarray(codes, np.int32)
         mask = NO_MASK if valid is None else np.ascontiguousarray(valid)
         last, exceptions = kernels.selected(encode_sequential)(
-            codes, mask, n_rows, self._last, self._words, self._bases
+            codes, mask, n_rows, self._last.item(0), self._words, self._bases
         )
         rows = np.append(self._exception_rows, exceptions.astype(np.int32))
         if _ROWS_PER_EXCEPTION * len(rows) > n_rows + len(codes):
@@ -92,7 +94,7 @@ class SequentialCodes(EncodedColumn):
             return None
         exception_codes = np.insert(self._exception_codes, at[is_new], 0)
         exception_codes[exception_rows.searchsorted(new_rows)] = new_codes
-        return SequentialCodes(self._words, self._bases, self._last, exception_rows, exception_codes)
+        return SequentialCodes(self._words, self._bases, self._last.item(0), exception_rows, exception_codes)
 
     def __getitem__(self, rows: NDArray[Any] | slice) -> I32:
         """Return a copy of the given rows' codes."""
@@ -128,6 +130,18 @@ class SequentialCodes(EncodedColumn):
         rows, key_indices = np.append(rows[kept], exceptions[extra]), np.append(key_indices[kept], at[extra])
         order = np.argsort(rows)
         return rows[order], key_indices[order]
+
+    def describe(self, descriptor: Descriptor, capacity: int) -> list[int]:
+        """Return the column's words of a segment's descriptor, from `kernels.rows.ENCODING` on."""
+        n_words, n, hold = -(-capacity // _WORD_ROWS), len(self._exception_rows), descriptor.hold
+        exceptions = hold(self._exception_rows), hold(self._exception_codes, n), n
+        return [
+            SEQUENTIAL,
+            hold(self._words, n_words),
+            hold(self._bases, n_words),
+            hold(self._last),
+            *exceptions,
+        ]
 
     def buffers(self, n_rows: int) -> list[tuple[NDArray[Any], int]]:
         """Return the underlying arrays and their used sizes."""

@@ -12,8 +12,10 @@ from collections.abc import Sequence
 from hashlib import blake2b
 from typing import Any
 
+import msgspec
 import numpy as np
 
+from crescando.engine import kernels
 from crescando.engine.expressions.values import Value, distinct_codes, merge_errors
 from crescando.engine.kernels.strings import mix
 from crescando.engine.statement.partition import canonical_words, mix_word
@@ -23,6 +25,7 @@ WORD = (1 << 64) - 1
 
 _STEP, _NULL_STEP = 0x9E37_79B9_7F4A_7C15, 0xA409_3822_299F_31D0
 _FLOAT, _TWO_WORDS = struct.Struct("<d"), struct.Struct("<QQ")
+_encode = msgspec.msgpack.encode
 
 
 def _string_digest(value: str | bytes) -> bytes:
@@ -34,16 +37,29 @@ def hash_row(*values: Any) -> int:
     state = 0
     for value in values:
         kind = type(value)
-        if value is None:
-            state = mix_word(state + _NULL_STEP)
-            continue
         if kind is float:
             value = int.from_bytes(_FLOAT.pack(value + 0.0 if value == value else np.nan), "little")
         elif kind is str or kind is bytes:
             first, value = _TWO_WORDS.unpack(_string_digest(value))
             state = mix_word((state ^ first) + _STEP)
-        state = mix_word((state ^ value) + _STEP)
+        # This is `mix_word`, without the cost of a call.
+        state = (state + _NULL_STEP if value is None else (state ^ value) + _STEP) & WORD
+        state = (state ^ state >> 30) * 0xBF58_476D_1CE4_E5B9 & WORD
+        state = (state ^ state >> 27) * 0x94D0_49BB_1331_11EB & WORD
+        state ^= state >> 31
     return state - (state >> 63 << 64)
+
+
+def hash_each(seed: int, rows: Sequence[tuple[Any, ...]]) -> list[int]:
+    """Return ``hash_row(seed, *row)`` for rows of one length; in one call, if the kernels are compiled."""
+    if (compiled := kernels.compiled("rows")) is not None:
+        try:
+            hashes: list[int] = compiled.hash_rows(_encode((seed, rows))).tolist()
+        except (TypeError, OverflowError):
+            hashes = []
+        if hashes:
+            return hashes
+    return [hash_row(seed, *row) for row in rows]
 
 
 def hash_rows(values: Sequence[Value]) -> Value:

@@ -2,7 +2,7 @@
 
 A function marked ``@kernel`` in module ``x`` is the NumPy version and the specification. Its compiled
 version has the same name in module ``x_compiled``. Callers write ``selected(find_few)(keys, constants)``;
-a direct call always runs the NumPy version.
+a direct call always runs the NumPy version. Module `rows` is an exception; see `compiled`.
 
 Invariants:
 
@@ -43,6 +43,12 @@ def use(kernel_set: KernelSet) -> None:
 def switch_in(compiled_module: str) -> None:
     """Use the kernels of one ``*_compiled`` module that has been imported, whatever the set in use."""
     _early.add(compiled_module.removesuffix("_compiled"))
+
+
+def compiled(module: str) -> Any:
+    """Return a module of compiled kernels that have no NumPy version in this package, if it is in use."""
+    name = f"{__name__}.{module}"
+    return sys.modules[f"{name}_compiled"] if _active == "numba" or name in _early else None
 
 
 def selected(kernel: F) -> F:

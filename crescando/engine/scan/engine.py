@@ -33,6 +33,7 @@ from crescando.engine.scan.bulk.staging import ScanLoads
 from crescando.engine.scan.cycle import Cycle
 from crescando.engine.scan.fast_paths import single_read
 from crescando.engine.scan.fast_paths.by_key import KeyExecutor
+from crescando.engine.scan.fast_paths.key_statements import KeyStatement
 from crescando.engine.scan.generations import LONG_ROWS, Generation, Generations
 from crescando.engine.scan.joins.reads import JoinReads, JoinRefusedError, JoinRun, read_stamp, refusal_kind
 from crescando.engine.scan.match.explain import explain
@@ -260,9 +261,15 @@ class ScanEngine(OldEngineMethods):
         return self._execute(operations, cancelled, defers=True)
 
     def read_keys(self, shape: Shape, parameters: tuple[Any, ...]) -> list[tuple[Any, ...]] | None:
-        """Return the outputs for each row of a valid read by a few keys; None for any other read."""
+        """Return the outputs for each row of a valid read that lists a few keys, if that is quick.
+
+        A key is the primary key, or the values of other columns; see `fast_paths.key_lists`.
+        """
         table = self._tables.get(shape.table)
-        rows = None if table is None else self._key_executor.read(table, shape, parameters)
+        statement = None if table is None else self._key_executor.statement(shape, table)
+        if table is None or type(statement) is not KeyStatement or not statement.is_read:
+            return None
+        rows = statement.read(table, parameters)
         self._counters["operations"] += rows is not None
         return rows
 
@@ -432,13 +439,19 @@ class ScanEngine(OldEngineMethods):
 
     def are_by_key(self, shapes: Iterable[Shape | None]) -> bool:
         """Whether statements only insert rows or name their keys, and no table is due for slow upkeep."""
-        tables = {}
+        seen: list[ScanTable] = []
         for shape in shapes:
             table = None if shape is None else self._tables.get(shape.table)
-            if shape is None or table is None or self._key_executor.prepared(shape, table) is None:
+            statement = None if shape is None or table is None else self._key_executor.statement(shape, table)
+            if table is None or statement is None or not statement.has_result:
                 return False
-            tables[shape.table] = table
-        return not (self._to_compact or any(x.staged or x.needs_upkeep for x in tables.values()))
+            if statement.searches and table.n_stored > _BRIEF_TABLE_ROWS:
+                return False
+            if table not in seen:
+                if table.staged or table.needs_upkeep:
+                    return False
+                seen += (table,)
+        return not self._to_compact
 
     def _bytes_max(self, shape: Shape) -> float:
         table = self._tables.get(shape.table)
@@ -488,7 +501,7 @@ class ScanEngine(OldEngineMethods):
         for step, outcome in load_outcomes:
             builder.add_load_step(step.sender, outcome)
         rest, n_operations, n_dirty = self._key_executor.execute(
-            operations, self._tables, builder.add, self._captured
+            operations, self._tables, builder, self._captured
         )
         self._counters["dirty_rows"] += n_dirty
         if n_dirty:

@@ -5,8 +5,10 @@ Senders are reported in order of first appearance, so equal batches produce equa
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any
+
+import numpy as np
 
 from crescando.engine.base import Failed, Partials, Results, Rows
 from crescando.engine.parallel import Workers
@@ -15,9 +17,10 @@ from crescando.engine.scan.read.collector import Collector
 from crescando.engine.scan.read.paging import PAGE_BYTES
 from crescando.engine.scan.write.writer import WriteTally
 from crescando.engine.statement.operations import OperationArrays
+from crescando.engine.statement.shape import Operation, column_of
 from crescando.engine.write_batches import WriteBatchFailures
-from crescando.engine.write_results import Written, join_written, split_written
-from crescando.types import ProcessId
+from crescando.engine.write_results import Remark, Written, join_written, split_written
+from crescando.types import ProcessId, Scope
 
 _NO_PROCESS = ProcessId("", "")
 
@@ -31,6 +34,10 @@ class ResultBuilder:
             sender: ([], [], [], []) for sender in dict.fromkeys(senders)
         }
         self.transactions = WriteBatchFailures()
+        self._counts: dict[
+            ProcessId, tuple[list[int], list[int], list[int], Scope, list[int], list[Remark]]
+        ] = {}
+        """By sender, the fields of the `Written` of `add_counts`."""
 
     def fail(self, members: OperationArrays, local: int, kind: str, text: str) -> None:
         """Report that the member at index `local` was not executed. This fails its write batch, if any."""
@@ -62,11 +69,33 @@ class ResultBuilder:
             subset = written if len(indices) == len(written) else written.keep(indices)
             self._parts[sender][2].append(subset)
 
-    def add(self, sender: ProcessId, result: Rows | Partials | Written) -> None:
-        """Report the result of an operation that was executed outside a cycle."""
-        self._parts[sender][
-            0 if isinstance(result, Rows) else 2 if isinstance(result, Written) else 1
-        ].append(result)
+    def add(self, sender: ProcessId, result: Rows | Partials) -> None:
+        """Report the result of a read that was executed outside a cycle."""
+        self._parts[sender][type(result) is Partials].append(result)
+
+    def add_counts(
+        self,
+        run: Sequence[Operation],
+        ranges: Scope,
+        affected: list[int],
+        returned: Sequence[tuple[int, tuple[Any, ...]]],
+    ) -> None:
+        """Report writes of one sender that were executed outside a cycle, and rejected no row.
+
+        `affected` is as in `Written`. A single write can have `returned` rows, each after its key range.
+        """
+        if (sender := run[0].sender) not in self._counts:
+            self._counts[sender] = [], [], [], ranges, [], []
+        numbers, positions, steps, _, counts, remarks = self._counts[sender]
+        for range_index in sorted({index for index, _ in returned}) if returned else ():
+            columns = zip(*[row for index, row in returned if index == range_index], strict=True)
+            kinds = [each.column.type for each in run[0].shape.returning]
+            remarks.append(Remark(len(numbers), range_index, 0, None, tuple(map(column_of, kinds, columns))))
+        for each in run:
+            numbers += (each.number,)
+            positions += (each.position,)
+            steps += (each.step if each.step > 0 else 0,)
+        counts += affected
 
     def add_load_step(self, sender: ProcessId, outcome: Written | Failed) -> None:
         """Report the outcome of a load step."""
@@ -82,11 +111,16 @@ class ResultBuilder:
 
     def results(self, executed: int) -> list[Results]:
         """Return each sender's `Results`, split at about `PAGE_BYTES`. The caller fills in `process`."""
+        for sender, (numbers, positions, steps, ranges, counts, remarks) in self._counts.items():
+            cells, n = np.array(numbers + positions + steps + counts, np.int64), len(numbers)
+            heads = cells[:n], cells[n : 2 * n], cells[2 * n : 3 * n]
+            self._parts[sender][2].append(Written(*heads, ranges, cells[3 * n :], (*remarks,)))
+        self._counts = {}
         for sender, fault in self.transactions.failures():
             self._parts[sender][3].append(fault)
         messages: list[Results] = []
         for sender, (rows, partials, written, failed) in self._parts.items():
-            if len(rows) + len(partials) + len(written) <= 1 and not (written and _may_be_long(written[0])):
+            if len(rows) + len(partials) + len(written) <= 1 and not (written and written[0].remarks):
                 messages.append(
                     Results(_NO_PROCESS, sender, executed, (*rows,), (*partials,), (*written,), (*failed,))
                 )
@@ -99,10 +133,6 @@ class ResultBuilder:
             )
             messages.extend(Results(_NO_PROCESS, sender, executed, *_by_kind(pack)) for pack in others)
         return messages
-
-
-def _may_be_long(written: Written) -> bool:
-    return len(written) > 1 or bool(written.remarks)
 
 
 def _pack_messages(pages: list[Rows | Partials]) -> list[list[Rows | Partials]]:

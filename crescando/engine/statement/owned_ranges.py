@@ -5,6 +5,7 @@ A key range is a closed interval of 64-bit ring positions. A scope is an ascendi
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 from itertools import pairwise
 
@@ -50,6 +51,12 @@ def in_scope(position: U64, scope: Scope) -> Mask:
     for low, high in scope:
         inside |= (position >= np.uint64(low)) & (position <= np.uint64(high))
     return inside
+
+
+def containing(ranges: Sequence[KeyRange], position: int) -> int:
+    """Return the index of the key range that contains a position, or -1. The ranges ascend."""
+    index = bisect_right(ranges, (position, 1 << 64)) - 1
+    return index if index >= 0 and position <= ranges[index][1] else -1
 
 
 def coverage(scope: Scope, key_range: KeyRange) -> int:

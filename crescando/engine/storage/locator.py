@@ -2,7 +2,7 @@
 
 Each row has three bytes in its key's bucket: a fingerprint and the number of its *run*, a group of at most 16
 adjacent rows that a lookup compares with the key. Rows appended since the buckets were built form the *tail*,
-which has a two-byte fingerprint per row, in row order.
+which has a two-byte fingerprint per row, in row order. The compiled kernels keep a hash table of it instead.
 
 Keys never change, so only compaction and recoding invalidate a locator.
 """
@@ -14,6 +14,7 @@ from typing import Any
 
 import numpy as np
 
+from crescando.engine.columns.descriptor import Descriptor
 from crescando.engine.columns.sort_keys import I64, expand_ranges, order_keys
 from crescando.engine.storage.segment_data import SegmentData
 
@@ -25,6 +26,8 @@ RUN_BITS = 16
 
 _HASH_ROWS = 1 << 15
 """Rows hashed at a time, which keeps the intermediate arrays in the cache."""
+
+_NO_SLOTS = np.zeros(0, np.int32)
 
 _FACTOR = 0x9E37_79B9_7F4A_7C15
 _WORD = (1 << 64) - 1
@@ -55,13 +58,13 @@ class Locator:
         self._starts = np.zeros(2, np.int32)  # Each bucket's offset in `_fingerprints` and `_runs`.
         self._fingerprints = b""
         self._runs = self._tail = np.zeros(0, np.uint16)
+        self._slots = _NO_SLOTS
 
     @property
     def n_bytes(self) -> int:
         """Memory use in bytes; 0 until the first lookup."""
-        if not self._n_rows:
-            return 0
-        return self._starts.nbytes + len(self._fingerprints) + self._runs.nbytes + self._tail.nbytes
+        buckets = self._starts.nbytes + len(self._fingerprints) + self._runs.nbytes
+        return (buckets + self._tail.nbytes if self._n_rows else 0) + self._slots.nbytes
 
     def needs_rebuild(self, n_rows: int) -> bool:
         """Whether the next lookup in a segment of this size rebuilds the buckets."""
@@ -70,16 +73,30 @@ class Locator:
     def adopt(self, other: Locator) -> None:
         """Take over the state of another locator of the same rows, if it has indexed more of them.
 
-        The arrays can be shared because they are replaced, never modified.
+        The arrays but `_slots` can be shared because they are replaced, never modified.
         """
         if (other._n_built, other._n_rows) > (self._n_built, self._n_rows):
-            vars(self).update(vars(other))
+            slots = self._slots if other._n_built == self._n_built else _NO_SLOTS
+            vars(self).update(vars(other), _slots=slots)
 
     def is_valid_for(self, segment: SegmentData) -> bool:
         """Whether it indexes no more rows than a snapshot of its segment has, and omits none that is live."""
         return self._n_rows <= segment.n_rows and self._n_dead <= segment.n_dead
 
-    def _update(self, segment: SegmentData) -> None:
+    def describe(self, descriptor: Descriptor, capacity: int) -> list[int]:
+        """Return the words of a segment's descriptor from `kernels.rows.KEYED_ROWS` on.
+
+        The kernels fill `_slots`: the number of tail rows that it covers, then a hash table of ``row + 1``.
+        """
+        n_max, hold = min(capacity, self._n_built + max(TAIL_ROWS, self._n_built // 16)), descriptor.hold
+        n_slots = 1 << (3 * (n_max - self._n_built) // 2).bit_length()
+        if len(self._slots) != 1 + n_slots:
+            self._slots = np.zeros(1 + n_slots, np.int32)
+        buckets = hold(self._starts), hold(np.frombuffer(self._fingerprints, np.uint8)), hold(self._runs)
+        shifts = self._bucket_shift, self._run_shift
+        return [n_max, self._n_built, *shifts, *buckets, hold(self._slots), n_slots - 1]
+
+    def update(self, segment: SegmentData) -> None:
         """Index the rows appended since the last lookup, in the tail or by rebuilding the buckets."""
         n_rows = segment.n_rows
         needs_rebuild = self.needs_rebuild(n_rows)
@@ -114,7 +131,7 @@ class Locator:
         self._fingerprints = hashes.astype(np.uint8)[rows].tobytes()
         self._runs = (rows >> self._run_shift).astype(np.uint16)
         self._n_dead = segment.n_dead
-        self._tail, self._n_built = np.zeros(0, np.uint16), len(hashes)
+        self._tail, self._slots, self._n_built = np.zeros(0, np.uint16), _NO_SLOTS, len(hashes)
 
     def find_one(self, segment: SegmentData, key: Sequence[int], hashed: int) -> int:
         """Return the live row with this key, or -1. The key has no floats; `hashed` is its `hash_key`."""
@@ -122,7 +139,7 @@ class Locator:
             new = hash_key([segment.data[column].item(self._n_rows) for column in self.key_ids])
             self._extend_tail(np.array([new & 0xFFFF], np.uint16))
         elif segment.n_rows != self._n_rows:
-            self._update(segment)
+            self.update(segment)
         bucket, fingerprint = hashed >> self._bucket_shift, hashed & 0xFF
         at, end = self._starts.item(bucket) - 1, self._starts.item(bucket + 1)
         while (at := self._fingerprints.find(fingerprint, at + 1, end)) >= 0:
@@ -148,7 +165,7 @@ class Locator:
     def find(self, segment: SegmentData, words: Sequence[I64], hashes: I64) -> tuple[I64, I64]:
         """Return the live rows that match any of the keys, ascending, and the index of each row's key."""
         if segment.n_rows != self._n_rows:
-            self._update(segment)
+            self.update(segment)
         found = [self._in_buckets(hashes)] if self._n_built else []
         if len(self._tail) or not found:
             found.append(self._in_tail(segment, hashes & 0xFFFF))

@@ -5,21 +5,23 @@ Invariants:
 - A segment is allocated at its full capacity and never grows, so appending does not move rows.
 - A `SegmentSnapshot` shares the segment's arrays. The first update of an existing row copies the array
   concerned (copy-on-write). Appends need no copy, because they lie beyond the snapshot's rows.
+- Replacing an array or the locator clears the segment's `Descriptor`, wherever that happens.
 """
 
 from __future__ import annotations
 
 import weakref
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine.columns.derived_positions import PositionRule
+from crescando.engine.columns.descriptor import DescribedColumns, Descriptor
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.encoded import BitColumn, ColumnData, EncodedColumn
+from crescando.engine.columns.encoded import BitColumn, ColumnData, EncodedColumn, describe_column
 from crescando.engine.columns.frame_of_reference import (
     FrameOfReference,
     can_encode,
@@ -31,10 +33,13 @@ from crescando.engine.columns.sequential_codes import SequentialCodes
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.frame import GatherSource
 from crescando.engine.expressions.values import Value
+from crescando.engine.kernels.rows import COLUMNS, KEYED_ROWS
 from crescando.engine.storage.locator import Locator
 from crescando.engine.storage.recycling import LOGGED_SHARE, RECYCLED_BYTES, ArrayHistory
 from crescando.engine.storage.segment_data import U64, SegmentData
 from crescando.schema import DataType
+
+_DESCRIBED = frozenset({"alive", "capacity", "data", "valid", "_locator"})
 
 
 def code_dtype(n_codes: int) -> np.dtype[Any]:
@@ -106,6 +111,8 @@ class Segment(SegmentData):
         "_snapshots",
         "_types",
         "capacity",
+        "descriptor",
+        "is_guarded",
         "range_index",
         "string_columns",
     )
@@ -117,6 +124,9 @@ class Segment(SegmentData):
         types: dict[int, DataType],
         position_rule: PositionRule | None = None,
     ) -> None:
+        self.descriptor = Descriptor()
+        self.is_guarded = False
+        """Whether an update may need a copy on write or an entry in a history, which no kernel makes."""
         self.range_index = range_index
         self.capacity = capacity
         # Columns start in their narrowest encoding; `store` widens them when a value does not fit.
@@ -137,11 +147,20 @@ class Segment(SegmentData):
         self._sizes: list[tuple[int, int]] = []
         """Cached row count and bytes. Replaced after a change, so a racing reader fills the old list."""
 
+    if not TYPE_CHECKING:  # Otherwise mypy would accept any attribute.
+
+        def __setattr__(self, name: str, value: Any) -> None:
+            """Clear the descriptor whenever something that it describes is replaced."""
+            if name in _DESCRIBED:
+                self.descriptor.clear()
+                value = DescribedColumns(self.descriptor, value) if isinstance(value, dict) else value
+            object.__setattr__(self, name, value)
+
     @classmethod
     def from_snapshot(cls, snapshot: SegmentSnapshot, range_index: int, string_columns: set[int]) -> Segment:
         """Wrap a snapshot as a read-only segment, valid until the snapshot is closed."""
         segment = cls.__new__(cls)
-        segment.range_index = range_index
+        segment.descriptor, segment.is_guarded, segment.range_index = Descriptor(), True, range_index
         segment.capacity = segment.n_rows = segment._high_water = snapshot.n_rows
         segment.data, segment.valid = snapshot.data, snapshot.valid
         segment._position_rule, segment._positions = snapshot._position_rule, snapshot._positions
@@ -160,9 +179,36 @@ class Segment(SegmentData):
 
     def snapshot(self) -> SegmentSnapshot:
         """Return a copy-on-write snapshot of the current rows."""
-        snapshot = SegmentSnapshot(self)
+        snapshot, self.is_guarded = SegmentSnapshot(self), True
         self._snapshots = (*(each for each in self._snapshots if each() is not None), weakref.ref(snapshot))
         return snapshot
+
+    def check_guard(self) -> None:
+        """Reset `is_guarded` if no snapshot is open and no history is kept."""
+        if self.is_guarded and not self._histories:
+            self.is_guarded = any((snapshot := x()) is not None and snapshot.is_open for x in self._snapshots)
+
+    def describe(self) -> None:
+        """Fill `descriptor`, with the locator if the segment `is_indexed`."""
+        descriptor, capacity = self.descriptor, self.capacity
+        descriptor.clear()
+        words = [len(self.data), capacity, descriptor.hold(self.alive, capacity)]
+        if self._locator is not None and self.is_indexed:
+            words += self._locator.describe(descriptor, capacity)
+        else:
+            words += [-1] * (COLUMNS - KEYED_ROWS)
+        for column_id in sorted(self.data):
+            bits = self.valid.get(column_id)
+            words.append(descriptor.hold(None if bits is None else bits.packed, -(-capacity // 8)))
+            words += describe_column(self.data[column_id], descriptor, capacity)
+        descriptor.publish(words)
+
+    def index(self, key_ids: tuple[int, ...]) -> None:
+        """Bring the locator's buckets up to date, and clear a descriptor that lacks them."""
+        if (locator := self.locator(key_ids)).needs_rebuild(self.n_rows):
+            locator.update(self)
+        if self.descriptor.address and self.descriptor.words.item(KEYED_ROWS) < self.n_rows:
+            self.descriptor.clear()
 
     def array_ids(self) -> set[int]:
         """Return the ids of the underlying arrays, to detect sharing with snapshots."""
@@ -205,11 +251,28 @@ class Segment(SegmentData):
         self.store_positions(slice(self.n_rows, self.n_rows + 1), np.array((position,), np.uint64))
         self.n_rows += 1
 
+    def add_rows(self, n: int, positions: Sequence[int] | None) -> None:
+        """Make the next `n` written rows visible. Without `positions`, they are those of the rule."""
+        target = slice(self.n_rows, self.n_rows + n)
+        if self._positions is not None:
+            if positions is None:
+                assert self._position_rule is not None
+                self._positions[target] = self._position_rule.positions(
+                    self.data[self._position_rule.column_id][target]
+                )
+            else:
+                self._positions[target] = positions
+        self.n_rows += n
+
     def put(self, row: int, values: Mapping[int, Any]) -> None:
         """Write physical values or codes (None for NULL) by column id into a row in use or the next one."""
         is_new = row == self.n_rows
         # Copy on write and changes of encoding are left to `store`.
-        in_place = not self._should_reencode(1) if is_new else all(each() is None for each in self._snapshots)
+        in_place = (
+            not self.should_reencode(1)
+            if is_new
+            else not self.is_guarded or all(each() is None for each in self._snapshots)
+        )
         for column_id, value in values.items():
             if in_place and not is_new and column_id in self._histories:
                 self._log(column_id, np.array([row]))
@@ -338,7 +401,7 @@ class Segment(SegmentData):
         dtype = code_dtype(int(codes.max()) + 1)
         is_wider = dtype.itemsize > column.itemsize
         if isinstance(rows, slice) and (
-            is_wider or (column.itemsize > 1 and self._should_reencode(len(codes)))
+            is_wider or (column.itemsize > 1 and self.should_reencode(len(codes)))
         ):
             not_null = self._validity(column_id, valid, len(codes))
             sequential = SequentialCodes.of(np.append(column[: self.n_rows], codes), not_null, self.capacity)
@@ -346,7 +409,7 @@ class Segment(SegmentData):
                 return sequential
         return self._copy_array(column, dtype) if is_wider else column
 
-    def _should_reencode(self, n_more: int) -> bool:
+    def should_reencode(self, n_more: int) -> bool:
         """Return whether to reconsider sequential codes: true each time the row count quadruples."""
         return (self.n_rows + n_more).bit_length() // 2 > self.n_rows.bit_length() // 2
 
@@ -416,8 +479,9 @@ class Segment(SegmentData):
         """Drop a column."""
         self.string_columns.discard(column_id)
         self._types.pop(column_id, None)
-        self.data.pop(column_id, None)
-        self.valid.pop(column_id, None)
+        for columns in (self.data, self.valid):
+            if column_id in columns:
+                del columns[column_id]
         self._histories.pop(column_id, None)
         self._sizes = []
 

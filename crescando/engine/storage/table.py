@@ -29,7 +29,7 @@ from crescando.engine.columns.system_columns import (
 from crescando.engine.expressions.values import Value, new_dictionary
 from crescando.engine.statement.partition import position_rule
 from crescando.engine.storage.segment import Block, Segment, SegmentSnapshot, code_dtype
-from crescando.engine.storage.segment_set import SMALL_ROWS, SegmentSet
+from crescando.engine.storage.segment_set import SEGMENT_ROWS_MIN, SMALL_ROWS, SegmentSet
 from crescando.errors import InvariantError
 from crescando.schema import DataType, TableSchema
 from crescando.types import KeyRange, Scope
@@ -81,7 +81,7 @@ class StagedRows(SegmentSet):
         """Return a segment with free capacity; a new one stores the load order run-length encoded."""
         segment = super().writable_segment(range_index, n_rows)
         if not segment.n_rows:
-            segment.data |= {STAGED_ATTEMPT: RunLengthColumn(0), STAGED_ROW: RunLengthColumn(1)}
+            segment.data[STAGED_ATTEMPT], segment.data[STAGED_ROW] = RunLengthColumn(0), RunLengthColumn(1)
         return segment
 
     def attach(self, other: StagedRows) -> None:
@@ -290,13 +290,26 @@ class ScanTable(SegmentSet):
 
     def _due_for_gc(self) -> list[int]:
         """Return the columns whose dictionaries are due for a search for unused strings."""
-        sizes = self._gc_thresholds
-        grown = [
-            each
-            for each, dictionary in self.dictionaries.items()
-            if len(dictionary) > sizes.get(each, GC_STRINGS_MIN)
-        ]
+        grown: list[int] = []
+        for column, dictionary in self.dictionaries.items():
+            n = dictionary.n_strings
+            if n > GC_STRINGS_MIN and n > self._gc_thresholds.get(column, 0):
+                grown.append(column)
         return grown if grown and not self.shares_dictionaries else []
+
+    @property
+    def is_untidy(self) -> bool:
+        """Whether `compact` has anything to do. Every key operation tests this, so it avoids calls."""
+        for segments in self.segments:
+            n_small = 0
+            for each in segments:
+                if each.n_dead * 4 > each.n_rows or not each.n_rows:
+                    return True
+                if each is not segments[-1]:
+                    n_small += each.capacity < SMALL_ROWS
+                    if n_small > 1 or 4 * each.n_rows < each.capacity > SEGMENT_ROWS_MIN:
+                        return True
+        return bool(self.dictionaries and self._due_for_gc())
 
     @property
     def needs_compaction(self) -> bool:
@@ -308,12 +321,13 @@ class ScanTable(SegmentSet):
     @property
     def needs_upkeep(self) -> bool:
         """Whether the next key operation may first compact, recode or index many rows."""
-        has_key = bool(self.schema.primary_key)
-        return bool(self._due_for_gc()) or any(
-            each.is_sparse or (has_key and not each.is_indexed)
-            for each in self.all_segments()
-            if each.n_rows > SMALL_ROWS
-        )
+        for segments in self.segments:
+            for each in segments:
+                if each.n_rows > SMALL_ROWS and (
+                    each.is_sparse or (self.schema.primary_key and not each.is_indexed)
+                ):
+                    return True
+        return bool(self.dictionaries and self._due_for_gc())
 
     def reclaim(self) -> bool:
         """Free the memory of deleted rows and unused strings; True if rows may have moved.

@@ -101,9 +101,12 @@ class TestInsertAndUpsert:
             bench.operation(read, 1),
         ]
         results = bench.run(*steps)
-        (rows,) = results.rows
-        assert rows.offsets.tolist() == [0, 0, 1, 2, 2, 3]
-        assert rows.columns[0].to_list() == [10, 15, 20]
+        found = {
+            position: page.columns[0].to_list()[page.offsets[index] : page.offsets[index + 1]]
+            for page in results.rows
+            for index, position in enumerate(page.position.tolist())
+        }
+        assert [found[each.position] for each in steps[::2]] == [[], [10], [15], [], [20]]
         told = {written.position: counts(written)[:2] for written in reports(results.written)}
         assert told == {
             steps[1].position: (1, 0),

@@ -80,12 +80,12 @@ class ComparisonTable:
             for _, group in uses:
                 owners += group.order.tolist()
         entries = np.array(fields, np.int64)
-        self._n_strings = None
+        self.n_strings = None
         if any(map(gt, lows, highs)):
             possible = np.ones(n_operations, np.bool_)
             possible[entries[4][entries[1] > entries[2]]] = False
             entries = entries[:, possible[entries[4]]]
-            self._n_strings = self._count_strings()
+            self.n_strings = self._count_strings()
         entries = entries.take(np.lexsort(entries[3:]), axis=1)
         self._entries: I64 = np.zeros((entries.shape[1], 4), np.int64)
         self._entries[:, :3] = entries[:3].T
@@ -104,7 +104,7 @@ class ComparisonTable:
     @property
     def is_stale(self) -> bool:
         """Whether a write may have added a string that an operation was dropped for."""
-        return self._n_strings is not None and self._n_strings != self._count_strings()
+        return self.n_strings is not None and self.n_strings != self._count_strings()
 
     def _count_strings(self) -> int:
         dictionaries = self._table.dictionaries

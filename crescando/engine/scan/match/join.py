@@ -79,7 +79,7 @@ class ColumnJoin:
         self._build()
 
     def _build(self) -> None:
-        self._n_strings = self._count_strings()
+        self.n_strings = self._count_strings()
         if len(self._parts) > 1:
             self._build_composite()
             return
@@ -104,7 +104,7 @@ class ColumnJoin:
 
     def probe(self, source: RowSource, rows: I64 | None) -> Iterator[Pairs]:
         """Yield chunks of the pairs that satisfy the path's comparisons, for `rows`, or all rows if None."""
-        if self._n_strings != self._count_strings():
+        if self.n_strings != self._count_strings():
             # A string added by an update shifts the ranks, and may equal a constant.
             self._build()
         if self._single is not None and rows is None:

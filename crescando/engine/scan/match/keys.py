@@ -10,19 +10,22 @@ from typing import NamedTuple
 
 import numpy as np
 
+from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64, key_intervals
 from crescando.engine.expressions.values import both_valid
+from crescando.engine.kernels.rows import ROW_BITS
 from crescando.engine.plan import ShapePlan
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.statement.partition import carries_positions
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
-from crescando.engine.storage.locator import hash_key, hash_keys
+from crescando.engine.storage.locator import hash_keys
+from crescando.engine.storage.row_access import FEW_KEYS, ROW_MASK, RowReader
 from crescando.engine.storage.segment import Block, Segment
 from crescando.engine.storage.table import ScanTable
 from crescando.schema import DataType
 
-FEW_KEYS = 12
-"""Up to this many keys are looked up one at a time, which avoids NumPy's cost per call."""
+_LISTED_KEYS_MAX = 1 << 12
+"""More keys are not worth converting to Python objects for a `RowReader`."""
 
 ROWS_PER_KEY = 256
 """Looking up one key in one segment costs about as much as scanning this many rows."""
@@ -77,25 +80,27 @@ def is_worth_locating(table: ScanTable, n_keys: int) -> bool:
 
 def locate(table: ScanTable, words: Sequence[I64]) -> dict[Segment, tuple[I64, I64]]:
     """Look up keys, given as order keys or dictionary codes per column; see `Located`."""
-    key_ids, pairs = table.key_ids, {}
+    key_ids, segments = table.key_ids, [*table.all_segments()]
+    n_max = FEW_KEYS if kernels.compiled("rows") is None else _LISTED_KEYS_MAX
     # A partitioner plug-in can store one key at several positions.
     if (
-        len(words[0]) > FEW_KEYS
+        len(words[0]) > n_max
         or carries_positions(table.schema)
-        or any(table.types[column].is_float for column in key_ids)
+        or any(table.types[x].is_float for x in key_ids)
     ):
         hashes = hash_keys(words)
-        return {each: each.locator(key_ids).find(each, words, hashes) for each in table.all_segments()}
-    keys = zip(*(word.tolist() for word in words), strict=True)
-    missing = {index: (key, hash_key(key)) for index, key in enumerate(keys)}
-    for segment in reversed(list(table.all_segments())):
-        find = segment.locator(key_ids).find_one
-        found = sorted([(row, index) for index, key in missing.items() if (row := find(segment, *key)) >= 0])
-        if found:
-            rows, indices = zip(*found, strict=True)
-            pairs[segment] = np.array(rows, np.int64), np.array(indices, np.int64)
-            for index in indices:
-                del missing[index]
+        return {each: each.locator(key_ids).find(each, words, hashes) for each in segments}
+    found = RowReader(table, key_ids, ()).read(
+        table, segments, [*zip(*[x.tolist() for x in words], strict=True)]
+    )
+    assert found is not None
+    places, pairs = np.array(found[0], np.int64), {}
+    order = places.argsort(kind="stable")
+    places = places[order]
+    starts = places.searchsorted(np.arange(len(segments) + 1) << ROW_BITS).tolist()
+    for segment, start, stop in zip(segments, starts, starts[1:], strict=False):
+        if start < stop:
+            pairs[segment] = places[start:stop] & ROW_MASK, order[start:stop]
     return pairs
 
 

@@ -8,8 +8,9 @@ import pytest
 
 from crescando.engine.scan.fast_paths import by_key
 from crescando.engine.scan.match import keys
+from crescando.engine.statement.operations import singles
 from crescando.engine.statement.shape import Aggregate, ColumnRef, Kind, Projection, Row, Shape
-from crescando.engine.storage import locator
+from crescando.engine.storage import locator, row_access
 from crescando.engine.storage import table as tables
 from crescando.engine.storage.segment import Block
 from crescando.schema import DataType
@@ -89,7 +90,7 @@ def small_locators(monkeypatch, chunk):
     monkeypatch.setattr(locator, "TAIL_ROWS", 4)
     monkeypatch.setattr(locator, "RUN_BITS", 5)
     monkeypatch.setattr(keys, "ROWS_PER_KEY", 0)
-    monkeypatch.setattr(keys, "FEW_KEYS", 2 + chunk // 2)
+    monkeypatch.setattr(row_access, "FEW_KEYS", 2 + chunk // 2)
     monkeypatch.setattr(tables, "GC_STRINGS_MIN", 4)
 
 
@@ -99,7 +100,7 @@ def test_key_operations_equal_the_oracle(chunk, kernels_in_turn, small_locators,
 
     def counting(self, operations, *arguments):
         outcome = execute(self, operations, *arguments)
-        for each in operations[: outcome[1]]:
+        for each in singles(operations)[: outcome[1]]:
             done.update([each.shape.kind, *["sum"] * len(each.shape.aggregates), *["step"] * (each.step > 0)])
             done.update(["list"] * (getattr(each.shape.where, "op", "") == "in"))
             done.update(["rows"] * bool(each.shape.columns and type(each.parameters) is not Row))

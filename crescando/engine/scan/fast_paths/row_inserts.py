@@ -1,0 +1,151 @@
+"""Inserts and upserts of a few rows, as `by_key` executes them."""
+
+from __future__ import annotations
+
+from itertools import chain
+from typing import Any
+
+from crescando.engine.columns.system_columns import HIDDEN_ORDINAL, HIDDEN_POSITION
+from crescando.engine.kernels.rows import ROW_BITS
+from crescando.engine.scan.fast_paths.key_lists import picker
+from crescando.engine.scan.results import ResultBuilder
+from crescando.engine.statement.owned_ranges import containing
+from crescando.engine.statement.partition import carries_positions, position_function, position_rule
+from crescando.engine.statement.shape import Column, Kind, Operation, Row, Shape
+from crescando.engine.storage.row_access import RowReader, RowWriter, Values
+from crescando.engine.storage.table import ScanTable
+from crescando.engine.validate import StaleShape, validate_rows
+from crescando.engine.write_batches import STEP_ROWS
+from crescando.errors import StatementError
+from crescando.schema import DataType
+from crescando.types import FULL_RING, RING_MAX
+
+ROWS_MAX, VALUES_MAX = 512, 4_096
+"""An operation with more rows, or with several rows and more values, is cheaper in a cycle."""
+
+_WHOLE_RING = (FULL_RING,)
+
+
+class RowInsert:
+    """A prepared shape; see `KeyStatement` for the interface."""
+
+    may_orphan_strings = has_result = True
+    is_read = searches = False
+
+    @staticmethod
+    def of(table: ScanTable, shape: Shape) -> RowInsert | None:
+        """Return None for shapes that return replaced rows, or omit a required column."""
+        if shape.returning and shape.kind is Kind.UPSERT:
+            return None
+        is_complete = all(x.nullable or x.id in shape.columns for x in table.schema.columns)
+        return RowInsert(table, shape) if is_complete else None
+
+    def __init__(self, table: ScanTable, shape: Shape) -> None:
+        self._shape, self._schema, given = shape, table.schema, shape.columns
+        schema, self.joins_runs = table.schema, not shape.returning
+        self._types = tuple(table.types[column] for column in given)
+        self._required = picker([given.index(x.id) for x in schema.columns if not x.nullable])
+        self._bounds = [
+            (index, *x.descriptor.bounds) for index, x in enumerate(self._types) if x.descriptor.bounds
+        ]
+        self._partition = (
+            None if carries_positions(schema) else given.index(schema.column(schema.partition_key).id)
+        )
+        self._position = None if self._partition is None else position_function(schema)
+        self._row_types = self._types if self._position else (*self._types, DataType.INT64)
+        self._derives_positions = position_rule(schema) is not None
+        self._key = picker([*map(given.index, table.key_ids)]) if schema.primary_key else None
+        # A new row is stored as its given values, NULL for the other columns, and any hidden key.
+        omitted = [x.id for x in schema.columns if x.id not in given]
+        stored = [*given, *omitted, *(() if self._key else (HIDDEN_POSITION, HIDDEN_ORDINAL))]
+        self._nulls = (None,) * len(omitted)
+        self._returned = [None if x.is_before else stored.index(x.column.column) for x in shape.returning]
+        self._reader = RowReader(table, table.key_ids, ())
+        self._updater, self._appender = RowWriter(table, given), RowWriter(table, stored)
+
+    def accepts(self, parameters: Any) -> bool:
+        """Return whether the parameters are valid, and few."""
+        if type(parameters) is Row:
+            return parameters.types == self._row_types and (
+                self._position is not None or parameters.values[-1] is not None
+            )
+        if not parameters or type(parameters[0]) is not Column:
+            return False
+        if parameters[0].values.size > min(ROWS_MAX, VALUES_MAX // len(parameters) or 1):
+            return False
+        try:
+            validate_rows(self._shape.columns, self._schema, parameters)
+        except (StaleShape, StatementError):
+            return False
+        return True
+
+    def _are_storable(self, rows: list[Values]) -> bool:
+        for index, low, high in self._bounds:
+            for row in rows:
+                if row[index] is not None and not low <= row[index] <= high:
+                    return False
+        return None not in chain.from_iterable(map(self._required, rows))
+
+    def execute(self, table: ScanTable, run: list[Operation], results: ResultBuilder) -> int | None:
+        """Return the number of stored rows changed; or None, having changed none, if a cycle is needed."""
+        if table.staged and any(each.is_sealed for each in table.staged.values()):
+            return None
+        rows: list[Values] = []
+        owners: list[tuple[int, int]] = []
+        for owner, each in enumerate(run):
+            given: Any = each.parameters
+            listed = (
+                [given.values] if type(given) is Row else [*zip(*map(Column.to_list, given), strict=True)]
+            )
+            rows += listed
+            owners += zip([owner] * (n := len(listed)), range(n), strict=True)
+            if n > 1 and len(rows) > ROWS_MAX:
+                return None
+        ranges, places = table.ranges, [-1] * len(rows)
+        segments = table.segments[0] if len(ranges) == 1 else [*chain.from_iterable(table.segments)]
+        if not self._are_storable(rows):
+            return None
+        if self._key is not None:
+            keys = [*map(self._key, rows)]
+            if len({*keys}) < len(keys) or (found := self._reader.read(table, segments, keys)) is None:
+                return None
+            places = found[0]
+            if found[1] and self._shape.kind is Kind.INSERT:
+                return None
+        n_ranges, has_one_range = len(ranges), ranges == _WHOLE_RING
+        needs_positions = not (has_one_range and self._derives_positions)
+        affected = [0] * (n_ranges * len(run))
+        existing: dict[int, Values] = {}
+        new: dict[int, tuple[list[Values], list[int]]] = {}
+        for row, place, (owner, ordinal) in zip(rows, places, owners, strict=True):
+            if place >= 0:
+                existing[place] = row
+                affected[n_ranges * owner + segments[place >> ROW_BITS].range_index] += 1
+                continue
+            if self._position is None or self._partition is None:
+                position, stored = row[-1] & RING_MAX, row[:-1] + self._nulls
+            else:
+                position, stored = (
+                    self._position(row[self._partition]) if needs_positions else 0,
+                    row + self._nulls,
+                )
+            if (range_index := 0 if has_one_range else containing(ranges, position)) < 0:
+                continue
+            if self._key is None:
+                step = run[owner].step
+                stored += (run[owner].position, ordinal + (step * STEP_ROWS if step > 0 else 0))
+            if range_index not in new:
+                new[range_index] = [], []
+            added, positions = new[range_index]
+            added += (stored,)
+            positions += (position,)
+            affected[n_ranges * owner + range_index] += 1
+        if existing:
+            self._updater.update(table, segments, [*existing], [*existing.values()])
+        returned: list[tuple[int, Values]] = []
+        for range_index, (added, positions) in new.items():
+            self._appender.append(table, range_index, added, positions if needs_positions else None)
+            for row in added if self._returned else ():
+                returned.append((range_index, tuple([None if x is None else row[x] for x in self._returned])))
+        results.add_counts(run, ranges, affected, returned)
+        return len(existing)

@@ -1,0 +1,369 @@
+"""Find, read and write a few whole rows of a table, as tuples of physical values with None for NULL.
+
+Each operation is one call of `kernels.rows_compiled`, whatever the number of segments, keys and columns. The
+methods ``_*_plainly`` are its specification, and serve until the kernels are compiled. The two may give up on
+different requests, but never return different results.
+
+A row is identified by its *place* (`kernels.rows.ROW_BITS`) in a list of segments, until the next compaction.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import repeat
+from operator import attrgetter
+from typing import Any
+
+import msgspec
+import numpy as np
+
+from crescando.engine import kernels
+from crescando.engine.columns.dictionary import Dictionary
+from crescando.engine.columns.sequential_codes import SequentialCodes
+from crescando.engine.columns.sort_keys import I64
+from crescando.engine.kernels.rows import BOOLEAN, FLOAT, INTEGER, ROW_BITS, STALE
+from crescando.engine.statement.shape import column_of
+from crescando.engine.storage.locator import TAIL_ROWS, hash_key, hash_keys
+from crescando.engine.storage.segment import Segment
+from crescando.engine.storage.segment_set import FEW_ROWS
+from crescando.engine.storage.table import ScanTable
+from crescando.errors import InvariantError
+from crescando.schema import DataType
+
+Values = tuple[Any, ...]
+
+Found = tuple[list[int], list[Values]]
+"""Places, and the outputs of those that are not -1."""
+
+ROWS_MAX = 256
+"""A search that finds more rows is left to a scan."""
+
+STRING_BYTES_MAX = 1 << 20
+"""So is a read of more string bytes, since a scan limits the work on strings and the size of pages."""
+
+FEW_KEYS = 12
+"""Without the kernels, up to this many keys are handled one at a time, which avoids NumPy's cost per call."""
+
+ROW_MASK = (1 << ROW_BITS) - 1
+
+_PLAIN_ROW_NS = 6
+"""The approximate cost of decoding and comparing one value with NumPy."""
+
+_SEGMENT, _DICTIONARY = (
+    attrgetter("descriptor.address", "n_rows", "is_guarded"),
+    attrgetter("descriptor.address"),
+)
+_encode, _decode = msgspec.msgpack.encode, msgspec.msgpack.Decoder(tuple[int, list[int], list[Values]]).decode
+_UNENCODABLE = TypeError, OverflowError, UnicodeError
+
+
+class _Access:
+    """Some columns of one version of a table's schema."""
+
+    def __init__(self, table: ScanTable, columns: Sequence[int]) -> None:
+        self._columns = columns
+        self._strings = [each for each in dict.fromkeys(columns) if each in table.dictionaries]
+        indices = {column: index for index, column in enumerate(sorted(table.types))}
+        self._plan = msgspec.Raw(_encode([(indices[x], self._form(x, table.types[x])) for x in columns]))
+
+    def _form(self, column: int, kind: DataType) -> int:
+        if kind.is_textual:
+            return self._strings.index(column)
+        return FLOAT if kind.is_float else BOOLEAN if kind is DataType.BOOL else INTEGER
+
+    def _call(self, kernel: Any, table: ScanTable, segments: list[Segment], first: Any, second: Any) -> Any:
+        dictionaries = map(_DICTIONARY, map(table.dictionaries.__getitem__, self._strings))
+        return kernel(_encode((self._plan, [*map(_SEGMENT, segments)], [*dictionaries], first, second)))
+
+    def _describe(self, table: ScanTable, segments: list[Segment]) -> None:
+        for segment in segments:
+            if not segment.descriptor.address:
+                segment.describe()
+        for column in self._strings:
+            if not (dictionary := table.dictionaries[column]).descriptor.address:
+                dictionary.describe()
+
+
+class RowReader(_Access):
+    """Returns the `outputs` of the rows that have given values in the `key` columns, none of them a float.
+
+    Any other key than the primary key needs a search, which gives up after about `search_ns`.
+    """
+
+    def __init__(
+        self, table: ScanTable, key: Sequence[int], outputs: Sequence[int], search_ns: int = 0
+    ) -> None:
+        super().__init__(table, (*key, *outputs))
+        self._key, self._outputs, self._search_ns = key, outputs, search_ns
+        self.is_primary = tuple(key) == table.key_ids
+        self._limits = msgspec.Raw(
+            _encode((len(key), self.is_primary, ROWS_MAX, search_ns, STRING_BYTES_MAX))
+        )
+
+    def read(
+        self, table: ScanTable, segments: list[Segment], keys: Sequence[Values], *, may_index: bool = True
+    ) -> Found | None:
+        """Return the place of each primary key (-1 if absent), or the ascending places for any other keys.
+
+        A string may be given as its code. Return None if that is too much work; without `may_index`, that
+        includes indexing many rows or strings first.
+        """
+        if (compiled := kernels.compiled("rows")) is None:
+            return (
+                self._read_plainly(table, segments, keys)
+                if may_index or self._is_indexed(table, segments)
+                else None
+            )
+        try:
+            status, places, rows = _decode(
+                self._call(compiled.read_rows, table, segments, self._limits, keys)
+            )
+        except _UNENCODABLE:
+            return None
+        if status == STALE and (may_index or self._is_indexed(table, segments)):
+            for segment in segments if self.is_primary else ():
+                segment.index(table.key_ids)
+            for column in table.dictionaries.keys() & self._key:
+                table.dictionaries[column].update_table()
+            self._describe(table, segments)
+            status, places, rows = _decode(
+                self._call(compiled.read_rows, table, segments, self._limits, keys)
+            )
+            if status == STALE:
+                raise InvariantError(f"table {table.schema.name!r} has a row that cannot be decoded")
+        return None if status else (places, rows)
+
+    def _is_indexed(self, table: ScanTable, segments: list[Segment]) -> bool:
+        for segment in segments if self.is_primary else ():
+            if segment.n_rows > TAIL_ROWS and not segment.is_indexed:
+                return False
+        for column in self._key if self._strings else ():
+            if column in table.dictionaries and table.dictionaries[column].n_unhashed > TAIL_ROWS:
+                return False
+        return True
+
+    def _read_plainly(
+        self, table: ScanTable, segments: list[Segment], keys: Sequence[Values]
+    ) -> Found | None:
+        dictionaries = table.dictionaries
+        if self._strings and keys and not dictionaries.keys().isdisjoint(self._key):
+            keys = [
+                *zip(*map(_codes, map(dictionaries.get, self._key), zip(*keys, strict=True)), strict=True)
+            ]
+        places = self._locate(segments, keys) if self.is_primary else self._search(segments, keys)
+        if places is None:
+            return None
+        if len(places) > FEW_KEYS:
+            rows = self._gather(table, segments, places)
+            return None if rows is None else (places, rows)
+        rows = []
+        for place in places:
+            if place >= 0:
+                segment, row = segments[place >> ROW_BITS], place & ROW_MASK
+                rows.append(tuple([_value(segment, row, x, dictionaries.get(x)) for x in self._outputs]))
+                if _LONG in rows[-1]:
+                    return None
+        return places, rows
+
+    def _locate(self, segments: list[Segment], keys: Sequence[Values]) -> list[int]:
+        key_ids, places = tuple(self._key), [-1] * len(keys)
+        if len(keys) > FEW_KEYS:
+            indices = [index for index, key in enumerate(keys) if None not in key]
+            words = [*np.array([keys[x] for x in indices], np.int64).reshape(-1, len(key_ids)).T.copy()]
+            hashes = hash_keys(words)
+            for number, segment in enumerate(segments if indices else ()):
+                rows, found = segment.locator(key_ids).find(segment, words, hashes)
+                for row, index in zip(rows.tolist(), found.tolist(), strict=True):
+                    places[indices[index]] = number << ROW_BITS | row
+            return places
+        for index, key in enumerate(keys):
+            hashed, number = (0, 0) if None in key else (hash_key(key), len(segments))
+            # Later segments are larger, so the key is more likely to be there.
+            while number:
+                segment = segments[number := number - 1]
+                if (row := segment.locator(key_ids).find_one(segment, key, hashed)) >= 0:
+                    places[index] = number << ROW_BITS | row
+                    break
+        return places
+
+    def _search(self, segments: list[Segment], keys: Sequence[Values]) -> list[int] | None:
+        wanted = {key for key in keys if None not in key}
+        if not wanted:
+            return []
+        if _PLAIN_ROW_NS * sum([each.n_rows for each in segments]) > self._search_ns:
+            return None
+        (first, *others), places = [np.unique(np.array(x, np.int64)) for x in zip(*wanted, strict=True)], []
+        for number, segment in enumerate(segments):
+            column = segment.data[self._key[0]]
+            if isinstance(column, SequentialCodes):
+                rows = column.find(first, 0, segment.n_rows)[0]
+            else:
+                values = column[: segment.n_rows]
+                rows = (values == first[0] if len(first) == 1 else np.isin(values, first)).nonzero()[0]
+            for column_id, values in zip(self._key[1:], others, strict=True):
+                rows = rows[np.isin(segment.data[column_id][rows], values)]
+            for mask in (segment.alive, *map(segment.valid.get, self._key)):
+                rows = rows if mask is None or not len(rows) else rows[mask[rows]]
+            if len(places) + len(rows) > ROWS_MAX:
+                return None
+            found = zip(*[segment.data[x][rows].tolist() for x in self._key if len(rows)], strict=True)
+            places += [
+                number << ROW_BITS | x for x, key in zip(rows.tolist(), found, strict=True) if key in wanted
+            ]
+        return places
+
+    def _gather(self, table: ScanTable, segments: list[Segment], places: list[int]) -> list[Values] | None:
+        found: dict[int, Values] = {}
+        for number, (indices, rows) in by_segment(places).items():
+            at = np.array(rows, np.int64)
+            columns = [_values(segments[number], at, x, table.dictionaries.get(x)) for x in self._outputs]
+            if _LONG in columns:
+                return None
+            found.update(zip(indices, zip(*columns, strict=True) if columns else repeat(()), strict=False))
+        return [*map(found.__getitem__, sorted(found))]
+
+
+class RowWriter(_Access):
+    """Writes valid values of `columns`. A kernel writes those that fit in place, and `Segment` the others."""
+
+    def update(
+        self, table: ScanTable, segments: list[Segment], places: list[int], rows: Sequence[Values]
+    ) -> None:
+        """Overwrite the live rows at distinct places."""
+        left = self._write(table, segments, places, rows)
+        if left is None or left:
+            for number, (indices, numbers) in by_segment(places).items():
+                segment = segments[number]
+                if columns := range(len(self._columns)) if left is None else left.get(number):
+                    self._write_plainly(table, segment, numbers, [rows[x] for x in indices], columns)
+                    segment.check_guard()
+
+    def append(
+        self, table: ScanTable, range_index: int, rows: Sequence[Values], positions: Sequence[int] | None
+    ) -> None:
+        """Add rows with all columns. Only a table that `derives_positions` needs no `positions`."""
+        while rows:
+            segment = table.writable_segment(range_index, len(rows))
+            start, now = segment.n_rows, rows[: segment.capacity - segment.n_rows]
+            n = len(now)
+            places, left = [*range(start, start + n)], None
+            if not (self._strings and segment.should_reencode(n)):
+                left = self._write(table, [segment], places, now)
+            if left is None or left:
+                self._write_plainly(
+                    table, segment, places, now, left[0] if left else range(len(self._columns))
+                )
+            segment.add_rows(n, positions and positions[:n])
+            rows, positions = rows[n:], positions and positions[n:]
+
+    def _write(
+        self, table: ScanTable, segments: list[Segment], places: list[int], rows: Sequence[Values]
+    ) -> dict[int, list[int]] | None:
+        """Return by segment the indices of the columns that remain to be written; None for all."""
+        if (compiled := kernels.compiled("rows")) is None:
+            return None
+        try:
+            n_added, *failed = self._call(compiled.write_rows, table, segments, places, rows).tolist()
+        except _UNENCODABLE:
+            return None
+        if n_added == STALE:
+            self._describe(table, segments)
+            n_added, *failed = self._call(compiled.write_rows, table, segments, places, rows).tolist()
+        if n_added < 0:
+            raise InvariantError(
+                f"a write to table {table.schema.name!r} names a row or column that it lacks"
+            )
+        for column in self._strings if n_added else ():
+            table.dictionaries[column].count_added()
+        left: dict[int, list[int]] = {}
+        for each in failed:
+            left.setdefault(each % len(segments), []).append(each // len(segments))
+        return left
+
+    def _write_plainly(
+        self,
+        table: ScanTable,
+        segment: Segment,
+        numbers: list[int],
+        rows: Sequence[Values],
+        indices: Sequence[int],
+    ) -> None:
+        dictionaries, is_new = table.dictionaries, numbers[0] == segment.n_rows
+        if len(rows) <= (1 if is_new else FEW_ROWS):
+            for number, row in zip(numbers, rows, strict=True):
+                changed = {}
+                for index in indices:
+                    value, dictionary = row[index], dictionaries.get(column := self._columns[index])
+                    # Storing an unchanged value would copy a shared column. Zeros can differ in sign.
+                    if is_new or type(value) is float or value != _value(segment, number, column, dictionary):
+                        changed[column] = (
+                            value if dictionary is None or value is None else dictionary.intern_one(value)
+                        )
+                segment.put(number, changed)
+            return
+        target = slice(numbers[0], numbers[-1] + 1) if is_new else np.array(numbers, np.int64)
+        for index in indices:
+            column = self._columns[index]
+            given = column_of(table.types[column], [row[index] for row in rows])
+            data = given.values
+            if len(given.strings):
+                data = dictionaries[column].intern_array(given.strings)[data]
+            segment.store(column, target, data, given.valid)
+
+
+def by_segment(places: Sequence[int]) -> dict[int, tuple[list[int], list[int]]]:
+    """Return for each segment's number the indices of its places, and their rows."""
+    groups: dict[int, tuple[list[int], list[int]]] = {}
+    for index, place in enumerate(places):
+        if place >= 0:
+            if (number := place >> ROW_BITS) not in groups:
+                groups[number] = [], []
+            indices, rows = groups[number]
+            indices += (index,)
+            rows += (place & ROW_MASK,)
+    return groups
+
+
+_LONG = object()
+"""Stands for strings that are too long."""
+
+
+def _codes(dictionary: Dictionary | None, values: Values) -> Sequence[int | None]:
+    """Replace strings by their codes, and by None if they have none."""
+    if dictionary is None:
+        return values
+    strings = [each for each in values if isinstance(each, (str, bytes))]
+    found = map(dictionary.find, strings) if len(strings) <= 2 else dictionary.find_all(strings)
+    codes = {string: code if code >= 0 else None for string, code in zip(strings, found, strict=True)}
+    return [*map(codes.get, values, values)]
+
+
+def _value(segment: Segment, row: int, column: int, dictionary: Dictionary | None) -> Any:
+    """Return a physical value, None for NULL, or `_LONG`."""
+    bits = segment.valid.get(column)
+    if bits is not None and not bits.item(row):
+        return None
+    value = segment.data[column].item(row)
+    if dictionary is None:
+        return value
+    string = dictionary.string(value, STRING_BYTES_MAX // FEW_KEYS)
+    return _LONG if string is None else string
+
+
+def _values(segment: Segment, rows: I64, column: int, dictionary: Dictionary | None) -> Any:
+    """Like `_value`, for many rows."""
+    data, bits = segment.data[column][rows], segment.valid.get(column)
+    valid = None if bits is None else bits[rows]
+    if dictionary is None:
+        values = data.tolist()
+    else:
+        codes = data if valid is None else np.where(valid, data, 0)
+        if (
+            dictionary.longest * len(rows) > STRING_BYTES_MAX
+            and dictionary.bytes_of(codes) > STRING_BYTES_MAX
+        ):
+            return _LONG
+        values = dictionary.take(codes).to_list()
+    return (
+        values if valid is None else [x if y else None for x, y in zip(values, valid.tolist(), strict=True)]
+    )
