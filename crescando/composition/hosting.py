@@ -236,7 +236,7 @@ class Processes:
                 replica is not None and not self._n_scanning and replica.runs_inline(work, engine)
             )
             # Reading the CPU clock is a system call, too expensive for a single operation.
-            is_single = is_inline and len(work.operations) + len(work.pins.reads) <= 1
+            is_single = is_light and len(work.operations) + len(work.pins.reads) <= 1
             scan = partial(work.run, engine, perf_counter, None if is_single else worked_s)
             if replica is not None and not is_light:
                 scan = partial(replica.timed, scan)

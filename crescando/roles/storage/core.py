@@ -76,7 +76,7 @@ from crescando.roles.storage.scheduler.deferred import DeferredScans, SliceResul
 from crescando.routing.base import ExpelledEvent, Multicast, ReadsEvent, StableEvent
 from crescando.routing.batch import Delivery, Message
 from crescando.routing.control import Follow, Pin, Votes, decode_control
-from crescando.routing.ecast.messages import Deliver, Lease, Pulse, ReadRefused
+from crescando.routing.ecast.messages import Deliver, DeliverRead, Lease, Pulse, ReadRefused
 from crescando.routing.headroom import ReportHeadroom
 from crescando.routing.loads import LoadOrder
 from crescando.routing.store import StoreConfig
@@ -303,7 +303,7 @@ class Storage:
         """Dispatch a message from a router, client, supervisor or other storage process."""
         self.is_quiet = type(message) is OutcomesAck
         match message:
-            case Deliver() | Pulse():
+            case Deliver() | DeliverRead() | Pulse():
                 self.multicast.on_message(peer, message, now_s)
             case OutcomesAck() | PageCredit() | Attach() | Inquire():
                 self.reporter.on_message(peer, message)

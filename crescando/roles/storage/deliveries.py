@@ -185,7 +185,13 @@ class DeliveryDecoder:
     ) -> None:
         """Decode messages individually; consecutive plain operations become one batch."""
         sender, payload, scopes = delivery.sender, delivery.payload, delivery.scopes
-        columns = [delivery.kind, delivery.table, delivery.position, delivery.number, delivery.scope]
+        columns: list[Any] = [
+            delivery.kind,
+            delivery.table,
+            delivery.position,
+            delivery.number,
+            delivery.scope,
+        ]
         ends = delivery.payload_offsets
         if stop - start < delivery.number.size:
             columns, ends = [x[start:stop] for x in columns], ends[start : stop + 1]
