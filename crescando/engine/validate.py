@@ -152,7 +152,7 @@ def validate_scalars(shape: Shape, declared: tuple[Parameter, ...], parameters: 
 
 def scalar_checker(shape: Shape, declared: tuple[Parameter, ...]) -> Callable[[tuple[Any, ...]], bool]:
     """Return a function that reports whether `validate_scalars` passes, and is quick for common values."""
-    quick = []
+    quick: list[tuple[int, bool, Any, int, int]] = []
     for each in declared:
         kind, stored = each.type, each.type.descriptor.stored
         high = 10**kind.precision if kind.is_decimal else 1 << 8 * PHYSICAL[kind].itemsize - 1

@@ -2,14 +2,16 @@
 
 Invariants:
 
-- A descriptor references every array whose address it contains, so no address outlives its array.
-- Its owner clears it before it replaces an array. A kernel refuses a cleared descriptor.
+- A descriptor's `handle` references every array whose address it leads to. A kernel's caller holds the
+  handle, so no address outlives its array, even if the descriptor is cleared meanwhile.
+- The owner clears a descriptor before it replaces an array. A kernel refuses a cleared descriptor.
 """
 
 from __future__ import annotations
 
 from typing import Any, TypeVar
 
+import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
@@ -18,20 +20,28 @@ from crescando.errors import InvariantError
 V = TypeVar("V")
 
 _NO_WORDS = np.zeros(0, np.int64)
+_NO_HANDLE = msgspec.Raw(msgspec.msgpack.encode(0))
+
+
+class _Address(bytearray):
+    """An encoded address that keeps `arrays` alive."""
+
+    __slots__ = ("arrays",)
+
+    arrays: list[NDArray[Any]]
 
 
 class Descriptor:
-    """The `words` that `kernels.rows` defines, and their `address`, which is 0 while there are none."""
+    """The `words` that `kernels.rows` defines. Their `handle` is encoded as their address, or as 0."""
 
-    __slots__ = ("_arrays", "address", "words")
+    __slots__ = ("_arrays", "handle", "is_filled", "words")
 
     def __init__(self) -> None:
         self.clear()
 
     def clear(self) -> None:
         """Forget the words, and release the arrays."""
-        self.address = 0
-        self.words = _NO_WORDS
+        self.is_filled, self.handle, self.words = False, _NO_HANDLE, _NO_WORDS
         self._arrays: list[NDArray[Any]] = []
 
     def hold(self, array: NDArray[Any] | None, n_items: int = 0) -> int:
@@ -45,8 +55,10 @@ class Descriptor:
 
     def publish(self, words: list[int]) -> None:
         """Set the words, whose addresses `hold` has returned since the last `clear`."""
-        self.words = np.array(words, np.int64)
-        self.address = self.words.ctypes.data
+        array = np.array(words, np.int64)
+        address = _Address(msgspec.msgpack.encode(self.hold(array)))
+        address.arrays = self._arrays
+        self.words, self.handle, self.is_filled = array, msgspec.Raw(address), True
 
 
 class DescribedColumns(dict[int, V]):

@@ -33,6 +33,8 @@ _WORD_ROWS = 64
 _ROWS_PER_EXCEPTION = 16
 """At most one row in this many may be an exception."""
 
+_SPARE_EXCEPTIONS = 128
+
 _SAMPLE_ROWS = 1_024
 """This many rows from the middle are tried first, to reject unsuitable columns cheaply."""
 
@@ -42,17 +44,28 @@ _NONE: I32 = np.zeros(0, np.int32)
 class SequentialCodes(EncodedColumn):
     """A column of sequential codes. Create it with `of`."""
 
-    __slots__ = ("_bases", "_exception_codes", "_exception_rows", "_last", "_words")
+    __slots__ = ("_bases", "_codes", "_rows", "_state", "_words")
 
     dtype = np.dtype(np.int32)
 
-    def __init__(self, words: NDArray[np.uint64], bases: I32, last: int, rows: I32, codes: I32) -> None:
+    def __init__(
+        self, words: NDArray[np.uint64], bases: I32, last: int, rows: I32, codes: I32, n_spare: int = 0
+    ) -> None:
         self._words = words
         self._bases = bases
-        self._last = np.array([last], np.int64)
-        """The highest code appended so far; an array, since `kernels.rows_compiled` appends in place."""
-        self._exception_rows = rows
-        self._exception_codes = codes
+        self._state = np.array((last, len(rows)), np.int64)
+        """The highest code appended so far, and the number of exceptions. `rows_compiled` updates both."""
+        if n_spare:
+            rows, codes = (np.append(each, np.zeros(n_spare, np.int32)) for each in (rows, codes))
+        self._rows, self._codes = rows, codes
+
+    @property
+    def _exception_rows(self) -> I32:
+        return self._rows[: self._state.item(1)]
+
+    @property
+    def _exception_codes(self) -> I32:
+        return self._codes[: self._state.item(1)]
 
     @staticmethod
     def of(codes: NDArray[Any], valid: Mask | None, capacity: int) -> SequentialCodes | None:
@@ -69,7 +82,7 @@ class SequentialCodes(EncodedColumn):
         codes = np.ascontiguousarray(codes, np.int32)
         mask = NO_MASK if valid is None else np.ascontiguousarray(valid)
         last, exceptions = kernels.selected(encode_sequential)(
-            codes, mask, n_rows, self._last.item(0), self._words, self._bases
+            codes, mask, n_rows, self._state.item(0), self._words, self._bases
         )
         rows = np.append(self._exception_rows, exceptions.astype(np.int32))
         if _ROWS_PER_EXCEPTION * len(rows) > n_rows + len(codes):
@@ -94,7 +107,11 @@ class SequentialCodes(EncodedColumn):
             return None
         exception_codes = np.insert(self._exception_codes, at[is_new], 0)
         exception_codes[exception_rows.searchsorted(new_rows)] = new_codes
-        return SequentialCodes(self._words, self._bases, self._last.item(0), exception_rows, exception_codes)
+        # Until a snapshot shares the column, a kernel can add this many exceptions in place.
+        n_spare = min(n_rows // _ROWS_PER_EXCEPTION - len(exception_rows), _SPARE_EXCEPTIONS)
+        return SequentialCodes(
+            self._words, self._bases, self._state.item(0), exception_rows, exception_codes, n_spare
+        )
 
     def __getitem__(self, rows: NDArray[Any] | slice) -> I32:
         """Return a copy of the given rows' codes."""
@@ -133,13 +150,13 @@ class SequentialCodes(EncodedColumn):
 
     def describe(self, descriptor: Descriptor, capacity: int) -> list[int]:
         """Return the column's words of a segment's descriptor, from `kernels.rows.ENCODING` on."""
-        n_words, n, hold = -(-capacity // _WORD_ROWS), len(self._exception_rows), descriptor.hold
-        exceptions = hold(self._exception_rows), hold(self._exception_codes, n), n
+        n_words, n, hold = -(-capacity // _WORD_ROWS), len(self._rows), descriptor.hold
+        exceptions = hold(self._rows), hold(self._codes, n), n
         return [
             SEQUENTIAL,
             hold(self._words, n_words),
             hold(self._bases, n_words),
-            hold(self._last),
+            hold(self._state),
             *exceptions,
         ]
 
@@ -147,4 +164,4 @@ class SequentialCodes(EncodedColumn):
         """Return the underlying arrays and their used sizes."""
         n_words = -(-n_rows // _WORD_ROWS)
         bitmap = [(array, array.itemsize * n_words) for array in (self._words, self._bases)]
-        return [*bitmap, *((array, array.nbytes) for array in (self._exception_rows, self._exception_codes))]
+        return [*bitmap, *((array, array.nbytes) for array in (self._rows, self._codes))]

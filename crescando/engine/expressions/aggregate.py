@@ -118,13 +118,17 @@ def column_bytes(column: Column | None) -> int:
     return int(column.values.nbytes + strings.heap.nbytes + strings.offsets.nbytes)
 
 
+_SUM_LIMBS = np.array((0, 1, _COUNT), np.uint8)
+
+
 def integer_sum(numbers: Sequence[int]) -> States:
     """Return the state of one group's sum of a few int64 values."""
     total = sum(numbers)
-    digits = {0: total & _MASK, 1: total >> _LIMB, _COUNT: len(numbers)}
-    limbs = [limb for limb, digit in digits.items() if digit]
-    entries = np.array(limbs, np.uint8), np.array([digits[limb] for limb in limbs], np.int64)
-    return States("sum", DataType.INT64, np.zeros(len(limbs), np.int64), *entries)
+    digits = np.array((total & _MASK, total >> _LIMB, len(numbers)), np.int64)
+    present = digits.nonzero()[0]
+    return States(
+        "sum", DataType.INT64, np.zeros(present.size, np.int64), _SUM_LIMBS[present], digits[present]
+    )
 
 
 class Accumulator:

@@ -9,7 +9,7 @@ Invariants:
 - A kernel depends only on its arguments, and both versions return bit-identical results. `crescando.warming`
   may therefore switch in a compiled module at any moment, even between two blocks of one scan.
 - Compiled kernels declare their signatures, so they are compiled at import and never during a scan.
-  They release the GIL.
+  Except for those of `rows`, they release the GIL.
 """
 
 from __future__ import annotations

@@ -83,7 +83,7 @@ def _address_of(context: Any, buffer: Any) -> Any:
 def _copy_bytes(context: Any, to: Any, source: Any, n_bytes: Any) -> Any:
     def generate(target: Any, builder: Any, signature: Any, values: Any) -> Any:
         to, source = (_at(builder, each, ir.IntType(8)) for each in values[:2])
-        copy = builder.module.declare_intrinsic("llvm.memcpy", [to.type, source.type, _WORD])
+        copy = builder.module.declare_intrinsic("llvm.memmove", [to.type, source.type, _WORD])
         builder.call(copy, [to, source, values[2], ir.IntType(1)(0)])
         return values[2]
 
@@ -92,6 +92,7 @@ def _copy_bytes(context: Any, to: Any, source: Any, n_bytes: Any) -> Any:
 
 address_of: Any = intrinsic(_address_of)
 copy_bytes: Any = intrinsic(_copy_bytes)
+"""``copy_bytes(to, source, n_bytes)`` returns `n_bytes`. The two ranges may overlap."""
 load_i8, load_i16, load_i32, load_i64 = map(_loader, (8, 16, 32, 64))
 load_u8, load_u16, load_u32 = (_loader(bits, "zext") for bits in (8, 16, 32))
 store_8, store_16, store_32, store_64 = map(_storer, (8, 16, 32, 64))

@@ -16,8 +16,9 @@ N_BUILT, BUCKET_SHIFT, RUN_SHIFT, STARTS, FINGERPRINTS, RUNS, SLOTS, SLOT_MASK, 
 
 # Each of its columns, by ascending id. `SPARE_BITS` is 64 minus the bits of the decoded type.
 VALID, ENCODING, DATA, WIDTH, BASE, SCALE, SPARE_BITS, COLUMN_WORDS = range(8)
-# Sequential codes use the last four fields differently, and add one.
-BASES, LAST, EXCEPTION_ROWS, EXCEPTION_CODES, N_EXCEPTIONS = range(WIDTH, COLUMN_WORDS + 1)
+# Sequential codes use the last four fields differently, and add one. `STATE` is the address of two words:
+# the highest code and the number of exceptions.
+BASES, STATE, EXCEPTION_ROWS, EXCEPTION_CODES, EXCEPTIONS_MAX = range(WIDTH, COLUMN_WORDS + 1)
 COLUMN_WORDS += 1
 
 SIGNED, UNSIGNED, FLOATING, DIVIDED, SEQUENTIAL = range(5)

@@ -12,6 +12,7 @@ its value is its address. The kernels keep the GIL: they are brief, and no threa
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 import numpy as np
@@ -62,6 +63,7 @@ from crescando.engine.kernels.rows import (
     ENCODING,
     EXCEPTION_CODES,
     EXCEPTION_ROWS,
+    EXCEPTIONS_MAX,
     FINGERPRINTS,
     FLOAT,
     FLOATING,
@@ -70,11 +72,9 @@ from crescando.engine.kernels.rows import (
     INTEGER,
     IS_BINARY,
     KEYED_ROWS,
-    LAST,
     LONGEST,
     N_BUILT,
     N_COLUMNS,
-    N_EXCEPTIONS,
     N_STRINGS,
     OFFSET_WIDTH,
     OFFSETS,
@@ -89,6 +89,7 @@ from crescando.engine.kernels.rows import (
     SPARE_BITS,
     STALE,
     STARTS,
+    STATE,
     STRING_MAX,
     STRINGS_MAX,
     TABLE,
@@ -127,14 +128,15 @@ _OPTIONS = {**OPTIONS, "nogil": False}
 
 def _helper(function: Any) -> Any:
     """Declare a function of int64 arguments, which is compiled once and only if a kernel is not cached."""
-    dispatcher = njit(no_cpython_wrapper=True, no_rewrites=True, _nrt=False, **_OPTIONS)(function)
+    options: dict[str, Any] = {**_OPTIONS, "no_cpython_wrapper": True, "no_rewrites": True, "_nrt": False}
+    dispatcher: Any = njit(**options)(function)
     arguments, resolve = (types.int64,) * function.__code__.co_argcount, dispatcher.get_call_template
     # By default, numba compiles a further version for each constant argument.
     dispatcher.get_call_template = lambda given, keywords: resolve(arguments, keywords)
     return dispatcher
 
 
-def _kernel(result: Any) -> Any:
+def _kernel(result: Any) -> Callable[[Callable[..., Any]], Any]:
     return njit([result(_MESSAGE)], cache=True, **_OPTIONS)
 
 
@@ -243,18 +245,42 @@ def _sequential(column: int, row: int) -> Any:
 
 
 @_helper
+def _exception(column: int, row: int) -> Any:
+    """Return the index of a row among the exceptions, or the complement of the index that it would get."""
+    low, high = 0, field(field(column, STATE), 1)
+    while low < high:
+        middle = low + high >> 1
+        other = load_i32(field(column, EXCEPTION_ROWS) + 4 * middle)
+        if other == row:
+            return middle
+        low, high = (middle + 1, high) if other < row else (low, middle)
+    return ~low
+
+
+@_helper
+def _put_exception(column: int, row: int, code: int) -> Any:
+    """Give an existing row another sequential code; return False if there is no room."""
+    at, n = _exception(column, row), field(field(column, STATE), 1)
+    rows, codes = field(column, EXCEPTION_ROWS), field(column, EXCEPTION_CODES)
+    if at < 0:
+        if n >= field(column, EXCEPTIONS_MAX):
+            return False
+        at = ~at
+        copy_bytes(rows + 4 * at + 4, rows + 4 * at, 4 * (n - at))
+        copy_bytes(codes + 4 * at + 4, codes + 4 * at, 4 * (n - at))
+        store_32(rows + 4 * at, row)
+        store_64(field(column, STATE) + 8, n + 1)
+    store_32(codes + 4 * at, code)
+    return True
+
+
+@_helper
 def _value(column: int, row: int) -> Any:
     """Return an integer, a dictionary code or the bits of a float64."""
     encoding, width = field(column, ENCODING), field(column, WIDTH)
     if encoding == SEQUENTIAL:
-        low, high = 0, field(column, N_EXCEPTIONS)
-        while low < high:
-            middle = low + high >> 1
-            other = load_i32(field(column, EXCEPTION_ROWS) + 4 * middle)
-            if other == row:
-                return load_i32(field(column, EXCEPTION_CODES) + 4 * middle)
-            low, high = (middle + 1, high) if other < row else (low, middle)
-        return _sequential(column, row)
+        at = _exception(column, row)
+        return _sequential(column, row) if at < 0 else load_i32(field(column, EXCEPTION_CODES) + 4 * at)
     at = field(column, DATA) + width * row
     if width == 1:
         number = load_u8(at) if encoding == UNSIGNED else load_i8(at)
@@ -277,7 +303,7 @@ def _put(column: int, row: int, value: int, is_null: int) -> Any:
     """Store the inverse of `_value` in a column of fixed width; return whether it fits."""
     encoding, width, scale = field(column, ENCODING), field(column, WIDTH), field(column, SCALE)
     if is_null:
-        number = 0
+        number: Any = 0
     elif encoding == FLOATING:
         number = narrow_float(value) if width == 4 else value
     elif encoding == DIVIDED:
@@ -521,7 +547,9 @@ def _candidates(column: int, n_rows: int, numbers: int, n_numbers: int, bitmap: 
     """Write a superset of the rows that have one of some stored numbers; return their count."""
     if field(column, ENCODING) != SEQUENTIAL:
         return _scan(field(column, DATA), field(column, WIDTH), n_rows, numbers, n_numbers, bitmap, to)
-    n = _scan(field(column, EXCEPTION_CODES), 4, field(column, N_EXCEPTIONS), numbers, n_numbers, bitmap, to)
+    n = _scan(
+        field(column, EXCEPTION_CODES), 4, field(field(column, STATE), 1), numbers, n_numbers, bitmap, to
+    )
     for i in range(n):
         store_32(to + 4 * i, load_i32(field(column, EXCEPTION_ROWS) + 4 * load_i32(to + 4 * i)))
     for k in range(n_numbers):
@@ -565,7 +593,7 @@ def _search_keys(segments: int, columns: int, limits: int, keys: int, places: in
                 store_64(numbers + 8 * n_numbers, number)
                 n_numbers += 1
         n_scanned, width = (
-            (field(column, N_EXCEPTIONS), 4) if is_sequential else (n_rows, field(column, WIDTH))
+            (field(field(column, STATE), 1), 4) if is_sequential else (n_rows, field(column, WIDTH))
         )
         work -= n_scanned * (48 if n_numbers > _FEW_VALUES else 2 * width * n_numbers) >> 5
         work -= 64 * n_numbers
@@ -586,8 +614,7 @@ def _search_keys(segments: int, columns: int, limits: int, keys: int, places: in
             if key and not (at and field(places, at - 1) == place):
                 if n_found == rows_max:
                     return TOO_MUCH
-                for later in range(n_found, at, -1):
-                    store_64(places + 8 * later, field(places, later - 1))
+                copy_bytes(places + 8 * at + 8, places + 8 * at, 8 * (n_found - at))
                 store_64(places + 8 * at, place)
                 n_found += 1
     return n_found
@@ -715,10 +742,10 @@ def _write_column(segments: int, columns: int, j: int, dictionary: int, places: 
         if is_done and field(column, ENCODING) != SEQUENTIAL:
             is_done = _put(column, row, value, is_null)
         elif is_done and not is_new:
-            is_done = is_null or old == value
+            is_done = is_null or old == value or _put_exception(column, row, value)
         elif is_done and not load_u8(failed + index):
             if not last_at:
-                last_at = field(column, LAST)
+                last_at = field(column, STATE)
                 last = load_i64(last_at)
             is_done = _append_sequential(column, row, -1 if is_null else value, last)
             last = max(last, value)
@@ -823,7 +850,7 @@ def _digest(at: int, length: int, state: int) -> Any:
 @_kernel(types.int64[::1])
 def hash_rows(request: bytes) -> I64:
     """Return `hash_row` of a seed and each row. The request is (seed, rows); for any other, return none."""
-    tokens = np.empty(2 * len(request) + 40, np.int64)
+    tokens = np.empty(2 * len(request) + 42, np.int64)  # A digest, the tokens and one to spare.
     state = address_of(tokens)
     end = _parse(address_of(request), len(request), state + 320)
     seed, rows = state + 320 + _TOKEN, state + 320 + 2 * _TOKEN

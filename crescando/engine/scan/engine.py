@@ -11,9 +11,9 @@ import weakref
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import partial
-from itertools import groupby
+from itertools import chain, groupby
 from math import inf
-from operator import attrgetter
+from operator import attrgetter, itemgetter
 from typing import Any
 
 import numpy as np
@@ -59,7 +59,7 @@ from crescando.engine.statement.operations import (
     singles,
 )
 from crescando.engine.statement.owned_ranges import check_owned, checked_ranges
-from crescando.engine.statement.shape import Column, Kind, Operation, Row, Shape
+from crescando.engine.statement.shape import Column, JoinShape, Kind, Operation, Row, Shape
 from crescando.engine.storage.export import export_columns
 from crescando.engine.storage.snapshot import TableSnapshot
 from crescando.engine.storage.table import ScanTable
@@ -77,6 +77,8 @@ _BRIEF_BYTES = 8 << 20
 
 _BRIEF_TABLE_ROWS = 1 << 20
 """The largest table that a brief batch may scan."""
+
+_SENDER, _SHAPE, _FIRST = attrgetter("sender"), attrgetter("shape"), itemgetter(0)
 
 _LoadOutcomes = list[tuple[LoadStep, Written | Failed]]
 
@@ -255,10 +257,17 @@ class ScanEngine(OldEngineMethods):
         self, operations: Sequence[Entry], cancelled: Cancelled | None = None
     ) -> list[Results]:
         """Execute all operations but long reads; see `DeferringEngine`."""
-        plain = [each for each in operations if isinstance(each, (Operation, Operations))]
-        if not (self._generations.lanes(plain, self._plan) or any(map(is_join, plain))):
-            return self.execute(operations, cancelled)
-        return self._execute(operations, cancelled, defers=True)
+        reads: list[DataEntry] = []
+        for each in operations:
+            if isinstance(each, (Operation, Operations)) and each.shape.kind is Kind.READ:
+                reads += (each,)
+        defers = bool(reads) and bool(self._generations.lanes(reads, self._plan) or any(map(is_join, reads)))
+        return self._execute(operations, cancelled, defers=defers)
+
+    def _lanes(self, entries: Sequence[DataEntry]) -> dict[int, tuple[int, bool]]:
+        """Return `Generations.lanes`. Reads of a few listed keys are not long, whatever the table's size."""
+        lanes = self._generations.lanes(entries, self._plan)
+        return {} if lanes and self._key_executor.is_brief(entries, self._tables, self._captured) else lanes
 
     def read_keys(self, shape: Shape, parameters: tuple[Any, ...]) -> list[tuple[Any, ...]] | None:
         """Return the outputs for each row of a valid read that lists a few keys, if that is quick.
@@ -276,7 +285,7 @@ class ScanEngine(OldEngineMethods):
     def defers_all(self, operations: Sequence[Entry]) -> bool:
         """Whether `execute_or_defer` would return at once, having deferred every operation."""
         plain = [each for each in operations if isinstance(each, Operation)]
-        lanes = self._generations.lanes(plain, self._plan)
+        lanes = self._lanes(plain)
         if (
             self._to_compact
             or len(plain) < len(operations)
@@ -295,7 +304,8 @@ class ScanEngine(OldEngineMethods):
         if not operations:
             return []
         results: list[Results] = []
-        if any(map(is_join, operations)):
+        are_single = {*map(type, operations)} == {Operation}
+        if JoinShape in map(type, map(_SHAPE, operations)) if are_single else any(map(is_join, operations)):
             for are_joins, run in groupby(operations, is_join):
                 execute = self._execute_joins if are_joins else self._execute
                 results += execute(list(run), cancelled, defers=defers)
@@ -304,7 +314,10 @@ class ScanEngine(OldEngineMethods):
             self._versions.before_executing(operations)
         if self._to_compact:
             self._compact_table(self._to_compact.pop())
-        for plain, load_outcomes in self._slices(operations):
+        slices: Iterable[tuple[Any, _LoadOutcomes]] = (
+            [(operations, [])] if are_single else self._slices(operations)
+        )
+        for plain, load_outcomes in slices:
             if not (defers or self._generations.tracks_writes):
                 results += self._execute_slice(plain, load_outcomes, cancelled).results(self._executed)
                 continue
@@ -361,7 +374,7 @@ class ScanEngine(OldEngineMethods):
     ) -> list[Results]:
         """Defer a slice's long reads, execute the rest, and log its writes in the open generations."""
         generations = self._generations
-        lanes = generations.lanes(entries, self._plan) if defers else {}
+        lanes = self._lanes(entries) if defers else {}
         early = generations.prepare(entries, lanes)
         rest = [each for each in entries if id(each.shape) not in lanes]
         if not (rest or load_outcomes):
@@ -496,8 +509,7 @@ class ScanEngine(OldEngineMethods):
         self, operations: Sequence[DataEntry], load_outcomes: _LoadOutcomes, cancelled: Cancelled | None
     ) -> ResultBuilder:
         """Execute a slice on the live tables: by the fast paths if possible, otherwise in cycles."""
-        senders = [*map(attrgetter("sender"), operations), *(step.sender for step, _ in load_outcomes)]
-        builder = ResultBuilder(senders)
+        builder = ResultBuilder(map(_SENDER, chain(operations, map(_FIRST, load_outcomes))))
         for step, outcome in load_outcomes:
             builder.add_load_step(step.sender, outcome)
         rest, n_operations, n_dirty = self._key_executor.execute(

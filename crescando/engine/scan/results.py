@@ -30,9 +30,12 @@ class ResultBuilder:
 
     def __init__(self, senders: Iterable[ProcessId]) -> None:
         # By sender: its Rows, Partials, Written and Failed, in this order.
-        self._parts: dict[ProcessId, tuple[list[Any], list[Any], list[Any], list[Any]]] = {
-            sender: ([], [], [], []) for sender in dict.fromkeys(senders)
-        }
+        self._parts: dict[ProcessId, tuple[list[Any], list[Any], list[Any], list[Any]]] = {}
+        for sender in senders:
+            if sender not in self._parts:
+                self._parts[sender] = [], [], [], []
+        self._n_pages = 0
+        """The results of reads other than those of `add_sum`, which are too small to need counting."""
         self.transactions = WriteBatchFailures()
         self._counts: dict[
             ProcessId, tuple[list[int], list[int], list[int], Scope, list[int], list[Remark]]
@@ -58,6 +61,7 @@ class ResultBuilder:
         """Report the rows, partial aggregates and failures of a collector's reads."""
         pages, failures = collector.results(workers)
         for sender, page in pages:
+            self._n_pages += 1
             self._parts[sender][isinstance(page, Partials)].append(page)
         for local, failed in failures.items():
             self._parts[collector.members.sender_of(local)][3].append(failed)
@@ -72,6 +76,11 @@ class ResultBuilder:
     def add(self, sender: ProcessId, result: Rows | Partials) -> None:
         """Report the result of a read that was executed outside a cycle."""
         self._parts[sender][type(result) is Partials].append(result)
+        self._n_pages += 1
+
+    def add_sum(self, sender: ProcessId, result: Partials) -> None:
+        """Like `add`, for a single integer sum."""
+        self._parts[sender][1].append(result)
 
     def add_counts(
         self,
@@ -120,7 +129,8 @@ class ResultBuilder:
             self._parts[sender][3].append(fault)
         messages: list[Results] = []
         for sender, (rows, partials, written, failed) in self._parts.items():
-            if len(rows) + len(partials) + len(written) <= 1 and not (written and written[0].remarks):
+            is_small = len(rows) + len(partials) + len(written) <= 1 if self._n_pages else len(written) <= 1
+            if is_small and not (written and written[0].remarks):
                 messages.append(
                     Results(_NO_PROCESS, sender, executed, (*rows,), (*partials,), (*written,), (*failed,))
                 )

@@ -1,5 +1,5 @@
 """The scan engine's in-memory storage: tables made of columnar segments.
 
 Entry point: `table.ScanTable`.
-Reading order: segment, locator, segment_set, table, snapshot, export.
+Reading order: segment, locator, segment_set, table, row_access, snapshot, export.
 """

@@ -39,7 +39,7 @@ ROWS_MAX = 256
 """A search that finds more rows is left to a scan."""
 
 STRING_BYTES_MAX = 1 << 20
-"""So is a read of more string bytes, since a scan limits the work on strings and the size of pages."""
+"""So is a read of more string bytes, since a scan limits the size of pages."""
 
 FEW_KEYS = 12
 """Without the kernels, up to this many keys are handled one at a time, which avoids NumPy's cost per call."""
@@ -50,8 +50,8 @@ _PLAIN_ROW_NS = 6
 """The approximate cost of decoding and comparing one value with NumPy."""
 
 _SEGMENT, _DICTIONARY = (
-    attrgetter("descriptor.address", "n_rows", "is_guarded"),
-    attrgetter("descriptor.address"),
+    attrgetter("descriptor.handle", "n_rows", "is_guarded"),
+    attrgetter("descriptor.handle"),
 )
 _encode, _decode = msgspec.msgpack.encode, msgspec.msgpack.Decoder(tuple[int, list[int], list[Values]]).decode
 _UNENCODABLE = TypeError, OverflowError, UnicodeError
@@ -73,14 +73,16 @@ class _Access:
 
     def _call(self, kernel: Any, table: ScanTable, segments: list[Segment], first: Any, second: Any) -> Any:
         dictionaries = map(_DICTIONARY, map(table.dictionaries.__getitem__, self._strings))
-        return kernel(_encode((self._plan, [*map(_SEGMENT, segments)], [*dictionaries], first, second)))
+        # The handles in `request` keep the arrays alive until the kernel has returned.
+        request = self._plan, [*map(_SEGMENT, segments)], [*dictionaries], first, second
+        return kernel(_encode(request))
 
     def _describe(self, table: ScanTable, segments: list[Segment]) -> None:
         for segment in segments:
-            if not segment.descriptor.address:
+            if not segment.descriptor.is_filled:
                 segment.describe()
         for column in self._strings:
-            if not (dictionary := table.dictionaries[column]).descriptor.address:
+            if not (dictionary := table.dictionaries[column]).descriptor.is_filled:
                 dictionary.describe()
 
 
@@ -91,13 +93,19 @@ class RowReader(_Access):
     """
 
     def __init__(
-        self, table: ScanTable, key: Sequence[int], outputs: Sequence[int], search_ns: int = 0
+        self,
+        table: ScanTable,
+        key: Sequence[int],
+        outputs: Sequence[int],
+        search_ns: int = 0,
+        string_bytes_max: int = STRING_BYTES_MAX,
     ) -> None:
         super().__init__(table, (*key, *outputs))
         self._key, self._outputs, self._search_ns = key, outputs, search_ns
+        self._string_bytes_max = string_bytes_max
         self.is_primary = tuple(key) == table.key_ids
         self._limits = msgspec.Raw(
-            _encode((len(key), self.is_primary, ROWS_MAX, search_ns, STRING_BYTES_MAX))
+            _encode((len(key), self.is_primary, ROWS_MAX, search_ns, string_bytes_max))
         )
 
     def read(
@@ -156,11 +164,13 @@ class RowReader(_Access):
         if len(places) > FEW_KEYS:
             rows = self._gather(table, segments, places)
             return None if rows is None else (places, rows)
-        rows = []
+        rows, n_max = [], self._string_bytes_max
         for place in places:
             if place >= 0:
                 segment, row = segments[place >> ROW_BITS], place & ROW_MASK
-                rows.append(tuple([_value(segment, row, x, dictionaries.get(x)) for x in self._outputs]))
+                rows.append(
+                    tuple([_value(segment, row, x, dictionaries.get(x), n_max) for x in self._outputs])
+                )
                 if _LONG in rows[-1]:
                     return None
         return places, rows
@@ -192,7 +202,8 @@ class RowReader(_Access):
             return []
         if _PLAIN_ROW_NS * sum([each.n_rows for each in segments]) > self._search_ns:
             return None
-        (first, *others), places = [np.unique(np.array(x, np.int64)) for x in zip(*wanted, strict=True)], []
+        first, *others = [np.unique(np.array(x, np.int64)) for x in zip(*wanted, strict=True)]
+        places: list[int] = []
         for number, segment in enumerate(segments):
             column = segment.data[self._key[0]]
             if isinstance(column, SequentialCodes):
@@ -216,7 +227,10 @@ class RowReader(_Access):
         found: dict[int, Values] = {}
         for number, (indices, rows) in by_segment(places).items():
             at = np.array(rows, np.int64)
-            columns = [_values(segments[number], at, x, table.dictionaries.get(x)) for x in self._outputs]
+            columns = [
+                _values(segments[number], at, x, table.dictionaries.get(x), self._string_bytes_max)
+                for x in self._outputs
+            ]
             if _LONG in columns:
                 return None
             found.update(zip(indices, zip(*columns, strict=True) if columns else repeat(()), strict=False))
@@ -338,19 +352,23 @@ def _codes(dictionary: Dictionary | None, values: Values) -> Sequence[int | None
     return [*map(codes.get, values, values)]
 
 
-def _value(segment: Segment, row: int, column: int, dictionary: Dictionary | None) -> Any:
-    """Return a physical value, None for NULL, or `_LONG`."""
+def _value(
+    segment: Segment, row: int, column: int, dictionary: Dictionary | None, n_max: int = STRING_BYTES_MAX
+) -> Any:
+    """Return a physical value, None for NULL, or `_LONG` for a string of more than `n_max` bytes."""
     bits = segment.valid.get(column)
     if bits is not None and not bits.item(row):
         return None
     value = segment.data[column].item(row)
     if dictionary is None:
         return value
-    string = dictionary.string(value, STRING_BYTES_MAX // FEW_KEYS)
+    string = dictionary.string(value, n_max)
     return _LONG if string is None else string
 
 
-def _values(segment: Segment, rows: I64, column: int, dictionary: Dictionary | None) -> Any:
+def _values(
+    segment: Segment, rows: I64, column: int, dictionary: Dictionary | None, n_max: int = STRING_BYTES_MAX
+) -> Any:
     """Like `_value`, for many rows."""
     data, bits = segment.data[column][rows], segment.valid.get(column)
     valid = None if bits is None else bits[rows]
@@ -358,10 +376,7 @@ def _values(segment: Segment, rows: I64, column: int, dictionary: Dictionary | N
         values = data.tolist()
     else:
         codes = data if valid is None else np.where(valid, data, 0)
-        if (
-            dictionary.longest * len(rows) > STRING_BYTES_MAX
-            and dictionary.bytes_of(codes) > STRING_BYTES_MAX
-        ):
+        if dictionary.longest * len(rows) > n_max and dictionary.bytes_of(codes) > n_max:
             return _LONG
         values = dictionary.take(codes).to_list()
     return (

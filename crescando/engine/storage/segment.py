@@ -207,7 +207,7 @@ class Segment(SegmentData):
         """Bring the locator's buckets up to date, and clear a descriptor that lacks them."""
         if (locator := self.locator(key_ids)).needs_rebuild(self.n_rows):
             locator.update(self)
-        if self.descriptor.address and self.descriptor.words.item(KEYED_ROWS) < self.n_rows:
+        if self.descriptor.is_filled and self.descriptor.words.item(KEYED_ROWS) < self.n_rows:
             self.descriptor.clear()
 
     def array_ids(self) -> set[int]:

@@ -30,7 +30,7 @@ from crescando.schema import TableSchema
 RUNS_MAX, COMPILED_RUNS_MAX = 8, 32
 """More runs per table are cheaper in one cycle."""
 
-RUN_OPERATIONS = 12
+RUN_OPERATIONS = 16
 """With the compiled kernels, this many further operations of a run cost as much as a run."""
 
 _STATEMENTS_MAX = 4_096
@@ -68,6 +68,18 @@ class KeyExecutor:
                 table.n_changed += n_changed or 1
             n_done, n_dirty = n_done + len(run), n_dirty + n_changed
         return () if runs else operations, n_done, n_dirty
+
+    def is_brief(
+        self, operations: Sequence[DataEntry], tables: Mapping[int, ScanTable], captured: Container[int]
+    ) -> bool:
+        """Return whether `execute` can be expected to take a whole batch, without searching a table."""
+        runs = self._runs(operations, tables, captured)
+        return bool(runs) and all(
+            statement.is_brief(each.parameters)
+            for statement, _, run in runs
+            if isinstance(statement, KeyStatement)
+            for each in run
+        )
 
     def _runs(
         self, operations: Sequence[DataEntry], tables: Mapping[int, ScanTable], captured: Container[int]

@@ -31,7 +31,7 @@ from crescando.engine.statement.shape import (
     Term,
     column_of,
 )
-from crescando.engine.storage.row_access import RowReader, RowWriter, Values, by_segment
+from crescando.engine.storage.row_access import STRING_BYTES_MAX, RowReader, RowWriter, Values, by_segment
 from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.validate import columns_of, fits, scalar_checker
@@ -42,6 +42,9 @@ SEARCH_NS = 400_000
 
 BRIEF_SEARCH_NS = 30_000
 """That of other reads, which share a scan if they arrive together."""
+
+COMPUTED_BYTES_MAX = 1 << 14
+"""A statement that computes with strings is left to a cycle if it reads more bytes of them."""
 
 _Matches = tuple[list[Segment], list[int], list[Values], list[int]]
 """Segments, and for each row its place, its values and the index of its operation in the run."""
@@ -54,6 +57,10 @@ class KeyStatement:
 
     Attributes
     ----------
+    accepts : callable
+        Returns whether an operation's parameters are valid.
+    searches : bool
+        Whether its keys are not the primary key.
     has_result : bool
         Whether `execute` may be called, and not only `read`.
     joins_runs : bool
@@ -105,7 +112,11 @@ class KeyStatement:
         is_lookup = shape.names == -1 or any(
             {schema.column(x).id for x in each} <= {*keys.columns} for each in constraints
         )
-        self._reader = RowReader(table, keys.columns, columns, SEARCH_NS if is_lookup else BRIEF_SEARCH_NS)
+        # A scan limits the work on strings.
+        computed = set().union(*(columns_of(x) for x in terms if isinstance(x, Apply)))
+        n_bytes = STRING_BYTES_MAX if computed.isdisjoint(table.dictionaries) else COMPUTED_BYTES_MAX
+        search_ns = SEARCH_NS if is_lookup else BRIEF_SEARCH_NS
+        self._reader = RowReader(table, keys.columns, columns, search_ns, n_bytes)
         is_primary = self._reader.is_primary
         self.searches = bool(keys.columns) and not is_primary
         self.has_result = (
@@ -137,6 +148,10 @@ class KeyStatement:
                 return None
             rows = computed[0]
         return rows if self._seed is None else [*zip(hash_each(parameters[self._seed], rows))]
+
+    def is_brief(self, parameters: Values) -> bool:
+        """Return whether an operation lists few primary keys."""
+        return not self.searches and (self._one is not None or self._list(parameters) is not None)
 
     def _list(self, parameters: Values) -> list[Values] | None:
         if self._keys.columns:
@@ -194,7 +209,7 @@ class KeyStatement:
         if self.searches:
             is_whole = all(coverage(run[0].scope, each) == WHOLE for each in table.ranges)
             return (segments, places, rows, owners) if is_whole else None
-        inside = []
+        inside: list[bool] = []
         for key, owner in zip(keys, owners, strict=True):
             inside += (containing(run[owner].scope, self._position(key[self._partition])) >= 0,)
         if False in inside:
@@ -226,7 +241,7 @@ class KeyStatement:
                 numbers = hash_each(first.parameters[self._seed], rows)
             head = np.array((first.number, first.position, 0, 0, 1), np.int64)
             sums = (integer_sum(numbers),)
-            results.add(
+            results.add_sum(
                 first.sender, Partials(head[:1], head[1:2], head[2:3], (first.scope,), head[3:], (), sums)
             )
             return 0
