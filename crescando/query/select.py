@@ -148,8 +148,6 @@ class Select(TableScope):
         self._context, self.node = context, node
         clauses = "expressions", "distinct", "from_", "where", "group", "having", "order", "limit", "offset"
         self._check_args(node, *clauses, *self._sources(node))
-        if not node.expressions:
-            raise self._error(node, "SELECT needs at least one output column")
         self.is_distinct = bool(args.get("distinct"))
         self.items = self.outputs(node.expressions)
         self.where: Expr | None = None if self.view is None else self.view.where

@@ -185,6 +185,27 @@ def test_a_top_k_has_only_rows_with_partners(store, duckdb):
 
 
 @pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT * FROM f JOIN d USING (k, id) ORDER BY 1",
+        "SELECT D.*, K, N FROM f JOIN d USING (K) WHERE n < 3 ORDER BY n",
+        "SELECT x.id, e.tag FROM f x JOIN d USING (k), d e WHERE e.id = n ORDER BY 1",
+        "SELECT n + w AS total FROM f JOIN d ON f.id = d.id WHERE total > 1 ORDER BY total",
+        "SELECT count(*) FROM f JOIN d USING (k) WHERE current_date > DATE '2020-01-01'",
+        "SELECT id FROM d WHERE EXISTS (SELECT 1 FROM f WHERE id = w AND k > 1) ORDER BY id",
+        "SELECT k, (SELECT max(w) FROM d) IN (2, 3) AS found FROM f GROUP BY k ORDER BY k",
+    ],
+)
+def test_names_resolve_as_in_duckdb(store, duckdb, query):
+    shared = store.sql(query)
+    assert shared.rows()
+    assert not duckdb.called
+
+    expected = store.sql(f"({query})")
+    assert (shared.names, shared.rows(), duckdb.called) == (expected.names, expected.rows(), True)
+
+
+@pytest.mark.parametrize(
     ("test", "count"),
     [
         ("k NOT IN (SELECT k FROM d WHERE w < ?)", 0),

@@ -26,7 +26,7 @@ from crescando.client.expressions.expression import (
 from crescando.client.expressions.interval import interval, parse_interval
 from crescando.engine.functions import by_name
 from crescando.engine.statement.functions import OPERATORS
-from crescando.errors import NotSupportedError, PredicateError
+from crescando.errors import PredicateError
 from crescando.schema import DataType
 from crescando.sql.aggregates import AGGREGATES
 from crescando.sql.tree import BINARY, COMPARISONS, WRITES, Node, Parsed
@@ -246,20 +246,15 @@ class Translator:
             raise self._error(
                 node, f"wrong number of arguments for {name}(): expected {wanted}, got {len(args)}", "42883"
             )
-        return self._located(node, build, *args)
+        try:
+            return build(*args)
+        except PredicateError as error:
+            raise self._error(node, error.message, error.sqlstate) from error
 
     def _routine(self, node: Node) -> Expr:
         raise self.parsed.unsupported(
             node, f"this expression ({node.value.name}) is supported only in a query"
         )
-
-    def _located(self, node: Node, build: Callable[..., Expr], *args: object) -> Expr:
-        try:
-            return build(*args)
-        except PredicateError as error:
-            if error.sqlstate == NotSupportedError.sqlstate:
-                raise self.parsed.unsupported(node, error.message) from error
-            raise self._error(node, error.message, error.sqlstate) from error
 
     def _check_args(self, node: Node, *understood: str) -> None:
         check_args(self.parsed, node, *understood)

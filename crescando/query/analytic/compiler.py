@@ -231,8 +231,6 @@ class QueryCompiler:
         args, source = node.args, FromItem()
         if args.get("from_"):
             source = self._joins(self._item(args["from_"].this, outer), args.get("joins") or (), outer)
-        elif args.get("joins"):
-            raise self._parsed.error(args["joins"][0], "JOIN needs a FROM clause")
         scope = NameScope(self._parsed, outer, source, windows=args.get("windows") or ())
         scalars = ScalarCompiler(self._context, scope)
         for item in node.expressions:

@@ -10,7 +10,7 @@ import pytest
 
 import crescando
 from crescando import agg, col, lit
-from crescando.client.binder import bind, template
+from crescando.client.binder import bind, fast_bind, template
 from crescando.errors import PredicateError, StatementError, TypeMismatchError, UnknownColumnError
 from crescando.sql.constant import AssumedUtc
 
@@ -246,7 +246,7 @@ def test_clock_is_read_per_execution(load, monkeypatch):
     table = load({"id": [1], "at": LOCAL[:1]})
     prepared = table.prepare_select("now() AS t, current_date", "id = ?")
     for moment in INSTANTS:
-        for module in (bind, template):
+        for module in (bind, fast_bind, template):
             monkeypatch.setattr(module, "current_time", lambda moment=moment: AssumedUtc.of(moment))
         table.update(None, "at = now() + INTERVAL 0 DAY").result()
         assert table.select("at").rows() == [(moment.replace(tzinfo=None),)]
