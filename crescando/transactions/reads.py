@@ -18,7 +18,7 @@ from crescando.client.execution.local_rows import outcome_of, outputs_of, physic
 from crescando.client.execution.together import ATTEMPTS, SCATTERED, are_consecutive
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
-from crescando.engine.expressions.row_hash import WORD, hash_row, hash_rows
+from crescando.engine.expressions.row_hash import WORD, hash_each, hash_rows
 from crescando.engine.expressions.values import Value, from_column
 from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, Parameter, Projection, Shape, Term
 from crescando.errors import ConflictError, ReadCancelledError, ReadFailedError
@@ -270,7 +270,7 @@ def check_shape(shape: Shape, where: Term | None, outputs: Sequence[Term], seed_
 
 def _rows_digest(outcome: ReadOutcome, seed: int) -> int:
     if sum(map(len, outcome.pages)) <= _SCALAR_MAX:
-        return sum([hash_row(seed, *row) for row in physical_rows(outcome)]) & WORD
+        return sum(hash_each(seed, [*physical_rows(outcome)])) & WORD
     first = Value(DataType.INT64, np.array([seed], np.int64))
     pages: list[Any] = [
         hash_rows([first, *map(from_column, x.columns)]).data for x in outcome.pages if len(x)

@@ -14,6 +14,7 @@ from asyncio import AbstractEventLoop, _get_running_loop
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import chain
 from typing import Any
 
 from crescando.client.binder.key_ranges import RangeResolver
@@ -22,7 +23,7 @@ from crescando.client.execution.local_rows import hashable, physical_rows
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
-from crescando.engine.expressions.row_hash import hash_row
+from crescando.engine.expressions.row_hash import hash_each, hash_row
 from crescando.engine.statement.ranges import key_ranges
 from crescando.engine.statement.shape import Kind, Projection, Shape
 from crescando.errors import (
@@ -119,7 +120,7 @@ class Lookup:
     def check(self, expected: Found, seed: int, *, is_routed: bool = True) -> RecordedRead:
         """Return what a commit must validate: that these values still have exactly these rows."""
         request = self.read(expected, seed, is_check=True, is_routed=is_routed)
-        digest = sum([hash_row(seed, *row) for rows in expected.values() for row in rows])
+        digest = sum(hash_each(seed, [*chain.from_iterable(expected.values())]))
         return RecordedRead(request, request, (), (), digest=digest)
 
     def grouped(self, rows: Iterable[Values]) -> Found:

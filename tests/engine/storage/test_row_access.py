@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import random
+import weakref
 from collections import Counter
 
 import msgspec
 import pytest
 
+from crescando.constraints import Unique
 from crescando.engine.columns import dictionary
 from crescando.engine.columns.descriptor import DescribedColumns
 from crescando.engine.expressions.row_hash import hash_each, hash_row
@@ -265,3 +267,42 @@ def test_the_calls_of_a_compiled_read_do_not_depend_on_its_size(name):
             found, n_calls = count_calls(bench.engine.read_keys, shape, keys)
             assert found == wanted
             assert n_calls < 25
+
+
+def test_a_handle_keeps_replaced_arrays_alive_and_nothing_else_does():
+    stored = segment.Segment(0, 8, {0: DataType.FLOAT32})
+    stored.describe()
+    handle, array = stored.descriptor.handle, weakref.ref(stored.data[0])
+    stored.drop_column(0)
+    assert not stored.descriptor.is_filled
+    assert array() is not None
+    del handle
+    assert array() is None
+
+
+def test_only_quick_lookups_by_other_columns_need_no_cycle(kernel_set):
+    bench = Bench(table(("email", TEXT), ("v", INT64), constraints=(Unique(("email",)),)))
+    bench.load(*((key, f"{key}@example.org", key % 2) for key in range(3_000)))
+    engine, (email, v) = bench.engine, (apply("=", x, par(0, x.type)) for x in map(bench.col, ("email", "v")))
+    by_email, by_v = bench.read_shape(email, "k"), bench.read_shape(v, "k")
+    assert engine.read_keys(by_email, ("7@example.org",)) == [(7,)]
+    assert engine.read_keys(by_email, ("absent",)) == engine.read_keys(by_email, (None,)) == []
+    assert engine.read_keys(by_v, (1,)) is None
+    assert engine.are_by_key([by_email])
+    assert not engine.are_by_key([by_v])
+    n_scanned = engine.statistics()["rows_scanned"]
+    bench.write(bench.operation(Shape(Kind.DELETE, 1, 1, email), "7@example.org"))
+    assert bench.read(email, "7@example.org") == []
+    assert engine.statistics()["rows_scanned"] == n_scanned
+
+
+@pytest.mark.parametrize("n_keys", [3, 300])
+def test_only_a_long_list_of_keys_is_deferred(n_keys):
+    bench = Bench(table())
+    bench.engine = ScanEngine(long_rows=10)
+    bench.engine.set_ranges([FULL_RING])
+    bench.engine.create_table(bench.schema)
+    bench.load(*zip(range(500)))
+    shape = bench.read_shape(apply("in", bench.col("k"), par(0, INT64, True)))
+    results = bench.engine.execute_or_defer([bench.operation(shape, tuple(range(n_keys)))])
+    assert (bool(results), bool(bench.engine.deferred())) == (n_keys == 3, n_keys > 3)
