@@ -5,7 +5,8 @@ Senders are reported in order of first appearance, so equal batches produce equa
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from operator import itemgetter
 from typing import Any
 
 import numpy as np
@@ -16,10 +17,11 @@ from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.read.collector import Collector
 from crescando.engine.scan.read.paging import PAGE_BYTES
 from crescando.engine.scan.write.writer import WriteTally
+from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.operations import OperationArrays
 from crescando.engine.statement.shape import Operation, column_of
 from crescando.engine.write_batches import WriteBatchFailures
-from crescando.engine.write_results import Remark, Written, join_written, split_written
+from crescando.engine.write_results import Rejection, Remark, Written, join_written, split_written
 from crescando.types import ProcessId, Scope
 
 _NO_PROCESS = ProcessId("", "")
@@ -88,18 +90,22 @@ class ResultBuilder:
         ranges: Scope,
         affected: list[int],
         returned: Sequence[tuple[int, tuple[Any, ...]]],
+        duplicates: Mapping[int, list[tuple[Any, ...]]],
     ) -> None:
-        """Report writes of one sender that were executed outside a cycle, and rejected no row.
+        """Report writes of one sender that were executed outside a cycle.
 
-        `affected` is as in `Written`. A single write can have `returned` rows, each after its key range.
+        `affected` is as in `Written`, and `duplicates` has the rejected keys by index into it. A single write
+        can have `returned` rows, each after its key range.
         """
         if (sender := run[0].sender) not in self._counts:
             self._counts[sender] = [], [], [], ranges, [], []
         numbers, positions, steps, _, counts, remarks = self._counts[sender]
-        for range_index in sorted({index for index, _ in returned}) if returned else ():
-            columns = zip(*[row for index, row in returned if index == range_index], strict=True)
-            kinds = [each.column.type for each in run[0].shape.returning]
-            remarks.append(Remark(len(numbers), range_index, 0, None, tuple(map(column_of, kinds, columns))))
+        for cell in sorted({*map(itemgetter(0), returned), *duplicates}) if returned or duplicates else ():
+            (write, range_index), keys = divmod(cell, len(ranges)), duplicates.get(cell, ())
+            rejection = Rejection(min(keys), Cause.DUPLICATE_KEY.message) if keys else None
+            values = zip(*[row for index, row in returned if index == cell], strict=True)
+            columns = tuple(map(column_of, [each.column.type for each in run[0].shape.returning], values))
+            remarks.append(Remark(len(numbers) + write, range_index, len(keys), rejection, columns))
         for each in run:
             numbers += (each.number,)
             positions += (each.position,)

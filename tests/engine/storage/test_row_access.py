@@ -135,8 +135,11 @@ class Game:
         is_new = self.random.random() < 0.7 or not self.n_keys
         numbers = range(self.n_keys, self.n_keys + n) if is_new else self.numbers(n)
         self.n_keys += n * is_new
+        numbers = [*numbers, *numbers[: self.random.choice((0, 0, 2))]]
         rows = [tuple(self.value(x, number) for x in self.schema.column_names) for number in numbers]
-        shape = self.shape(Kind.UPSERT, columns=tuple(x.id for x in self.schema.columns))
+        shape = self.shape(
+            self.random.choice((Kind.INSERT, Kind.UPSERT)), columns=tuple(x.id for x in self.schema.columns)
+        )
         types = tuple(x.type for x in self.schema.columns)
         if self.random.random() < 0.5:
             self.write(*(self.operation(shape, Row(types, row)) for row in rows))
@@ -293,6 +296,7 @@ def test_only_quick_lookups_by_other_columns_need_no_cycle(kernel_set):
     n_scanned = engine.statistics()["rows_scanned"]
     bench.write(bench.operation(Shape(Kind.DELETE, 1, 1, email), "7@example.org"))
     assert bench.read(email, "7@example.org") == []
+    assert bench.write(bench.insert((8, "a", 0), (7, "b", 0), (7, "c", 0))).counts[0].rejected == 2
     assert engine.statistics()["rows_scanned"] == n_scanned
 
 

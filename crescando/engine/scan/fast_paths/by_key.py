@@ -5,8 +5,8 @@ whole batch goes to a cycle. Consecutive operations of one sender and shape form
 and written together. Expressions are evaluated on Python values, since NumPy's cost per call dominates for a
 few rows.
 
-Only operations that succeed run here. At the first run that has an invalid operation, a row error or many
-rows, the rest of the batch is left to the cycle, which alone reports failures. An invalid write refuses its
+The only failure reported here is a duplicate key, which ``ON CONFLICT`` makes common. At the first run that
+has another row error or many rows, the rest of the batch is left to a cycle. An invalid write refuses its
 whole write batch, so all parameters are validated before any operation is executed.
 """
 
@@ -27,10 +27,10 @@ from crescando.engine.validate import StaleShape
 from crescando.errors import StatementError
 from crescando.schema import TableSchema
 
-RUNS_MAX, COMPILED_RUNS_MAX = 8, 32
+RUNS_MAX, COMPILED_RUNS_MAX = 8, 64
 """More runs per table are cheaper in one cycle."""
 
-RUN_OPERATIONS = 16
+RUN_OPERATIONS = 8
 """With the compiled kernels, this many further operations of a run cost as much as a run."""
 
 _STATEMENTS_MAX = 4_096

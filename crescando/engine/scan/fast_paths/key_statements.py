@@ -291,7 +291,7 @@ class KeyStatement:
         elif changed:
             for number, (_, deleted) in by_segment([*changed]).items():
                 segments[number].mark_deleted(np.array(deleted, np.int64))
-        results.add_counts(run, table.ranges, affected, returned)
+        results.add_counts(run, table.ranges, affected, returned, {})
         return len(changed)
 
 

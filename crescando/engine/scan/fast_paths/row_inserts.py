@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from itertools import chain
+from itertools import chain, repeat
 from typing import Any
 
 from crescando.engine.columns.system_columns import HIDDEN_ORDINAL, HIDDEN_POSITION
@@ -43,6 +43,7 @@ class RowInsert:
     def __init__(self, table: ScanTable, shape: Shape) -> None:
         self._shape, self._schema, given = shape, table.schema, shape.columns
         schema, self.joins_runs = table.schema, not shape.returning
+        self._n_given, self._rejects_duplicates = len(given), shape.kind is Kind.INSERT
         self._types = tuple(table.types[column] for column in given)
         self._required = picker([given.index(x.id) for x in schema.columns if not x.nullable])
         self._bounds = [
@@ -79,73 +80,85 @@ class RowInsert:
             return False
         return True
 
-    def _are_storable(self, rows: list[Values]) -> bool:
+    def _rows(self, run: list[Operation]) -> tuple[list[Values], list[tuple[int, int]]] | None:
+        """Return the rows, and for each its index in the run and in its operation.
+
+        Return None if they are many, or one has a value that its column does not admit.
+        """
+        rows: list[Values] = []
+        owners: list[tuple[int, int]] = []
+        for owner, each in enumerate(run):
+            given: Any = each.parameters
+            if type(given) is Row:
+                rows += (given.values,)
+                owners += ((owner, 0),)
+                continue
+            rows += zip(*map(Column.to_list, given), strict=True)
+            owners += zip(repeat(owner), range(len(rows) - len(owners)))
+            if len(rows) > ROWS_MAX:
+                return None
         for index, low, high in self._bounds:
             for row in rows:
                 if row[index] is not None and not low <= row[index] <= high:
-                    return False
-        return None not in chain.from_iterable(map(self._required, rows))
+                    return None
+        return None if None in chain.from_iterable(map(self._required, rows)) else (rows, owners)
 
     def execute(self, table: ScanTable, run: list[Operation], results: ResultBuilder) -> int | None:
         """Return the number of stored rows changed; or None, having changed none, if a cycle is needed."""
         if table.staged and any(each.is_sealed for each in table.staged.values()):
             return None
-        rows: list[Values] = []
-        owners: list[tuple[int, int]] = []
-        for owner, each in enumerate(run):
-            given: Any = each.parameters
-            listed = (
-                [given.values] if type(given) is Row else [*zip(*map(Column.to_list, given), strict=True)]
-            )
-            rows += listed
-            owners += zip([owner] * (n := len(listed)), range(n), strict=True)
-            if n > 1 and len(rows) > ROWS_MAX:
-                return None
-        ranges, places = table.ranges, [-1] * len(rows)
-        segments = table.segments[0] if len(ranges) == 1 else [*chain.from_iterable(table.segments)]
-        if not self._are_storable(rows):
+        if (listed := self._rows(run)) is None:
             return None
-        if self._key is not None:
-            keys = [*map(self._key, rows)]
-            if len({*keys}) < len(keys) or (found := self._reader.read(table, segments, keys)) is None:
-                return None
+        (rows, owners), ranges = listed, table.ranges
+        segments = table.segments[0] if len(ranges) == 1 else [*chain.from_iterable(table.segments)]
+        if self._key is None:
+            keys: list[Values] = [
+                (run[x].position, max(run[x].step, 0) * STEP_ROWS + ordinal) for x, ordinal in owners
+            ]
+            places = [-1] * len(rows)
+        elif found := self._reader.read(table, segments, keys := [*map(self._key, rows)]):
             places = found[0]
-            if found[1] and self._shape.kind is Kind.INSERT:
-                return None
+        else:
+            return None
         n_ranges, has_one_range = len(ranges), ranges == _WHOLE_RING
         needs_positions = not (has_one_range and self._derives_positions)
         affected = [0] * (n_ranges * len(run))
+        duplicates: dict[int, list[Values]] = {}
         existing: dict[int, Values] = {}
-        new: dict[int, tuple[list[Values], list[int]]] = {}
-        for row, place, (owner, ordinal) in zip(rows, places, owners, strict=True):
+        new: dict[int, tuple[dict[Values, Values], list[int]]] = {}
+        for row, key, place, (owner, _) in zip(rows, keys, places, owners, strict=True):
+            position = 0
+            if place >= 0:
+                range_index = segments[place >> ROW_BITS].range_index
+            else:
+                if self._position is None or self._partition is None:
+                    position = row[-1] & RING_MAX
+                elif needs_positions:
+                    position = self._position(row[self._partition])
+                if (range_index := 0 if has_one_range else containing(ranges, position)) < 0:
+                    continue
+                if range_index not in new:
+                    new[range_index] = {}, []
+                added, positions = new[range_index]
+            cell = n_ranges * owner + range_index
+            if self._rejects_duplicates and (place >= 0 or key in added):
+                duplicates.setdefault(cell, []).append(key)
+                continue
+            affected[cell] += 1
             if place >= 0:
                 existing[place] = row
-                affected[n_ranges * owner + segments[place >> ROW_BITS].range_index] += 1
                 continue
-            if self._position is None or self._partition is None:
-                position, stored = row[-1] & RING_MAX, row[:-1] + self._nulls
-            else:
-                position, stored = (
-                    self._position(row[self._partition]) if needs_positions else 0,
-                    row + self._nulls,
-                )
-            if (range_index := 0 if has_one_range else containing(ranges, position)) < 0:
-                continue
-            if self._key is None:
-                step = run[owner].step
-                stored += (run[owner].position, ordinal + (step * STEP_ROWS if step > 0 else 0))
-            if range_index not in new:
-                new[range_index] = [], []
-            added, positions = new[range_index]
-            added += (stored,)
-            positions += (position,)
-            affected[n_ranges * owner + range_index] += 1
+            if key not in added:
+                positions += (position,)
+            added[key] = row[: self._n_given] + self._nulls + (() if self._key else key)
         if existing:
             self._updater.update(table, segments, [*existing], [*existing.values()])
         returned: list[tuple[int, Values]] = []
         for range_index, (added, positions) in new.items():
-            self._appender.append(table, range_index, added, positions if needs_positions else None)
-            for row in added if self._returned else ():
+            self._appender.append(
+                table, range_index, [*added.values()], positions if needs_positions else None
+            )
+            for row in added.values() if self._returned else ():
                 returned.append((range_index, tuple([None if x is None else row[x] for x in self._returned])))
-        results.add_counts(run, ranges, affected, returned)
+        results.add_counts(run, ranges, affected, returned, duplicates)
         return len(existing)
