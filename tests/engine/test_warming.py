@@ -159,6 +159,7 @@ def test_no_second_compiler_starts_while_one_runs(tmp_path, monkeypatch):
     monkeypatch.setenv("CRESCANDO_KERNEL_CACHE", str(tmp_path))
     monkeypatch.setattr(warming, "load", loaded.append)
     monkeypatch.setattr(warming, "_run_compiler", lambda _: loaded.append("second compiler"))
+    monkeypatch.setattr(warming, "_load_ready", lambda _: None)  # It would compile into the empty directory.
     monkeypatch.setattr(warming, "_POLL_S", 0.01)
     waiting = threading.Thread(target=warming._warm, args=(True,))
 

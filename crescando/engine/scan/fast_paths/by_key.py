@@ -30,7 +30,7 @@ from crescando.schema import TableSchema
 RUNS_MAX, COMPILED_RUNS_MAX = 8, 64
 """More runs per table are cheaper in one cycle."""
 
-RUN_OPERATIONS = 8
+RUN_OPERATIONS = 5
 """With the compiled kernels, this many further operations of a run cost as much as a run."""
 
 _STATEMENTS_MAX = 4_096

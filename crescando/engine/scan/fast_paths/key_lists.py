@@ -71,7 +71,7 @@ class KeyList:
         self._hashes = next(filter(None, map(self._hash_list, rest)), None)
         self.rest = tuple(x for x in rest if self._hashes is None or x is not self._hashes[0])
         indices = [x.index for x in self._sources if isinstance(x, Parameter) and not x.many]
-        is_one = len(indices) == len(self._sources) and self._hashes is None
+        is_one = 0 < len(indices) == len(self._sources) and self._hashes is None
         self.one = picker(indices) if is_one else None
 
     def _hash_list(self, term: Term) -> tuple[Term, int, int, Callable[[Values], Values]] | None:

@@ -134,7 +134,8 @@ class KeyStatement:
 
     def read(self, table: ScanTable, parameters: Values) -> list[Values] | None:
         """Return the outputs of a valid read for each row, before any aggregation or limit."""
-        keys = self._list(parameters) if self._one is None else [self._one(parameters)]
+        one = self._keys.one
+        keys = self._list(parameters) if one is None else [one(parameters)]
         if not keys:
             return keys
         ranges = table.segments
@@ -204,14 +205,16 @@ class KeyStatement:
                 [*compress(owners, exist)],
                 [*compress(keys, exist)],
             )
-        if not (self.is_read and rows) or (len(run) == 1 and run[0].scope == table.ranges):
+        owned = table.ranges
+        if not (self.is_read and rows) or (len(run) == 1 and run[0].scope == owned):
             return segments, places, rows, owners
         if self.searches:
-            is_whole = all(coverage(run[0].scope, each) == WHOLE for each in table.ranges)
+            is_whole = all(coverage(run[0].scope, each) == WHOLE for each in owned)
             return (segments, places, rows, owners) if is_whole else None
         inside: list[bool] = []
         for key, owner in zip(keys, owners, strict=True):
-            inside += (containing(run[owner].scope, self._position(key[self._partition])) >= 0,)
+            scope = run[owner].scope
+            inside += (scope == owned or containing(scope, self._position(key[self._partition])) >= 0,)
         if False in inside:
             return (
                 segments,
