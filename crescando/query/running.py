@@ -160,7 +160,7 @@ class StatementHandle(_Handle[Any]):
         return "the statement"
 
 
-class CommitHandle(_Handle[None]):
+class CommitHandle(_Handle[Any]):
     """A commit that proceeds without a worker or a waiter: each completed step starts the next one.
 
     `on_end` is called before `promise` completes.

@@ -78,7 +78,7 @@ class LocalGroups(GroupBlock):
         groups: dict[Values, list[Values]] = {} if width else {(): rows}
         for row in rows if width else ():
             groups.setdefault(row[:width], []).append(row)
-        results = []
+        results: list[list[Any]] = []
         for aggregate in shape.aggregates:
             if aggregate.term is None:
                 results.append(list(map(len, groups.values())))
