@@ -5,14 +5,19 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass
+from decimal import Decimal
 from enum import Enum
 from functools import cached_property
 from typing import Any, NamedTuple
 
-from crescando.errors import SpecError
+from crescando.errors import PostgresError, SpecError
 
 DIGITS_MAX = 18
 """The maximum precision of a decimal, chosen so that every value fits int64."""
+
+
+class DataError(PostgresError, ValueError):
+    """An invalid value. In a scan it becomes the row error with the same SQLSTATE."""
 
 
 class PostgresType(NamedTuple):
@@ -46,9 +51,9 @@ class Descriptor:
     postgres : sequence of PostgresType
         The types of PostgreSQL's dialect that are stored as this one. A column has the first by default.
     arrow : callable
-        Takes the module pyarrow, which is slow to load, and returns an Arrow type with the stored values.
+        Takes the module pyarrow, which is slow to load, and returns the type's equivalent in Arrow.
     duckdb, spark : str
-        DuckDB's name for that Arrow type, and its class in ``pyspark.sql.types``.
+        DuckDB's name for the stored form, and the type's class in ``pyspark.sql.types``.
     spellings : str
         Further names in the store's SQL, the usual one first.
     family : str
@@ -61,7 +66,14 @@ class Descriptor:
         Convert between a stored value and one of the class of `sample`, if these differ.
     parse, format : callable, optional
         Convert between a string and a stored value, for casts and literals. The engine does so for numbers.
-        `parse` and `from_python` raise ValueError for an invalid value.
+        `parse` and `from_python` raise ValueError or `DataError` for an invalid value.
+    unpack, pack : callable, optional
+        Convert between stored bytes and the form with which functions compute, such as a list for an array.
+    canonical : callable, optional
+        For a type whose equal values can be stored differently, such as 1.0 and 1.00: maps all of them to one
+        stored value. They must be adjacent in the order of the stored form.
+    element : DataType, optional
+        The type of the elements of an array.
     """
 
     name: str
@@ -81,6 +93,10 @@ class Descriptor:
     from_python: Callable[[Any], Any] | None = None
     parse: Callable[[str], Any] | None = None
     format: Callable[[Any], str] | None = None
+    unpack: Callable[[bytes], Any] | None = None
+    pack: Callable[[Any], bytes] | None = None
+    canonical: Callable[[bytes], bytes] | None = None
+    element: DataType | None = None
 
     @property
     def is_plain(self) -> bool:
@@ -137,6 +153,11 @@ class DataType(Enum):
         return self.descriptor.stored in (str, bytes)
 
     @cached_property
+    def is_packed(self) -> bool:
+        """Whether values are stored as bytes that encode them in their order. No such value is empty."""
+        return self.descriptor.pack is not None
+
+    @cached_property
     def is_timestamp(self) -> bool:
         """Whether values are timestamps, with or without a time zone."""
         return self.descriptor.family == "timestamp"
@@ -188,7 +209,7 @@ class DataType(Enum):
 TYPES: dict[DataType, Descriptor] = {}
 
 BY_CLASS: dict[type, DataType] = {}
-"""The types with a `Descriptor.from_python`, by the class that it takes."""
+"""The types with a `Descriptor.from_python`, by the class that it takes, if that determines the type."""
 
 POSTGRES: dict[str, PostgresType] = {}
 STORED_AS: dict[str, DataType] = {}
@@ -206,7 +227,7 @@ def register(*descriptors: Descriptor) -> None:
             raise ValueError(f"type {each.name!r} already exists; choose another name")
         kind._name_, kind._value_ = "_".join(re.findall(r"\w+", each.name)).upper(), each.name
         kind.descriptor = TYPES[kind] = each
-        if each.from_python:
+        if each.from_python and not isinstance(each.sample, str | list | Decimal):
             BY_CLASS[type(each.sample)] = kind
         if kind.is_decimal:
             _DECIMALS[each.digits] = kind

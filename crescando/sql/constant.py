@@ -25,7 +25,7 @@ from crescando.datatypes.datetimes import DATE_MAX, DATE_MIN, EPOCH, TIMESTAMP_M
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.scaled import UNITS_MAX
 from crescando.engine.statement.shape import Scalar
-from crescando.errors import TypeMismatchError
+from crescando.errors import PostgresError, TypeMismatchError
 from crescando.schema import DIGITS_MAX, DataType
 
 Constant = None | bool | int | float | decimal.Decimal | str | bytes | dt.date | dt.datetime
@@ -326,6 +326,8 @@ def physical(value: Constant) -> Scalar:
 def _converted(convert: Any, value: Constant, kind: DataType) -> Scalar:
     try:
         stored: Scalar = convert(value)
+    except PostgresError as error:
+        raise TypeMismatchError(error.message, sqlstate=error.sqlstate) from None
     except ValueError:
         raise TypeMismatchError(f"{value!r:.200} is not a valid {kind.value}", sqlstate="22P02") from None
     return stored
@@ -410,6 +412,8 @@ def to_stored(value: Constant, kind: DataType) -> Scalar:
         return physical(parse_timestamp(value, kind))
     if isinstance(value, str) and kind.descriptor.parse:
         return _converted(kind.descriptor.parse, value, kind)
+    if kind.is_packed:
+        return _converted(kind.descriptor.from_python, value, kind)
     if isinstance(value, int) and not isinstance(value, bool):
         if kind.is_integer:
             low, high = INTEGER_RANGE[kind]

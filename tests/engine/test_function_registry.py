@@ -9,7 +9,7 @@ import pytest
 
 import crescando
 from crescando import col, functions
-from crescando.engine.functions import FUNCTIONS, Function, Signature, by_name, registry
+from crescando.engine.functions import FUNCTIONS, NAMES, OVERLOADS, Function, registry
 from crescando.engine.functions.registry import reference_table, register, takes
 from crescando.engine.statement.functions import OPERATORS, Cause
 from crescando.errors import CrescandoError, TypeMismatchError
@@ -35,7 +35,7 @@ SIGN = Function("signed", "x", "Sign.", takes(T.FLOAT64, returns=T.FLOAT64), lam
 @pytest.fixture(autouse=True)
 def registered():
     with ExitStack() as stack:
-        for table in (OPERATORS, FUNCTIONS, registry._FAMILY_OF, *registry._NAMES.values()):
+        for table in (OPERATORS, FUNCTIONS, registry._FAMILY_OF, NAMES):
             stack.enter_context(patch.dict(table))
         register("strings", ROTATE, ENCODE, SIGN)
         yield
@@ -109,10 +109,9 @@ def test_reference_table():
 
 
 def test_dialects():
-    postgres = by_name("postgres")
-    assert not {"rotate", "round", "len"} & set(postgres)
-    assert all(by_name("crescando")[each.operator] is each for each in postgres.values())
-    assert postgres["char_length"].signatures == [Signature((kind,), T.INT32) for kind in (T.STRING, T.BYTES)]
+    assert not {"rotate", "len"} & set(OVERLOADS)
+    assert all(each in NAMES.values() for listed in OVERLOADS.values() for _, each in listed)
+    assert [each[1:] for each, _ in OVERLOADS["char_length"]] == [(("text",), "int4"), (("bytea",), "int4")]
 
 
 @pytest.mark.parametrize(("op", "names"), [("coalesce", ()), ("lower", ()), ("new", ("len",))])

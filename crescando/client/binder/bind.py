@@ -451,7 +451,7 @@ class Binder:
         with self._decimal_context(expression.args[0], target):
             bound = self._bind(expression.args[0])
         if isinstance(bound, _Untyped):
-            if bound.value is None:
+            if bound.value is None or target.is_packed:
                 return self._as_parameter(bound, target)
             if target.is_decimal or (isinstance(bound.value, Numeral) and not target.is_float):
                 bound = bound.converted(partial(cast_operand, target))

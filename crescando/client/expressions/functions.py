@@ -11,14 +11,14 @@ from collections.abc import Callable, Iterable
 from functools import partial, reduce
 
 from crescando.client.expressions.expression import Call, Expr, Operand, call, connect, lit
-from crescando.engine.functions import by_name
+from crescando.engine.functions import NAMES
 from crescando.errors import PredicateError
 
 
 def __getattr__(name: str) -> Callable[..., Expr]:
-    if name not in by_name("crescando"):
+    if name not in NAMES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return partial(call, by_name("crescando")[name].operator)
+    return partial(call, NAMES[name].operator)
 
 
 def coalesce(*values: Operand) -> Expr:

@@ -115,6 +115,8 @@ def type_constant(value: Constant | Unbound, peer_type: DataType | None) -> tupl
     """
     if value is None or isinstance(value, Unbound):
         return (DataType.INT64 if peer_type is None else literal_type(peer_type)), None
+    if peer_type is not None and peer_type.is_packed:
+        return peer_type, to_stored(value, peer_type)
     value = adapt(value, peer_type)
     if type(value) is dt.date and peer_type is not None and peer_type.is_timestamp:
         return peer_type, physical(dt.datetime.combine(value, dt.time()))

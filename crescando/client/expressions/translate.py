@@ -24,7 +24,7 @@ from crescando.client.expressions.expression import (
     connect,
 )
 from crescando.client.expressions.interval import interval, parse_interval
-from crescando.engine.functions import by_name
+from crescando.engine.functions import NAMES
 from crescando.engine.statement.functions import OPERATORS
 from crescando.errors import PredicateError
 from crescando.schema import DataType
@@ -234,13 +234,13 @@ class Translator:
             raise self._error(node, self._misplaced_aggregate.format(name), "42803")
         self._check_args(node, "this", "expressions")
         args = list(map(self.expression, node.expressions))
-        registered = by_name("crescando")
-        if name not in _FUNCTIONS and name not in registered:
+        if name not in _FUNCTIONS and name not in NAMES:
+            documented = (each for each, function in NAMES.items() if function.parameters)
             known = ", ".join(
-                sorted(each for each in (*_FUNCTIONS, *registered) if not each.endswith("_from"))
+                sorted(each for each in (*_FUNCTIONS, *documented) if not each.endswith("_from"))
             )
             raise self._error(node, f"there is no function {name}(); the functions are {known}", "42883")
-        min_args, max_args, build = _FUNCTIONS.get(name) or _direct(registered[name].operator)
+        min_args, max_args, build = _FUNCTIONS.get(name) or _direct(NAMES[name].operator)
         if not min_args <= len(args) <= max_args:
             wanted = str(min_args) if min_args == max_args else f"{min_args} to {max_args}"
             raise self._error(

@@ -261,7 +261,18 @@ def _negate(term: Apply, values: list[Value]) -> Value:
 
 
 def _function(term: Apply, values: list[Value]) -> Value:
-    return _result(term.type, values, *on_columns(FUNCTIONS[term.op], values, term.type))
+    function = FUNCTIONS[term.op]
+    found = on_columns(function, values, term.type)
+    if function.accepts_null:
+        values = [Value(each.type, each.data, None, each.error) for each in values]
+    return _mapped(values, found)
+
+
+def _mapped(values: list[Value], found: Value) -> Value:
+    """Like `_result`, for an operator that can yield NULL itself."""
+    result = _result(found.type, values, found.data, found.error, found.dictionary)
+    result.valid = both_valid(result.valid, found.valid)
+    return result
 
 
 def _cast(term: Apply, values: list[Value]) -> Value:
@@ -269,9 +280,9 @@ def _cast(term: Apply, values: list[Value]) -> Value:
     if value.type is target:
         return value
     if value.type is DataType.STRING:
-        return _result(target, values, *map_distinct(lambda x: parse_string(x, target), values, target))
+        return _mapped(values, map_distinct(lambda x: parse_string(x, target), values, target))
     if target is DataType.STRING:
-        return _result(target, values, *map_distinct(lambda x: format_value(x, value.type), values, target))
+        return _mapped(values, map_distinct(lambda x: format_value(x, value.type), values, target))
     if target.is_timestamp and value.type.is_timestamp:
         return _result(target, values, value.data)
     if target.is_timestamp:

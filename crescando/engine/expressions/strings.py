@@ -26,6 +26,7 @@ from crescando.engine.expressions.patterns import like_matcher as like_matcher
 from crescando.engine.expressions.values import Errors, distinct_codes, errors_where
 from crescando.engine.kernels.strings import equal_slices
 from crescando.engine.statement.functions import STRING_LENGTH_MAX, Cause
+from crescando.errors import PostgresError
 from crescando.schema import DataType
 
 Array = NDArray[Any]
@@ -276,6 +277,8 @@ def parse_string(string: str, target: DataType) -> Any:
     assert own.parse is not None
     try:
         value = own.parse(string)
+    except PostgresError as error:
+        return Cause.of(error)
     except ValueError:
         return Cause.INVALID_CONVERSION
     return value if own.admits(value) else Cause.OUT_OF_RANGE

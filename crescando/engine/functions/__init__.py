@@ -2,14 +2,19 @@
 
 Operators, CASE and casts are not here: `statement.functions` types them, and each evaluator implements them.
 
-Entry point: `by_name`.
+Entry point: `FUNCTIONS`.
 Reading order: registry, strings, numbers, datetimes, vectors, stored.
 """
 
-from crescando._moved import old_names
-from crescando.engine.functions import datetimes, numbers, strings  # noqa: F401 - registers their entries
-from crescando.engine.functions.registry import FUNCTIONS, GROWING, Function, Signature, by_name
+from importlib import import_module
+from pkgutil import iter_modules
 
-__all__ = ["FUNCTIONS", "GROWING", "Function", "Signature", "by_name"]
+from crescando._moved import old_names
+from crescando.engine.functions.registry import FUNCTIONS, GROWING, NAMES, OVERLOADS, Function, Signature
+
+__all__ = ["FUNCTIONS", "GROWING", "NAMES", "OVERLOADS", "Function", "Signature"]
 
 __getattr__ = old_names(__name__)
+
+for _module in iter_modules(__path__):
+    import_module(f"{__name__}.{_module.name}")

@@ -2,14 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import KW_ONLY, dataclass
 from functools import cached_property, partial
-from typing import Any, NamedTuple
+from inspect import isfunction
+from typing import Any, NamedTuple, TypeVar
 
+from crescando.datatypes import STORED_AS
 from crescando.engine.functions.stored import exact_number
-from crescando.engine.statement.functions import OPERATORS, Operator, Types, type_error
+from crescando.engine.statement.functions import OPERATORS, Cause, Operator, Types, type_error
+from crescando.errors import PostgresError
 from crescando.schema import DataType
+
+VARIADIC_MAX = 101
+
+IMPLICIT = {"zone": DataType.STRING}
+"""The arguments of an `Overload` that the binder supplies from the session."""
+
+_T = TypeVar("_T")
+_F = TypeVar("_F", bound=Callable[..., Any])
 
 
 class Signature(NamedTuple):
@@ -23,6 +34,23 @@ class Signature(NamedTuple):
     result: DataType
 
 
+class Overload(NamedTuple):
+    """A function, operator or ``cast`` of PostgreSQL's dialect. Types have their names of ``pg_type``."""
+
+    name: str
+    arguments: tuple[str, ...]
+    result: str
+
+    @classmethod
+    def parse(cls, line: str) -> list[Overload]:
+        """Read a line such as ``substr substring: text int4 int4? -> text``."""
+        names, _, signature = line.partition(": ")
+        *written, _, result = signature.split()
+        kinds = tuple(each.rstrip("?") for each in written)
+        counts = range(sum(not each.endswith("?") for each in written), len(kinds) + 1)
+        return [cls(name, kinds[:n], result) for name in names.split() for n in counts]
+
+
 def takes(*arguments: DataType, returns: DataType, optional: int = 0) -> list[Signature]:
     """Return the signatures of a function whose last `optional` arguments can be omitted."""
     return [Signature(arguments[:n], returns) for n in range(len(arguments) - optional, len(arguments) + 1)]
@@ -30,7 +58,7 @@ def takes(*arguments: DataType, returns: DataType, optional: int = 0) -> list[Si
 
 @dataclass(frozen=True)
 class Function:
-    """A deterministic function of one or more arguments, which is NULL if any of them is.
+    """A deterministic function of one or more arguments.
 
     Attributes
     ----------
@@ -41,13 +69,20 @@ class Function:
     signatures : sequence of Signature
         The first one that fits applies. The first of the longest gives untyped arguments their types.
     scalar : callable
-        Takes stored values, never NULL, and returns a stored value or a `Cause`. It must not raise.
+        Takes stored values and returns one, None for NULL, or a `Cause`. It may raise only `PostgresError`.
+        Values of packed types are unpacked in both directions.
     names : tuple of str, optional
         The names in the store's SQL and in expression strings; by default `operator`.
     postgres : tuple of str
         The names in PostgreSQL's dialect, if the function means the same there.
+    overloads : sequence of Overload
+        Further calls in that dialect, with its types.
     can_fail : bool
-        Whether `scalar` can return a `Cause`.
+        Whether `scalar` can return a `Cause` or raise.
+    accepts_null : bool
+        Whether `scalar` is called with None. Otherwise the result is NULL if an argument is.
+    is_variadic : bool
+        Whether the last argument can be repeated, up to `VARIADIC_MAX` arguments in all.
     size : callable, optional
         Estimates the bytes of a result that can be much longer than the arguments. It receives the bytes of
         each string argument and the value of each integer argument, as floats or arrays.
@@ -76,7 +111,10 @@ class Function:
     _: KW_ONLY
     names: tuple[str, ...] | None = None
     postgres: tuple[str, ...] = ()
+    overloads: Sequence[Overload] = ()
     can_fail: bool = True
+    accepts_null: bool = False
+    is_variadic: bool = False
     size: Callable[..., Any] | None = None
     vector: Callable[..., Any] | None = None
     duckdb: str | Callable[[Types], str | None] | None = None
@@ -98,17 +136,34 @@ class Function:
     def signature(self, types: Types) -> Signature:
         """Return the signature for these argument types; raise `TypeMismatchError` if there is none."""
         for each in self.signatures:
-            if len(each.arguments) == len(types) and all(map(_accepts, each.arguments, types)):
-                return each
+            wanted = self.extended(each.arguments, len(types))
+            if len(wanted) == len(types) and all(map(_accepts, wanted, types)):
+                return Signature(wanted, each.result)
         names = ", ".join("integer" if kind.is_integer else kind.value for kind in self.argument_types)
         raise type_error(self.operator, types, self.expects or f"({names})")
 
+    def extended(self, arguments: tuple[_T, ...], count: int) -> tuple[_T, ...]:
+        """Repeat the last of `arguments` up to `count`, if the function is variadic."""
+        return arguments + arguments[-1:] * (count - len(arguments)) * self.is_variadic
+
     def on_values(self, types: Types) -> Callable[..., Any]:
-        """Return the implementation for single stored values of these types."""
-        if not self.takes_floats:
-            return partial(self.scalar, types) if self.is_generic else self.scalar
-        wanted = self.signature(types).arguments
-        return lambda *values: self.scalar(*map(_converted, values, types, wanted))
+        """Return the implementation for single stored values of these types. It never raises."""
+        body = partial(self.scalar, types) if self.is_generic else self.scalar
+        wanted = self.signature(types).arguments if self.takes_floats else [None] * len(types)
+        readers = [
+            partial(_as_float, kind) if to is DataType.FLOAT64 else kind.descriptor.unpack
+            for kind, to in zip(types, wanted, strict=True)
+        ]
+        pack, converts = OPERATORS[self.operator].typing(self.operator, types).descriptor.pack, any(readers)
+
+        def call(*values: Any) -> Any:
+            try:
+                result = body(*(map(_read, readers, values) if converts else values))
+                return pack(result) if pack and result is not None and type(result) is not Cause else result
+            except PostgresError as error:
+                return Cause.of(error)
+
+        return call if converts or pack or self.can_fail else body
 
 
 def _accepts(wanted: DataType, kind: DataType) -> bool:
@@ -117,8 +172,12 @@ def _accepts(wanted: DataType, kind: DataType) -> bool:
     return kind is wanted or (wanted.is_integer and kind.is_integer)
 
 
-def _converted(value: Any, kind: DataType, wanted: DataType) -> Any:
-    return float(exact_number(value, kind)) if wanted is DataType.FLOAT64 else value
+def _read(reader: Callable[[Any], Any] | None, value: Any) -> Any:
+    return value if reader is None or value is None else reader(value)
+
+
+def _as_float(kind: DataType, value: Any) -> float:
+    return float(exact_number(value, kind))
 
 
 def _widened(kind: DataType) -> DataType:
@@ -132,37 +191,63 @@ GROWING: set[str] = set()
 """The operators with a `Function.size`."""
 
 _FAMILY_OF: dict[str, str] = {}
-_NAMES: dict[str, dict[str, Function]] = {"crescando": {}, "postgres": {}}
+NAMES: dict[str, Function] = {}
+"""By name in the store's SQL."""
 
-
-def by_name(dialect: str) -> Mapping[str, Function]:
-    """Return the functions of the dialect ``"crescando"`` or ``"postgres"`` by their SQL names."""
-    return _NAMES[dialect]
+OVERLOADS: dict[str, list[tuple[Overload, Function]]] = {}
+"""By name in PostgreSQL's dialect."""
 
 
 def register(family: str, *functions: Function) -> None:
     """Add functions to the allow-list, the dialects, and the manual's table of `family`."""
     for function in functions:
         op = function.operator
-        names = {"crescando": (op,) if function.names is None else function.names}
-        names["postgres"] = function.postgres
-        if op in OPERATORS or any(name in _NAMES[key] for key in names for name in names[key]):
+        names = (op,) if function.names is None else function.names
+        if op in OPERATORS or any(name in NAMES for name in names):
             raise ValueError(f"function {op!r} has a name that is already in use; choose another")
         OPERATORS[op], FUNCTIONS[op], _FAMILY_OF[op] = _operator(function), function, family
-        for dialect, listed in names.items():
-            _NAMES[dialect].update(dict.fromkeys(listed, function))
+        NAMES.update(dict.fromkeys(names, function))
+        for each in _overloads(function):
+            OVERLOADS.setdefault(each.name, []).append((each, function))
         if function.size is not None:
             GROWING.add(op)
 
 
+def define(family: str, operator: str, *lines: str, **options: Any) -> Callable[[_F], _F]:
+    """Return a decorator that registers a function with the signatures of `Overload.parse`.
+
+    The first line of its docstring describes it. The name ``_`` gives a signature that only the binder calls.
+    """
+    overloads = [each for line in lines for each in Overload.parse(line)]
+    stored = STORED_AS | IMPLICIT
+    signatures = [Signature(tuple(stored[x] for x in y.arguments), stored[y.result]) for y in overloads]
+
+    def add(body: _F) -> _F:
+        description = (body.__doc__ or "").partition("\n")[0] if isfunction(body) else ""
+        register(
+            family, Function(operator, "", description, signatures, body, overloads=overloads, **options)
+        )
+        return body
+
+    return add
+
+
+def _overloads(function: Function) -> Iterator[Overload]:
+    yield from function.overloads
+    for name in function.postgres:
+        for each in function.signatures:
+            *arguments, result = (x.descriptor.postgres[0].name for x in (*each.arguments, each.result))
+            yield Overload(name, tuple(arguments), result)
+
+
 def _operator(function: Function) -> Operator:
     counts = [len(each.arguments) for each in function.signatures]
-    constants = function.constant_types
+    constants, kinds = function.constant_types, function.extended(function.argument_types, VARIADIC_MAX)
     return Operator(
         function.operator,
-        (min(counts), max(counts)),
+        (min(counts), VARIADIC_MAX if function.is_variadic else max(counts)),
         function.typing or (lambda _, types: _widened(function.signature(types).result)),
-        tuple(map(_widened, function.argument_types)) if constants is None else constants,
+        tuple(map(_widened, kinds)) if constants is None else constants,
     )
 
 
@@ -170,7 +255,7 @@ def reference_table(family: str) -> str:
     """Return the manual's table of the functions in a family that have SQL names, in Markdown."""
     rows = ["| Function | Result | Description | Aliases |", "| --- | --- | --- | --- |"]
     for op, function in FUNCTIONS.items():
-        names = [name for name, each in _NAMES["crescando"].items() if each is function]
+        names = [name for name, each in NAMES.items() if each is function]
         if names and _FAMILY_OF[op] == family:
             results = list(dict.fromkeys(_widened(each.result).value for each in function.signatures))
             if len(results) > 1 and all(each.result is each.arguments[0] for each in function.signatures):

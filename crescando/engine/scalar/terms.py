@@ -5,7 +5,7 @@ The logic is SQL's three-valued logic extended with ERROR. NULL is None, and an 
 - AND is the minimum in FALSE < UNKNOWN < ERROR < TRUE, and OR the maximum in FALSE < ERROR < UNKNOWN < TRUE.
 - CASE evaluates only the arguments that the row reaches.
 - Any other operator yields the smallest cause if an argument is an ERROR. Otherwise a NULL argument yields
-  NULL, except for `ACCEPTS_NULL` and an empty IN list.
+  NULL, except for `ACCEPTS_NULL`, `Function.accepts_null` and an empty IN list.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from functools import partial
 from operator import itemgetter
 from typing import Any
 
+from crescando.engine.functions import FUNCTIONS
 from crescando.engine.scalar.operators import (
     Operator,
     canonical,
@@ -110,7 +111,8 @@ def cast_for_column(column: ColumnDef, value: Any, kind: DataType) -> Any:
 
 def _strict(term: Apply, arguments: list[Prepared]) -> Prepared:
     function: Operator = operator_for(term)
-    accepts_null, first, last = term.op in ACCEPTS_NULL, arguments[0], arguments[-1]
+    accepts_null = FUNCTIONS[term.op].accepts_null if term.op in FUNCTIONS else term.op in ACCEPTS_NULL
+    first, last = arguments[0], arguments[-1]
 
     def unary(row: Sequence[Any], parameters: Sequence[Any]) -> Any:
         value = first(row, parameters)

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 
 from crescando.datatypes.datetimes import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN  # noqa: F401
-from crescando.errors import TypeMismatchError
+from crescando.errors import PostgresError, TypeMismatchError
 from crescando.schema import DIGITS_MAX, DataType
 
 
@@ -32,25 +32,76 @@ class Cause(IntEnum):
     DUPLICATE_KEY = 8
     RESERVED_KEY = 9
     TOO_LONG = 10
+    INVALID_DATETIME = 11
+    DATETIME_OVERFLOW = 12
+    INVALID_ZONE = 13
+    INTERVAL_OVERFLOW = 14
+    INVALID_LOGARITHM = 15
+    INVALID_POWER = 16
+    INVALID_BUCKETS = 17
+    INVALID_PATTERN = 18
+    INVALID_ESCAPE = 19
+    INVALID_SUBSTRING = 20
+    INVALID_SUBSCRIPT = 21
+    INVALID_CHARACTER = 22
+    UNTRANSLATABLE = 23
+    NULL_ARGUMENT = 24
+    DOMAIN_CHECK = 25
+    TOO_LARGE = 26
+    TOO_DEEP = 27
+    UNSUPPORTED = 28
+    INVALID_FORMAT = 29
+    INVALID_DATA = 30
 
     @property
     def message(self) -> str:
         """The description shown to users."""
-        return _CAUSE_MESSAGES[self]
+        return _CAUSES[self][1]
+
+    @property
+    def sqlstate(self) -> str:
+        """PostgreSQL's code for the error."""
+        return _CAUSES[self][0]
+
+    @staticmethod
+    def of(error: PostgresError) -> Cause:
+        """Return the cause with the code of an error."""
+        return _BY_SQLSTATE.get(error.sqlstate, Cause.INVALID_DATA)
 
 
-_CAUSE_MESSAGES = {
-    Cause.DIVISION_BY_ZERO: "division by zero",
-    Cause.OVERFLOW: "overflow",
-    Cause.INVALID_CONVERSION: "invalid conversion",
-    Cause.OUT_OF_RANGE: "value out of range for the column's type",
-    Cause.INVALID_ARGUMENT: "invalid argument",
-    Cause.NULL_VALUE: "NULL in a column that is not nullable",
-    Cause.NAN_KEY: "NaN in the partition key",
-    Cause.DUPLICATE_KEY: "duplicate key",
-    Cause.RESERVED_KEY: "key reserved by a load under way",
-    Cause.TOO_LONG: "value too long for the column's type",
+_CAUSES = {
+    Cause.DIVISION_BY_ZERO: ("22012", "division by zero"),
+    Cause.OVERFLOW: ("22003", "overflow"),
+    Cause.INVALID_CONVERSION: ("22P02", "invalid conversion"),
+    Cause.OUT_OF_RANGE: ("22003", "value out of range for the column's type"),
+    Cause.INVALID_ARGUMENT: ("22023", "invalid argument"),
+    Cause.NULL_VALUE: ("23502", "NULL in a column that is not nullable"),
+    Cause.NAN_KEY: ("22000", "NaN in the partition key"),
+    Cause.DUPLICATE_KEY: ("23505", "duplicate key"),
+    Cause.RESERVED_KEY: ("55P03", "key reserved by a load under way"),
+    Cause.TOO_LONG: ("22001", "value too long for the column's type"),
+    Cause.INVALID_DATETIME: ("22007", "invalid date or time format"),
+    Cause.DATETIME_OVERFLOW: ("22008", "date or time out of range"),
+    Cause.INVALID_ZONE: ("22009", "time zone displacement out of range"),
+    Cause.INTERVAL_OVERFLOW: ("22015", "interval field out of range"),
+    Cause.INVALID_LOGARITHM: ("2201E", "logarithm of zero or of a negative number"),
+    Cause.INVALID_POWER: ("2201F", "invalid argument for a power or root"),
+    Cause.INVALID_BUCKETS: ("2201G", "invalid argument for width_bucket"),
+    Cause.INVALID_PATTERN: ("2201B", "invalid regular expression"),
+    Cause.INVALID_ESCAPE: ("22025", "invalid escape sequence"),
+    Cause.INVALID_SUBSTRING: ("22011", "negative substring length"),
+    Cause.INVALID_SUBSCRIPT: ("2202E", "invalid array subscript"),
+    Cause.INVALID_CHARACTER: ("22021", "invalid byte sequence"),
+    Cause.UNTRANSLATABLE: ("22P05", "unsupported Unicode escape sequence"),
+    Cause.NULL_ARGUMENT: ("22004", "NULL is not allowed as this argument"),
+    Cause.DOMAIN_CHECK: ("23514", "value violates a check of its domain"),
+    Cause.TOO_LARGE: ("54000", "value exceeds a size limit"),
+    Cause.TOO_DEEP: ("54001", "value is nested too deeply"),
+    Cause.UNSUPPORTED: ("0A000", "unsupported argument"),
+    Cause.INVALID_FORMAT: ("42601", "invalid format string"),
+    Cause.INVALID_DATA: ("22000", "invalid data"),
 }
+_BY_SQLSTATE = {cause.sqlstate: cause for cause in reversed(Cause)}
 
 STRING_LENGTH_MAX = 1 << 20
 """Maximum code points in a computed string; a longer one is an OVERFLOW for its row. The value is a guess.

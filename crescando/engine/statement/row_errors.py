@@ -12,19 +12,7 @@ from crescando.schema import LENGTH_CHECK, ColumnDef, TableSchema
 JOIN_TOO_LARGE = "the join needs more than"
 """How the message of a join that exceeds its memory limit begins."""
 
-_SQLSTATES = {
-    Cause.DIVISION_BY_ZERO: "22012",
-    Cause.OVERFLOW: "22003",
-    Cause.INVALID_CONVERSION: "22P02",
-    Cause.OUT_OF_RANGE: "22003",
-    Cause.INVALID_ARGUMENT: "22023",
-    Cause.NULL_VALUE: "23502",
-    Cause.NAN_KEY: "22000",
-    Cause.DUPLICATE_KEY: "23505",
-    Cause.RESERVED_KEY: "55P03",
-    Cause.TOO_LONG: "22001",
-}
-_BY_MESSAGE = {cause.message: sqlstate for cause, sqlstate in _SQLSTATES.items()}
+_BY_MESSAGE = {cause.message: cause.sqlstate for cause in Cause}
 
 
 def sqlstate_of(cause: str) -> str:

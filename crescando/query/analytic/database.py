@@ -163,7 +163,9 @@ class Database:
         *arguments, result = (
             self.root.sqltype(sql_type(each)) for each in (*callback.arguments, callback.result)
         )
-        self.root.create_function(callback.name, function, arguments, result, type="arrow")
+        self.root.create_function(
+            callback.name, function, arguments, result, type="arrow", null_handling="special"
+        )
         self._callbacks.add(callback)
 
     def _translated(self, error: Exception, program: Program) -> CrescandoError:
@@ -207,19 +209,19 @@ def _table_of(names: Sequence[str], pages: Pages) -> Any:
 
 
 def _to_arrow(names: Sequence[str], columns: Sequence[Column]) -> Any:
-    naive = DataType.TIMESTAMP_NTZ
-    return arrow_table(
-        names, [Column(naive, c.values, c.valid) if c.type.is_timestamp else c for c in columns]
-    )
+    return arrow_table(names, [Column(_passed_as(c.type), c.values, c.valid, c.dictionary) for c in columns])
+
+
+def _passed_as(kind: DataType) -> DataType:
+    """Return the type with the same stored form in which DuckDB sees these values."""
+    if kind.is_packed:
+        return DataType.BYTES
+    return DataType.TIMESTAMP_NTZ if kind.is_timestamp else kind
 
 
 def _from_arrow(chunks: Any, kind: DataType) -> Column:
-    import pyarrow as pa
-
-    array = chunks.combine_chunks()
-    if kind is DataType.TIMESTAMP:
-        array = array.cast(pa.timestamp("us", "UTC"))
-    return column_from_arrow(array, ColumnDef("result", kind))
+    column = column_from_arrow(chunks.combine_chunks(), ColumnDef("result", _passed_as(kind)))
+    return Column(kind, column.values, column.valid, column.dictionary)
 
 
 def _evaluate(callback: Callback, arrays: Sequence[Any]) -> Any:

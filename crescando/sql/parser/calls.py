@@ -47,8 +47,18 @@ class Calls(Expressions, ABC):
             args["expressions"] = self.listed(self.expression) + first if self.accept("from") else first
             if self.is_postgres and args["this"] == "trim":
                 args["this"] = "btrim"
+        elif self.is_postgres and name == "overlay" and self.key(self.find("placing")) == "placing":
+            args["expressions"] = [self.expression()]
+            args["expressions"] += [self.expression() for x in ("placing", "from", "for") if self.accept(x)]
         else:
             self._listed_arguments(node)
+
+    def _argument(self) -> Node:
+        if self.is_postgres and self.key(1) == "=>":
+            name = self.identifier()
+            self.at += 1
+            return Node("named", name.start, name.name, this=self.expression())
+        return self.expression()
 
     def _listed_arguments(self, node: Node) -> None:
         args, has_clauses = node.args, self.dialect.has_queries
@@ -59,7 +69,7 @@ class Calls(Expressions, ABC):
         elif has_clauses and self.key() in ("select", "with") and not self.is_postgres:
             args["expressions"] = [Node("subquery", this=self.query())]
         else:
-            args["expressions"] = arguments = self.listed(self.expression)
+            args["expressions"] = arguments = self.listed(self._argument)
             if node.this in ("substring", "substr") and self.key() in ("from", "for"):
                 one = Node("number", -1, "1") if self.is_postgres else Node("literal", -1, 1)
                 arguments.append(self.expression() if self.accept("from") else one)

@@ -18,7 +18,8 @@ _AFTER_QUERY = (")", "union", "intersect", "except", "order", "limit", "offset",
 _OPERATOR_CHARACTERS = "+-*/<>=~!@#%^&|?"
 _VALUES = ("string", "number", "typed", "parameter")
 _INTERVAL_FIELDS = ("year", "month", "day", "hour", "minute", "second")
-_CLOCKS = ("current_timestamp", "current_date", "localtimestamp")
+_CLOCKS = ("current_timestamp", "current_date", "localtimestamp", "current_time", "localtime")
+_SIZED_TYPES = ("time", "timestamp", "timestamptz", "interval", "char", "character", "varchar", "numeric")
 _SESSION_WORDS = ("current_user", "current_role", "session_user", "user", "current_catalog")
 
 
@@ -87,7 +88,7 @@ class Expressions(Cursor, ABC):
                 return Level.IS
             return Level.LIKE if levels.get(self.key(1)) == Level.LIKE else Level.ANY
         if self.is_postgres and key:
-            if key == "at" and self.key(1) == "time":
+            if (key, self.key(1)) in (("at", "time"), ("overlaps", "(")):
                 return Level.ZONE
             if key[0] in _OPERATOR_CHARACTERS or (key == "operator" and self.key(1) == "("):
                 return Level.OTHER
@@ -109,13 +110,8 @@ class Expressions(Cursor, ABC):
             if key == "+" and not self.is_postgres:
                 return operand
             return Node("neg" if key == "-" else "plus", start, this=operand)
-        if self.is_postgres and key == "~":
-            return Node("bitnot", self.take().start, this=self.expression(Level.OTHER))
         if self.is_postgres and key and key[0] in "~!@#&|?":
-            refusal = self.unsupported(f"the operator {key:.60}")
-            self.at += 1
-            self.expression(Level.SIGN)  # Without an operand, it is a syntax error.
-            raise refusal
+            return Node("prefix", self.take().start, key, this=self.expression(Level.OTHER))
         node = self._primary()
         if self.is_postgres and self.keys[self.at] in ("[", "."):
             node = self._selections(node)
@@ -132,10 +128,14 @@ class Expressions(Cursor, ABC):
             if key == ".":
                 self.refuse("*")
                 node = Node("field", start, self.identifier(is_label=True).name, this=node)
-            elif self.key(self.find(":", "]")) == ":":
-                raise self.unsupported("an array slice")
             else:
-                node = Node("subscript", start, this=node, expression=self.expression())
+                # A slice is cut to the bounds of its array, so extreme numbers can stand for omitted ones.
+                bounds = [Node("number", -1, "0") if self.key() == ":" else self.expression()]
+                if self.accept(":"):
+                    bounds.append(
+                        Node("number", -1, "2147483647") if self.key() == "]" else self.expression()
+                    )
+                node = Node("subscript", start, this=node, expressions=bounds)
                 self.expect("]")
         return node
 
@@ -152,6 +152,9 @@ class Expressions(Cursor, ABC):
             return self._membership(left)
         if self.accept("at time zone"):
             return Node("function", token.start, this="timezone", expressions=[self.expression(level), left])
+        if self.accept("overlaps"):
+            ends = [*left.expressions, *self._parenthesized().expressions]
+            return Node("function", token.start, this="overlaps", expressions=ends)
         if key == "collate":
             if not self.is_postgres:
                 raise self.unsupported("COLLATE", "strings compare by code point")
@@ -211,6 +214,11 @@ class Expressions(Cursor, ABC):
 
     def _membership(self, left: Node) -> Node:
         is_negated = bool(self.accept("not"))
+        if self.is_postgres and (start := self.peek().start) and self.accept("similar to"):
+            operands = [self.expression(Level.LIKE)]
+            operands += [self.expression(Level.LIKE)] if self.accept("escape") else []
+            pattern = Node("function", start, this="similar_to_escape", expressions=operands)
+            return Node("operator", start, "!~" if is_negated else "~", this=left, expression=pattern)
         self.refuse("similar to", "between symmetric", "glob", "regexp")
         start, word = self.peek().start, self.expect("between", "in", "like", "ilike")
         if word == "in":
@@ -332,14 +340,15 @@ class Expressions(Cursor, ABC):
         if key == "array":
             self.at += 1
             return Node("array", start, query=self.subquery())
-        if key in ("current_time", "localtime"):
-            raise self.unsupported(key.upper())
         if key in _CLOCKS or key in _SESSION_WORDS or (key == "current_schema" and after != "("):
             self.at += 1
-            if key in _CLOCKS and after == "(" and self.enclosed(self.integer) < 6:
-                raise self.unsupported(f"{key.upper()} with a precision below 6")
-            return Node("function", start, this=key)
+            has_precision = key in _CLOCKS and after == "("
+            return Node(
+                "function", start, this=key, expressions=[self.enclosed(self._value)] if has_precision else []
+            )
         is_typed = self.peek(1).kind == "string" or after in ("precision", "varying")
+        if after == "(" and key in _SIZED_TYPES and self.key(3) == ")":
+            is_typed = self.peek(4).kind == "string" or self.key(4) in ("with", "without")
         if key in self.dialect.reserved or not (
             is_typed or (after in ("with", "without") and self.key(2) == "time")
         ):
@@ -348,8 +357,20 @@ class Expressions(Cursor, ABC):
         if self.peek().kind != "string":
             raise self.error()
         node = Node("cast", this=self._value(), to=kind, is_prefix=True)
-        kind.args["unit"] = self.accept(*_INTERVAL_FIELDS) if key == "interval" else ""
+        kind.args["fields"] = self._interval_fields() if key == "interval" else ""
         return node
+
+    def _interval_fields(self) -> str:
+        """Read what restricts an interval, such as ``day to second(2)``, if it follows."""
+        fields = self.accept(*_INTERVAL_FIELDS)
+        if fields and self.accept("to"):
+            later = _INTERVAL_FIELDS[_INTERVAL_FIELDS.index(fields) + 1 :]
+            if fields in ("month", "second"):
+                raise self.error()
+            fields += f" to {self.expect(*later[: 1 if fields == 'year' else None])}"
+        if fields.endswith("second") and self.key() == "(":
+            fields += f"({self.enclosed(self.integer)})"
+        return fields
 
     def _interval(self, start: int) -> Node | None:
         """Read ``INTERVAL n DAY`` or ``INTERVAL '1 day'``. Elsewhere, the word is a name."""
@@ -395,7 +416,8 @@ class Expressions(Cursor, ABC):
         start = self.peek().start
         if not self.is_postgres:
             return Node("type", start, read_type(self))
-        self.accept("pg_catalog .", "information_schema .")
+        if self.key(1) == "." and self.peek().value in ("public", *SYSTEM_SCHEMAS):
+            self.at += 2
         start, is_quoted, word = self.peek().start, self.peek().kind == "quoted", self.identifier().this
         if word == "double" and not is_quoted:
             self.expect("precision")
@@ -407,5 +429,14 @@ class Expressions(Cursor, ABC):
             and self.accept("with time zone", "without time zone")[:5] == "with "
         ):
             word += "tz"
-        is_array = bool(self.accept("[ ]", "array"))
-        return Node("type", start, tuple(sizes), this=word, quoted=is_quoted, is_array=is_array)
+        fields = self._interval_fields() if word == "interval" else ""
+        is_array = bool(self.accept("array"))
+        if self.accept("["):
+            is_array = True
+            if self.key() != "]":
+                self.integer()  # PostgreSQL ignores the size too.
+            self.expect("]")
+            if self.key() == "[":
+                raise self.unsupported("an array of several dimensions")
+        facts = {"quoted": is_quoted, "is_array": is_array, "is_sized": bool(sizes), "fields": fields}
+        return Node("type", start, tuple(sizes), this=word, **facts)

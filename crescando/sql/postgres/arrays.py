@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 from msgspec.structs import replace
 
 from crescando.errors import PostgresError
+from crescando.sql.postgres import rules
 from crescando.sql.postgres.inputs.arrays import multidimensional
 from crescando.sql.postgres.literals import unsupported
+from crescando.sql.postgres.rules import Call
 from crescando.sql.postgres.scope import Query
 from crescando.sql.postgres.types import BPCHAR, INT4, TEXT, UNKNOWN, Type
 from crescando.sql.postgres.values import (
@@ -24,12 +26,6 @@ from crescando.sql.postgres.values import (
 )
 from crescando.sql.routines import JSON_LIST
 from crescando.sql.tree import Node, function, literal
-
-Call = Callable[[str, Sequence[Value]], Node]
-"""Builds a call of a function of the store, with the DISTINCT, ORDER BY, FILTER and OVER clauses."""
-
-SETS = ("unnest", "generate_subscripts", "generate_series", "_pg_expandarray")
-"""The functions that `columns` binds."""
 
 _ONE = Value(literal(1), INT4)
 
@@ -94,9 +90,12 @@ def ordinals(arrays: Sequence[Value]) -> Value:
     return routine("array series", _ONE, Value(function("greatest", literal(0), *lengths), INT4))
 
 
+@rules.SETS.on("unnest", "generate_subscripts", "generate_series", "_pg_expandarray")
 def columns(name: str, arguments: Sequence[Value]) -> list[Value] | None:
     """Bind a function that returns a set, as one array per column. Only some columns have names."""
     if name == "generate_series":
+        if any(each.type.category not in ("number", "unknown") for each in arguments):
+            return None
         bounds, kind = unified([*arguments, Value.of(INT4)], name)
         is_valid = kind.is_integer and len(arguments) in (2, 3)
         return [routine("array series", *bounds[:-1], result=kind.array)] if is_valid else None
@@ -151,6 +150,7 @@ def operation(a: Value, symbol: str, b: Value) -> Value:
     return routine("operator &&" if symbol == "&&" else "operator @>", *arrays)
 
 
+@rules.CALLS.on("cardinality", "array_length", "array_lower", "array_upper", "array_to_string")
 def _measure(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
     """Bind a function of an array whose other arguments have fixed types."""
     counts = {"cardinality": (1,), "array_to_string": (2, 3)}.get(name, (2,))
@@ -160,6 +160,7 @@ def _measure(name: str, arguments: Sequence[Value], _call: Call) -> Value | None
     return routine(name, arguments[0], *(required(each, kind, name) for each in arguments[1:]))
 
 
+@rules.CALLS.on("array_cat", "array_append", "array_prepend", "array_position", "array_remove")
 def _edit(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
     """Bind a function of two arrays, or of an array and an element."""
     are_arrays = (name != "array_prepend", name in ("array_cat", "array_prepend"))
@@ -175,47 +176,12 @@ def _edit(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
     return routine("array_cat", *arrays, result=kind)
 
 
+rules.AGGREGATES.add("array_agg")
+
+
+@rules.CALLS.on("array_agg")
 def _aggregate(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
     if len(arguments) != 1:
         return None
     rows = Value(call(JSON_LIST, [as_element(arguments[0])]), TEXT)
-    array = routine("array from JSON", rows, result=scalar(arguments[0]).type.array)
-    return array if name == "array_agg" else _json(array, ", ")
-
-
-def _json(value: Value, comma: str = ",") -> Value:
-    kind = scalar(value).type.element
-    category = _constant("string" if kind.is_alias or kind.name == "oid" else kind.category)
-    if is_array(value):
-        return routine("JSON array", value, category, _constant(comma))
-    return routine("JSON value", as_element(value), category)
-
-
-def _document(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
-    """Bind a function that builds JSON."""
-    if name == "to_json":
-        return _json(arguments[0]) if len(arguments) == 1 and arguments[0].type != UNKNOWN else None
-    if name == "json_build_array":
-        return _json(routine("array of", *map(_json, arguments), result=Type("json").array), ", ")
-    if len(arguments) % 2:
-        raise PostgresError("22023", "argument list must have even number of elements")
-    keys = routine("array of", *(converted(each, TEXT) for each in arguments[::2]))
-    value = routine("JSON object", keys, routine("array of", *map(_json, arguments[1::2])))
-    return converted(value, Type(name.partition("_")[0]))
-
-
-def json_part(document: Value, symbol: str, key: Value) -> Value:
-    """Bind ``->`` or ``->>``."""
-    name, kind = ("JSON element", INT4) if key.type.is_integer else ("JSON member", TEXT)
-    part = routine(name, document, required(key, kind, symbol), result=document.type)
-    return part if symbol == "->" else routine("JSON string", part)
-
-
-FUNCTIONS: dict[str, Callable[[str, Sequence[Value], Call], Value | None]] = {
-    **dict.fromkeys(
-        ("cardinality", "array_length", "array_lower", "array_upper", "array_to_string"), _measure
-    ),
-    **dict.fromkeys(("array_cat", "array_append", "array_prepend", "array_position", "array_remove"), _edit),
-    **dict.fromkeys(("array_agg", "json_agg"), _aggregate),
-    **dict.fromkeys(("to_json", "json_build_array", "json_build_object", "jsonb_build_object"), _document),
-}
+    return routine("array from JSON", rows, result=scalar(arguments[0]).type.array)

@@ -11,18 +11,15 @@ from msgspec.structs import replace
 
 from crescando.errors import PostgresError
 from crescando.sql.aggregates import SIGNATURES
-from crescando.sql.postgres import arrays, functions, values
+from crescando.sql.postgres import arrays, functions, rules, values
 from crescando.sql.postgres.expressions import Expressions, without_text_cast
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.system import Function, needs_server
 from crescando.sql.postgres.types import (
-    DATE,
     FLOAT8,
     INT8,
     RECORD,
     TEXT,
-    TIMESTAMP,
-    TIMESTAMPTZ,
     UNKNOWN,
     Type,
 )
@@ -30,11 +27,6 @@ from crescando.sql.postgres.values import Value, converted, required, scalar
 from crescando.sql.routines import JSON_LIST
 from crescando.sql.tree import Node, function
 
-_CLOCKS = {
-    "current_timestamp": Value(function("now"), TIMESTAMPTZ),
-    "localtimestamp": values.cast(function("now"), TIMESTAMP),
-    "current_date": Value(function("current_date"), DATE),
-}
 _WITH_LITERAL = ("date_trunc", "date_part", "to_char", "timezone")
 _OF_SERVER = re.compile(r"pg_.*|current_.*|(?:session_)?user|version|set_config")
 """The usual functions of a `SystemCatalog`, for the error if there is none."""
@@ -49,8 +41,8 @@ class Calls(Expressions, ABC):
     def call(self, node: Node) -> Value:
         """See `Expressions.call`."""
         name = node.this
-        if name in _CLOCKS:
-            return replace(_CLOCKS[name], name=name)
+        if any(each.key == "named" for each in node.expressions):
+            node = node.copy(expressions=_positional(node))
         if not functions.is_known(name):
             if self.system and name in self.system.functions:
                 return self._of_system(name, self.system.functions[name], node)
@@ -76,9 +68,13 @@ class Calls(Expressions, ABC):
     def sets(self, node: Node) -> list[Value] | None:
         """Bind a call as one array per column, if its function returns a set."""
         name = node.this
-        if name in arrays.SETS:
+        if name in rules.SETS:
             _check_plain(node)
-            return arrays.columns(name, self.listed(node.expressions))
+            arguments = self.listed(node.expressions)
+            columns: list[Value] | None = rules.SETS.apply(name, name, arguments)
+            if columns is None:
+                raise functions.missing(name, arguments)
+            return columns
         return [
             replace(self._of_system(name, entry, node), name=key.partition(".")[2])
             for key, entry in (self.system.functions.items() if self.system else ())
@@ -164,9 +160,9 @@ class Calls(Expressions, ABC):
 
     def sort_key(self, value: Value, ordered: Node, *, has_nulls: bool = True) -> Node:
         """Return a sort key with its direction and PostgreSQL's place for NULL."""
-        if value.type.category == "json":
-            raise unsupported("sorting of JSON values")
-        if arrays.is_array(value):
+        if value.type.category in rules.KEYS:
+            value = values.keyed(value, is_ordered=True)
+        elif arrays.is_array(value):
             if value.node.key == "literal":
                 raise unsupported("sorting of a set operation by an array", "Sort it in an outer query.")
             [value] = arrays.compared([value], "<")
@@ -205,6 +201,23 @@ def _argument(value: Value, kind: Type) -> Value:
     if kind == UNKNOWN:  # It takes any value in its text form.
         return scalar(value) if arrays.is_array(value) else values.as_element(value)
     return scalar(converted(value, kind))
+
+
+def _positional(call: Node) -> list[Node]:
+    """Put named arguments into their positions."""
+    defaults = rules.PARAMETERS.get(call.this, {})
+    given = {
+        x.value if x.key == "named" else name: x.this if x.key == "named" else x
+        for x, name in zip(call.expressions, defaults, strict=False)
+    }
+    nodes = [each for each in (defaults | given).values() if each is not None]
+    if (
+        len(given) < len(call.expressions)
+        or not given.keys() <= defaults.keys()
+        or len(nodes) < len(defaults)
+    ):
+        raise PostgresError("42883", f"function {call.this} does not take these named arguments")
+    return nodes
 
 
 def _missing(call: Node) -> PostgresError:

@@ -9,12 +9,12 @@ from msgspec.structs import replace
 
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
-from crescando.sql.postgres import arrays, literals, operators, values
+from crescando.sql.postgres import arrays, operators, overloads, rules, values
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.operators import predicate
 from crescando.sql.postgres.scope import FIELD, Query, Scope, check_qualifiers, position_of
 from crescando.sql.postgres.system import SystemCatalog
-from crescando.sql.postgres.types import BOOL, BPCHAR, BY_OID, INT8, INTERVAL, NUMERIC, RECORD, TEXT, UNKNOWN
+from crescando.sql.postgres.types import BOOL, BPCHAR, BY_OID, INT8, NUMERIC, RECORD, TEXT, UNKNOWN
 from crescando.sql.postgres.values import NULL, Inputs, Literal, Value, converted, required, scalar
 from crescando.sql.tree import BINARY, COMPARISON_SYMBOLS, Node, binary, identifier, literal
 
@@ -119,17 +119,22 @@ class Expressions(ABC):
                 return predicate(self._test(node))
             case "neg" | "plus":
                 operand = self.expression(node.this)
-                negative = operators.negated(operand)
+                negative = _operator("-", operand) or operators.negated(operand)
                 return negative if key == "neg" else replace(operand, name="")
             case "nullsafeeq" | "nullsafeneq":
                 a, b = operators.operands(self.listed((node.this, node.expression)), "=")
                 return predicate(Node(key, this=a, expression=b))
             case "tuple":
                 return Value.of(RECORD, items=self.listed(node.expressions))
-            case "bitnot":
-                return operators.inverted(self.expression(node.this))
+            case "prefix":
+                operand = self.expression(node.this)
+                return _operator(node.value, operand) or operators.prefixed(node.value, operand)
             case "subscript":
-                return arrays.subscript(*self.listed((node.this, node.expression)))
+                operands = self.listed((node.this, *node.expressions))
+                value = overloads.bound("[:]" if operands[2:] else "[]", operands) or arrays.subscript(
+                    *operands[:2]
+                )
+                return replace(value, name=operands[0].name, is_name_weak=operands[0].is_name_weak)
             case "field":
                 return self._field(node.this.unnest(), node.value)
             case "array" if "query" in node.args:
@@ -155,7 +160,7 @@ class Expressions(ABC):
 
     def _parameter(self, index: int) -> Value:
         oid = self.parameter_oids[index] if index < len(self.parameter_oids) else 0
-        if (oid and index not in self.inputs.parameters) or oid == INTERVAL.oid:
+        if oid and index not in self.inputs.parameters:
             raise unsupported(f"the type of parameter ${index + 1}, OID {oid},")
         return values.parameter(self.inputs, index, self.inputs.parameters.setdefault(index, UNKNOWN))
 
@@ -174,6 +179,8 @@ class Expressions(ABC):
         right = self.expression(other)
         if symbol in COMPARISON_SYMBOLS:
             return operators.compared(left, symbol, right)
+        if found := _operator(symbol, left, right):
+            return found
         if symbol not in ("+", "-", "*", "/", "%", "^"):
             return operators.other(left, symbol, right)
         if self.is_check and symbol == "/" and "numeric" in (left.type.name, right.type.name):
@@ -238,10 +245,9 @@ class Expressions(ABC):
         value, target = self.expression(node.this), node.args["to"]
         kind = target.value or BPCHAR  # A national string has a type that was not written.
         if node.args.get("is_prefix"):
-            kind = kind.base
-            if kind == INTERVAL and value.literal:
-                parts = literals.interval(value.literal.pinned(), target.args["unit"])
-                return values.interval(*map(literal, parts))
+            kind = kind if target.args["is_sized"] else kind.base
+        if fields := target.args.get("fields"):
+            value = overloads.bound("interval fields", (value, Value(literal(fields), TEXT))) or value
         is_weak = value.is_name_weak or not value.name
         name = kind.name if is_weak else value.name
         return replace(values.explicitly(value, kind), name=name, is_name_weak=is_weak, literal=None)
@@ -267,6 +273,19 @@ class Expressions(ABC):
         is_weak = other.is_name_weak or not other.name
         value = operators.chosen([other, *results], "CASE", build)
         return replace(value, name="case" if is_weak else other.name, is_name_weak=is_weak)
+
+
+def _operator(symbol: str, *operands: Value) -> Value | None:
+    """Bind an operator of a family. Plain arithmetic and concatenation are not among the overloads."""
+    found: Value | None = rules.CALLS.apply(symbol, symbol, operands, overloads.plain_call)
+    if not found:
+        categories = {each.type.category for each in operands} - {"unknown"}
+        if symbol in ("+", "-", "*", "/", "%", "^", "&", "|") and categories <= {"number"}:
+            return None
+        if symbol == "||" and categories <= {"string"}:
+            return None
+    found = found or overloads.overloaded(symbol, operands)
+    return found and replace(found, name="", literal=None)
 
 
 def without_text_cast(node: Node) -> Node:

@@ -2,33 +2,29 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Sequence
 from functools import partial, reduce
 
 from msgspec.structs import replace
 
-from crescando.engine.functions import by_name
+from crescando.engine.functions import OVERLOADS
 from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX
 from crescando.sql.aggregates import SIGNATURES
-from crescando.sql.postgres import arrays, operators
-from crescando.sql.postgres.arrays import Call
-from crescando.sql.postgres.literals import exact, unsupported
+from crescando.sql.postgres import families, operators, overloads, rules  # noqa: F401
+from crescando.sql.postgres.literals import unsupported
+from crescando.sql.postgres.rules import Call
 from crescando.sql.postgres.types import (
     APPROXIMATE,
     BOOL,
-    DATE,
     FLOAT4,
     FLOAT8,
     INT4,
     INT8,
-    INTERVAL,
     NUMERIC,
     OF_STORED,
     RECORD,
     TEXT,
-    TIMESTAMP,
     TIMESTAMPTZ,
     UNKNOWN,
     Type,
@@ -39,7 +35,6 @@ from crescando.sql.postgres.values import (
     converted,
     padded,
     round_even,
-    routine,
     scalar,
     tolerant,
     unified,
@@ -58,13 +53,6 @@ _PLAIN: dict[str, tuple[Sequence[Type], Type]] = {"now": ((), TIMESTAMPTZ), "nti
 """The signatures of functions that mean the same in the store, unless their registry has PostgreSQL's."""
 
 _MEANS = ("avg", "stddev", "stddev_pop", "stddev_samp", "variance", "var_pop", "var_samp")
-_CLOCK_FIELDS = ("hour", "minute", "second", "milliseconds", "microseconds")
-_DATE_FIELDS = ("year", "quarter", "month", "day", "doy", "dow", "isodow", "week", "isoyear")
-_PATTERN_FIELDS = {"YYYY": "year", "MM": "month", "DD": "day", "HH24": "hour", "MI": "minute", "SS": "second"}
-# DDD and SSSS are other fields.
-_PATTERN_PART = re.compile(
-    r'(YYYY|MM|DD(?!D)|HH24|MI|SS(?!S)|yyyy|mm|dd(?!d)|hh24|mi|ss(?!s))|([-/:._, ]+)|"([^"\\]*)"'
-)
 
 
 def _joined(*parts: Node) -> Node:
@@ -73,18 +61,22 @@ def _joined(*parts: Node) -> Node:
 
 def is_known(name: str) -> bool:
     """Return whether a function is supported."""
-    return any(name in names for names in (by_name("postgres"), _PLAIN, _SPECIAL, _ALIASES, _AGGREGATES))
+    return any(name in names for names in (rules.CALLS, OVERLOADS, _PLAIN, _SPECIAL, _ALIASES, _AGGREGATES))
 
 
 def is_aggregate(name: str) -> bool:
     """Return whether a supported function aggregates rows without OVER."""
-    return not SIGNATURES[name].needs_window if name in SIGNATURES else name in ("array_agg", "json_agg")
+    return not SIGNATURES[name].needs_window if name in SIGNATURES else name in rules.AGGREGATES
 
 
 def called(name: str, arguments: Sequence[Value], call: Call) -> Value:
     """Bind a call."""
     own = _ALIASES.get(name, name)
-    value = _SPECIAL.get(own, _plain)(own, arguments, call)
+    value: Value | None = (
+        rules.CALLS.apply(own, own, arguments, call)
+        or _SPECIAL.get(own, _plain)(own, arguments, call)
+        or overloads.overloaded(own, arguments)
+    )
     if value is None:
         raise missing(name, arguments)
     return value
@@ -99,8 +91,7 @@ def missing(name: str, arguments: Sequence[Value]) -> PostgresError:
 def _plain(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
     def fits(value: Value, kind: Type) -> bool:
         if value.type == UNKNOWN:
-            # With a string as its second argument, substring matches a regular expression.
-            return not (name == "substr" and kind.is_integer and value.literal)
+            return True
         return value.type.is_integer if kind.is_integer else value.type.category == kind.category
 
     if name in _PLAIN:
@@ -108,11 +99,7 @@ def _plain(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
     elif (own := _AGGREGATES.get(name)) and own.result:
         signatures = [([OF_STORED[x] for x in own.arguments if x], OF_STORED[own.result])]
     else:
-        entry = by_name("postgres")[name]
-        name = (entry.names or (entry.operator,))[0]
-        signatures = [
-            ([OF_STORED[x] for x in kinds], OF_STORED[result]) for kinds, result in entry.signatures
-        ]
+        return None
     for kinds, result in signatures:
         pairs = list(zip(arguments, kinds, strict=False))
         if len(kinds) == len(arguments) and all(fits(*pair) for pair in pairs):
@@ -254,118 +241,6 @@ def _neighbor(name: str, arguments: Sequence[Value], call: Call) -> Value | None
     return Value(call(name, values), _unsized(kind), is_wide=kind.is_integer and values[0].is_wide)
 
 
-def _field(value: Value) -> str:
-    if not value.literal:
-        raise unsupported("a date field that is not a literal")
-    name = value.literal.pinned().lower()
-    singular = name.removesuffix("s")
-    return f"{singular}s" if singular in ("millisecond", "microsecond") else singular
-
-
-def _extract(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
-    if len(arguments) != 2 or arguments[1].type.category not in ("time", "interval"):
-        return None
-    field, x = _field(arguments[0]), arguments[1]
-    if x.type == DATE and name == "date_part":
-        x = converted(x, TIMESTAMP)
-    micros = function("micros_between", x.node, function("date_trunc", literal("minute"), x.node))
-    if x.type == INTERVAL and field == "epoch" and operators.is_zero(x.items[0]):
-        node = binary(cast(x.items[1].node, NUMERIC).node, "*", exact("0.000001"))
-    elif x.type == INTERVAL or field not in ("epoch", *_DATE_FIELDS, *_CLOCK_FIELDS * (x.type != DATE)):
-        raise unsupported(f'the unit "{field:.60}" of type {x.type}')
-    elif field in ("second", "milliseconds"):
-        node = binary(cast(micros, NUMERIC).node, "*", exact("0.000001" if field == "second" else "0.001"))
-    else:
-        node = micros if field == "microseconds" else function("extract", literal(field), x.node)
-        node = node if field == "epoch" and x.type != DATE else cast(node, NUMERIC).node
-    return cast(node, FLOAT8) if name == "date_part" else Value(node, NUMERIC)
-
-
-def _date_trunc(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
-    if len(arguments) != 2 or arguments[1].type.category != "time":
-        return None
-    field, x = _field(arguments[0]), arguments[1]
-    if field not in ("year", "quarter", "month", "week", "day", "hour", "minute", "second"):
-        raise unsupported(f'truncation to the unit "{field:.60}"')
-    x = converted(x, TIMESTAMPTZ) if x.type == DATE else x
-    return Value(function(name, literal(field), x.node), x.type)
-
-
-def _date(_name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
-    return converted(arguments[0], DATE) if len(arguments) == 1 else None
-
-
-def _make_date(_name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
-    if len(arguments) != 3 or not all(x.type.is_integer or x.type == UNKNOWN for x in arguments):
-        return None
-    parts: list[Node] = []
-    for each, width in zip(arguments, (4, 2, 2), strict=True):
-        digits = converted(converted(each, INT4), TEXT).node
-        # lpad alone would truncate an invalid field to a valid one.
-        length = function("greatest", function("length", digits), literal(width))
-        parts += function("lpad", digits, length, literal("0")), literal("-")
-    return cast(_joined(*parts[:-1]), DATE)
-
-
-def _to_char(_name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
-    if len(arguments) != 2:
-        return None
-    x, pattern = arguments
-    if x.type.category != "time" or not pattern.literal or pattern.type != UNKNOWN:
-        raise unsupported("to_char other than of a date or timestamp with a literal pattern")
-    source = pattern.literal.pinned()
-    found = _PATTERN_PART.findall(source)
-    if _PATTERN_PART.sub("", source) or not any(field for field, _, _ in found):
-        hint = f"Use {', '.join(_PATTERN_FIELDS)}, separators and strings in double quotes."
-        raise unsupported(f'the to_char pattern "{source:.60}"', hint)
-    moment = converted(x, TIMESTAMP).node
-
-    def digits(unit: str) -> Node:
-        number = cast(function("extract", literal(unit), moment), TEXT).node
-        return function("lpad", number, literal(4 if unit == "year" else 2), literal("0"))
-
-    parts = (digits(_PATTERN_FIELDS[field.upper()]) if field else literal(a + b) for field, a, b in found)
-    return Value(_joined(*parts), TEXT)
-
-
-def _timezone(_name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
-    if len(arguments) != 2 or arguments[1].type.category != "time":
-        return None
-    zone, x = arguments
-    if not zone.literal or zone.literal.pinned().lower() not in ("utc", "gmt", "etc/utc", "z"):
-        raise unsupported("a time zone other than the literal 'UTC'")
-    return cast(x.node, TIMESTAMPTZ if x.type == TIMESTAMP else TIMESTAMP)
-
-
-def _are_strings(arguments: Sequence[Value], *counts: int) -> bool:
-    return len(arguments) in counts and all(x.type.category in ("string", "unknown") for x in arguments)
-
-
-def _substring(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
-    if not (_are_strings(arguments, 2) and (pattern := arguments[1].literal)):
-        return _plain(name, arguments, call)
-    has_group = bool(re.search(r"\((?!\?)", re.sub(r"\\.|\[\^?.[^]]*\]", "", pattern.pinned())))
-    group = Value(literal(int(has_group)), INT4)
-    return routine("regexp substring", arguments[0], routine("regexp pattern", arguments[1]), group)
-
-
-def _regexp_replace(_name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
-    if not _are_strings(arguments, 3, 4):
-        return None
-    string, pattern, new, flags, *_ = *arguments, Value(literal(""), TEXT)
-    return routine(
-        "regexp replace",
-        string,
-        routine("regexp pattern", pattern),
-        routine("regexp replacement", new),
-        routine("regexp flags", flags),
-    )
-
-
-def _string_to_array(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
-    return routine(name, *arguments) if _are_strings(arguments, 2) else None
-
-
 def _bits(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
     is_valid = len(arguments) == 1 and arguments[0].type.is_integer
     return Value(call(name, arguments), arguments[0].type) if is_valid else None
@@ -383,19 +258,9 @@ _SPECIAL: dict[str, Callable[[str, Sequence[Value], Call], Value | None]] = {
     **dict.fromkeys(("concat", "concat_ws"), _concat),
     **dict.fromkeys(("min", "max"), _extreme),
     **dict.fromkeys(("lag", "lead", "first_value", "last_value", "nth_value"), _neighbor),
-    **dict.fromkeys(("extract", "date_part"), _extract),
     **dict.fromkeys(("bit_and", "bit_or"), _bits),
-    **arrays.FUNCTIONS,
-    "substring": _substring,
-    "regexp_replace": _regexp_replace,
-    "string_to_array": _string_to_array,
     "pg_typeof": _type_of,
     "nullif": _nullif,
     "count": _count,
     "grouping": _grouping,
-    "date_trunc": _date_trunc,
-    "date": _date,
-    "make_date": _make_date,
-    "to_char": _to_char,
-    "timezone": _timezone,
 }

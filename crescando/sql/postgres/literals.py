@@ -3,50 +3,28 @@
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Callable
 from datetime import UTC
 from decimal import Decimal
-from typing import Any, NoReturn
+from typing import Any
 
-from crescando.engine.expressions.datetimes import DAY_US
 from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX, DataType
 from crescando.sql.constant import Numeral
 from crescando.sql.lexicon import STRING
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.inputs import parser
-from crescando.sql.postgres.inputs.invalid import bad_syntax, out_of_range
+from crescando.sql.postgres.inputs.invalid import out_of_range
 from crescando.sql.postgres.inputs.numbers import fit_numeric, parse_numeric, with_scale
 from crescando.sql.postgres.types import NUMERIC, Type
 from crescando.sql.tree import Node, literal
 
-_INTEGER = re.compile(r"\s*[-+]?[0-9]{1,400}\s*", re.ASCII)
-_PART = re.compile(r"\s*(?:([-+]?)(\d{1,9}):(\d\d?)(?::(\d\d?\.?\d*))?|([-+]?\d{1,18}\.?\d*)\s*([a-z]*))\s*")
-_MONTHS = {"year y yr": 12, "month mon": 1, "decade": 120}
-_MICROS = {
-    "week w": 7 * DAY_US,
-    "day d": DAY_US,
-    "hour h hr": 3_600_000_000,
-    "minute min m": 60_000_000,
-    "second sec s ": 1_000_000,
-    "millisecond ms msec": 1000,
-    "microsecond us usec": 1,
-}
-_UNITS = {
-    **{name: (n, 0) for names, n in _MONTHS.items() for name in names.split(" ")},
-    **{name: (0, n) for names, n in _MICROS.items() for name in names.split(" ")},
-}
 _WRITTEN_MAX = 1_100
 
 
 def unsupported(what: str, hint: str = "", position: int = 0) -> PostgresError:
     """Return the error for something that PostgreSQL has and the store lacks."""
     return PostgresError("0A000", f"{what} is not supported", hint=hint, position=position)
-
-
-def _invalid_interval(text: str) -> NoReturn:
-    raise bad_syntax(oids.INTERVAL, text, "22007")
 
 
 def number_type(text: str) -> str:
@@ -161,25 +139,3 @@ def plain_pattern(kind: Type) -> str:
     if kind.name == "uuid":
         return "'[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}'"
     return "(?i:true|false)|'[tf]'" if kind.name == "bool" else "NULL"
-
-
-def interval(text: str, unit: str = "") -> tuple[int, int]:
-    """Return the months and microseconds of an interval; `unit` applies to a lone number."""
-    rest = text.lower().strip().removeprefix("@")
-    sign, rest = (-1, rest[:-4]) if rest.endswith(" ago") else (1, rest)
-    months = micros = Decimal(0)
-    at = 0
-    while at < len(rest) or not at:
-        found = _PART.match(rest, at) or _invalid_interval(text)
-        at, name = found.end(), found[6] or unit
-        if (unit and not _INTEGER.fullmatch(rest)) or (found[5] and not name and at < len(rest)):
-            raise unsupported(f'the interval "{text:.200}"', "Write it as '1 day 2 hours'.")
-        if found[2]:
-            seconds = int(found[2]) * 3600 + int(found[3]) * 60 + Decimal(found[4] or 0)
-            micros += seconds * (-1_000_000 if found[1] == "-" else 1_000_000)
-        else:
-            sizes = _UNITS.get(name) or _UNITS.get(name[:-1]) or _invalid_interval(text)
-            months, micros = months + Decimal(found[5]) * sizes[0], micros + Decimal(found[5]) * sizes[1]
-    if months != int(months):
-        raise unsupported("an interval with a fraction of a month")
-    return sign * int(months), sign * round(micros)

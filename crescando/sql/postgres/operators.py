@@ -8,10 +8,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from crescando.engine.expressions.datetimes import DAY_US
 from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX
-from crescando.sql.postgres import arrays
+from crescando.sql.postgres import arrays, rules
 from crescando.sql.postgres.literals import digits, unsupported
 from crescando.sql.postgres.scope import select_list
 from crescando.sql.postgres.types import (
@@ -19,17 +18,14 @@ from crescando.sql.postgres.types import (
     BOOL,
     BPCHAR,
     BYTEA,
-    DATE,
     FLOAT4,
     FLOAT8,
     INT2,
     INT4,
     INT8,
-    INTERVAL,
     NUMERIC,
     RECORD,
     TEXT,
-    TIMESTAMP,
     UNKNOWN,
     Type,
 )
@@ -39,10 +35,9 @@ from crescando.sql.postgres.values import (
     cast,
     common_type,
     converted,
-    interval,
+    keyed,
     number,
     padded,
-    routine,
     scalar,
     unified,
 )
@@ -78,12 +73,11 @@ def comparable(values: Sequence[Value], symbol: str) -> list[Value]:
             raise PostgresError("42601", "unequal number of entries in row expressions")
         columns = [operands(column, symbol) for column in zip(*(x.items for x in values), strict=True)]
         return [Value(Node("tuple", expressions=list(row)), RECORD) for row in zip(*columns, strict=True)]
-    if kind == INTERVAL:
-        return [Value(microseconds(converted(each, kind)), INT8) for each in values]
+    if kind.category in rules.KEYS:
+        is_ordered = symbol not in ("=", "<>")
+        return [keyed(scalar(converted(each, kind)), is_ordered=is_ordered) for each in values]
     if kind.category == "array":
         return arrays.compared(values, symbol)
-    if kind.category == "json":
-        raise unsupported(f"comparison of {kind} values")
     if ignores_spaces(values):
         return [each if each.type.name == "bpchar" else converted(each, BPCHAR) for each in values]
     if kind.category == "string" and kind.name != "name":
@@ -188,30 +182,20 @@ def like(value: Value, key: str, pattern: Value, escape: Value | None = None) ->
     return node
 
 
-def _matched(value: Value, symbol: str, pattern: Value) -> Value:
-    """Bind ``~``, ``~*``, ``!~`` or ``!~*``."""
-    if not {value.type.category, pattern.type.category} <= {"string", "unknown"}:
-        raise _missing(value, symbol, pattern)
-    test = routine(f"operator {symbol.lstrip('!')}", padded(value), routine("regexp pattern", pattern))
-    return predicate(test.node, is_negated=symbol[0] == "!")
-
-
 def _bitwise(a: Value, symbol: str, b: Value) -> Value:
-    """Bind ``&``, ``|``, ``<<`` or ``>>``."""
+    """Bind ``&`` or ``|``."""
     known = [each.type for each in (a, b) if each.type != UNKNOWN]
     if not known or not all(each.is_integer for each in known):
         raise _missing(a, symbol, b)
     (a, b), kind = unified((a, b), symbol)
-    if symbol in ("<<", ">>"):
-        return replace(routine(f"operator {symbol}", a, b), type=a.type, is_wide=a.type != INT8)
     node = function("bitand" if symbol == "&" else "bitor", a.node, b.node)
     return Value(node, kind, is_wide=a.is_wide or b.is_wide)
 
 
-def inverted(value: Value) -> Value:
-    """Bind a prefix ``~``."""
-    if not value.type.is_integer:
-        raise PostgresError("42883", f"operator does not exist: ~ {value.type}")
+def prefixed(symbol: str, value: Value) -> Value:
+    """Bind a prefix operator that no family has."""
+    if symbol != "~" or not value.type.is_integer:
+        raise PostgresError("42883", f"operator does not exist: {symbol:.60} {value.type}")
     return Value(binary(literal(-1), "-", value.node), value.type, is_wide=value.is_wide)
 
 
@@ -219,34 +203,21 @@ def other(a: Value, symbol: str, b: Value) -> Value:
     """Bind an operator that is no comparison, LIKE or arithmetic."""
     if symbol in ("||", "@>", "<@", "&&") and (arrays.is_array(a) or arrays.is_array(b)):
         return arrays.operation(a, symbol, b)
-    if symbol in ("->", "->>") and a.type.category == "json":
-        return arrays.json_part(a, symbol, b)
-    if symbol not in _OTHERS:
-        raise unsupported(f"the operator {symbol:.60}")
-    return _OTHERS[symbol](a, symbol, b)
+    if symbol not in ("||", "&", "|"):
+        raise _missing(a, symbol, b)
+    return (_concatenated if symbol == "||" else _bitwise)(a, symbol, b)
 
 
 def _concatenated(a: Value, _symbol: str, b: Value) -> Value:
     kinds = {a.type.category, b.type.category}
     kind = BYTEA if "bytea" in kinds and "string" not in kinds else TEXT
-    if "json" in kinds and "string" not in kinds:
-        raise unsupported("concatenation of JSON values")
     if not kinds & {"string", "unknown"} and kinds != {"bytea"}:
         raise _missing(a, "||", b)
     return Value(binary(converted(a, kind).node, "||", converted(b, kind).node), kind)
 
 
-_OTHERS = {
-    "||": _concatenated,
-    **dict.fromkeys(("~", "~*", "!~", "!~*"), _matched),
-    **dict.fromkeys(("&", "|", "<<", ">>"), _bitwise),
-}
-
-
 def negated(value: Value) -> Value:
     """Bind a prefix minus."""
-    if value.type == INTERVAL:
-        return _scaled(value, literal(-1))
     if value.type.category != "number":
         raise PostgresError("42883", f"operator does not exist: - {value.type}")
     if value.literal:
@@ -259,8 +230,6 @@ def arithmetic(a: Value, symbol: str, b: Value) -> Value:
     kinds = {a.type.category, b.type.category}
     if kinds == {"unknown"}:
         raise PostgresError("42725", f"operator is not unique: unknown {symbol} unknown", hint="Add a cast.")
-    if kinds & {"time", "interval"}:
-        return _temporal(a, symbol, b)
     if not kinds <= {"number", "unknown"}:
         raise _missing(a, symbol, b)
     kind = common_type((a, b), symbol).base
@@ -330,63 +299,3 @@ def _digits(value: Value) -> tuple[int, int] | None:
     if value.type.length:
         return value.type.length - value.type.scale, value.type.scale
     return None if value.is_wide else {INT2: (5, 0), INT4: (10, 0)}.get(value.type)
-
-
-def is_zero(part: Value) -> bool:
-    """Return whether an interval is known to lack a part."""
-    return part.node.key == "literal" and part.node.value == 0
-
-
-def microseconds(value: Value) -> Node:
-    """Return the length of an interval, in which a month has 30 days."""
-    months, micros = value.items
-    if is_zero(months):
-        return micros.node
-    return binary(binary(months.node, "*", literal(30 * DAY_US)), "+", micros.node)
-
-
-def _scaled(value: Value, factor: Node) -> Value:
-    return interval(*(each.node if is_zero(each) else binary(each.node, "*", factor) for each in value.items))
-
-
-def _temporal(a: Value, symbol: str, b: Value) -> Value:
-    order = ("time", "interval")
-    if symbol in "+*" and b.type.category in order and order[0] != a.type.category != b.type.category:
-        a, b = b, a
-    if UNKNOWN in (a.type, b.type):
-        known = (b if a.type == UNKNOWN else a).type
-        if known == DATE and symbol == "+":
-            raise PostgresError("42725", "operator is not unique: date + unknown", hint="Add a cast.")
-        other = FLOAT8 if symbol in "*/" else INTERVAL if symbol == "+" else known
-        a, b = (converted(x, other) if x.type == UNKNOWN else x for x in (a, b))
-    pair = a.type.category, b.type.category
-    if pair == ("interval", "number") and symbol in "*/":
-        if b.type.is_integer and symbol == "*":
-            return _scaled(a, b.node)
-        months, micros = a.items
-        if not is_zero(months):
-            raise unsupported("a fraction of an interval with months")
-        product = Value(binary(micros.node, symbol, converted(b, FLOAT8).node), FLOAT8)
-        return interval(months.node, converted(product, INT8).node)
-    if symbol not in "+-":
-        raise _missing(a, symbol, b)
-    if pair == ("interval", "interval"):
-        parts = zip(a.items, b.items, strict=True)
-        return interval(*(x.node if is_zero(y) else binary(x.node, symbol, y.node) for x, y in parts))
-    if pair == ("time", "interval"):
-        a = converted(a, TIMESTAMP) if a.type == DATE else a
-        node = a.node
-        for amount, unit in zip(b.items, ("MONTH", "MICROSECOND"), strict=True):
-            if not is_zero(amount):
-                node = binary(node, symbol, function("interval", amount.node, literal(unit)))
-        return Value(node, a.type)
-    if a.type == DATE and b.type.is_integer:
-        return Value(
-            function("date_add", a.node, b.node if symbol == "+" else Node("neg", this=b.node)), DATE
-        )
-    if pair != ("time", "time") or symbol != "-":
-        raise _missing(a, symbol, b)
-    a, b = comparable((a, b), symbol)
-    if a.type == DATE:
-        return Value(function("date_diff", a.node, b.node), INT4)
-    return interval(literal(0), function("micros_between", a.node, b.node))

@@ -8,6 +8,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from crescando.errors import PostgresError
+from crescando.sql.postgres import rules
 from crescando.sql.postgres.literals import number_type
 from crescando.sql.postgres.recursion import in_dependency_order, recursive_union
 from crescando.sql.postgres.scope import (
@@ -241,7 +242,7 @@ class Queries(Sources):
                 names = {each.name for each in node.walk() if each.key == "column"}
                 query.keys.update(n for n, x in enumerate(outputs) if x.name in names)
                 return replace(value, node=value.bare) if value.is_total and value.bare else _key(value)
-        if outputs[index - 1].type.category == "array" and query.scope:
+        if outputs[index - 1].type.category in ("array", *rules.KEYS) and query.scope:
             return scalar(outputs[index - 1])  # It sorts by a key that is computed from it.
         return replace(outputs[index - 1], node=literal(index))
 

@@ -13,7 +13,7 @@ from crescando.sql.lexer import Scanner
 from crescando.sql.parser import Parser
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.scope import check_qualifiers
-from crescando.sql.postgres.types import FLOAT4, FLOAT8, NUMERIC, SPELLINGS, TEXT, Type
+from crescando.sql.postgres.types import FLOAT4, FLOAT8, NUMERIC, SPELLINGS, TEXT, WITH_PRECISION, Type
 from crescando.sql.tree import Node
 
 WIDE_SCALE_MAX = 9
@@ -65,6 +65,8 @@ def column_type_of(kind: Type) -> Node:
     if kind.is_stored_as_string and kind != TEXT:
         declared = str(StringType(kind.name, kind.length))
         column = ColumnDef("", kind.data_type, declared=declared, max_length=kind.length)
+    elif kind.name in WITH_PRECISION and kind.length and not kind.is_array:
+        column = ColumnDef("", kind.data_type, declared=f"{kind.name}({kind.length - 1})")
     return Node("column type", -1, column)
 
 
@@ -82,8 +84,6 @@ def _sized(word: str, name: str, sizes: Sequence[int]) -> Type:
             return Type(name, size)
         if word == "float" and 1 <= size <= 53:
             return FLOAT4 if size <= 24 else FLOAT8
-        if name in ("timestamp", "timestamptz"):
-            if size < 6:
-                raise unsupported(f"{name}({size})", "Omit the precision; timestamps keep microseconds.")
-            return Type(name)
+        if name in WITH_PRECISION:
+            return Type(name, min(size, 6) + 1)
     raise PostgresError("22023", f"invalid modifier for type {Type(name)}")

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
-from collections.abc import Iterator
 from decimal import Decimal
 from functools import partial
 from typing import Any
@@ -21,9 +19,6 @@ from crescando.sql.postgres.system import Array, Functions
 SERIES_MAX = 100_000
 """The maximum number of values of ``generate_series``, unless it is a plain item of FROM."""
 
-_ESCAPES = {r"\y": r"\b", r"\Y": r"\B", r"\Z": r"\z", r"\b": r"\x08", r"\B": "\\\\"}
-"""The escapes of a regular expression that DuckDB spells differently."""
-_JSON_GAP = re.compile(r"[\s,:]*+")
 
 ROUTINES = Functions()
 _add, _define = ROUTINES.add, ROUTINES.define
@@ -128,74 +123,3 @@ _add("array_lower", "_text int4 -> int4", lambda a, n: a.first if a and n == 1 e
 _add("array_upper", "_text int4 -> int4", lambda a, n: a.first + len(a) - 1 if a and n == 1 else None)
 _add("JSON rows", "text -> text", "unnest(CAST(CAST({} AS JSON) AS VARCHAR[]))")
 _add("JSON of rows", "text -> text", "to_json(CAST(ARRAY{} AS VARCHAR[]))")
-
-# JSON
-
-
-@_define("JSON value", "text text -> json")
-def _json(string: str, category: str) -> str:
-    if category == "bool":
-        return json.dumps(string == "t")
-    if category == "json" or (category == "number" and string[-1].isdigit()):
-        return string
-    if category == "time":
-        string = string.replace(" ", "T").replace("+00", "+00:00")
-    return json.dumps(string, ensure_ascii=False)
-
-
-@_define("JSON array", "_text text text -> json")
-def _json_array(array: Array, category: str, comma: str) -> str:
-    return f"[{comma.join('null' if x is None else _json(x, category) for x in array)}]"
-
-
-@_define("JSON object", "_text _text -> json")
-def _json_object(keys: Array, values: Array) -> str:
-    if None in keys:
-        raise PostgresError("22023", "null value not allowed for object key")
-    pairs = (f"{_json(key, 'string')} : {value or 'null'}" for key, value in zip(keys, values, strict=True))
-    return f"{{{', '.join(pairs)}}}"
-
-
-def _json_parts(document: str, opener: str) -> Iterator[str]:
-    """Yield the source of each element, or of each key and value, if the document begins with `opener`."""
-    document, at = document.strip(), 1
-    while document[:1] == opener and (gap := _JSON_GAP.match(document, at)) and gap.end() < len(document) - 1:
-        at = json.JSONDecoder(parse_int=str).raw_decode(document, gap.end())[1]
-        yield document[gap.end() : at]
-
-
-@_define("JSON element", "json int4 -> json")
-def _json_element(document: str, index: int) -> str | None:
-    parts = list(_json_parts(document, "["))
-    return parts[index] if -len(parts) <= index < len(parts) else None
-
-
-@_define("JSON member", "json text -> json")
-def _json_member(document: str, key: str) -> str | None:
-    parts = list(_json_parts(document, "{"))
-    return dict(zip(map(json.loads, parts[::2]), parts[1::2], strict=True)).get(key)
-
-
-_add("JSON string", "text -> text", lambda x: json.loads(x) if x[0] == '"' or x == "null" else x)
-
-
-@_define("regexp flags", "text -> text")
-def _flags(flags: str) -> str:
-    if flags.strip("gi"):
-        raise unsupported(f'the regular expression options "{flags:.20}"', "Use g and i.")
-    return f"s{flags}"
-
-
-# DuckDB's matcher takes linear time, whereas Python's can neither be bounded nor interrupted.
-_add("regexp pattern", "text -> text", lambda x: re.sub(r"(?s)\\.", lambda m: _ESCAPES.get(m[0], m[0]), x))
-_add("regexp replacement", "text -> text", lambda x: re.sub(r"\\(\\)|\\&", lambda m: rf"\{m[1] or 0}", x))
-_add("operator ~", "text text -> bool", "regexp_matches({all}, 's')")
-_add("operator ~*", "text text -> bool", "regexp_matches({all}, 'si')")
-_add("regexp replace", "text text text text -> text", "regexp_replace({}, {}, {}, {})")
-_add(
-    "regexp substring",
-    "text text int4 -> text",
-    "CASE WHEN regexp_matches({0}, {1}, 's') THEN regexp_extract({0}, {1}, CAST({2} AS INTEGER), 's') END",
-)
-_add("operator <<", "int8 int4 -> int8", "CAST({} AS BIGINT) << {}")
-_add("operator >>", "int8 int4 -> int8", "CAST({} AS BIGINT) >> {}")

@@ -11,7 +11,6 @@ from crescando.errors import PostgresError
 from crescando.sql import information_schema
 from crescando.sql.postgres import arrays
 from crescando.sql.postgres.calls import Calls
-from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.scope import (
     Scope,
     check_qualifiers,
@@ -118,8 +117,8 @@ class Sources(Calls, ABC):
     def _function(self, node: Node, name: str) -> tuple[Node, list[Value]]:
         """Bind a function as a subquery that selects its values."""
         call, has_ordinality = node.this, node.args["ordinality"]
-        if call.this == "generate_series" and not has_ordinality:
-            return self._series(call, name)
+        if call.this == "generate_series" and not has_ordinality and (series := self._series(call, name)):
+            return series
         if self.system and not call.expressions and f"pg_catalog.{call.this}" in self.system.relations:
             return self._system_relation(f"pg_catalog.{call.this}", node)
         sets = self.sets(call)
@@ -133,14 +132,11 @@ class Sources(Calls, ABC):
         query = Node("subquery", this=Node("select", expressions=select_list(values)))
         return Node("lateral", call.start, this=query), values
 
-    def _series(self, call: Node, name: str) -> tuple[Node, list[Value]]:
+    def _series(self, call: Node, name: str) -> tuple[Node, list[Value]] | None:
         arguments = self.listed(call.expressions)
-        if any(each.type.category == "time" for each in arguments):
-            hint = "Add integers to a date: SELECT date '2024-01-01' + n FROM generate_series(0, 30) n."
-            raise unsupported("generate_series of dates or timestamps", hint)
+        if not all(each.type.is_integer or each.type.category == "unknown" for each in arguments):
+            return None
         bounds, kind = unified([*arguments, Value.of(INT4)], "generate_series")
-        if not kind.is_integer:
-            raise unsupported(f"generate_series of {kind}")
         return Node("table", call.start, this=function("generate_series", *(x.node for x in bounds[:-1]))), [
             Value.of(kind, name)
         ]

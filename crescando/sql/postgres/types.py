@@ -26,6 +26,10 @@ RANKS: dict[str, float] = {name: rank for rank, name in enumerate(_FACTS)}
 RANKS |= {name: RANKS["int8"] + n / 10 for n, name in enumerate(_OIDS, 1)}
 
 
+WITH_PRECISION = ("time", "timestamp", "timestamptz", "interval")
+"""The types whose `Type.length` is one more than their fractional digits of a second."""
+
+
 class Type(NamedTuple):
     """A type. `length` is the maximum length of a string or the precision of a numeric, or else 0.
 
@@ -105,6 +109,7 @@ class Type(NamedTuple):
     def field(self, name: str, origin: tuple[int, int]) -> Field:
         """Describe a result column of this type."""
         modifier = (self.length << 16 | self.scale if self.name == "numeric" else self.length) + 4
+        modifier = self.length - 1 if self.name in WITH_PRECISION else modifier
         size = -1 if self.is_array else _FACTS[self.name].size
         return Field(name, self.oid, modifier if self.length else -1, size, origin)
 
@@ -138,6 +143,8 @@ def type_of(column: ColumnDef) -> Type:
         return NUMERIC if column.type.is_decimal else APPROXIMATE
     if column.type.is_decimal:
         return Type("numeric", column.type.precision, column.type.scale)
+    if column.declared[:-3] in WITH_PRECISION and column.declared[-2].isdigit():
+        return OF_STORED[column.type]._replace(length=int(column.declared[-2]) + 1)
     return Type(*column.string_type) if column.type is DataType.STRING else OF_STORED[column.type]
 
 

@@ -2,24 +2,26 @@
 
 from __future__ import annotations
 
+import typing
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from decimal import Decimal
-from functools import partial
+from functools import cache, partial
 from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from crescando.engine.functions.registry import IMPLICIT, OVERLOADS, Function, Overload
 from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX
 from crescando.sql.constant import Numeral
-from crescando.sql.postgres import literals
+from crescando.sql.postgres import literals, rules
 from crescando.sql.postgres.inputs import DESCRIBED
 from crescando.sql.postgres.inputs.arrays import multidimensional, split_array
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.routines import ROUTINES
-from crescando.sql.postgres.system import Array
+from crescando.sql.postgres.system import Array, type_named
 from crescando.sql.postgres.types import (
     APPROXIMATE,
     BOOL,
@@ -27,7 +29,6 @@ from crescando.sql.postgres.types import (
     FLOAT8,
     INT4,
     INT8,
-    INTERVAL,
     NUMERIC,
     RANKS,
     TEXT,
@@ -119,7 +120,7 @@ class Value(Struct, eq=False):
     literal: Literal | None = None
     parameter: tuple[Inputs, int] | None = None
     items: Sequence[Value] = ()
-    """The elements of a row or array, or the months and microseconds of an interval."""
+    """The elements of a row or array."""
     is_wide: bool = False
     """Whether the store computes it in 64 bits although its type has fewer."""
     is_total: bool = False
@@ -181,11 +182,6 @@ def parameter(inputs: Inputs, index: int, kind: Type) -> Value:
     return Value(Node("placeholder", -1, index), kind, parameter=(inputs, index))
 
 
-def interval(months: Node, micros: Node) -> Value:
-    """Return an interval from its parts."""
-    return Value.of(INTERVAL, items=(Value(months, INT4), Value(micros, INT4)))
-
-
 def cast(node: Node, kind: Type) -> Value:
     """Apply the store's own cast."""
     return Value(literals.cast_node(node, kind.data_type), kind)
@@ -201,6 +197,34 @@ def routine(name: str, *arguments: Value, result: Type | None = None) -> Value:
     entry = ROUTINES[name]
     kind = result or entry.result
     return Value(entry.node(name, [scalar(each).node for each in arguments], kind), kind)
+
+
+def applied(entry: Function, overload: Overload, arguments: Sequence[Value]) -> Value:
+    """Call a function of the registry, with the arguments converted to the types of an overload."""
+    given, nodes = iter(arguments), []
+    n_implicit = sum(each in IMPLICIT for each in overload.arguments)
+    for name in entry.extended(overload.arguments, len(arguments) + n_implicit):
+        if name in IMPLICIT:
+            nodes.append(rules.IMPLICIT.apply(name).node)
+            continue
+        value, kind = next(given), _declared(name)
+        is_kept = value.type.is_integer and kind.is_integer
+        nodes.append((value if is_kept else scalar(converted(value, kind))).node)
+    return Value(function((entry.names or (entry.operator,))[0], *nodes), _declared(overload.result))
+
+
+def _declared(name: str) -> Type:
+    return APPROXIMATE if name == "numeric" else type_named(name)
+
+
+def invoked(operator: str, *arguments: Value, result: Type) -> Value:
+    """Call a function of the registry by its own name, with arguments that need no conversion."""
+    return Value(function(operator, *(scalar(each).node for each in arguments)), result)
+
+
+def keyed(value: Value, *, is_ordered: bool) -> Value:
+    """Return what a value is compared by: the value itself, unless a rule applies."""
+    return rules.KEYS.apply(value.type.category, value, is_ordered) or value
 
 
 def padded(value: Value) -> Value:
@@ -226,7 +250,7 @@ def _array_text(index: int, parameters: list[Any], _session: object) -> str | No
 
 
 def scalar(value: Value) -> Value:
-    """Return a value that can be selected or passed on: of a known type, and no row or interval."""
+    """Return a value that can be selected or passed on: of a known type, and no row."""
     if value.is_listed:
         return replace(routine("array of", *map(as_element, value.items), result=value.type), name=value.name)
     if value.type.is_array and value.parameter:  # Its value is a list, which only IN takes.
@@ -235,9 +259,8 @@ def scalar(value: Value) -> Value:
         inputs, index = value.parameter
         string = parameter(inputs, inputs.derive(partial(_array_text, index)), TEXT)
         return replace(cast(string.node, value.type), name=value.name)
-    if value.type.category in ("interval", "record"):
-        hint = "Use extract(epoch FROM ...)." if value.type == INTERVAL else ""
-        raise unsupported(f"a value of type {value.type} in this place", hint)
+    if value.type.category == "record":
+        raise unsupported(f"a value of type {value.type} in this place")
     return replace(converted(value, TEXT), name=value.name) if value.type == UNKNOWN else value
 
 
@@ -290,19 +313,15 @@ def _typed(value: Value, kind: Type) -> Value:
         return converted(_typed(value, TEXT if value.type == UNKNOWN else INT8), kind)
     if value.parameter:
         inputs, index = value.parameter
-        if kind == INTERVAL:
-            raise unsupported("a parameter of type interval", "Write $1 * interval '1 second'.")
         known = inputs.parameters.get(index, UNKNOWN)
         known = inputs.parameters[index] = (
             Type(kind.name, is_array=kind.is_array) if known == UNKNOWN else known
         )
         return converted(replace(value, type=known), kind)
     if (literal := value.literal) is None:
-        if kind.category in ("interval", "record"):
+        if kind.category == "record":
             raise unsupported(f"NULL of type {kind}")
         return replace(cast(NULL.node, kind), bare=NULL.node)
-    if kind == INTERVAL:
-        return interval(*map(constant, literals.interval(literal.pinned())))
     if kind.is_array:
         items = [
             NULL if x is None else string(Literal(literal.inputs, x)) for x in split_array(literal.pinned())
@@ -324,16 +343,22 @@ def _typed(value: Value, kind: Type) -> Value:
 def converted(value: Value, kind: Type) -> Value:
     """Convert a value as an assignment or a cast does. A string that is too long is left as it is."""
     source = value.type
+    if source != kind:
+        for category in dict.fromkeys((kind.category, source.category)):
+            if found := rules.CASTS.apply(category, value, kind):
+                return typing.cast(Value, found)
     if source == UNKNOWN or (value.literal and kind.category == "number" and kind != source):
         return _typed(value, kind)
     if source == kind:
         return value
     if kind.is_array and source.category in ("array", "string"):
         return _array(value, kind)
+    if source.name != kind.name and (entry := _casts().get((_cast_name(source), _cast_name(kind)))):
+        return converted(applied(*entry, [value]), kind)
     pair = source.category, kind.category
     if pair == ("number", "number"):
         return _number(value, kind)
-    if kind.category == "string" and source.category not in ("interval", "record"):
+    if kind.category == "string" and source.category != "record":
         if source.is_approximate or source.name == "bytea":
             hint = "" if source.name == "bytea" else "Cast it to numeric(p,s) first."
             raise unsupported(
@@ -374,6 +399,15 @@ def converted(value: Value, kind: Type) -> Value:
     if "string" in pair or pair == ("array", "array"):
         raise unsupported(f"a cast from {source} to {kind}")
     raise PostgresError("42846", f"cannot cast type {source} to {kind}")
+
+
+def _cast_name(kind: Type) -> str:
+    return "text" if kind.category == "string" else "_" * kind.is_array + kind.name
+
+
+@cache
+def _casts() -> dict[tuple[str, str], tuple[Function, Overload]]:
+    return {(x.arguments[0], x.result): (entry, x) for x, entry in OVERLOADS.get("cast", ())}
 
 
 def _array(value: Value, kind: Type) -> Value:

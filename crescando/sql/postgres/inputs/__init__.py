@@ -9,8 +9,8 @@ from typing import Any
 
 from crescando.datatypes import TYPES
 from crescando.engine.expressions.python_values import python_value
-from crescando.errors import PostgresError, TypeMismatchError
-from crescando.sql.constant import to_stored
+from crescando.engine.expressions.strings import format_value
+from crescando.errors import PostgresError
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.inputs import arrays, datetimes, numbers, strings
 from crescando.sql.postgres.inputs.invalid import SPACE, bad_syntax, quoted
@@ -35,8 +35,7 @@ def parser(oid: int) -> Callable[[str], Any]:
 
 def refuse_type(oid: int, _: object) -> None:
     """Stand in for the input function of an unsupported type."""
-    hint = "Pass a number and multiply, as in $1 * INTERVAL '1 second'." if oid == oids.INTERVAL else ""
-    raise PostgresError("0A000", f"values of type {oids.type_name(oid)} are not supported", hint=hint)
+    raise PostgresError("0A000", f"values of type {oids.type_name(oid)} are not supported")
 
 
 def _parse_bool(string: str) -> bool:
@@ -77,13 +76,16 @@ def _parse_vector(element: int, string: str) -> list[Any]:
 
 
 def _parse_described(oid: int, string: str) -> Any:
-    """Read a type by its descriptor. A value that is stored as a string stays one."""
+    """Read a type by its descriptor. A dictionary-encoded value stays a string, which loses nothing."""
     kind = DESCRIBED[oid]
+    assert kind.descriptor.parse is not None
     try:
-        stored = to_stored(string.strip(SPACE), kind)
-    except TypeMismatchError:
+        stored = kind.descriptor.parse(string.strip(SPACE))
+    except PostgresError:
+        raise
+    except ValueError:
         raise bad_syntax(oid, string) from None
-    return stored if kind.is_textual else python_value(kind, stored)
+    return python_value(kind, stored) if not kind.is_textual else format_value(stored, kind)
 
 
 _PARSERS: dict[int, Callable[[str], Any]] = {

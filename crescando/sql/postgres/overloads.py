@@ -1,0 +1,99 @@
+"""Chooses among the overloads of a function or operator, by the rules of PostgreSQL."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import lru_cache
+from typing import NamedTuple
+
+from crescando.engine.functions.registry import IMPLICIT, OVERLOADS, Function, Overload
+from crescando.errors import PostgresError
+from crescando.sql.postgres import rules
+from crescando.sql.postgres.system import type_named
+from crescando.sql.postgres.types import RANKS, UNKNOWN, Type
+from crescando.sql.postgres.values import Value, applied
+from crescando.sql.tree import Node, function
+
+_PREFERRED = frozenset({"float8", "text", "timestamptz", "interval", "inet", "bool"})
+_IMPLICIT_CASTS = frozenset({("time", "interval"), ("cidr", "inet")})
+
+
+class _Candidate(NamedTuple):
+    wanted: tuple[Type, ...]
+    overload: Overload
+    function: Function
+
+
+def plain_call(name: str, arguments: Sequence[Value]) -> Node:
+    """A `rules.Call` without clauses."""
+    return function(name, *(each.node for each in arguments))
+
+
+def bound(name: str, arguments: Sequence[Value], call: rules.Call = plain_call) -> Value | None:
+    """Bind a function or operator by a rule or an overload; return None if none takes these arguments."""
+    found: Value | None = rules.CALLS.apply(name, name, arguments, call)
+    return found or overloaded(name, arguments)
+
+
+def overloaded(name: str, arguments: Sequence[Value]) -> Value | None:
+    """Like `bound`, without the rules."""
+    chosen = _chosen(name, tuple(each.type for each in arguments)) if name in OVERLOADS else None
+    return None if chosen is None else applied(chosen.function, chosen.overload, arguments)
+
+
+def _is_same(a: Type, b: Type) -> bool:
+    return a.name == b.name and a.is_array == b.is_array
+
+
+def is_implicit(source: Type, target: Type) -> bool:
+    """Return whether a value converts without a cast."""
+    if source == UNKNOWN or _is_same(source, target):
+        return True
+    if source.category == "array" and target.is_array:
+        return is_implicit(source.element, target.element)
+    if source.category == target.category and source.category in ("number", "time"):
+        return RANKS[source.name] < RANKS[target.name]
+    if "array" in (source.category, target.category):
+        return False
+    return source.category == target.category == "string" or (source.name, target.name) in _IMPLICIT_CASTS
+
+
+def _is_lenient(source: Type, target: Type) -> bool:
+    """Released programs pass a bigint where PostgreSQL takes only an integer."""
+    return is_implicit(source, target) or (source.is_integer and target.is_integer)
+
+
+@lru_cache(maxsize=4096)
+def _chosen(name: str, given: tuple[Type, ...]) -> _Candidate | None:
+    found = []
+    for overload, entry in OVERLOADS[name]:
+        wanted = tuple(type_named(x) for x in overload.arguments if x not in IMPLICIT)
+        if len(wanted := entry.extended(wanted, len(given))) == len(given):
+            found.append(_Candidate(wanted, overload, entry))
+
+    def matching(test: Callable[[Type, Type], bool], kinds: Sequence[Type] = given) -> list[_Candidate]:
+        return [each for each in found if all(map(test, kinds, each.wanted))]
+
+    def best(score: Callable[[Type, Type], bool]) -> list[_Candidate]:
+        scores = [sum(map(score, given, each.wanted)) for each in found]
+        return [each for each, n in zip(found, scores, strict=True) if n == max(scores)]
+
+    known, is_operator = [each for each in given if each != UNKNOWN], not name.isidentifier()
+    if is_operator and len(known) == 1 and (exact := matching(_is_same, known * 2)):
+        return exact[0]
+    found = matching(is_implicit) or matching(_is_lenient)
+    found = best(_is_same)
+    found = best(lambda x, y: _is_same(x, y) or (x.category == y.category and y.name in _PREFERRED))
+    for n in (n for n, each in enumerate(given) if each == UNKNOWN):
+        found = [x for x in found if x.wanted[n].category == "string"] or found
+        if len({x.wanted[n].category for x in found}) == 1:
+            found = [x for x in found if x.wanted[n].name in _PREFERRED] or found
+    if found[1:] and known and all(_is_same(each, known[0]) for each in known):
+        found = matching(is_implicit, known[:1] * len(given)) or found
+    if len({each.wanted for each in found}) > 1:
+        listed = (f" {name} " if is_operator else ", ").join(map(str, given))
+        problem = (
+            f"operator is not unique: {listed}" if is_operator else f"function {name}({listed}) is not unique"
+        )
+        raise PostgresError("42725", problem, hint="Add a cast.")
+    return found[0] if found else None

@@ -1,0 +1,63 @@
+"""The tables through which the modules of `families` extend the binder.
+
+A rule returns None if it does not apply to its operands. Rules precede the overloads of the registry.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+
+from crescando.sql.tree import Node
+
+if TYPE_CHECKING:
+    from crescando.sql.postgres.types import Type
+    from crescando.sql.postgres.values import Value
+
+_R = TypeVar("_R", bound=Callable[..., Any])
+
+Call = Callable[[str, "Sequence[Value]"], Node]
+"""Builds a call of a function of the store, with the DISTINCT, ORDER BY, FILTER and OVER clauses."""
+
+
+class Rules(dict[str, list[_R]], Generic[_R]):
+    """Rules by name."""
+
+    def on(self, *names: str) -> Callable[[_R], _R]:
+        """Return a decorator that adds a rule."""
+
+        def add(rule: _R) -> _R:
+            for name in names:
+                self.setdefault(name, []).append(rule)
+            return rule
+
+        return add
+
+    def apply(self, name: str, *operands: Any) -> Any:
+        """Return the result of the first rule that applies, or None."""
+        for rule in self.get(name, ()):
+            if (found := rule(*operands)) is not None:
+                return found
+        return None
+
+
+CALLS: Rules[Callable[[str, Sequence[Value], Call], Value | None]] = Rules()
+"""By the name of a function or the symbol of an operator. A subscript is ``[]``, and a slice ``[:]``."""
+
+AGGREGATES: set[str] = set()
+"""The names in `CALLS` that aggregate rows."""
+
+SETS: Rules[Callable[[str, Sequence[Value]], list[Value] | None]] = Rules()
+"""Bind a function that returns a set, as one array per column. Only some columns have names."""
+
+CASTS: Rules[Callable[[Value, Type], Value | None]] = Rules()
+"""By the category of the target or the source. They also receive literals and parameters of unknown type."""
+
+KEYS: Rules[Callable[[Value, bool], Value | None]] = Rules()
+"""By category: what values are compared by, if not as stored. The flag is set if their order matters too."""
+
+IMPLICIT: Rules[Callable[[], Value]] = Rules()
+"""Supply the arguments that the registry's table of this name lists."""
+
+PARAMETERS: dict[str, dict[str, Node | None]] = {}
+"""For the functions that take named arguments: their parameters in order, with the syntax of any default."""
