@@ -47,7 +47,7 @@ from crescando.protocol.requests import Request
 from crescando.query.analytic import FUNCTIONS
 from crescando.query.analytic.extracts import KEYS_MAX
 from crescando.query.correlation import outer_column
-from crescando.query.locking import LockedSubqueries
+from crescando.query.locking import LockedSubqueries, locking_queries, rows_to_write
 from crescando.query.plans import Binding, ParamValues, PlanContext, SqlPlan, indented
 from crescando.query.running import StatementRun
 from crescando.query.select import plan_query
@@ -62,7 +62,7 @@ from crescando.query.writes import (
 )
 from crescando.schema import DataType
 from crescando.sql import tree
-from crescando.sql.tree import QUERIES, Node, connected, identifier, literal, table_alias
+from crescando.sql.tree import QUERIES, LockStrength, Node, connected, identifier, literal, table_alias
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.layout import TableLayout, condition, shifted
 from crescando.transactions.overlay import CHANGED_MAX
@@ -323,8 +323,15 @@ class JoinedWrite(WritePlan):
             return plan._execute(run, params, has_own_transaction=has_own_transaction)
         dispatcher: Dispatcher = run.dispatcher
         values = self.with_coerced(params)
-        restricted = self._join_keys and self._join_keys.restricted(self._tree, run, params)
-        answer: Answer = (restricted or self._query).run(run, params)
+
+        def query() -> Any:
+            restricted = self._join_keys and self._join_keys.restricted(self._tree, run, params)
+            return (restricted or self._query).run(run, params)
+
+        # A locking clause that could not take its locks relies on validation.
+        is_validated = not isinstance(dispatcher, TransactionDispatcher) or locking_queries(self._tree)
+        strength = LockStrength.UPDATE if self._kind is Kind.DELETE else LockStrength.NO_KEY_UPDATE
+        answer: Answer = query() if is_validated else rows_to_write(run, self.schema, strength, query)
         if dispatcher.catalog().get(self.schema.name) != self.schema:
             self.rebind(params, dispatcher.catalog())
         if len(answer) > CHANGED_MAX:

@@ -7,7 +7,7 @@ does one whose rows have no keys to lock, as those of a view or a group.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import replace
 from itertools import count
@@ -28,9 +28,10 @@ from crescando.query.running import StatementRun
 from crescando.query.select import TableQuery, plan_query, row_bounds
 from crescando.query.translate import AGGREGATES, TableScope, named_table
 from crescando.schema import TableSchema
-from crescando.sql.tree import Node, RowLock, column, identifier
+from crescando.sql.tree import LockStrength, Node, RowLock, column, identifier
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.layout import Values
+from crescando.transactions.locking_overlay import LISTED_MAX
 
 _LIMIT = "\0locked rows"
 
@@ -152,6 +153,33 @@ class LockingQuery(SqlPlan):
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the query."""
         return self.query.explain(run, params)
+
+
+def rows_to_write(
+    run: StatementRun, schema: TableSchema, strength: LockStrength, query: Callable[[], Answer]
+) -> Answer:
+    """Run a query whose first columns are the keys of the rows that a write will change.
+
+    Under READ COMMITTED with locks, these rows are locked and read again. Otherwise the commit validates it.
+    """
+    transaction, locked = run.dispatcher, set[Row]()
+    assert isinstance(transaction, TransactionDispatcher)
+    if not (transaction.mode.locks and transaction.mode.is_read_committed and schema.primary_key):
+        return query()
+    for _ in range(_PASSES_MAX):
+        with transaction.not_writing():
+            answer = query()
+        if len(answer) > LISTED_MAX:
+            break
+        keys = zip(*(each.to_list() for each in answer._columns[: len(schema.primary_key)]), strict=True)
+        rows: list[Row] = [((schema, hashable(key)),) for key in sorted(keys)]
+        if locked.issuperset(rows):
+            return answer
+        flight = transaction.lock_rows(rows, RowLock(strength, "", ()), None)
+        run.track(flight)
+        StepsHandle(transaction.home, flight.outcome_steps, "a row lock").result(run.left_s)
+        locked.update(rows)
+    return query()
 
 
 class LockedSubqueries:

@@ -34,6 +34,8 @@ ONE_ROW = [
     "UPDATE child SET parent = {k} WHERE id = 1 AND part = 1",
     "DELETE FROM child WHERE id = 1 AND part = 1",
     "DELETE FROM parent WHERE id = {k}",
+    "UPDATE parent SET n = n + v.d FROM (VALUES ({k}, 3)) v (k, d) WHERE id = v.k RETURNING n",
+    "DELETE FROM parent USING (VALUES ({k})) v (k) WHERE id = v.k AND n < 2",
     "INSERT INTO parent VALUES ({k}, NULL, 1)",
     "INSERT INTO parent VALUES ({fresh}, {k}, 1)",
     "INSERT INTO parent VALUES ({k}, NULL, 1) ON CONFLICT (id) DO UPDATE SET n = parent.n + 10",
@@ -255,6 +257,16 @@ def test_a_wait_ends_without_effect(server, holder, block, setting, sqlstate):
         assert outcome(waiter, TAKE) == sqlstate
         holder.execute("COMMIT")
     assert outcome(holder, TAKE) == [(10,)]
+
+
+def test_an_update_with_a_join_waits_and_sees_the_new_row(server, holder):
+    update = "UPDATE parent SET n = n + c.part FROM child c WHERE parent.id = c.parent RETURNING n"
+    with connect(server.conninfo) as other, ThreadPoolExecutor(1) as pool:
+        other.execute("BEGIN")
+        waiting = pool.submit(outcome, other, update)
+        assert not wait([waiting], 1).done
+        holder.execute("COMMIT")
+        assert (waiting.result(), outcome(other, "COMMIT")) == ([(10,)], "COMMIT")
 
 
 def test_a_holder_that_disconnects_frees_its_locks(server, holder):
