@@ -18,6 +18,8 @@ from typing import Any, TypeVar
 import numpy as np
 
 from crescando.client.binder.arguments import with_sort_keys
+from crescando.client.binder.bind import comparison_key
+from crescando.client.binder.spellings import canonical_column
 from crescando.client.binder.template import AggregateCall, Params, Template
 from crescando.client.data.answer import Answer
 from crescando.client.data.columns import take
@@ -392,7 +394,8 @@ def row_bounds(terms: tuple[Expr, Expr], values: ParamValues) -> tuple[int, int 
 class GroupClauses:
     """The keys and aggregates that a grouped or DISTINCT query reads, and the client's clauses."""
 
-    def __init__(self, select: Select) -> None:
+    def __init__(self, select: Select, schema: TableSchema | None = None) -> None:
+        self._schema = schema or select.schema
         self.names = tuple(name for name, _ in select.items)
         outputs = [term for _, term in select.items]
         self.keys = {identity_of(key): key for key in (select.group_by if select.is_grouped else outputs)}
@@ -436,6 +439,8 @@ class GroupClauses:
         if name in self.keys or repr(term) in self._spellings:
             # ``x * 1.50`` may be selected with the key ``x * 1.5``, but has a value and type of its own.
             self.keys.setdefault(name, term)
+            if comparison_key(term, self._schema) is not term:  # The key loses the spelling of its rows.
+                return self._over_groups(aggregate("min", term), select)
             return ColumnName(name)
         if isinstance(term, ColumnName):
             key = select.primary_key(term.name)
@@ -449,7 +454,7 @@ class GroupClauses:
                 problem = f"column {shown} must appear in GROUP BY or be used in an aggregate"
                 raise select.parsed.error(next(uses, select.node), problem, "42803")
             self.keys[name] = term  # The primary key determines it.
-            return ColumnName(name)
+            return self._over_groups(term, select)
         if not (isinstance(term, Call) and is_aggregate(term)):
             return with_children(term, lambda each: self._over_groups(each, select))
         function, (argument,) = term.op.removeprefix(_AGGREGATE), term.args
@@ -509,10 +514,11 @@ class GroupClauses:
         )
         rows = rows.where(self.having)
         outputs = list(map(rows.compute, self.outputs))
-        keys = [(rows.compute(term), is_descending) for term, is_descending in self.order]
+        keys = [(canonical_column(rows.compute(term)), is_descending) for term, is_descending in self.order]
         ties = rows.columns[: len(self.keys)]
         if self.is_distinct and rows.n_rows > 1:
-            words = [word for each in outputs for word in sort_keys(from_column(each), is_descending=False)]
+            compared = map(from_column, map(canonical_column, outputs))
+            words = [word for each in compared for word in sort_keys(each, is_descending=False)]
             first = np.unique(np.stack(words, axis=1), axis=0, return_index=True)[1]
             ties = outputs = [take(column, first) for column in outputs]
             keys = [(take(column, first), is_descending) for column, is_descending in keys]

@@ -14,6 +14,7 @@ from typing import Any
 
 import numpy as np
 
+from crescando.client.binder.bind import comparison_key
 from crescando.client.binder.template import AggregateCall, Params, ReturnedColumn, Template
 from crescando.client.expressions.expression import (
     Aliased,
@@ -244,7 +245,7 @@ def with_sort_keys(
         # A name that stands for an output column means that column, as in SQL.
         if isinstance(term, ColumnName):
             term = terms.get(term.name, term)
-        for key, is_descending in ordering.sort_keys(term):
+        for key, is_descending in ordering.sort_keys(comparison_key(term, schema)):
             add(f"order by {len(order)}", key, is_descending)
     for name in schema.primary_key:
         add(f"key {name}", ColumnName(name), False)

@@ -15,13 +15,14 @@ from __future__ import annotations
 import datetime as dt
 import math
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
-from dataclasses import dataclass
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, replace
 from decimal import Decimal
 from fractions import Fraction
 from functools import partial
 from typing import Any
 
+from crescando.client.binder.spellings import canonical_constant, canonical_term
 from crescando.client.data.coercion import coerced
 from crescando.client.data.lengths import fitted_value
 from crescando.client.expressions.exact import SCALE_MAX, cast_operand, compared, operand, ratio_part
@@ -132,6 +133,21 @@ class Binder:
     def projection(self, expression: Expr) -> Term:
         """Bind an output column or an aggregate's argument."""
         return self._typed(expression, None)
+
+    def key(self, expression: Expr) -> Term:
+        """Bind an expression by which rows are grouped."""
+        return self._canonical(self.projection(expression))
+
+    def _canonical(self, term: Term) -> Term:
+        if not term.type.descriptor.canonical:
+            return term
+        if isinstance(term, Parameter):
+            slot, canonical = self.slots[term.index], partial(canonical_constant, term.type)
+            convert = _Untyped(None, slot.source, slot.convert).converted(canonical).convert
+            stored = slot.stored and term.type.descriptor.canonical(slot.stored)
+            self.slots[term.index] = replace(slot, stored=stored, convert=convert, peer_type=term.type)
+            return term
+        return canonical_term(term)
 
     def limit(self, expression: Expr) -> Parameter:
         """Bind a LIMIT."""
@@ -314,7 +330,7 @@ class Binder:
                 self.is_reusable &= not _has_placeholder(source)
                 first = next((value for value in listed if value is not None), None)
                 bound = self._as_parameter(bound, None if first is None else type_constant(first, None)[0])
-            term = bound
+            term = self._canonical(bound)
             if term.type is DataType.DATE and (
                 timestamps := [x for x in listed if isinstance(x, dt.datetime)]
             ):
@@ -357,9 +373,9 @@ class Binder:
         if op == "nullif" and isinstance(bound[1], _Untyped) and not isinstance(bound[0], _Untyped):
             bound[1] = bound[1].converted(partial(compared, bound[0].type))
         terms = self._arguments(op, list(map(self._as_string, bound)) if op == "concat" else bound)
-        if op == "nullif" and terms != _comparable(*terms):
+        if op == "nullif" and terms != (sides := tuple(map(canonical_term, _comparable(*terms)))):
             null = self._typed(Literal(None), terms[0].type)
-            return _apply("case", _apply("=", *_comparable(*terms)), null, terms[0])
+            return _apply("case", _apply("=", *sides), null, terms[0])
         if op == "date_diff":
             terms = tuple(_cast(term, DataType.DATE) if term.type.is_timestamp else term for term in terms)
         if op == "-" and all(term.type.is_timestamp for term in terms):
@@ -583,7 +599,7 @@ class Binder:
                 left = _cast(left, right.type)
             else:
                 right = _cast(right, left.type)
-        return _apply(op, *_comparable(left, right))
+        return _apply(op, *map(self._canonical, _comparable(left, right)))
 
     def _compare_out_of_range(self, op: str, term: Term, value: int | Decimal) -> Term:
         """Bind a comparison with a number that no type can hold."""
@@ -611,6 +627,14 @@ class Binder:
     def _compare_with_bound(self, op: str, term: Term, kind: DataType, stored: int | float) -> Term:
         limit = self._parameter(kind, Literal(stored), stored, peer_type=term.type)
         return Apply(op, (term, limit), DataType.BOOL)
+
+
+def comparison_key(expression: Expr, schema: TableSchema) -> Expr:
+    """Return an expression, or its canonical form if equal values of its type can be stored differently."""
+    with suppress(StatementError):  # Binding the statement reports it.
+        if Binder(schema, {}).projection(expression).type.descriptor.canonical:
+            return Call("canonical", (expression,))
+    return expression
 
 
 def _apply(op: str, *args: Term) -> Term:

@@ -148,7 +148,7 @@ def _bind(binder: Binder, template: Template, schema: TableSchema) -> BoundPlan:
     projections = tuple(
         Projection(name, binder.projection(term)) for name, term in _outputs(template, schema)
     )
-    group_by = tuple(binder.projection(term) for _, term in template.group_by)
+    group_by = tuple(binder.key(term) for _, term in template.group_by)
     aggregates = tuple(_aggregate(binder, name, call) for name, call in template.aggregates)
     assignments = tuple(_assignment(binder, schema, name, term) for name, term in template.assignments)
     where = None if template.where is None else binder.predicate(template.where)
@@ -193,7 +193,8 @@ def _outputs(template: Template, schema: TableSchema) -> tuple[tuple[str, Expr],
 
 
 def _aggregate(binder: Binder, name: str, call: AggregateCall) -> Aggregate:
-    term = None if call.term is None else binder.projection(call.term)
+    bind = binder.key if call.function == "count_distinct" else binder.projection
+    term = None if call.term is None else bind(call.term)
     aggregate_type(call.function, None if term is None else term.type)
     return Aggregate(call.function, term, name)
 

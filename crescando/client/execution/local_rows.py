@@ -71,7 +71,7 @@ class LocalGroups(GroupBlock):
         """Return the keys and aggregates of each group, or None if that needs the engine's arithmetic."""
         shape, rows = self.shape, self._rows
         width = index = len(shape.group_by)
-        if any(each.type.is_float for each in outputs_of(shape)):
+        if any(each.type.is_float or each.type.is_packed for each in outputs_of(shape)):
             return None
         if not shape.aggregates:
             return list(dict.fromkeys(rows))

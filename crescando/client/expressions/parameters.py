@@ -180,7 +180,7 @@ def type_list(values: Iterable[Constant], peer_type: DataType) -> tuple[tuple[An
             raise TypeMismatchError(
                 f"IN cannot compare {peer_type.value} with {value!r}, which is {describe(value)}{hint}"
             )
-        listed.append(stored)
+        listed.append(kind.descriptor.canonical(stored) if kind.descriptor.canonical else stored)
     return tuple(listed), dropped
 
 

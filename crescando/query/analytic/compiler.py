@@ -204,7 +204,25 @@ class QueryCompiler:
         queries = [self._query(each, scope) for each in (chain[0].this, *(n.expression for n in chain))]
         fields = self._shared(root, [each.fields for each in queries])
         sql, *others = (self._context.projected(each, [f.type for f in fields]) for each in queries)
-        return Query(sql + "".join(_set_operator(n) + s for n, s in zip(chain, others, strict=True)), fields)
+        for node, other, query in zip(chain, others, queries[1:], strict=True):
+            operator = _set_operator(node)
+            if operator != " UNION ALL " and any(each.type.descriptor.canonical for each in fields):
+                sql = self._by_canonical_form(Query(f"({sql})", fields), operator, Query(other, query.fields))
+            else:
+                sql += operator + other
+        return Query(sql, fields)
+
+    def _by_canonical_form(self, left: Query, operator: str, right: Query) -> str:
+        """Return a set operation that compares canonical forms, and keeps a spelling of each row."""
+        kinds, canonical = [each.type for each in left.fields], self._context.bindings.canonical
+        distinct = f"SELECT DISTINCT ON ({', '.join(canonical(x.sql, x.type) for x in left.fields)}) * FROM"
+        if operator == " UNION ":
+            return f"({distinct} ({left.sql} UNION ALL {right.sql}))"
+        rows = operator.join(self._context.canonical(x.sql, x.fields, kinds) for x in (left, right))
+        same = " AND ".join(
+            f"a.{x.sql} IS NOT DISTINCT FROM {canonical('b.' + x.sql, x.type)}" for x in left.fields
+        )
+        return bounded(f"(SELECT b.* FROM ({rows}) AS a JOIN ({distinct} {left.sql}) AS b ON {same})")
 
     def _values(self, node: Node, scope: NameScope) -> Query:
         scalars = ScalarCompiler(self._context, scope.over(FromItem()))
@@ -232,7 +250,25 @@ class QueryCompiler:
         if args.get("from_"):
             source = self._joins(self._item(args["from_"].this, outer), args.get("joins") or (), outer)
         scope = NameScope(self._parsed, outer, source, windows=args.get("windows") or ())
-        scalars = ScalarCompiler(self._context, scope)
+        scalars, bindings = ScalarCompiler(self._context, scope), self._context.bindings
+        sql, fields = self._select_list(node, scalars, is_transparent)
+        rows = source.sql and f" FROM {source.sql}"
+        if args.get("where"):
+            rows += f" WHERE {scalars.condition(args['where'].this, source.scans)}"
+        rest, grouped = self._after_groups(node, scalars), dict[str, str]()
+        if args.get("group"):  # Last, because it depends on the columns that the other clauses use.
+            rows += f" GROUP BY {self._group(args['group'], scalars, grouped)}"
+        if grouped:
+            scope.outputs.clear()
+            with bindings.grouping(bindings.grouped | grouped):
+                sql, fields = self._select_list(node, scalars, is_transparent)
+                rest = self._after_groups(node, scalars)
+        return Query(sql + rows + rest, fields, source.scans if is_transparent else ())
+
+    def _select_list(
+        self, node: Node, scalars: ScalarCompiler, is_transparent: bool
+    ) -> tuple[str, list[CompiledField]]:
+        scope, args = scalars.scope, node.args
         for item in node.expressions:
             scope.outputs += self._outputs(item, scalars)
             if len(scope.outputs) > COLUMNS_MAX:
@@ -245,17 +281,17 @@ class QueryCompiler:
         if distinct := args.get("distinct"):
             on = distinct.args["on"].expressions if distinct.args.get("on") else ()
             keys = ", ".join(self._key(scalars, each) for each in on)
+            if not on and any(each.type.descriptor.canonical for each in scope.outputs):
+                keys = ", ".join(self._compared(each, scope.outputs) for each in scope.outputs)
             sql += f"DISTINCT ON ({keys}) " if keys else "DISTINCT "
         sql += ", ".join(f"{a.sql} AS {b.sql}" for a, b in zip(scope.outputs, fields, strict=True))
-        sql += source.sql and f" FROM {source.sql}"
-        if args.get("where"):
-            sql += f" WHERE {scalars.condition(args['where'].this, source.scans)}"
-        filters = (args[name] for name in ("having", "qualify") if args.get(name))
-        rest = "".join(f" {each.key.upper()} {scalars.condition(each.this)}" for each in filters)
-        rest += self._tail(node, scalars)
-        if args.get("group"):  # Last, because it depends on the columns that the other clauses use.
-            sql += f" GROUP BY {self._group(args['group'], scalars)}"
-        return Query(sql + rest, fields, source.scans if is_transparent else ())
+        return sql, fields
+
+    def _after_groups(self, node: Node, scalars: ScalarCompiler) -> str:
+        filters = (node.args[name] for name in ("having", "qualify") if node.args.get(name))
+        return "".join(f" {x.key.upper()} {scalars.condition(x.this)}" for x in filters) + self._tail(
+            node, scalars
+        )
 
     def _outputs(self, item: Node, scalars: ScalarCompiler) -> list[CompiledField]:
         if not item.is_star:
@@ -269,26 +305,42 @@ class QueryCompiler:
             and not any(map(select.args.get, ("group", *_TAIL)))
         ):
             return [CompiledField("", "TRUE", DataType.BOOL)]  # Its columns need not be fetched.
-        return [each.use() for each in fields]
+        return [self._context.grouped(each.use()) for each in fields]
 
-    def _key(self, scalars: ScalarCompiler, node: Node, *, prefers_output: bool = True) -> str:
-        """Compile an item of ORDER BY, GROUP BY or DISTINCT ON, as an output position if it has one."""
+    def _key(self, scalars: ScalarCompiler, node: Node) -> str:
+        """Compile an item of ORDER BY or DISTINCT ON."""
+        return self._compared(self._key_value(scalars, node), scalars.scope.outputs)
+
+    def _compared(self, value: CompiledField, outputs: Sequence[CompiledField]) -> str:
+        """Return the canonical form of a key if it needs one, or else its output position if it has one."""
+        if value.type.descriptor.canonical:
+            return self._context.bindings.canonical(value.sql, value.type)
+        return next((str(n) for n, each in enumerate(outputs, 1) if each is value), _position(value, outputs))
+
+    def _key_value(
+        self, scalars: ScalarCompiler, node: Node, *, prefers_output: bool = True
+    ) -> CompiledField:
         outputs = scalars.scope.outputs
         if node.key == "literal" and type(position := scalars.constant(node)) is int:
             if not 1 <= position <= len(outputs):
                 raise self._parsed.error(
                     node, f"the output position must be from 1 to {len(outputs)}", "42P10"
                 )
-            return str(position)
+            return outputs[position - 1]
         is_name = prefers_output and node.key == "column" and not node.table
-        value = (find_field(self._parsed, node.this, outputs) if is_name else None) or scalars.value(node)
-        return _position(value, outputs)
+        return (find_field(self._parsed, node.this, outputs) if is_name else None) or scalars.value(node)
 
-    def _group(self, node: Node, scalars: ScalarCompiler) -> str:
+    def _group(self, node: Node, scalars: ScalarCompiler, grouped: dict[str, str]) -> str:
+        """Compile GROUP BY, and add its entries of `Bindings.grouped` to `grouped`."""
+
         def key(item: Node) -> str:
             if item.key in GROUPINGS:
                 return f"{GROUPINGS[item.key]}({', '.join(map(key, item.expressions))})"
-            return self._key(scalars, item, prefers_output=False)
+            value = self._key_value(scalars, item, prefers_output=False)
+            sql = self._compared(value, scalars.scope.outputs)
+            if value.type.descriptor.canonical:  # The key is NULL in a grouping set that lacks it.
+                grouped[value.sql] = f"CASE WHEN {sql} IS NOT NULL THEN min({value.sql}) END"
+            return sql
 
         keys = list(map(key, node.expressions))
         if not keys:
@@ -304,10 +356,11 @@ class QueryCompiler:
                     for (owner, name), each in origins
                     if owner is scan and name in scan.used
                 }
+                spelled = {name for (owner, name), each in origins if owner is scan and each.sql in grouped}
                 if scan.schema.primary_key and all(
-                    used.get(name) in keys for name in scan.schema.primary_key
+                    used.get(name) in keys or name in spelled for name in scan.schema.primary_key
                 ):
-                    keys += used.values()
+                    keys += (each for name, each in used.items() if name not in spelled)
         return ", ".join(dict.fromkeys(keys))
 
     def _tail(self, node: Node, scalars: ScalarCompiler) -> str:

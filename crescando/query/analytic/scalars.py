@@ -82,6 +82,20 @@ class CompileContext:
         placeholder = node.args.get("session")
         return placeholder and self.values[placeholder.value]
 
+    def grouped(self, value: CompiledField) -> CompiledField:
+        """Apply `Bindings.grouped` to a column."""
+        sql = self.bindings.grouped.get(value.sql)
+        return value._replace(sql=sql) if sql else value
+
+    def canonical(self, rows: str, fields: Sequence[CompiledField], kinds: Sequence[DataType]) -> str:
+        """Return a query in parentheses with the canonical form of each column."""
+        if not any(kind.descriptor.canonical for kind in kinds):
+            return rows
+        items = (
+            f"{self.bindings.canonical(x.sql, y)} AS {x.sql}" for x, y in zip(fields, kinds, strict=True)
+        )
+        return f"(SELECT {', '.join(items)} FROM {rows})"
+
     def coerced(self, value: CompiledField, kind: DataType) -> str:
         """Return the SQL of a value in the type that `shared_type` chose for it."""
         if value.constant is UNBOUND:
@@ -129,6 +143,11 @@ class ScalarCompiler(StatementTranslator):
         """Compile an expression."""
         return self._bound(self.expression(node), is_predicate=is_predicate)[0]
 
+    def key(self, node: Node) -> str:
+        """Compile an expression by which rows are sorted or partitioned."""
+        value = self.value(node)
+        return self._context.bindings.canonical(value.sql, value.type)
+
     def condition(self, node: Node, scans: Sequence[TableScan] = ()) -> str:
         """Compile a predicate that the rows of `scans` must satisfy, and offer it for pushdown."""
         return self._condition(self.expression(node), scans)
@@ -151,7 +170,7 @@ class ScalarCompiler(StatementTranslator):
         """Compile an ORDER BY clause."""
         items = []
         for item in node.expressions:
-            sql = key(item.this) if key else self.value(item.this).sql
+            sql = key(item.this) if key else self.key(item.this)
             nulls = "FIRST" if item.args.get("nulls_first") else "LAST"
             items.append(f"{sql}{' DESC' if item.args.get('desc') else ''} NULLS {nulls}")
         return f" ORDER BY {', '.join(items)}"
@@ -165,7 +184,9 @@ class ScalarCompiler(StatementTranslator):
             self._context.columns[node] = found, self.scope
             return self._leaf(found)
         if key == "function" and (node.this in SIGNATURES or any(map(node.args.get, _CLAUSES))):
-            return self._leaf(self._call(node))
+            bindings = self._context.bindings
+            with bindings.grouping(bindings.grouped if node.args.get("over") else {}):
+                return self._leaf(self._call(node))
         if key == "function" and node.this == "generate_series":
             raise self.parsed.unsupported(node, "generate_series() is not supported outside FROM")
         if key in QUERIES and not is_constant_query(node):
@@ -248,7 +269,7 @@ class ScalarCompiler(StatementTranslator):
         binder = Binder(TableSchema("query", columns, ""), self._context.values)
         term = binder.predicate(expression) if is_predicate else binder.projection(expression)
         if isinstance(expression, ColumnName):
-            return leaves[expression.name], term
+            return self._context.grouped(leaves[expression.name]), term
         stored = [slot.stored for slot in binder.slots]
         sql = TermWriter(self._context.bindings, [each.sql for each in leaves.values()], stored).write(term)
         constant = self._constant(expression)
@@ -282,9 +303,10 @@ class ScalarCompiler(StatementTranslator):
         for pair in zip(values, query.fields, strict=True):
             # DuckDB compares exact numbers in a wider type than any of ours.
             kind = None if all(each.type.is_exact for each in pair) else shared_type(pair, operator)
-            left.append(self._context.coerced(pair[0], kind or pair[0].type))
+            own = kind or pair[0].type
+            left.append(self._context.bindings.canonical(self._context.coerced(pair[0], own), own))
             kinds.append(kind or pair[1].type)
-        rows = self._context.projected(query, kinds)
+        rows = self._context.canonical(self._context.projected(query, kinds), query.fields, kinds)
         sql = f"(({', '.join(left)}) {operator} {rows})"
         if len(left) > 1 and operator not in ("IN", "= ANY", "<> ALL"):
             # DuckDB would compare the rows as structs, in which NULL is an ordinary value.
@@ -313,9 +335,16 @@ class ScalarCompiler(StatementTranslator):
             guard = self.value(clauses["filter"].this, is_predicate=True).sql
         nodes = [within.expressions[0].this, *nodes] if within else nodes
         args, kinds, result = self._arguments(node, nodes, guard)
-        tail = ""
+        tail, canonical = "", self._context.bindings.canonical
+        if name == "grouping" or ("distinct" in clauses and name not in ("min", "max")):
+            args = list(map(canonical, args, kinds))
+
+        def sort_key(key: Node) -> str:
+            value = self._guarded(self.expression(key), guard)
+            return canonical(value.sql, value.type)
+
         if "order" in clauses:
-            tail += self.order(clauses["order"], lambda key: self._guarded(self.expression(key), guard).sql)
+            tail += self.order(clauses["order"], sort_key)
         tail += " IGNORE NULLS)" if clauses.get("nulls") == "ignore nulls" else ")"
         if within:
             tail += f" WITHIN GROUP ({self.order(within, lambda _: args[0])})"
@@ -381,7 +410,7 @@ class ScalarCompiler(StatementTranslator):
             if n is None:
                 raise self._error(base, f"there is no window {base.name!r}", "42704")
             node, windows = windows[n], windows[:n]
-        keys = ", ".join(self.value(each).sql for each in parts.get("partition_by", ()))
+        keys = ", ".join(self.key(each) for each in parts.get("partition_by", ()))
         order, spec = parts.get("order"), parts.get("frame")
         key = self._decimal_range_key(order, spec) if order and spec else None
         sql = keys and f"PARTITION BY {keys}"

@@ -9,7 +9,8 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any, NamedTuple
 
 from crescando.engine.expressions.python_values import python_value
@@ -94,6 +95,8 @@ class Bindings:
         self.values: dict[str, Any] = {}
         self.callbacks: set[Callback] = set()
         self.routines: dict[Routine, RoutineCall] = {}
+        self.grouped: dict[str, str] = {}
+        """What replaces an expression outside aggregates, if rows are grouped by its canonical form."""
         self._names: dict[tuple[DataType, str], str] = {}
         self._zeros: dict[DataType, str] = {}
         """The name of the first zero of each float type."""
@@ -125,6 +128,19 @@ class Bindings:
         """Return the SQL that calls back into the engine's evaluator."""
         self.callbacks.add(callback)
         return f'"{callback.name}"({", ".join(arguments)})'
+
+    def canonical(self, sql: str, kind: DataType) -> str:
+        """Return what values are compared by."""
+        return self.call(Callback("canonical", (kind,), kind), [sql]) if kind.descriptor.canonical else sql
+
+    @contextmanager
+    def grouping(self, grouped: dict[str, str]) -> Iterator[None]:
+        """Set `grouped` for a block."""
+        outer, self.grouped = self.grouped, grouped
+        try:
+            yield
+        finally:
+            self.grouped = outer
 
     def routine(self, routine: Routine, session: object, arguments: Sequence[str]) -> str:
         """Return the SQL that evaluates a routine."""
@@ -160,6 +176,7 @@ class TermWriter:
             sql = self._bindings.constant(term.type, self._stored[term.index])
         else:
             sql = bounded(self._equivalent(term) or self._callback(term))
+        sql = self._bindings.grouped.get(sql, sql)
         return self._bindings.converted(sql, term.type, target or term.type)
 
     def _callback(self, term: Apply) -> str:

@@ -10,7 +10,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from crescando.client.binder.bind import Binder
+from crescando.client.binder.bind import Binder, comparison_key
 from crescando.client.binder.template import PLANS_MAX, AggregateCall
 from crescando.client.data.answer import Answer
 from crescando.client.execution.merge import Finish, rows_answer
@@ -48,7 +48,8 @@ class _JoinBinder(Binder):
         return super()._operand_types(expression)
 
     def aggregate(self, name: str, call: AggregateCall) -> Aggregate:
-        return Aggregate(call.function, None if call.term is None else self.projection(call.term), name)
+        bind = self.key if call.function == "count_distinct" else self.projection
+        return Aggregate(call.function, None if call.term is None else bind(call.term), name)
 
     def conjunction(self, conditions: Sequence[Expr]) -> Term | None:
         return self.predicate(connect("and", *conditions)) if conditions else None
@@ -66,6 +67,8 @@ class _JoinBinder(Binder):
         else:
             assert branch.inner is not None
             keys = tuple(map(self.projection, source.keys.values()))
+            if any(each.type.descriptor.canonical for each in keys):
+                raise UnshareableError
             aggregates = tuple(self.aggregate("", each) for each in source.aggregates.values())
             rows = Grouped(self.relation(branch.inner), keys, aggregates)
         where, joins = self.conjunction(branch.filters), tuple(map(self._join, branch.links))
@@ -108,7 +111,10 @@ class JoinTemplate:
         self.query = query
         self.schemas = {x.source.id: x.source for x in query.all_tables if isinstance(x.source, TableSchema)}
         self._bound: dict[Hashable, BoundJoin] = {}
-        self._groups = groups = GroupClauses(query) if query.is_grouped or query.is_distinct else None
+        self._schema = self._columns(None)
+        self._groups = groups = (
+            GroupClauses(query, self._schema) if query.is_grouped or query.is_distinct else None
+        )
         self._outputs = [term for _, term in query.items]
         self._order: list[tuple[int, bool]] = []
         if groups is None:
@@ -127,7 +133,7 @@ class JoinTemplate:
     def _add_sort_keys(self) -> None:
         known = list(map(identity_of, self._outputs))
         for each in self.query.order_by:
-            for term, is_descending in each.sort_keys(each.term):
+            for term, is_descending in each.sort_keys(comparison_key(each.term, self._schema)):
                 if identity_of(term) not in known:
                     known.append(identity_of(term))
                     self._outputs.append(term)
@@ -161,8 +167,8 @@ class JoinTemplate:
             self._bound = {**self._bound, key: bound} if len(self._bound) < PLANS_MAX else {}
         return bound, tuple(slot.stored for slot in binder.slots), finish
 
-    def _columns(self, values: ParamValues) -> TableSchema:
-        """Return the columns of all tables and grouped subqueries as one schema."""
+    def _columns(self, values: ParamValues | None) -> TableSchema:
+        """Return the columns of all tables and, given `values`, of grouped subqueries as one schema."""
         columns: list[ColumnDef] = []
         for table in self.query.all_tables:
             number, source = table.number, table.source
@@ -171,7 +177,7 @@ class JoinTemplate:
                     ColumnDef(f"{number}.{x.name}", x.type, True, column_id(number, x.id))
                     for x in source.columns
                 )
-            elif source.is_grouped:
+            elif source.is_grouped and values is not None:
                 binder = _JoinBinder(TableSchema("join", tuple(columns), ""), values)
                 types = {name: binder.projection(term).type for name, term in source.keys.items()}
                 for name, call in source.aggregates.items():
@@ -186,7 +192,7 @@ class JoinTemplate:
         root, groups = binder.relation(tree), self._groups
         clauses: dict[str, Any] = {}
         if groups is not None:
-            clauses["group_by"] = tuple(map(binder.projection, groups.keys.values()))
+            clauses["group_by"] = tuple(map(binder.key, groups.keys.values()))
             clauses["aggregates"] = tuple(binder.aggregate("", each) for each in groups.aggregates.values())
         else:
             names = [name for name, _ in self.query.items] + [""] * len(self._order)

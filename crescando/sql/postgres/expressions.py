@@ -88,9 +88,11 @@ class Expressions(ABC):
     def _bound(self, node: Node) -> Value:
         match key := node.key:
             case "column" | "star":
-                if node.is_star:
-                    raise unsupported("*", "A whole row cannot be used as a value.", position_of(node))
                 check_qualifiers(node)
+                if node.is_star:
+                    if not node.table:
+                        raise unsupported("*", "Qualify it with its table.", position_of(node))
+                    return self.scope.row(node.table, position_of(node))
                 return self.scope.column(node.table, node.name, position_of(node))
             case "number":
                 return values.number(Literal(self.inputs, node.value, node.start))
@@ -149,7 +151,7 @@ class Expressions(ABC):
 
     def _field(self, row: Node, name: str) -> Value:
         """Bind ``(row).name``. A subquery returns such a row as one column per field."""
-        if row.key == "column":
+        if row.key == "column" and row.name not in self.scope.tables:
             fields = [self.expression(row.copy(this=identifier(f"{row.name}{FIELD}{name}")))]
         else:
             value = self.expression(row)

@@ -14,7 +14,7 @@ from crescando.schema import TableSchema
 from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.postgres.fields import table_oid
 from crescando.sql.postgres.literals import unsupported
-from crescando.sql.postgres.types import UNKNOWN, type_of
+from crescando.sql.postgres.types import RECORD, UNKNOWN, type_of
 from crescando.sql.postgres.values import NULL, Value, range_checked, resolved, scalar
 from crescando.sql.printer import printed
 from crescando.sql.tree import Node, column, identifier, start_of, table_alias
@@ -91,8 +91,16 @@ class Scope:
                 node = Node("column", position - 1, this=value.node.this)
                 node.args["table"] = None if is_short else value.node.args["table"]
                 return Value(node, value.type, name, is_required=value.is_required, origin=value.origin)
+        if not alias and any(name in scope.tables for scope in self.levels()):
+            return self.row(name, position)
         shown = f"{alias}.{name}" if alias else f'"{name}"'
         raise PostgresError("42703", f"column {shown.replace(FIELD, '.')} does not exist", position=position)
+
+    def row(self, alias: str, position: int) -> Value:
+        """Return all columns of a table as one value."""
+        owner = self.owner(alias, position)
+        owner.n_references += 1
+        return Value.of(RECORD, items=owner.tables[alias])
 
     def with_query(self, name: str) -> list[Value] | None:
         """Return the columns of a WITH query, if one has this name."""

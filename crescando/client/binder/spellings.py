@@ -1,0 +1,33 @@
+"""Makes equal values compare as equal in the types that store their spelling, such as 1.0 and 1.00.
+
+Engines compare stored values, so conditions, groups and sort keys use the function ``canonical``.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from crescando.engine.expressions.values import from_column, to_column
+from crescando.engine.functions.vectors import map_distinct
+from crescando.engine.statement.shape import Apply, Column, Term
+from crescando.schema import DataType
+from crescando.sql.constant import Constant, to_stored
+
+
+def canonical_term(term: Term) -> Term:
+    """Return a term whose stored values are equal exactly if the values of `term` are."""
+    is_canonical = not term.type.descriptor.canonical or (isinstance(term, Apply) and term.op == "canonical")
+    return term if is_canonical else Apply("canonical", (term,), term.type)
+
+
+def canonical_constant(kind: DataType, value: Constant) -> Constant:
+    """Return the string that is stored as the canonical form of a value."""
+    own: Any = kind.descriptor
+    return None if value is None else own.format(own.canonical(to_stored(value, kind)))
+
+
+def canonical_column(column: Column) -> Column:
+    """Return the canonical form of each value."""
+    if not (canonical := column.type.descriptor.canonical):
+        return column
+    return to_column(map_distinct(canonical, [from_column(column)], column.type))
