@@ -43,7 +43,7 @@ def test_what_no_index_serves_is_a_scan_and_writes_are_explained_too() -> None:
 
 def test_costs_are_those_of_this_very_shape() -> None:
     with with_counters() as store:
-        count = store.table("counters").prepare_aggregate("v = ?", n=crescando.agg.count())
+        count = store.table("counters").prepare_aggregate("v > ?", n=crescando.agg.count())
         (before,) = count.explain((1,))
         for _ in range(50):
             count((1,)).result()

@@ -6,6 +6,7 @@ from decimal import Decimal
 import pytest
 
 import crescando
+from crescando.query.executor import Executor
 from tests.scale import full_only
 from tests.spark.conftest import JDBC_DRIVER
 
@@ -33,15 +34,15 @@ def test_filters_and_columns_reach_the_store(spark, server, jdbc, monkeypatch):
     rows = [(n, ("EWR", "JFK")[n % 2], n, "unused") for n in range(100)]
     server.store.sql_many("INSERT INTO trips VALUES (?, ?, ?, ?)", rows)
     frame = spark.read.jdbc(table="trips", **jdbc).where("origin = 'JFK' AND delay > 94").select("id")
-    handles, sql_nowait = [], crescando.Session.sql_nowait
+    handles, run_or_submit = [], Executor.run_or_submit
 
     def record(session, text, *arguments, **options):
-        handle = sql_nowait(session, text, *arguments, **options)
+        handle = run_or_submit(session, text, *arguments, **options)
         if "trips" in getattr(text, "text", text):
             handles.append(handle)
         return handle
 
-    monkeypatch.setattr(crescando.Session, "sql_nowait", record)
+    monkeypatch.setattr(Executor, "run_or_submit", record)
 
     assert sorted(map(tuple, frame.collect())) == [(95,), (97,), (99,)]
     assert [sorted(handle.result().rows()) for handle in handles] == [[(95,), (97,), (99,)]]

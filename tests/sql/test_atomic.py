@@ -304,7 +304,7 @@ def test_a_write_survives_schema_changes(store, monkeypatch):
 
 
 def test_a_lasting_refusal_ends_at_the_timeout(store, monkeypatch):
-    def sealed(steps, config):
+    def sealed(steps, *_):
         return certification.Failed(steps[0].number, steps[0].position, (), "conflict", (), "a bulk load")
 
     monkeypatch.setattr(certification, "_refusal", sealed)

@@ -262,7 +262,12 @@ class ScanEngine(OldEngineMethods):
             if isinstance(each, (Operation, Operations)) and each.shape.kind is Kind.READ:
                 reads += (each,)
         defers = bool(reads) and bool(self._generations.lanes(reads, self._plan) or any(map(is_join, reads)))
-        return self._execute(operations, cancelled, defers=defers)
+        # A plug-in that derives from this class may override `execute`.
+        return (
+            self._execute(operations, cancelled, defers=True)
+            if defers
+            else self.execute(operations, cancelled)
+        )
 
     def _lanes(self, entries: Sequence[DataEntry]) -> dict[int, tuple[int, bool]]:
         """Return `Generations.lanes`. Reads of a few listed keys are not long, whatever the table's size."""

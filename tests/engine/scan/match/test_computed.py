@@ -249,6 +249,6 @@ def test_a_plain_column_is_preferred_where_it_leaves_few_rows(
         match.Matcher, "_choose", lambda self: chosen.append(type(choose(self))) or choose(self)
     )
 
-    told(bench, [bench.operation(shape, -1e9, n, 1.0) for n in range(200)])
+    told(bench, [bench.operation(shape, -1e9, n, 1.0) for n in range(400)])
 
     assert chosen[-1].__name__ == "ColumnPath"
