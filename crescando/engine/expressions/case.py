@@ -35,6 +35,15 @@ def fold(string: str) -> str:
     return string.lower() if string.isascii() else string.translate(_folding())
 
 
+@cache
+def equivalents() -> dict[int, list[int]]:
+    """Return for each cased code point, in ascending order, all that `fold` maps to the same character."""
+    groups: dict[str, list[int]] = {}
+    for point, folded in _folding().items():
+        groups.setdefault(folded, []).append(point)
+    return dict(sorted((point, each) for each in groups.values() if each[1:] for point in each))
+
+
 def _entries(table: str) -> Iterator[tuple[range, list[int]]]:
     """Yield the code points of each entry, and what the first of them is mapped to."""
     for entry in table.split():

@@ -1,0 +1,134 @@
+"""The functions of regular expressions. Positions count characters from 1."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from functools import partial
+from typing import Any
+
+from crescando.datatypes.registry import DataError
+from crescando.engine.functions.registry import define
+from crescando.engine.regex import similar
+from crescando.engine.regex.program import Program, Span, compiled
+from crescando.engine.statement.functions import STRING_LENGTH_MAX
+
+_define = partial(define, "regexes")
+
+
+def _check(name: str, value: int, low: int, high: int = (1 << 63) - 1) -> None:
+    if not low <= value <= high:
+        raise DataError("22023", f'invalid value for parameter "{name}": {value}')
+
+
+class _Search:
+    """The matches in one string from the position `start`: only the `n`-th, or all if `n` is 0."""
+
+    def __init__(self, string: str, pattern: str, flags: str, start: int = 1, n: int = 0) -> None:
+        _check("start", start, 1)
+        self.program: Program = compiled(pattern, flags)
+        self.data, self._n = self.program.encode(string), n
+        self._offset = len(self.program.encode(string[: start - 1])) + (start - 1 > len(string))
+
+    def __iter__(self) -> Iterator[Span]:
+        for n, span in enumerate(self.program.spans(self.data, self._offset), 1):
+            if self._n in (0, n):
+                yield span
+            if self._n == n:
+                return
+
+    def part(self, start: int, end: int | None) -> str:
+        return self.program.decode(self.data[start:end])
+
+    def captured(self, span: Span) -> list[str | None]:
+        """Return the groups of a match, or the whole match if the pattern has none."""
+        spans = self.program.groups(self.data, span)
+        return [None if each[0] < 0 else self.part(*each) for each in spans[1:] or spans]
+
+    def group(self, number: int) -> Span | None:
+        """Return a group of the `n`-th match. Without groups, the whole match also counts as the first."""
+        _check("n", self._n, 1)
+        _check("subexpr", number, 0)
+        for span in self:
+            spans = self.program.groups(self.data, span) if number and self.program.n_groups else [span] * 2
+            if number < len(spans) and spans[number][0] >= 0:
+                return spans[number]
+        return None
+
+
+@_define("regexp_like", "regexp_like: text text text? -> bool")
+def _like(string: str, pattern: str, flags: str = "") -> bool:
+    """Whether the string contains a match; also written `~`, or `~*` to ignore case."""
+    return compiled(pattern, flags).test(string)
+
+
+@_define("regexp_count", "regexp_count: text text int4? text? -> int4")
+def _count(string: str, pattern: str, start: int = 1, flags: str = "") -> int:
+    """The number of matches."""
+    return sum(1 for _ in _Search(string, pattern, flags, start))
+
+
+@_define("regexp_instr", "regexp_instr: text text int4? int4? int4? text? int4? -> int4")
+def _position(
+    string: str, pattern: str, start: int = 1, n: int = 1, end: int = 0, flags: str = "", group: int = 0
+) -> int:
+    """The position at or after a match or one of its groups, or 0."""
+    _check("endoption", end, 0, 1)
+    search = _Search(string, pattern, flags, start, n)
+    return len(search.part(0, span[end])) + 1 if (span := search.group(group)) else 0
+
+
+@_define("regexp_substr", "regexp_substr: text text int4? int4? text? int4? -> text")
+def _part(
+    string: str, pattern: str, start: int = 1, n: int = 1, flags: str = "", group: int = 0
+) -> str | None:
+    """A match or one of its groups, or NULL."""
+    search = _Search(string, pattern, flags, start, n)
+    return search.part(*span) if (span := search.group(group)) else None
+
+
+@_define("regexp_substring", "substring: text text text? -> text")
+def _substring(string: str, pattern: str, escape: str | None = None) -> str | None:
+    """The first group, or else the match. With an escape character, the pattern is that of `SIMILAR TO`."""
+    return _part(string, pattern if escape is None else similar.rewritten(pattern, escape), group=1)
+
+
+@_define("similar_to_escape", "similar_to_escape: text text? -> text")
+def _similar(pattern: str, escape: str = "\\") -> str:
+    """The regular expression for a pattern of `SIMILAR TO`."""
+    return similar.rewritten(pattern, escape)
+
+
+@_define(
+    "regexp_replace",
+    "regexp_replace: text text text int4 int4? text? -> text",
+    "regexp_replace: text text text text? -> text",
+    size=lambda string, _, new, *__: (string + 1) * (new + 1),
+    constant_types=(),
+)
+def _replace(string: str, pattern: str, replacement: str, *options: Any) -> str:
+    r"""Replaces one match, or all with the flag `g`. `\1` to `\9` insert a group, and `\&` the match."""
+    flags = options[-1] if options and isinstance(options[-1], str) else ""
+    numbers = [each for each in options if not isinstance(each, str)]
+    start, n = *numbers, *(1, int("g" not in flags))[len(numbers) :]
+    _check("n", n, 0)
+    search = _Search(string, pattern, flags.replace("g", ""), start, n)
+    first, *rest = re.split(r"\\([1-9&\\])", replacement)
+    parts, at, room = [], 0, max(STRING_LENGTH_MAX, len(string))
+    for span in search:
+        parts += [search.part(at, span[0]), first]
+        at, room = span[1], room - len(parts[-2]) - len(first)
+        groups = (
+            dict(zip("&123456789", search.program.groups(search.data, span), strict=False)) if rest else {}
+        )
+        for name, literal in zip(rest[::2], rest[1::2], strict=True):
+            parts.append((name if name == "\\" else search.part(*groups.get(name, (0, 0)))) + literal)
+            room -= len(parts[-1]) or 1  # An empty group takes time too.
+            if room < 0:
+                break
+        if room < 0:
+            break
+    parts.append(search.part(at, None))
+    if len(parts[-1]) > room:
+        raise DataError("54000", "the result of regexp_replace is too long")
+    return "".join(parts)

@@ -1,0 +1,211 @@
+r"""Translates a pattern for RE2, and finds the matches that PostgreSQL finds.
+
+A match is the leftmost, and then the longest, or the shortest if the pattern's first quantifier is lazy. Its
+groups come from a second pass over that span, in which RE2 has Perl's fully specified preferences.
+
+RE2 cannot distinguish the start of a word from its end. For ``\m`` and ``\M`` the string is therefore
+*padded*: every character outside a word is enclosed in newlines, so that a word begins where a line does.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from bisect import bisect_left
+from collections.abc import Iterator
+from functools import cached_property, lru_cache
+from typing import Any
+
+from crescando.datatypes.registry import DataError
+from crescando.engine.regex import syntax
+from crescando.engine.regex.classes import NAMED, NEWLINE, Ranges, without
+from crescando.engine.regex.syntax import Characters, Constraint, Group, Node, Repeat
+
+WORK_MAX = 1 << 27
+"""The limit on the bytes of a string times the size of a pattern, which bounds one search."""
+
+REPEATED_WORK_MAX = 1 << 32
+"""The same for all searches in one string. Each may read the rest of the string, although few do."""
+
+_COPIES_MAX = 1_000
+"""RE2's limit on the product of nested counts."""
+
+_CHARACTER_BYTES_MAX = 6  # With padding.
+_PADDED_NEWLINE = "\ud800"  # No stored string contains a surrogate.
+_CONSTRAINTS = {
+    "A": r"\A", "Z": r"\z", "^": "(?m:^)", "$": "(?m:$)",
+    "y": r"\b", "Y": r"\B", "m": r"(?m:^)\b", "M": r"\b(?m:$)",
+}  # fmt: skip
+
+Span = tuple[int, int]
+"""Offsets in an encoded string; -1 for a group that took no part in a match."""
+
+
+def compiled(pattern: str, flags: str = "") -> Program:
+    """Return the program of a pattern, or raise `DataError`."""
+    if len(pattern) + len(flags) > syntax.SIZE_MAX:
+        raise syntax.too_complex()
+    if isinstance(found := _compiled(pattern, flags), Program):
+        return found
+    raise DataError(*found)
+
+
+@lru_cache(maxsize=128)
+def _compiled(pattern: str, flags: str) -> Program | tuple[str, str]:
+    try:
+        return Program(pattern, flags)
+    except DataError as error:  # Cached, because every row would parse the pattern again.
+        return error.sqlstate, str(error)
+
+
+class Program:
+    """A valid pattern. `source` is its translation, which alone decides a match if `is_plain`."""
+
+    def __init__(self, pattern: str, flags: str) -> None:
+        parser = syntax.Parser(pattern, flags)
+        self.tree, self.n_groups, self.size = parser.tree, parser.n_groups, _size(parser.tree, 1)
+        if self.size > syntax.SIZE_MAX:
+            raise syntax.too_complex()
+        self._is_padded = not parser.constraints.isdisjoint("mM")
+        if self._is_padded and not parser.constraints.isdisjoint("^$"):
+            raise syntax.unsupported(r"\m and \M together with newline-sensitive anchors")
+        self.is_plain = parser.constraints.isdisjoint("mMY")
+        self._is_lazy = _is_lazy(self.tree)
+        self._overrun = _CHARACTER_BYTES_MAX * (_width if self._is_lazy else _overrun)(self.tree)
+        self._numbers: list[int] = []
+        self.source = self._written(self.tree, False)
+
+    def _written(self, node: Node, is_lazy: bool) -> str:
+        if isinstance(node, Constraint):
+            return _CONSTRAINTS[node.kind]
+        if isinstance(node, Characters):
+            return _padded_class(node.ranges) if self._is_padded else _class(node.ranges)
+        if isinstance(node, Repeat):
+            if node.low == node.high == 1:  # This only sets the greediness of its atom.
+                return self._written(node.atom, is_lazy or bool(node.is_lazy))
+            counts = f"{{{node.low},{'' if node.high is None else node.high}}}"
+            return self._written(node.atom, is_lazy) + counts + "?" * bool(is_lazy or node.is_lazy)
+        if node.number:
+            self._numbers.append(node.number)
+        # PostgreSQL prefers the longest alternative, and RE2 the first.
+        branches = sorted(node.branches, key=lambda each: sum(map(_width, each)), reverse=not is_lazy)
+        body = "|".join(["".join([self._written(x, is_lazy) for x in each]) for each in branches])
+        return f"({body})" if node.number else f"(?:{body})"
+
+    def _built(self, *, captures: bool) -> Any:
+        import re2
+
+        options = re2.Options()
+        options.log_errors, options.never_capture = False, not captures
+        options.longest_match = not (captures or self._is_lazy)
+        return re2.compile(self.source.encode(), options)
+
+    @cached_property
+    def _finder(self) -> Any:
+        return self._built(captures=False)
+
+    @cached_property
+    def _capturer(self) -> Any:
+        return self._built(captures=True)
+
+    def encode(self, string: str) -> bytes:
+        """Return a string in the form that is searched."""
+        if self._is_padded:
+            string = re.sub(r"(?a)\W", "\n\\g<0>\n", string.replace("\n", _PADDED_NEWLINE))
+        return string.encode(errors="surrogatepass")
+
+    def decode(self, data: bytes) -> str:
+        """Invert `encode`, also for the part between two offsets of matches."""
+        string = data.decode(errors="surrogatepass")
+        return string.replace("\n", "").replace(_PADDED_NEWLINE, "\n") if self._is_padded else string
+
+    def test(self, string: str) -> bool:
+        """Return whether a string contains a match."""
+        return any(self.spans(self.encode(string)))
+
+    def spans(self, data: bytes, at: int = 0) -> Iterator[Span]:
+        """Yield the successive matches from an offset. Raises `DataError` at the limits on work."""
+        work = 0.0
+        while at <= len(data):
+            work += min(len(data) - at, self._overrun) * self.size
+            if work > REPEATED_WORK_MAX or len(data) * self.size > WORK_MAX:
+                raise DataError("54000", "string is too long for this regular expression")
+            if (found := self._finder.search(data, at)) is None:
+                return
+            start, end = found.span()
+            if self._is_lazy:
+                end = self._earliest_end(data, start, end)
+            if start < end or not self._splits_character(data, start):
+                yield start, end
+            at = end + (start == end)
+
+    def _earliest_end(self, data: bytes, start: int, end: int) -> int:
+        def ends_by(limit: int) -> bool:
+            return self._finder.match(data, start, limit) is not None
+
+        return bisect_left(range(end), True, start, key=ends_by) if start < end and ends_by(end - 1) else end
+
+    def _splits_character(self, data: bytes, at: int) -> bool:
+        """RE2 also finds empty matches between the bytes of one character."""
+        if self._is_padded:
+            return re.search(rb"[^\w\n]", data[max(at - 1, 0) : at + 1]) is not None
+        return at < len(data) and data[at] & 0xC0 == 0x80
+
+    def groups(self, data: bytes, span: Span) -> list[Span]:
+        """Return the span of a match, followed by those of its groups."""
+        spans = [span] + [(-1, -1)] * self.n_groups
+        if self.n_groups and (found := self._capturer.fullmatch(data, *span)):
+            for index, number in enumerate(self._numbers, 1):
+                spans[number] = found.span(index)
+        return spans
+
+
+def _class(ranges: Ranges) -> str:
+    members = "".join(rf"\x{{{low:x}}}-\x{{{high:x}}}" for low, high in ranges)
+    return f"[{members}]" if members else r"[^\x00-\x{10ffff}]"
+
+
+def _padded_class(ranges: Ranges) -> str:
+    if not (others := without(ranges, NAMED["word"])):
+        return _class(ranges)
+    stand_in = ((ord(_PADDED_NEWLINE),) * 2,)
+    enclosed = without(others, NEWLINE + stand_in) + (() if without(NEWLINE, others) else stand_in)
+    return rf"(?:{_class(without(ranges, others))}|\n{_class(enclosed)}\n)"
+
+
+def _size(node: Node, n_copies: int) -> int:
+    """Count the ranges and operators of a pattern with its bounded repetitions written out."""
+    if n_copies > _COPIES_MAX:
+        raise syntax.too_complex()
+    if isinstance(node, Repeat):
+        return _size(node.atom, n_copies * max(node.low, node.high or 1))
+    if isinstance(node, Group):
+        return n_copies * len(node.branches) + sum(_size(x, n_copies) for each in node.branches for x in each)
+    return n_copies * (max(len(node.ranges), 1) if isinstance(node, Characters) else 1)
+
+
+def _width(node: Node) -> float:
+    """Return the most characters that a match can have."""
+    if isinstance(node, Repeat):
+        return math.inf if node.high is None else node.high and node.high * _width(node.atom)
+    if isinstance(node, Group):
+        return max(sum(map(_width, each)) for each in node.branches)
+    return isinstance(node, Characters)
+
+
+def _overrun(node: Node) -> float:
+    """Bound the characters that a search reads beyond its match. A final run of one class ends at once."""
+    if isinstance(node, Group):
+        return max(sum(map(_width, x[:-1])) + sum(map(_overrun, x[-1:])) for x in node.branches)
+    if isinstance(node, Repeat) and isinstance(node.atom, Characters) and node.high is None:
+        return node.low + 1
+    return _width(node)
+
+
+def _is_lazy(node: Node) -> bool | None:
+    """Return whether the shortest match is preferred, or None if all matches have one length."""
+    if isinstance(node, Repeat) and node.high != 0:
+        return _is_lazy(node.atom) if node.is_lazy is None else node.is_lazy
+    if not isinstance(node, Group):
+        return None
+    return not node.branches[1:] and next((x for x in map(_is_lazy, node.branches[0]) if x is not None), None)
