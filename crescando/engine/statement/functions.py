@@ -52,6 +52,9 @@ class Cause(IntEnum):
     UNSUPPORTED = 28
     INVALID_FORMAT = 29
     INVALID_DATA = 30
+    INVALID_ESCAPE_USE = 31
+    BACK_REFERENCE = 32
+    LOOKAROUND = 33
 
     @property
     def message(self) -> str:
@@ -65,8 +68,8 @@ class Cause(IntEnum):
 
     @staticmethod
     def of(error: PostgresError) -> Cause:
-        """Return the cause with the code of an error."""
-        return _BY_SQLSTATE.get(error.sqlstate, Cause.INVALID_DATA)
+        """Return the cause with the message of an error, or else with its code."""
+        return BY_MESSAGE.get(error.message) or _BY_SQLSTATE.get(error.sqlstate, Cause.INVALID_DATA)
 
 
 _CAUSES = {
@@ -100,8 +103,15 @@ _CAUSES = {
     Cause.UNSUPPORTED: ("0A000", "unsupported argument"),
     Cause.INVALID_FORMAT: ("42601", "invalid format string"),
     Cause.INVALID_DATA: ("22000", "invalid data"),
+    Cause.INVALID_ESCAPE_USE: ("2200C", "invalid use of the escape character"),
+    Cause.BACK_REFERENCE: ("0A000", "back references are not supported in regular expressions"),
+    Cause.LOOKAROUND: (
+        "0A000",
+        "lookahead and lookbehind constraints are not supported in regular expressions",
+    ),
 }
-_BY_SQLSTATE = {cause.sqlstate: cause for cause in reversed(Cause)}
+_BY_SQLSTATE = {cause.sqlstate: cause for cause in reversed(Cause) if cause is not Cause.NAN_KEY}
+BY_MESSAGE = {cause.message: cause for cause in Cause}
 
 STRING_LENGTH_MAX = 1 << 20
 """Maximum code points in a computed string; a longer one is an OVERFLOW for its row. The value is a guess.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from crescando.engine.statement.functions import Cause
+from crescando.engine.statement.functions import BY_MESSAGE, Cause
 from crescando.engine.statement.shape import Apply, Shape
 from crescando.errors import ReadFailedError, RowsRejectedError, ValueTooLongError
 from crescando.schema import LENGTH_CHECK, ColumnDef, TableSchema
@@ -12,12 +12,10 @@ from crescando.schema import LENGTH_CHECK, ColumnDef, TableSchema
 JOIN_TOO_LARGE = "the join needs more than"
 """How the message of a join that exceeds its memory limit begins."""
 
-_BY_MESSAGE = {cause.message: cause.sqlstate for cause in Cause}
-
 
 def sqlstate_of(cause: str) -> str:
     """Return the code for the message of a `Cause`; that of a data exception for an engine's own message."""
-    return "53200" if cause.startswith(JOIN_TOO_LARGE) else _BY_MESSAGE.get(cause, "22000")
+    return "53200" if cause.startswith(JOIN_TOO_LARGE) else BY_MESSAGE.get(cause, Cause.INVALID_DATA).sqlstate
 
 
 def read_failed(cause: str, location: str) -> ReadFailedError:

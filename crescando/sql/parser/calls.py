@@ -47,6 +47,9 @@ class Calls(Expressions, ABC):
             args["expressions"] = self.listed(self.expression) + first if self.accept("from") else first
             if self.is_postgres and args["this"] == "trim":
                 args["this"] = "btrim"
+        elif self.is_postgres and name == "substring" and self.key(self.find("similar")) == "similar":
+            args["expressions"] = [self.expression(Level.LIKE)]
+            args["expressions"] += [self.expression() for x in ("similar", "escape") if self.expect(x)]
         elif self.is_postgres and name == "overlay" and self.key(self.find("placing")) == "placing":
             args["expressions"] = [self.expression()]
             args["expressions"] += [self.expression() for x in ("placing", "from", "for") if self.accept(x)]
