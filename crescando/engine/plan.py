@@ -10,10 +10,12 @@ predicate to match the row or raise an error on it.
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
 import msgspec
 
+from crescando.engine.functions import FUNCTIONS
 from crescando.engine.statement.shape import Apply, ColumnRef, Kind, Parameter, Shape, Term
 from crescando.engine.validate import columns_of as columns_of
 from crescando.engine.validate import parameters_in, parameters_of, terms_of, validate_shape
@@ -129,6 +131,8 @@ class ShapePlan:
     output : bytes
         A key that is equal for reads whose results can be built together (`scan.read.collector`); empty
         with output parameters or a limit.
+    calls : tuple of Apply
+        The functions and casts of all clauses, including nested ones.
     tested, assigned, used : frozenset of int
         Ids of the columns in the predicate, of those written, and of all that occur.
     is_insert : bool
@@ -152,6 +156,7 @@ class ShapePlan:
     computed: tuple[ComputedPath, ...]
     parameters: tuple[Parameter, ...]
     has_where_parameters: bool
+    calls: tuple[Apply, ...]
     tested: frozenset[int]
     assigned: frozenset[int]
     used: frozenset[int]
@@ -184,6 +189,7 @@ def make_plan(shape: Shape, schema: TableSchema) -> ShapePlan:
         computed=_computed_paths(conjuncts),
         parameters=parameters_of(shape),
         has_where_parameters=shape.where is not None and bool(parameters_in((shape.where,))),
+        calls=tuple(calls_in(terms_of(shape))),
         tested=frozenset().union(*map(columns_of, conjuncts)),
         assigned=frozenset(assigned),
         used=frozenset(used),
@@ -220,6 +226,16 @@ def n_nodes(term: Term) -> int:
         if isinstance(node, Apply):
             pending.extend(node.args)
     return count
+
+
+def calls_in(terms: Iterable[Term]) -> Iterator[Apply]:
+    """Yield the functions and casts of some expressions."""
+    pending = list(terms)
+    while pending:
+        if isinstance(node := pending.pop(), Apply):
+            pending.extend(node.args)
+            if node.op in FUNCTIONS or node.op == "cast":
+                yield node
 
 
 def _flatten(term: Term) -> list[Term]:

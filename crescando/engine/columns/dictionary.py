@@ -99,6 +99,12 @@ _NO_RANKS: I32 = np.zeros(0, np.int32)
 _NOT_SORTED = _SortOrder(np.zeros(0, np.int32), np.zeros(0, np.uint64))
 
 
+class Lineage:
+    """Identifies the dictionaries in which equal codes mean equal strings: one and its views."""
+
+    __slots__ = ("__weakref__",)
+
+
 class Dictionary:
     """An append-only list of distinct strings, in which a string's index is its code.
 
@@ -118,6 +124,7 @@ class Dictionary:
         "_views",
         "binary",
         "descriptor",
+        "lineage",
         "longest",
         "n_strings",
     )
@@ -127,6 +134,7 @@ class Dictionary:
         self.binary = first.binary if len(first) else binary
         self._heap: U8 = _NO_BYTES
         self._offsets: NDArray[Any] = np.zeros(1, np.uint32)
+        self.lineage = Lineage()
         self.n_strings = 0
         self.longest = 0  # In bytes.
         self._table: U32 = np.zeros(_SLOTS_MIN, np.uint32)

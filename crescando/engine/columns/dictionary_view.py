@@ -14,7 +14,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine.columns.descriptor import Descriptor
-from crescando.engine.columns.dictionary import I64, U8, U64, Dictionary
+from crescando.engine.columns.dictionary import I64, U8, U64, Dictionary, Lineage
 
 
 class DictionaryView(Dictionary):
@@ -39,20 +39,24 @@ class DictionaryView(Dictionary):
             if codes.min(initial=0) >= 0:
                 return codes.astype(np.int32)
             # Rare: the table replaced its dictionary before a write that is replayed here.
-            self._source = None
+            self._source, self.lineage = None, Lineage()
             self.descriptor.clear()
             self._heap, self._offsets = self._heap[: self._end].copy(), self._offsets.copy()
             self._table = self._table.copy()
         return super()._intern(heap, starts, lengths, hashes)
 
+    def share_order(self) -> None:
+        """Pass any sort order built here to the source. The view may still be in use."""
+        if (source := self._source) is not None and len(self._sorted.order) > len(source._sorted.order):
+            source._sorted, source._ranks = self._sorted, self._ranks
+
     def close(self) -> None:
         """Pass any sort order and hash table built here to the source, which saves rebuilding them."""
+        self.share_order()
         source, self._source = self._source, None
         if source is None:
             return
         source.descriptor.clear()
         source._views = tuple(each for each in source._views if each() is not self)
-        if len(self._sorted.order) > len(source._sorted.order):
-            source._sorted, source._ranks = self._sorted, self._ranks
         if source._n_hashed < self._n_hashed == len(source):
             source._table, source._n_hashed = self._table, self._n_hashed

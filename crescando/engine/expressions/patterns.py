@@ -1,6 +1,6 @@
 """Match LIKE patterns without backtracking, in time bounded by string length times pattern length.
 
-`Automata` matches short patterns against many encoded strings in a kernel. `like_matcher` handles any
+`LikeAutomata` matches short patterns against many encoded strings in a kernel. `like_matcher` handles any
 pattern, one Python string at a time, and is the fallback.
 """
 
@@ -22,10 +22,16 @@ from crescando.engine.kernels.query_sets import run_automata
 STRING_BYTES_MAX = 1_024
 """The longest string for automata, since the NumPy kernel makes a pass per byte; see `like_matcher`."""
 
-_WORD_BITS = 32
-_CONTINUATION = slice(0x80, 0xC0)
+STEPS_MAX = 32
 
-_FOLDING_BYTES = [0xC4, 0xC5, 0xE2]
+Chain = list[tuple[int, int]]
+"""Steps, as the bit sets of the bytes that enter each and that stay in it. The first is the initial state."""
+
+ANY_BYTE = (1 << 256) - 1
+_CONTINUATION = (1 << 0xC0) - (1 << 0x80)
+ANY_CHARACTER = ANY_BYTE ^ _CONTINUATION, _CONTINUATION
+
+_FOLDING_BYTES = 1 << 0xC4 | 1 << 0xC5 | 1 << 0xE2
 """The first bytes of the four non-ASCII letters that equal ASCII ones if case is ignored."""
 
 
@@ -79,67 +85,78 @@ def like_matcher(pattern: str, escape: str = "", *, ignore_case: bool = False) -
 
 
 class Automata:
-    """Patterns without escapes that `fit`, matched together in one pass over UTF-8 bytes (Shift-And).
+    """Chains of up to `STEPS_MAX` steps, matched together in one pass over UTF-8 bytes (Shift-And).
 
-    A pattern has one bit for its start and one for each literal byte or ``_``. A string matches pattern i if
-    bit ``bits[i]`` of word ``words[i]`` is set at its end.
+    Each step has one bit. A string matches chain i if bit ``bits[i]`` of word ``words[i]`` is set at its end.
     """
 
-    def __init__(self, patterns: Sequence[str], *, ignore_case: bool = False) -> None:
-        self._patterns, self._ignore_case = patterns, ignore_case
+    def __init__(self, chains: Sequence[Chain]) -> None:
         self.words: list[int] = []
         self.bits: list[int] = []
-        # With case ignored, bits 0 and 1 of the first word detect strings that need Unicode's rules.
-        word, bit = 0, 2 * ignore_case
-        moves, initial = np.zeros((256, 2, len(patterns) + 1), np.uint32), [int(ignore_case)]
-        if ignore_case:
-            moves[_FOLDING_BYTES, 0, 0], moves[:, 1, 0] = 2, 3
-        for pattern in patterns:
-            encoded = pattern.encode()
-            if bit + len(encoded) - encoded.count(b"%") >= _WORD_BITS:
-                word, bit = word + 1, 0
+        steps, initial = list[tuple[int, int]](), list[int]()
+        for chain in chains:
+            if len(steps) + len(chain) > STEPS_MAX * len(initial):
+                steps += [(0, 0)] * (-len(steps) % STEPS_MAX)
                 initial.append(0)
-            initial[word] |= 1 << bit
-            enters, stays = moves[:, 0, word], moves[:, 1, word]
-            for byte in encoded:
-                if byte == ord("%"):
-                    stays |= 1 << bit
-                    continue
-                bit += 1
-                if byte == ord("_"):
-                    enters |= 1 << bit
-                    enters[_CONTINUATION] ^= 1 << bit
-                    stays[_CONTINUATION] |= 1 << bit
-                else:
-                    enters[byte] |= 1 << bit
-                    if ignore_case and chr(byte).isalpha():
-                        enters[byte ^ 0x20] |= 1 << bit
-            self.words.append(word)
-            self.bits.append(bit)
-            bit += 1
-        self._moves, self._initial = moves[:, :, : word + 1].copy(), np.array(initial, np.uint32)
-
-    @staticmethod
-    def fit(pattern: str, *, ignore_case: bool = False) -> bool:
-        """Return whether a pattern is simple and short enough for an automaton."""
-        if len(pattern) > 2 * _WORD_BITS or (ignore_case and not pattern.isascii()):
-            return False
-        return len(pattern.encode()) - pattern.count("%") < _WORD_BITS
+            initial[-1] |= 1 << len(steps) % STEPS_MAX
+            steps += chain
+            self.words.append(len(initial) - 1)
+            self.bits.append((len(steps) - 1) % STEPS_MAX)
+        steps += [(0, 0)] * (-len(steps) % STEPS_MAX)
+        sets = np.frombuffer(b"".join([(x | y << 256).to_bytes(64, "little") for x, y in steps]), np.uint8)
+        by_byte = np.unpackbits(sets, bitorder="little").reshape(-1, 2, 256).T.copy()
+        self._moves = np.packbits(by_byte, axis=2, bitorder="little").view(np.uint32)
+        self._initial = np.array(initial, np.uint32)
 
     def run(self, dictionary: Dictionary, codes: NDArray[Any]) -> U32:
         """Return the final state words for the given strings; shape (n_words, len(codes))."""
         if len(dictionary) < len(codes) // 2:
             return self.run(dictionary, np.arange(len(dictionary))).take(codes, axis=1)
-        heap, starts, lengths = dictionary.slices(codes)
-        finals = kernels.selected(run_automata)(heap, starts, lengths, self._moves, self._initial)
-        if self._ignore_case and len(special := (finals[0] & 2).nonzero()[0]):
-            strings, finals[:, special] = dictionary.decode(codes[special]), 0
-            for pattern, word, bit in zip(self._patterns, self.words, self.bits, strict=True):
-                found = np.fromiter(map(like_matcher(pattern, ignore_case=True), strings), np.uint32)
-                finals[word, special] |= found << np.uint32(bit)
+        finals = kernels.selected(run_automata)(*dictionary.slices(codes), self._moves, self._initial)
+        self._correct(finals, dictionary, codes)
         return finals
+
+    def _correct(self, finals: U32, dictionary: Dictionary, codes: NDArray[Any]) -> None:
+        """Decide, in place, the strings that the chains cannot."""
 
     def matches(self, finals: U32, index: int) -> NDArray[np.bool_]:
         """Return which strings match one pattern, given the result of `run`."""
         found: NDArray[np.bool_] = finals[self.words[index]] & np.uint32(1 << self.bits[index]) != 0
         return found
+
+
+class LikeAutomata(Automata):
+    """The automata of LIKE patterns without escapes that `fit`."""
+
+    def __init__(self, patterns: Sequence[str], *, ignore_case: bool = False) -> None:
+        self._patterns, self._ignore_case = patterns, ignore_case
+        # With case ignored, a first chain detects the strings that need Unicode's rules.
+        detectors = [[(0, ANY_BYTE), (_FOLDING_BYTES, ANY_BYTE)]] * ignore_case
+        super().__init__([*detectors, *map(self._chain, patterns)])
+        del self.words[:ignore_case], self.bits[:ignore_case]
+
+    def _chain(self, pattern: str) -> Chain:
+        chain = [(0, 0)]
+        for byte in pattern.encode():
+            if byte == ord("%"):
+                chain[-1] = chain[-1][0], ANY_BYTE
+            elif byte == ord("_"):
+                chain.append(ANY_CHARACTER)
+            else:
+                other = byte ^ 0x20 if self._ignore_case and chr(byte).isalpha() else byte
+                chain.append((1 << byte | 1 << other, 0))
+        return chain
+
+    @staticmethod
+    def fit(pattern: str, *, ignore_case: bool = False) -> bool:
+        """Return whether a pattern is simple and short enough for an automaton."""
+        if len(pattern) > 2 * STEPS_MAX or (ignore_case and not pattern.isascii()):
+            return False
+        return len(pattern.encode()) - pattern.count("%") < STEPS_MAX
+
+    def _correct(self, finals: U32, dictionary: Dictionary, codes: NDArray[Any]) -> None:
+        if self._ignore_case and len(special := (finals[0] & 2).nonzero()[0]):
+            strings, finals[:, special] = dictionary.decode(codes[special]), 0
+            for pattern, word, bit in zip(self._patterns, self.words, self.bits, strict=True):
+                found = np.fromiter(map(like_matcher(pattern, ignore_case=True), strings), np.uint32)
+                finals[word, special] |= found << np.uint32(bit)

@@ -23,7 +23,7 @@ Evaluate = Callable[[Term, Frame], Value]
 
 CHUNK_COST = 1 << 24
 
-_SEARCHING = frozenset(("like", "ilike"))
+SEARCHING = frozenset(("like", "ilike"))
 _RESULT_MAX = 4.0 * STRING_LENGTH_MAX
 _FORMATTED_MAX = 48.0  # Bytes of a value cast to a string.
 
@@ -71,7 +71,7 @@ class _Estimate:
                 else float(dictionary.longest)
             )
         sizes = [self._size(argument) for argument in term.args]
-        if term.op in _SEARCHING:
+        if term.op in SEARCHING:
             self.cost = self.cost + sizes[0] * sizes[1]
         if not term.type.is_textual:
             return 0.0
@@ -87,7 +87,7 @@ class _Estimate:
         return size
 
     def _count(self, term: Term) -> Any:
-        if calls((term,), GROWING | _SEARCHING):
+        if calls((term,), GROWING | SEARCHING):
             # Assume the worst, because evaluating the count would itself be expensive.
             return _RESULT_MAX
         counts = self._evaluate(term, self._frame).data
@@ -99,7 +99,7 @@ def partition(terms: Sequence[Term], frame: Frame, evaluate: Evaluate) -> list[I
 
     Rows with equal arguments share a chunk and count once. `evaluate` is passed to avoid an import cycle.
     """
-    costly, n_rows = calls(terms, GROWING | _SEARCHING), frame.n_rows
+    costly, n_rows = calls(terms, GROWING | SEARCHING), frame.n_rows
     if not costly or n_rows == 0:
         return None
     if _Estimate(costly, frame, evaluate, per_row=False).cost * n_rows <= CHUNK_COST:

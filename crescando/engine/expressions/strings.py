@@ -21,7 +21,7 @@ from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.columns.string_heap import StringArray
 from crescando.engine.expressions import case
 from crescando.engine.expressions.decimals import format_decimal, parse_decimal
-from crescando.engine.expressions.patterns import STRING_BYTES_MAX, Automata
+from crescando.engine.expressions.patterns import STRING_BYTES_MAX, LikeAutomata
 from crescando.engine.expressions.patterns import like_matcher as like_matcher
 from crescando.engine.expressions.values import Errors, distinct_codes, errors_where
 from crescando.engine.kernels.strings import equal_slices
@@ -176,9 +176,9 @@ def like_by_automaton(
     """Return where strings match a pattern without escapes, or None if a kernel cannot decide that."""
     if len(codes) < AUTOMATON_ROWS_MIN or dictionary.longest > STRING_BYTES_MAX:
         return None
-    if not Automata.fit(pattern, ignore_case=ignore_case):
+    if not LikeAutomata.fit(pattern, ignore_case=ignore_case):
         return None
-    automata = Automata([pattern], ignore_case=ignore_case)
+    automata = LikeAutomata([pattern], ignore_case=ignore_case)
     return automata.matches(automata.run(dictionary, codes), 0)
 
 

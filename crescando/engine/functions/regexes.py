@@ -7,9 +7,13 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
+import numpy as np
+
 from crescando.datatypes.registry import DataError
+from crescando.engine.expressions.values import Value, distinct_codes
 from crescando.engine.functions.registry import define
-from crescando.engine.regex import similar
+from crescando.engine.functions.vectors import Computed
+from crescando.engine.regex import columns, similar
 from crescando.engine.regex.program import Program, Span, compiled
 from crescando.engine.statement.functions import STRING_LENGTH_MAX
 
@@ -27,6 +31,7 @@ class _Search:
     def __init__(self, string: str, pattern: str, flags: str, start: int = 1, n: int = 0) -> None:
         _check("start", start, 1)
         self.program: Program = compiled(pattern, flags)
+        self.program.check(string)
         self.data, self._n = self.program.encode(string), n
         self._offset = len(self.program.encode(string[: start - 1])) + (start - 1 > len(string))
 
@@ -56,10 +61,32 @@ class _Search:
         return None
 
 
-@_define("regexp_like", "regexp_like: text text text? -> bool")
+def _like_columns(string: Value, pattern: Value, flags: Value | None = None) -> Computed | None:
+    strings, n_rows = string.get_dictionary(), len(string.data)
+    if n_rows < columns.ROWS_MIN or (flags and (flags.data != flags.data[0]).any()):
+        return None
+    options = flags.get_dictionary().decode(flags.data[:1]) if flags else [""]
+    order = pattern.broadcast(n_rows).data.argsort(kind="stable")
+    codes, counts = np.unique(pattern.data, return_counts=True)
+    found = np.zeros(n_rows, np.bool_)
+    longest = strings.slices(string.data)[2].max()
+    parts = np.split(order, counts.cumsum()[:-1])
+    for source, rows in zip(pattern.get_dictionary().decode(codes), parts, strict=True):
+        try:
+            program = compiled(source, *options)
+        except DataError:
+            return None
+        if longest > program.bytes_max:
+            return None
+        used, index = distinct_codes(string.data[rows], len(strings))
+        found[rows] = columns.matching(program, strings, used)[index]
+    return found, None
+
+
+@_define("regexp_like", "regexp_like: text text text? -> bool", vector=_like_columns)
 def _like(string: str, pattern: str, flags: str = "") -> bool:
     """Whether the string contains a match; also written `~`, or `~*` to ignore case."""
-    return compiled(pattern, flags).test(string)
+    return any(_Search(string, pattern, flags))
 
 
 @_define("regexp_count", "regexp_count: text text int4? text? -> int4")

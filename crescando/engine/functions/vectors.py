@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
+from functools import partial
 from types import NoneType
 from typing import Any
 
@@ -13,17 +14,73 @@ from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.casts import convert
-from crescando.engine.expressions.values import Errors, Value, distinct_codes, new_dictionary
-from crescando.engine.functions.registry import Function
+from crescando.engine.expressions.values import Errors, Value, as_integers, distinct_codes, new_dictionary
+from crescando.engine.expressions.work import BYTES_PER_CALL, WORK
+from crescando.engine.functions import cache
+from crescando.engine.functions.registry import FUNCTIONS, Function
 from crescando.engine.statement.functions import Cause
+from crescando.engine.statement.shape import Apply
 from crescando.schema import DataType
 
 Computed = Value | tuple[NDArray[Any], Errors | None] | tuple[NDArray[Any], Errors | None, Dictionary | None]
 """A `Value`, or its data, errors and dictionary; arbitrary where an argument decides the result."""
 
+_IN_KERNELS = frozenset({"like", "ilike", "length", "fit_length"})
+"""The functions of strings that are too cheap to cache."""
+
+
+def interpreted(term: Apply) -> bool:
+    """Return whether an operator may run Python code for each distinct value."""
+    has_strings = any(each.type.is_textual for each in (term, *term.args))
+    if (function := FUNCTIONS.get(term.op)) is None:
+        return has_strings and term.op == "cast"
+    return function.vector is None or (has_strings and term.op not in _IN_KERNELS)
+
+
+def cached(
+    key: Hashable, compute: Callable[[Sequence[Value]], Value], values: Sequence[Value], kind: DataType
+) -> Value:
+    """Return ``compute(values)``, through the cache if only one argument varies and it has a dictionary.
+
+    `key` and the types must identify the function.
+    """
+    n_rows = max(len(each.data) for each in values)
+    encoded = [n for n, each in enumerate(values) if each.type.is_textual and len(each.data) == n_rows]
+    if n_rows < cache.ROWS_MIN or not encoded:
+        return compute(values)
+    varying = [n for n, each in enumerate(values) if not _is_uniform(each)] or encoded[:1]
+    if varying[1:] or (at := varying[0]) not in encoded:
+        return compute(values)
+    others = [each.slice(0, 1) for n, each in enumerate(values) if n != at]
+    constants = tuple(map(_constant_key, others))
+    if sum(len(each or "") for each in constants) > cache.CONSTANT_BYTES_MAX:
+        return compute(values)
+    key = key, kind, tuple(each.type for each in values), at, constants
+    return cache.RESULTS.apply(key, values[at], kind, lambda x: compute([*others[:at], x, *others[at:]]))
+
+
+def _is_uniform(value: Value) -> bool:
+    """Whether all rows are the same, as a parameter's are if several operations pass one constant."""
+    arrays = (as_integers(value.data), value.valid, value.error)
+    return all(x is None or len(x) == 1 or (x[0] == x[-1] and (x == x[0]).all()) for x in arrays)
+
+
+def _constant_key(value: Value) -> Any:
+    if not value.known()[0]:
+        return None
+    if value.type.is_textual:
+        return value.get_dictionary().decode(value.data)[0]
+    return value.data.astype(PHYSICAL[value.type]).tobytes()
+
 
 def on_columns(function: Function, values: Sequence[Value], kind: DataType) -> Value:
     """Compute a function with the result type `kind`. See `Computed` for the rows that have no result."""
+    if function.operator in _IN_KERNELS:
+        return _computed(function, kind, values)
+    return cached(function.operator, partial(_computed, function, kind), values, kind)
+
+
+def _computed(function: Function, kind: DataType, values: Sequence[Value]) -> Value:
     if function.takes_floats:
         wanted = function.signature([value.type for value in values]).arguments
         values = [
@@ -51,6 +108,7 @@ def map_distinct(
                 distinct, codes = distinct_codes(index * count + codes, n_distinct * count)
                 count = len(distinct)
             index, n_distinct = codes, count
+    WORK.calls += n_distinct
     rows = np.zeros(n_distinct, np.int64)
     rows[index] = np.arange(n_rows)
     columns = [_arguments(value, is_known, rows) for value, is_known in zip(values, known, strict=True)]
@@ -80,7 +138,11 @@ def _codes(value: Value, is_known: Mask) -> tuple[I64, int]:
     if value.dictionary is None:
         # Floats are compared by their bits, because a function may distinguish -0.0 from 0.0.
         keys = value.data.view(f"i{value.data.itemsize}") if value.type.is_float else value.data
-        distinct, codes = np.unique(keys, return_inverse=True)
+        low, high = int(keys.min()), int(keys.max())
+        if high - low < 1 << 62:
+            distinct, codes = distinct_codes(keys.astype(np.int64) - low, high - low + 1)
+        else:
+            distinct, codes = np.unique(keys, return_inverse=True)
     else:
         distinct, codes = distinct_codes(value.data, len(value.dictionary))
     if is_known.all():
@@ -92,6 +154,8 @@ def _arguments(value: Value, is_known: Mask, rows: I64) -> list[Any]:
     is_constant = len(value.data) == 1
     data = value.data if is_constant else value.data[rows]
     items: list[Any] = value.get_dictionary().decode(data) if value.type.is_textual else data.tolist()
+    if value.type.is_textual:
+        WORK.calls += sum(map(len, items)) // BYTES_PER_CALL
     if value.type.is_packed:  # Every dictionary has an empty entry, which stands in for NULL.
         items = [each or None for each in items]
     items = items * len(rows) if is_constant else list(items)

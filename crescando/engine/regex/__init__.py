@@ -4,5 +4,5 @@ RE2 receives only explicit ranges of code points, and every limit is checked her
 on Unicode tables nor on the library's version. `engine.functions.regexes` defines the SQL functions.
 
 Entry point: `program.compiled`.
-Reading order: syntax, classes, program, columns, similar.
+Reading order: syntax, classes, program, chains, columns, similar.
 """

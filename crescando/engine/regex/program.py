@@ -13,11 +13,12 @@ import math
 import re
 from bisect import bisect_left
 from collections.abc import Iterator
-from functools import cached_property, lru_cache
+from functools import lru_cache
 from typing import Any
 
 from crescando.datatypes.registry import DataError
 from crescando.engine.regex import syntax
+from crescando.engine.regex.chains import Approximation
 from crescando.engine.regex.classes import NAMED, NEWLINE, Ranges, without
 from crescando.engine.regex.syntax import Characters, Constraint, Group, Node, Repeat
 
@@ -30,6 +31,7 @@ REPEATED_WORK_MAX = 1 << 32
 _COPIES_MAX = 1_000
 """RE2's limit on the product of nested counts."""
 
+_TOO_LONG = "54000", "string is too long for this regular expression"
 _CHARACTER_BYTES_MAX = 6  # With padding.
 _PADDED_NEWLINE = "\ud800"  # No stored string contains a surrogate.
 _CONSTRAINTS = {
@@ -50,7 +52,7 @@ def compiled(pattern: str, flags: str = "") -> Program:
     raise DataError(*found)
 
 
-@lru_cache(maxsize=128)
+@lru_cache(maxsize=512)
 def _compiled(pattern: str, flags: str) -> Program | tuple[str, str]:
     try:
         return Program(pattern, flags)
@@ -58,22 +60,34 @@ def _compiled(pattern: str, flags: str) -> Program | tuple[str, str]:
         return error.sqlstate, str(error)
 
 
+@lru_cache(maxsize=128)
+def _built(source: str, captures: bool, is_longest: bool) -> Any:
+    import re2
+
+    options = re2.Options()
+    options.log_errors, options.never_capture, options.longest_match = False, not captures, is_longest
+    return re2.compile(source.encode(), options)
+
+
 class Program:
     """A valid pattern. `source` is its translation, which alone decides a match if `is_plain`."""
 
     def __init__(self, pattern: str, flags: str) -> None:
         parser = syntax.Parser(pattern, flags)
-        self.tree, self.n_groups, self.size = parser.tree, parser.n_groups, _size(parser.tree, 1)
+        tree, self.n_groups, self.size = parser.tree, parser.n_groups, _size(parser.tree, 1)
         if self.size > syntax.SIZE_MAX:
             raise syntax.too_complex()
         self._is_padded = not parser.constraints.isdisjoint("mM")
         if self._is_padded and not parser.constraints.isdisjoint("^$"):
             raise syntax.unsupported(r"\m and \M together with newline-sensitive anchors")
         self.is_plain = parser.constraints.isdisjoint("mMY")
-        self._is_lazy = _is_lazy(self.tree)
-        self._overrun = _CHARACTER_BYTES_MAX * (_width if self._is_lazy else _overrun)(self.tree)
+        self._is_lazy = _is_lazy(tree)
+        self._overrun = _CHARACTER_BYTES_MAX * (_width if self._is_lazy else _overrun)(tree)
         self._numbers: list[int] = []
-        self.source = self._written(self.tree, False)
+        self.source = self._written(tree, False)
+        self.approximation = Approximation(tree)
+        self.bytes_max = WORK_MAX // self.size
+        """The size of the longest string that may be searched."""
 
     def _written(self, node: Node, is_lazy: bool) -> str:
         if isinstance(node, Constraint):
@@ -92,21 +106,9 @@ class Program:
         body = "|".join(["".join([self._written(x, is_lazy) for x in each]) for each in branches])
         return f"({body})" if node.number else f"(?:{body})"
 
-    def _built(self, *, captures: bool) -> Any:
-        import re2
-
-        options = re2.Options()
-        options.log_errors, options.never_capture = False, not captures
-        options.longest_match = not (captures or self._is_lazy)
-        return re2.compile(self.source.encode(), options)
-
-    @cached_property
+    @property
     def _finder(self) -> Any:
-        return self._built(captures=False)
-
-    @cached_property
-    def _capturer(self) -> Any:
-        return self._built(captures=True)
+        return _built(self.source, False, not self._is_lazy)
 
     def encode(self, string: str) -> bytes:
         """Return a string in the form that is searched."""
@@ -123,13 +125,15 @@ class Program:
         """Return whether a string contains a match."""
         return any(self.spans(self.encode(string)))
 
+    def check(self, string: str) -> None:
+        """Raise `DataError` if a string exceeds `bytes_max`."""
+        if 4 * len(string) > self.bytes_max and len(string.encode(errors="surrogatepass")) > self.bytes_max:
+            raise DataError(*_TOO_LONG)
+
     def spans(self, data: bytes, at: int = 0) -> Iterator[Span]:
-        """Yield the successive matches from an offset. Raises `DataError` at the limits on work."""
+        """Yield the successive matches from an offset. Raises `DataError` at `REPEATED_WORK_MAX`."""
         work = 0.0
         while at <= len(data):
-            work += min(len(data) - at, self._overrun) * self.size
-            if work > REPEATED_WORK_MAX or len(data) * self.size > WORK_MAX:
-                raise DataError("54000", "string is too long for this regular expression")
             if (found := self._finder.search(data, at)) is None:
                 return
             start, end = found.span()
@@ -137,6 +141,9 @@ class Program:
                 end = self._earliest_end(data, start, end)
             if start < end or not self._splits_character(data, start):
                 yield start, end
+                work += min(len(data) - end, self._overrun) * self.size
+                if work > REPEATED_WORK_MAX:
+                    raise DataError(*_TOO_LONG)
             at = end + (start == end)
 
     def _earliest_end(self, data: bytes, start: int, end: int) -> int:
@@ -154,7 +161,7 @@ class Program:
     def groups(self, data: bytes, span: Span) -> list[Span]:
         """Return the span of a match, followed by those of its groups."""
         spans = [span] + [(-1, -1)] * self.n_groups
-        if self.n_groups and (found := self._capturer.fullmatch(data, *span)):
+        if self.n_groups and (found := _built(self.source, True, False).fullmatch(data, *span)):
             for index, number in enumerate(self._numbers, 1):
                 spans[number] = found.span(index)
         return spans

@@ -10,7 +10,6 @@ No stored row changes until the scan and the replay are complete.
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 
@@ -26,6 +25,7 @@ from crescando.engine.scan.match.batch import BatchMatcher
 from crescando.engine.scan.match.group import ShapeGroup, coverage_of
 from crescando.engine.scan.match.matcher import Matched
 from crescando.engine.scan.match.sampling import TableSample
+from crescando.engine.scan.pacing import BlockQueue, first_block_rows
 from crescando.engine.scan.read.families import Families
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.scan.task import ScanContext, ScanTask
@@ -102,7 +102,9 @@ class Cycle:
         """Match all rows, in parallel tasks if there is enough work."""
         divided = self._divide(block_rows or self._block_rows(), workers)
         tasks = self._make_tasks(len(divided))
-        _run_tasks(list(zip(tasks, divided, strict=True)), workers, cancelled)
+        n_first = first_block_rows(self._groups, self._table)
+        queues = [blocks if n_first is None else BlockQueue(blocks, n_first) for blocks in divided]
+        _run_tasks(list(zip(tasks, queues, strict=True)), workers, cancelled)
         self._merge(tasks)
 
     def scan_in_steps(
@@ -117,12 +119,13 @@ class Cycle:
         """
         guard = MemoryGuard(self._table, self._groups)
         block_rows = block_rows or guard.block_rows(self._block_rows())
-        queues = [deque(guard.ramped(blocks)) for blocks in self._divide(block_rows, workers)]
+        n_first = first_block_rows(self._groups, self._table)
+        queues = [BlockQueue(guard.ramped(blocks), n_first) for blocks in self._divide(block_rows, workers)]
         tasks = self._make_tasks(len(queues))
 
-        def until_pause(task: ScanTask, queue: deque[Block]) -> Iterator[Block]:
+        def until_pause(task: ScanTask, queue: BlockQueue) -> Iterator[Block]:
             while queue:
-                yield queue.popleft()
+                yield from queue.step()
                 guard.check(task.collectors.all(), len(tasks))
                 if should_pause():
                     return

@@ -25,6 +25,7 @@ import numpy as np
 from crescando.engine.base import Results
 from crescando.engine.expressions import string_cost
 from crescando.engine.plan import ShapePlan
+from crescando.engine.scan import pacing
 from crescando.engine.scan.cycle import LONG_STRING
 from crescando.engine.scan.match.sampling import SampledTable, TableSample
 from crescando.engine.scan.results import ResultBuilder
@@ -40,6 +41,9 @@ LONG_ROWS = 1 << 19
 
 SLOW_DICTIONARY_BYTES = 2 << 20
 """A function of a string column is slow if the dictionary is this large, or the strings can be long."""
+
+SLOW_CALLS = 1 << 15
+"""Functions of any type are slow too if they may run Python code for this many values."""
 
 READS_MAX = 4_096
 """A generation closes at this many reads, which bounds the memory of their plans."""
@@ -216,6 +220,8 @@ class Generations:
         return lanes
 
     def _is_slow_on_strings(self, plan: ShapePlan, table: ScanTable) -> bool:
+        if plan.calls and pacing.estimated_calls(plan, table)[1] > SLOW_CALLS:
+            return True
         if id(plan) not in self._string_work:
             if len(self._string_work) >= _PLANS_MAX:
                 self._string_work.clear()

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from crescando.engine.columns.dictionary import Dictionary
-from crescando.engine.expressions.patterns import Automata, like_matcher
+from crescando.engine.expressions.patterns import LikeAutomata, like_matcher
 
 
 @pytest.mark.parametrize("ignore_case", [False, True])
@@ -22,8 +22,8 @@ def test_automata_equal_the_matcher(kernel_set, n_patterns, ignore_case):
         drawn = ("".join(rng.choices(letters[:12] + "%%%%%___", k=rng.randrange(5))) for _ in range(10**4))
         patterns = ["_" * 31] * (n_patterns > 1)
         while len(patterns) < n_patterns:
-            patterns += [each for each in [next(drawn)] if Automata.fit(each, ignore_case=ignore_case)]
-        automata = Automata(patterns, ignore_case=ignore_case)
+            patterns += [each for each in [next(drawn)] if LikeAutomata.fit(each, ignore_case=ignore_case)]
+        automata = LikeAutomata(patterns, ignore_case=ignore_case)
         finals = automata.run(pool, codes)
         for index, pattern in enumerate(patterns):
             expected = np.fromiter(map(like_matcher(pattern, ignore_case=ignore_case), strings), np.bool_)

@@ -12,14 +12,16 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine import kernels
+from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.frame_of_reference import FrameOfReference
 from crescando.engine.columns.sort_keys import Mask
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.evaluate import evaluate, matches
-from crescando.engine.expressions.frame import Frame, GatherSource, RowSource, gather
+from crescando.engine.expressions.frame import Frame, GatherSource, RowSource, Selection, gather
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.patterns import Automata
-from crescando.engine.expressions.values import Value, both_valid
+from crescando.engine.expressions.string_work import chunks
+from crescando.engine.expressions.values import Value, both_valid, concatenate, distinct_codes
 from crescando.engine.kernels import reducing
 from crescando.engine.kernels.base import I32, I64, U32
 from crescando.engine.kernels.comparing import Encoded
@@ -27,11 +29,15 @@ from crescando.engine.scan.match.comparisons import decoded, encoded, encoded_va
 from crescando.engine.scan.match.domains import Domain
 from crescando.engine.statement.shape import Term
 from crescando.engine.storage.segment import Block
+from crescando.schema import DataType
 
 ADDENDS_MAX, INTEGER_MAX, WHOLE_FLOAT_MAX = 16, 1 << 58, 1 << 48
 """Up to `ADDENDS_MAX` numbers below these bounds add in any order without overflow or rounding."""
 
 SETS_PER_TABLE = 32
+
+_STRINGS_PER_ROW = 4
+"""A dictionary with up to this many strings per row of a block is translated whole, once per scan."""
 
 LoadedOperand = tuple[Encoded, Mask | None]
 """An operand's values, and the *doubtful* rows, on which it may be an ERROR and so decides nothing."""
@@ -54,10 +60,13 @@ class BoundTerm:
     operation: int
     evaluator: Evaluator
 
+    def frame(self, source: RowSource) -> Frame:
+        """Pair every row with the operation."""
+        return Frame(source, self.constants, None, self.operation, self.evaluator)
+
     def on(self, source: RowSource) -> Value:
         """Evaluate the expression on every row."""
-        frame = Frame(source, self.constants, None, self.operation, self.evaluator)
-        return evaluate(self.term, frame).broadcast(source.n_rows)
+        return evaluate(self.term, self.frame(source)).broadcast(source.n_rows)
 
 
 class SharedSource(GatherSource):
@@ -144,6 +153,38 @@ class ComputedValue:
 
 
 @dataclass(frozen=True, slots=True, eq=False)
+class ComputedString:
+    """A string expression as its code in the dictionary of all operations' constants, or -1.
+
+    If `is_ordered`, it is its order key there instead; see `Dictionary.order_keys_of`.
+    """
+
+    bound: BoundTerm
+    constants: Dictionary
+    is_ordered: bool
+
+    def load(self, source: SharedSource) -> LoadedOperand:
+        """See `Operand.load`."""
+        if (parts := chunks((self.bound.term,), self.bound.frame(source))) is None:
+            value = self._keys(source)
+        else:
+            value = concatenate([self._keys(Selection(source, x)) for x in parts], list(map(len, parts)))
+            value = value.take(np.concatenate(parts).argsort())
+        return encoded_value(value), _failing(value)
+
+    def _keys(self, source: RowSource) -> Value:
+        value = self.bound.on(source)
+        strings, index = value.get_dictionary(), value.data
+        if len(strings) > _STRINGS_PER_ROW * source.n_rows:
+            used, index = distinct_codes(index, len(strings))
+            find = self.constants.order_keys_of if self.is_ordered else self.constants.find_array
+            keys = find(strings.take(used))
+        else:
+            keys = (strings.order_keys_in if self.is_ordered else strings.codes_in)(self.constants)
+        return Value(DataType.INT32, keys.take(index).astype(np.int32), value.valid, value.error)
+
+
+@dataclass(frozen=True, slots=True, eq=False)
 class Truth:
     """A predicate, or its negation, as a column that is NULL except where that is TRUE."""
 
@@ -161,7 +202,7 @@ class Truth:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Patterns:
-    """One word of the final states of LIKE automata on a string expression; NULL where the string is."""
+    """One word of the final states of automata on a string expression; NULL where the string is."""
 
     bound: BoundTerm
     automata: Automata

@@ -17,19 +17,20 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.frame_of_reference import FrameOfReference
 from crescando.engine.columns.sort_keys import I64, Mask, key_intervals
-from crescando.engine.expressions import string_cost
+from crescando.engine.expressions import patterns, string_cost
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.evaluate import matches
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.in_list import list_keys
-from crescando.engine.expressions.patterns import Automata
 from crescando.engine.expressions.values import Value
+from crescando.engine.functions.vectors import interpreted
 from crescando.engine.kernels import comparing
 from crescando.engine.kernels.comparing import HAS_BIT, INSIDE, IS_NULL, NOT_NULL, OUTSIDE
-from crescando.engine.plan import comparison_of, n_nodes
-from crescando.engine.scan.match import bitmaps, operands
+from crescando.engine.plan import calls_in, comparison_of, n_nodes
+from crescando.engine.scan.match import bitmaps, operands, pattern_tests
 from crescando.engine.scan.match.computed import variants
 from crescando.engine.scan.match.domains import Domain, small_domain
 from crescando.engine.scan.match.join import bounds_of
@@ -41,13 +42,17 @@ from crescando.engine.scan.match.operands import (
     SharedSource,
     StoredColumn,
 )
+from crescando.engine.scan.match.pattern_tests import PatternTest
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.validate import columns_of, parameters_in
 from crescando.schema import DataType
 
 STRING_BYTES_MAX = 256
-"""Functions of a column with a longer string are left to the evaluator, which can be cancelled sooner."""
+"""Functions of a column with a longer string are evaluated block by block, which can be cancelled sooner."""
+
+DOMAIN_CALLS_MAX = 1 << 17
+"""The same holds for a predicate that may need more calls of Python functions on its domain."""
 
 LIST_MAX = 32
 """The longest IN list that may become a union of equalities; longer ones need another strategy."""
@@ -60,6 +65,9 @@ TABLE_BYTES_MAX = 32 << 20
 
 TEST_COST, LOOKUP_COST, NODE_COST, STRING_COST = 0.03, 0.7, 1.0, 100.0
 """Per row: one test of one operation, a lookup table, an operator in NumPy, and a function of a string."""
+
+CACHED_COST = 10.0
+"""Replaces `STRING_COST` for a function whose results later scans reuse (a guess)."""
 
 PATTERN_COST = 25.0
 """Per row: running the automata for up to a few dozen patterns over one string."""
@@ -78,15 +86,6 @@ class Strategy(NamedTuple):
 
     cost: float
     emit: Callable[[], Code | None]
-
-
-class _Like(NamedTuple):
-    subject: Term
-    patterns: list[str]
-    ignore_case: bool
-
-    def automata(self, start: int, stop: int) -> Automata:
-        return Automata(self.patterns[start:stop], ignore_case=self.ignore_case)
 
 
 class OperandRegistry:
@@ -135,6 +134,7 @@ class ProgramCompiler:
     def __init__(self, registry: OperandRegistry, constants: Constants) -> None:
         self._registry, self._constants, self._n = registry, constants, constants.n
         self._table = registry.table
+        self._pattern_tests: dict[Term, PatternTest | None] = {}
 
     def strategy(self, term: Term, is_negated: bool = False, depth: int = 0) -> Strategy | None:
         """Return the cheapest way to keep the rows where a predicate is TRUE, or FALSE if `is_negated`."""
@@ -167,6 +167,8 @@ class ProgramCompiler:
         columns = columns_of(term)
         listed = _listed(term)
         if listed is None and not self._is_bounded(term):
+            if parts is None and self._n > 1 and not string_cost.calls((term,), string_cost.SEARCHING):
+                yield from self._computed(term, is_negated)
             return
         domain = self._registry.domain(min(columns)) if len(columns) == 1 else None
         if (
@@ -176,7 +178,7 @@ class ProgramCompiler:
             cost = self._registry.lookup_cost(domain.column_id, self._n)
             if listed is not None and not is_negated:
                 yield Strategy(cost, partial(self._listed_sets, domain, listed))
-            elif self._is_bounded(term):
+            elif self._is_bounded(term) and self._n_calls(term) * domain.n_rows <= DOMAIN_CALLS_MAX:
                 cost += self._evaluation_cost(term, domain.n_rows) / self._table.n_stored
                 yield Strategy(cost, partial(self._evaluated_sets, domain, term, is_negated))
         if parts is None and self._is_bounded(term):
@@ -186,13 +188,17 @@ class ProgramCompiler:
                 self._evaluation_cost(term, n_rows) / n_rows, partial(self._truths, term, is_negated)
             )
 
-    def _is_bounded(self, term: Term) -> bool:
+    def _n_calls(self, term: Term) -> int:
+        """Count the calls of Python functions that a predicate may need per value, for all operations."""
+        like = self._like(term)
+        calls = filter(interpreted, calls_in((like.subject if like else term,)))
+        return sum(len(self._variants(x)) for x in calls if columns_of(x)) + (like.n_calls if like else 0)
+
+    def _is_bounded(self, term: Term, bytes_max: int = STRING_BYTES_MAX) -> bool:
         """Whether evaluating an expression on a block or a domain takes little time and memory."""
         dictionaries = self._table.dictionaries
         return not string_cost.calls((term,), string_cost.GROWING) and all(
-            dictionaries[each].longest <= STRING_BYTES_MAX
-            for each in columns_of(term)
-            if each in dictionaries
+            dictionaries[each].longest <= bytes_max for each in columns_of(term) if each in dictionaries
         )
 
     def _junction(self, parts: list[Strategy], is_union: bool) -> Code | None:
@@ -233,10 +239,17 @@ class ProgramCompiler:
         )
 
     def _comparison(
-        self, left: Term, op: str, right: Parameter, is_negated: bool, cost: float, slots: Callable[[], Any]
+        self,
+        left: Term,
+        op: str,
+        right: Parameter,
+        is_negated: bool,
+        cost: float,
+        slots: Callable[[], Any],
+        dictionary: Dictionary | None = None,
     ) -> Strategy | None:
         """Return the comparison of an operand, which `slots` registers at some cost, with a parameter."""
-        dictionary = self._table.dictionaries.get(left.column) if isinstance(left, ColumnRef) else None
+        dictionary = self._table.dictionaries.get(left.column) if isinstance(left, ColumnRef) else dictionary
         constants = self._constants
 
         def compare() -> Code:
@@ -325,20 +338,25 @@ class ProgramCompiler:
                 found = automata.matches(finals, index)
                 yield np.array([start + index]), Value(term.type, found, strings.valid, strings.error)
 
-    def _like(self, term: Term) -> _Like | None:
-        """Recognize a LIKE of a string that all operations share, with patterns that automata can match."""
-        match term:
-            case Apply("like" | "ilike" as op, (subject, Parameter() as parameter)) if (
-                len(self._variants(subject)) == 1
-            ):
-                patterns, ignore_case = self._constants.items(parameter.index), op == "ilike"
-                if all(each is not None and Automata.fit(each, ignore_case=ignore_case) for each in patterns):
-                    return _Like(subject, patterns, ignore_case)
-        return None
+    def _like(self, term: Term) -> PatternTest | None:
+        """Recognize a test of a string that all operations share, with patterns that automata can match."""
+        if not isinstance(term, Apply) or term.op not in pattern_tests.OPERATORS:
+            return None
+        if term not in self._pattern_tests:
+            is_shared = len(self._variants(term.args[0])) == 1 and self._is_bounded(
+                term.args[0], patterns.STRING_BYTES_MAX
+            )
+            found = (
+                pattern_tests.recognized(term, self._constants, self._registry.evaluator)
+                if is_shared
+                else None
+            )
+            self._pattern_tests[term] = found
+        return self._pattern_tests[term]
 
     # Expressions that are evaluated on every row.
 
-    def _patterns(self, like: _Like, is_negated: bool) -> Code:
+    def _patterns(self, like: PatternTest, is_negated: bool) -> Code:
         slots, bits, subject = list[int](), list[int](), self._bound(like.subject, 0)
         for start in range(0, self._n, bitmaps.OPERATIONS_MAX):
             automata = like.automata(start, start + bitmaps.OPERATIONS_MAX)
@@ -356,12 +374,37 @@ class ProgramCompiler:
             cost = self._row_cost(like.subject) + PATTERN_COST * (1 + self._n / 64)
             yield Strategy(cost, partial(self._patterns, like, is_negated))
         found = _compared(term)
-        if found is None or found[0].type.is_textual or not isinstance(left := found[0], Apply):
+        if found is None or not isinstance(left := found[0], Apply):
             return
-        slots = partial(self._slots, left, lambda x: operands.ComputedValue(self._bound(left, x)))
-        cost = len(self._variants(left)) * (self._row_cost(left) + _CALL_COST / self._table.n_stored)
-        if strategy := self._comparison(*found, is_negated, cost + 3 * TEST_COST * self._n, slots):
+        each = self._row_cost(left) + _CALL_COST / self._table.n_stored + 3 * NODE_COST * left.type.is_textual
+        cost = len(self._variants(left)) * each + 3 * TEST_COST * self._n
+        if left.type.is_textual:
+            strategy = self._string_comparison(*found, is_negated, cost)
+        else:
+            slots = partial(self._slots, left, lambda x: operands.ComputedValue(self._bound(left, x)))
+            strategy = self._comparison(*found, is_negated, cost, slots)
+        if strategy:
             yield strategy
+
+    def _string_comparison(
+        self, left: Term, op: str, right: Parameter, is_negated: bool, cost: float
+    ) -> Strategy | None:
+        """Return the comparison of a computed string, which is looked up among the constants once per row."""
+        value = self._constants.in_lists(right).values if op == "in" else self._constants.scalar(right)
+        strings, is_ordered = value.get_dictionary(), op not in ("=", "<>", "in")
+
+        def slots() -> I64:
+            return self._slots(
+                left, lambda x: operands.ComputedString(self._bound(left, x), strings, is_ordered)
+            )
+
+        def compare() -> Code:
+            low, high = key_intervals(False, op, 2 * value.keys().astype(np.int64) + 1)
+            return self._interval(slots(), low, high, is_negated, value.valid)
+
+        if is_ordered:
+            return Strategy(cost + TEST_COST * self._n, compare)
+        return self._comparison(left, op, right, is_negated, cost, slots, strings)
 
     def _linear(self, term: Term, is_negated: bool) -> Strategy | None:
         """Return a comparison of sums of whole numbers, with all parameters moved to one side."""
@@ -427,8 +470,11 @@ class ProgramCompiler:
         return [self._instruction(slots, NOT_NULL)]
 
     def _slots(self, term: Term, make: Callable[[int], Operand]) -> I64:
-        """Register an operand per variant of an expression; without parameters, other shapes share it."""
-        slots, key = np.zeros(self._n, np.int64), None if parameters_in((term,)) else term
+        """Register an operand per variant of an expression; other shapes share one without constants."""
+        slots, key = (
+            np.zeros(self._n, np.int64),
+            None if term.type.is_textual or parameters_in((term,)) else term,
+        )
         for subset in self._variants(term):
             slots[subset] = self._registry.slot(make(int(subset[0])), key)
         return slots
@@ -473,7 +519,9 @@ def row_cost(term: Term, table: ScanTable, n_rows: int) -> float:
     if term.op not in ("=", "<>", "in", "is_null") and any(each.type.is_textual for each in term.args):
         # A function of strings is computed once per distinct string.
         n_strings = max((len(table.dictionaries.get(each, ())) for each in columns_of(term)), default=0)
-        cost += 3 * NODE_COST + STRING_COST * min(n_strings / max(n_rows, 1), 1.0)
+        cost += 3 * NODE_COST + (CACHED_COST if interpreted(term) else STRING_COST) * min(
+            n_strings / max(n_rows, 1), 1.0
+        )
     return cost + 10 * NODE_COST * (term.op == "in")
 
 

@@ -40,11 +40,12 @@ _OPERAND_BYTES_MAX = 16 << 20
 """Blocks are made smaller if the derived operands of one kernel call would exceed this."""
 
 
-_EVALUATED = (operands.ComputedValue, operands.Truth, operands.Patterns)
+_EVALUATED = (operands.ComputedValue, operands.ComputedString, operands.Truth, operands.Patterns)
 _BYTES: dict[type, float] = {
     operands.Lookup: 4,
     operands.Patterns: 4,
     operands.Sum: 4,
+    operands.ComputedString: 4,
     operands.ComputedValue: 8,
     operands.Truth: 1 / 8,
 }

@@ -21,12 +21,12 @@ import numpy as np
 
 from crescando.engine.base import Failed, Partials, Rows
 from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions import string_cost
 from crescando.engine.expressions.aggregate import Accumulator
 from crescando.engine.expressions.evaluate import evaluate
 from crescando.engine.expressions.frame import Frame, RowSource, gather
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.grouping import GROUPS_MAX, Grouping
+from crescando.engine.expressions.string_work import chunks
 from crescando.engine.expressions.values import Errors, Value, empty, merge_errors, to_column
 from crescando.engine.parallel import SERIAL, Workers, workers_for
 from crescando.engine.scan.match.bitmaps import Bitmaps, packed, slices
@@ -194,6 +194,8 @@ class Collector:
         add.
         """
         frame = Frame(block, self._group.constants, None, 0, self._evaluator)
+        if chunks([term for term in self._terms if term is not None], frame) is not None:
+            return found  # Rows that no read matches might yield huge strings.
         shape = self._group.plan.shape
         n_keys, values = len(shape.group_by), list[Value | None]()
         for index, term in enumerate(self._terms):
@@ -220,9 +222,9 @@ class Collector:
 
     @cached_property
     def _has_shared_outputs(self) -> bool:
-        """Whether the outputs are the same for all reads, and safe to compute on rows that none matches."""
+        """Whether the outputs are the same for all reads."""
         terms = tuple(term for term in self._terms if isinstance(term, Apply | Parameter))
-        if string_cost.calls(terms, string_cost.GROWING) or any(each.many for each in parameters_in(terms)):
+        if any(each.many for each in parameters_in(terms)):
             return False
         return all(len(variants(term, self._group.constants, self._group.every)) == 1 for term in terms)
 
