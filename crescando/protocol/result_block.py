@@ -18,6 +18,7 @@ from numpy.typing import NDArray
 from crescando.engine.base import Partials
 from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.shape import Column, Shape, column_of
+from crescando.schema import DataType
 from crescando.types import Scope
 
 SLICE_ROWS = 1 << 12
@@ -75,6 +76,15 @@ class ResultBlock:
         if stop - base > SLICE_ROWS:
             found += self.rows(base + SLICE_ROWS, stop)
         return found
+
+    def stored_rows(self, start: int, stop: int) -> list[Row]:
+        """Return a range of rows as tuples of stored values."""
+        read = _few_stored if stop - start < FEW_ROWS else Column.to_list
+        return list(zip(*map(read, self.slice(start, stop)), strict=True))
+
+    def types(self) -> tuple[DataType, ...]:
+        """Return the column types."""
+        return tuple([column.type for column in self.columns])
 
     def _convert_slice(self, index: int) -> list[Row]:
         start = index * SLICE_ROWS
@@ -139,6 +149,14 @@ class TupleBlock(ResultBlock):
             for row in self.tuples[start:stop]
         ]
 
+    def stored_rows(self, start: int, stop: int) -> list[Row]:
+        """See `ResultBlock.stored_rows`."""
+        return self.tuples[start:stop]
+
+    def types(self) -> tuple[DataType, ...]:
+        """See `ResultBlock.types`."""
+        return tuple([each.term.type for each in self._projections])
+
 
 class GroupBlock:
     """The partial aggregates of several reads."""
@@ -162,13 +180,15 @@ class GroupBlock:
 
 def _few_values(column: Column) -> list[Any]:
     """Like `python_values`, without its fixed cost per column."""
-    kind, values = column.type, column.values.tolist()
+    convert, values = column.type.descriptor.to_python, _few_stored(column)
+    return values if convert is None else [None if each is None else convert(each) for each in values]
+
+
+def _few_stored(column: Column) -> list[Any]:
+    values: list[Any] = column.values.tolist()
     if column.valid is not None:
         values = [each if valid else None for each, valid in zip(values, column.valid.tolist(), strict=True)]
-    convert = kind.descriptor.to_python
-    if kind.is_textual:
-        if convert is not None:
-            return python_values(column)
+    if column.type.is_textual:
         dictionary = column.strings
         if dictionary.heap.size > FEW_BYTES or dictionary.offsets.size > 4 * FEW_ROWS:
             strings: Any = dictionary if len(values) < 4 else dictionary.to_list()
@@ -176,7 +196,7 @@ def _few_values(column: Column) -> list[Any]:
         data, ends = dictionary.heap.tobytes(), dictionary.offsets.tolist()
         decode: Any = bytes if dictionary.binary else bytes.decode
         return [None if code is None else decode(data[ends[code] : ends[code + 1]]) for code in values]
-    return values if convert is None else [None if each is None else convert(each) for each in values]
+    return values
 
 
 def _decode_dictionary(column: Column) -> NDArray[np.object_]:
