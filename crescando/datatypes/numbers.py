@@ -14,7 +14,7 @@ _BOOL = PostgresType("bool", 16, 1000, 1, "bool", "boolean", "boolean")
 _INT2 = PostgresType("int2", 21, 1005, 2, "number", "smallint", "smallint")
 _INT4 = PostgresType("int4", 23, 1007, 4, "number", "integer", "integer int")
 _INT8 = PostgresType("int8", 20, 1016, 8, "number", "bigint", "bigint")
-_NUMERIC = PostgresType("numeric", 1700, 1231, -1, "number", "numeric", "decimal dec")
+NUMERIC = PostgresType("numeric", 1700, 1231, -1, "number", "numeric", "decimal dec")
 _FLOAT4 = PostgresType("float4", 700, 1021, 4, "number", "real", "real")
 _FLOAT8 = PostgresType("float8", 701, 1022, 8, "number", "double precision", "double float")
 
@@ -31,7 +31,7 @@ def _number(name: str, sample: float, postgres: PostgresType, spark: str, spelli
 def _decimal(precision: int, scale: int) -> Descriptor:
     name, most = f"decimal({precision},{scale})", 10**precision - 1
     return Descriptor(
-        name, int, "int32" if precision <= 9 else "int64", Decimal(1).scaleb(-scale, EXACT), [_NUMERIC],
+        name, int, "int32" if precision <= 9 else "int64", Decimal(1).scaleb(-scale, EXACT), [NUMERIC],
         arrow=lambda pa: pa.decimal128(precision, scale), duckdb=name.upper(), spark="DecimalType",
         spellings="decimal numeric dec", family="decimal", digits=(precision, scale), bounds=(-most, most),
         to_python=lambda units: Decimal(units).scaleb(-scale, EXACT),

@@ -13,7 +13,10 @@ from typing import Any, NamedTuple
 from crescando.errors import PostgresError, SpecError
 
 DIGITS_MAX = 18
-"""The maximum precision of a decimal, chosen so that every value fits int64."""
+"""The maximum precision of a decimal that is stored as an integer, so that every value fits int64."""
+
+PRECISION_MAX = 38
+"""The maximum precision of a decimal, as in Arrow and Spark."""
 
 
 class DataError(PostgresError, ValueError):
@@ -57,7 +60,7 @@ class Descriptor:
     spellings : str
         Further names in the store's SQL, the usual one first.
     family : str
-        "integer", "decimal", "float" or "timestamp", if the operators of that family apply.
+        "integer", "decimal", "wide decimal", "float" or "timestamp", if the operators of that family apply.
     digits : tuple of int
         The precision and scale of a decimal.
     bounds : tuple of int, optional
@@ -164,17 +167,27 @@ class DataType(Enum):
 
     @cached_property
     def is_decimal(self) -> bool:
-        """Whether this is a decimal type, stored as integer multiples of ``10**-scale``."""
+        """Whether this is a decimal of up to 18 digits, stored as integer multiples of ``10**-scale``."""
         return self.descriptor.family == "decimal"
 
     @cached_property
+    def is_wide_decimal(self) -> bool:
+        """Whether this is ``vardecimal`` or a decimal of more than 18 digits. These types are packed."""
+        return self.descriptor.family == "wide decimal"
+
+    @cached_property
+    def is_numeric(self) -> bool:
+        """Whether arithmetic is defined on values: `is_number` or `is_wide_decimal`."""
+        return self.is_number or self.is_wide_decimal
+
+    @cached_property
     def is_exact(self) -> bool:
-        """Whether values are integers or decimals, on which arithmetic is exact."""
+        """Whether values are integers or decimals of up to 18 digits."""
         return self.descriptor.family in ("integer", "decimal")
 
     @cached_property
     def is_number(self) -> bool:
-        """Whether arithmetic is defined on values."""
+        """Whether values are integers, floats or decimals of up to 18 digits."""
         return self.descriptor.family in ("integer", "decimal", "float")
 
     @cached_property
@@ -194,13 +207,13 @@ class DataType(Enum):
         Raises
         ------
         SpecError
-            Unless ``1 <= precision <= 18`` and ``0 <= scale <= precision``.
+            Unless ``1 <= precision <= 38`` and ``0 <= scale <= precision``.
         """
         found = _DECIMALS.get((precision, scale))
         if found is None:
             raise SpecError(
-                f"decimal({precision},{scale}) is not a valid type: the precision must be 1 to {DIGITS_MAX} "
-                "digits, and the scale 0 to the precision",
+                f"decimal({precision},{scale}) is not a valid type: the precision must be 1 to "
+                f"{PRECISION_MAX} digits, and the scale 0 to the precision",
                 sqlstate="22023",
             )
         return found
@@ -229,7 +242,7 @@ def register(*descriptors: Descriptor) -> None:
         kind.descriptor = TYPES[kind] = each
         if each.from_python and not isinstance(each.sample, str | list | Decimal):
             BY_CLASS[type(each.sample)] = kind
-        if kind.is_decimal:
+        if kind.precision:
             _DECIMALS[each.digits] = kind
         for postgres in each.postgres:
             POSTGRES[postgres.name], STORED_AS[postgres.name] = postgres, kind

@@ -24,7 +24,7 @@ from crescando.engine.columns.dictionary import Dictionary, unify_equality, unif
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, Mask, equal_to, less_than
 from crescando.engine.expressions import datetimes as dates
-from crescando.engine.expressions import decimals, predicates, string_cost
+from crescando.engine.expressions import decimals, predicates, string_cost, wide_scalars
 from crescando.engine.expressions.arithmetic import BINARY, UNARY
 from crescando.engine.expressions.casts import convert
 from crescando.engine.expressions.frame import Frame
@@ -283,6 +283,10 @@ def _cast(term: Apply, values: list[Value]) -> Value:
         return _mapped(values, map_distinct(lambda x: parse_string(x, target), values, target))
     if target is DataType.STRING:
         return _mapped(values, map_distinct(lambda x: format_value(x, value.type), values, target))
+    if value.type.is_wide_decimal or target.is_wide_decimal:
+        return _mapped(
+            values, map_distinct(lambda x: wide_scalars.cast(value.type, target, x), values, target)
+        )
     if target.is_timestamp and value.type.is_timestamp:
         return _result(target, values, value.data)
     if target.is_timestamp:

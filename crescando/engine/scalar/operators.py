@@ -11,11 +11,12 @@ import math
 import operator
 from collections.abc import Callable
 from fractions import Fraction
-from functools import cmp_to_key
+from functools import cmp_to_key, partial
 from typing import Any
 
 import numpy as np
 
+from crescando.engine.expressions import wide_scalars
 from crescando.engine.expressions.datetimes import DAY_US
 from crescando.engine.expressions.row_hash import hash_row
 from crescando.engine.expressions.strings import format_value, parse_string
@@ -80,6 +81,8 @@ def to_number(value: bool | int | float | Fraction, target: DataType) -> Any:
 
 def number_cast(source: DataType, target: DataType) -> Operator:
     """Return `to_number` for stored values. Where no digit is lost, it needs only integers."""
+    if source.is_wide_decimal or target.is_wide_decimal:
+        return partial(wide_scalars.cast, source, target)
     if not (_is_exact(source) and _is_exact(target) and source.scale <= target.scale):
         return lambda value: to_number(exact_number(value, source), target)
     factor = 10 ** (target.scale - source.scale)

@@ -176,7 +176,7 @@ def is_assignable(column: DataType, term: DataType) -> bool:
 
 def can_cast(source: DataType, target: DataType) -> bool:
     """Return whether ``cast`` supports this conversion."""
-    if source is target or (source.is_number and target.is_number):
+    if source is target or (source.is_numeric and target.is_numeric):
         return True
     if source is DataType.STRING:
         return target.is_number or target.descriptor.parse is not None

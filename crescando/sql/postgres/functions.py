@@ -15,7 +15,6 @@ from crescando.sql.postgres import families, operators, overloads, rules  # noqa
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.rules import Call
 from crescando.sql.postgres.types import (
-    APPROXIMATE,
     BOOL,
     FLOAT4,
     FLOAT8,
@@ -27,6 +26,7 @@ from crescando.sql.postgres.types import (
     TEXT,
     TIMESTAMPTZ,
     UNKNOWN,
+    VARDECIMAL,
     Type,
 )
 from crescando.sql.postgres.values import (
@@ -119,14 +119,14 @@ def _numeric(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
         return Value(call(name, [x]), kind, is_wide=x.is_wide)
     if name in _MEANS:
         is_nearest = name == "avg" and (kind == NUMERIC or kind.is_integer)
-        return Value(call(name, [x]), FLOAT8 if kind.is_float else APPROXIMATE, is_nearest=is_nearest)
+        return Value(call(name, [x]), FLOAT8 if kind.is_float else VARDECIMAL, is_nearest=is_nearest)
     if name == "sum":
         total = call(name, [x])
         if kind == INT8:
             return replace(cast(total, NUMERIC), bare=total, is_total=True)
         return cast(total, kind) if kind == FLOAT4 else Value(total, INT8 if kind.is_integer else kind)
     if name == "sqrt":
-        return Value(call(name, [x]), APPROXIMATE if kind.name == "numeric" else FLOAT8)
+        return Value(call(name, [x]), VARDECIMAL if kind.name == "numeric" else FLOAT8)
     if kind.name != "numeric":
         x = converted(x, FLOAT8)
         return Value(round_even(x) if name == "round" else call(name, [x]), FLOAT8)
@@ -208,7 +208,7 @@ def _row_key(row: Value) -> Value:
     """Encode a row as a string that is never NULL, and equal only for rows that are not distinct."""
     parts = []
     for each in map(scalar, row.items):
-        if each.type.is_float or each.type.is_approximate or each.type.category in ("bytea", "json"):
+        if each.type.is_float or each.type.is_vardecimal or each.type.category in ("bytea", "json"):
             hint = "Count the rows of a subquery with SELECT DISTINCT."
             raise unsupported("counting rows that contain a float, quotient, bytea or JSON value", hint)
         escaped = function("replace", converted(each, TEXT).node, literal(","), literal(",,"))

@@ -104,6 +104,11 @@ def checked(kind: Type, text: str) -> str:
     return str(_decoded(kind, text))
 
 
+def checked_node(kind: Type, text: str) -> Node:
+    """Like `checked`, but return a string literal."""
+    return literal(checked(kind, text))
+
+
 _READERS: dict[str, Callable[[Type, str], Node]] = {
     **dict.fromkeys(
         ("int2", "int4", "int8", "oid", "bool", "bytea", "char"),
@@ -121,7 +126,7 @@ _READERS: dict[str, Callable[[Type, str], Node]] = {
 
 def reader(kind: Type) -> Callable[[Type, str], Node]:
     """Return the function that turns the input of a scalar type into a literal of the store."""
-    return _READERS.get(kind.name, lambda kind, text: literal(checked(kind, text)))
+    return _READERS.get(kind.name, checked_node)
 
 
 def plain_pattern(kind: Type) -> str:

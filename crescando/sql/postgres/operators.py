@@ -14,7 +14,6 @@ from crescando.sql.postgres import arrays, rules
 from crescando.sql.postgres.literals import digits, unsupported
 from crescando.sql.postgres.scope import select_list
 from crescando.sql.postgres.types import (
-    APPROXIMATE,
     BOOL,
     BPCHAR,
     BYTEA,
@@ -27,6 +26,7 @@ from crescando.sql.postgres.types import (
     RECORD,
     TEXT,
     UNKNOWN,
+    VARDECIMAL,
     Type,
 )
 from crescando.sql.postgres.values import (
@@ -82,7 +82,7 @@ def comparable(values: Sequence[Value], symbol: str) -> list[Value]:
         return [each if each.type.name == "bpchar" else converted(each, BPCHAR) for each in values]
     if kind.category == "string" and kind.name != "name":
         kind = TEXT
-    kind = NUMERIC if kind == APPROXIMATE else kind
+    kind = NUMERIC if kind == VARDECIMAL else kind
     is_time = kind.category == "time"
     return [converted(each, kind) if each.type == UNKNOWN or is_time else each for each in values]
 
@@ -234,17 +234,15 @@ def arithmetic(a: Value, symbol: str, b: Value) -> Value:
         raise _missing(a, symbol, b)
     kind = common_type((a, b), symbol).base
     if symbol == "^":
-        kind = APPROXIMATE if kind.name == "numeric" else FLOAT8
+        kind = VARDECIMAL if kind.name == "numeric" else FLOAT8
         return Value(function("power", converted(a, FLOAT8).node, converted(b, FLOAT8).node), kind)
-    a, b = (
-        converted(x, NUMERIC if kind == APPROXIMATE else kind) if x.type == UNKNOWN else x for x in (a, b)
-    )
+    a, b = (converted(x, NUMERIC if kind == VARDECIMAL else kind) if x.type == UNKNOWN else x for x in (a, b))
     if kind.is_float:
         if symbol == "%":
             raise _missing(a, symbol, b)
         kind = FLOAT4 if a.type == b.type == FLOAT4 else FLOAT8
         a, b = (converted(x, FLOAT8) if x.literal or x.parameter else x for x in (a, b))
-    elif kind == APPROXIMATE and (parts := _one_quotient(a, symbol, b)):
+    elif kind == VARDECIMAL and (parts := _one_quotient(a, symbol, b)):
         return _divided(*parts)
     elif kind == NUMERIC and symbol == "/":
         return _divided(a, b)
@@ -256,14 +254,14 @@ def arithmetic(a: Value, symbol: str, b: Value) -> Value:
 
 
 def _divided(a: Value, b: Value) -> Value:
-    return Value(binary(a.node, "/", b.node), APPROXIMATE, is_nearest=True, quotient=(a, b))
+    return Value(binary(a.node, "/", b.node), VARDECIMAL, is_nearest=True, quotient=(a, b))
 
 
 def _one_quotient(a: Value, symbol: str, b: Value) -> tuple[Value, Value] | None:
     """Return an exact dividend and divisor for arithmetic on quotients, so that it is rounded only once."""
     if symbol == "%" or (symbol == "/" and b.quotient):  # Inverting b would hide its division by zero.
         return None
-    if any(x.type.is_approximate and not x.quotient for x in (a, b)):
+    if any(x.type.is_vardecimal and not x.quotient for x in (a, b)):
         return None
     (p, q), (r, s) = a.quotient or (a, _ONE), b.quotient or (b, _ONE)
     if symbol == "/":

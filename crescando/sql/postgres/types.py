@@ -33,13 +33,13 @@ WITH_PRECISION = ("time", "timestamp", "timestamptz", "interval")
 class Type(NamedTuple):
     """A type. `length` is the maximum length of a string or the precision of a numeric, or else 0.
 
-    An approximate numeric, such as a mean, is a float in the store.
+    A numeric without a precision is stored as a vardecimal if `is_vardecimal`, and otherwise as any decimal.
     """
 
     name: str
     length: int = 0
     scale: int = 0
-    is_approximate: bool = False
+    is_vardecimal: bool = False
     is_array: bool = False
 
     def __str__(self) -> str:
@@ -95,8 +95,8 @@ class Type(NamedTuple):
         """The store's type for these values."""
         if self.is_array:
             return DataType.STRING
-        if self.is_approximate:
-            return DataType.FLOAT64
+        if self.is_vardecimal:
+            return STORED_AS["numeric"]
         if self.name == "numeric":
             return DataType.decimal(min(self.length or DIGITS_MAX, DIGITS_MAX), self.scale)
         return DataType.INT64 if self.name in _OIDS else STORED_AS.get(self.name, DataType.STRING)
@@ -115,7 +115,8 @@ class Type(NamedTuple):
 
 
 BOOL, INT2, INT4, INT8 = Type("bool"), Type("int2"), Type("int4"), Type("int8")
-NUMERIC, APPROXIMATE = Type("numeric"), Type("numeric", is_approximate=True)
+NUMERIC, VARDECIMAL = Type("numeric"), Type("numeric", is_vardecimal=True)
+APPROXIMATE = VARDECIMAL
 FLOAT4, FLOAT8, TEXT, BYTEA = Type("float4"), Type("float8"), Type("text"), Type("bytea")
 DATE, TIMESTAMP, TIMESTAMPTZ = Type("date"), Type("timestamp"), Type("timestamptz")
 BPCHAR = Type("bpchar")
@@ -140,8 +141,10 @@ OF_STORED = {kind: Type(each.postgres[0].name) for kind, each in TYPES.items()}
 def type_of(column: ColumnDef) -> Type:
     """Return the PostgreSQL type of a stored column."""
     if column.declared == "numeric":  # A view's column that has no precision.
-        return NUMERIC if column.type.is_decimal else APPROXIMATE
-    if column.type.is_decimal:
+        return NUMERIC if column.type.is_decimal else VARDECIMAL
+    if column.type is VARDECIMAL.data_type:
+        return VARDECIMAL
+    if column.type.precision:
         return Type("numeric", column.type.precision, column.type.scale)
     if column.declared[:-3] in WITH_PRECISION and column.declared[-2].isdigit():
         return OF_STORED[column.type]._replace(length=int(column.declared[-2]) + 1)

@@ -23,7 +23,6 @@ from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.routines import ROUTINES
 from crescando.sql.postgres.system import Array, type_named
 from crescando.sql.postgres.types import (
-    APPROXIMATE,
     BOOL,
     FLOAT4,
     FLOAT8,
@@ -33,6 +32,7 @@ from crescando.sql.postgres.types import (
     RANKS,
     TEXT,
     UNKNOWN,
+    VARDECIMAL,
     Type,
 )
 from crescando.sql.routines import SystemSession
@@ -214,7 +214,7 @@ def applied(entry: Function, overload: Overload, arguments: Sequence[Value]) -> 
 
 
 def _declared(name: str) -> Type:
-    return APPROXIMATE if name == "numeric" else type_named(name)
+    return VARDECIMAL if name == "numeric" else type_named(name)
 
 
 def invoked(operator: str, *arguments: Value, result: Type) -> Value:
@@ -290,7 +290,7 @@ def tolerant(value: Value, places: int | Node = 0, direction: str = "") -> Node:
 
     `direction` is "+" or "-"; by default it is away from zero.
     """
-    x, is_inexact = value.node, value.type.is_approximate or (value.type == FLOAT8 and not value.parameter)
+    x, is_inexact = value.node, value.type.is_vardecimal or (value.type == FLOAT8 and not value.parameter)
     # With variable places, the store rounds the binary value, in which even the nearest float misses a tie.
     if not is_inexact or (value.is_nearest and isinstance(places, int)):
         return x
@@ -333,6 +333,8 @@ def _typed(value: Value, kind: Type) -> Value:
         return replace(_typed(value, INT8), type=kind)
     read = literals.rounded if kind.is_integer and value.type != UNKNOWN else literals.reader(kind)
     bare = literal.slot(partial(read, kind))
+    if kind == VARDECIMAL:
+        return cast(literal.slot(partial(literals.checked_node, kind)), kind)
     if kind.name == "numeric" and not kind.length:
         return Value(literal.slot(literals.exact), NUMERIC, bare=bare)
     if kind.oid in DESCRIBED or (kind.category == "number" and not kind.is_integer):
@@ -359,11 +361,8 @@ def converted(value: Value, kind: Type) -> Value:
     if pair == ("number", "number"):
         return _number(value, kind)
     if kind.category == "string" and source.category != "record":
-        if source.is_approximate or source.name == "bytea":
-            hint = "" if source.name == "bytea" else "Cast it to numeric(p,s) first."
-            raise unsupported(
-                f"conversion of {'a quotient or mean' if source.is_approximate else source} to a string", hint
-            )
+        if source.name == "bytea":
+            raise unsupported("conversion of bytea to a string")
         if source.category == "array":
             return converted(Value(scalar(value).node, TEXT), kind)
         if source.is_alias or source.is_float:
@@ -391,7 +390,7 @@ def converted(value: Value, kind: Type) -> Value:
         and f"{kind.name} input" in ROUTINES
         and not kind.length
     ):
-        return routine(f"{kind.name} input", value, result=APPROXIMATE if kind.name == "numeric" else kind)
+        return routine(f"{kind.name} input", value, result=VARDECIMAL if kind.name == "numeric" else kind)
     if source.category == "string" and (kind.category == "number" or kind.oid in DESCRIBED):
         return cast(function("trim", value.node), kind)
     if pair == ("time", "time") or (source, kind) == (BOOL, INT4):
@@ -443,11 +442,11 @@ def _number(value: Value, kind: Type) -> Value:
         return replace(value, type=source.base)
     elif kind == NUMERIC and source.is_float:
         return (
-            routine("float4 digits", value, result=APPROXIMATE)
+            routine("float4 digits", value, result=VARDECIMAL)
             if source == FLOAT4
-            else replace(value, type=APPROXIMATE)
+            else replace(value, type=VARDECIMAL)
         )
-    elif kind.length and kind.scale < DIGITS_MAX and (source.is_float or source.is_approximate):
+    elif kind.length and kind.scale < DIGITS_MAX and (source.is_float or source.is_vardecimal):
         # The store's cast rounds the binary value, which turns 2.675 into 2.67; trunc uses the printed one.
         finer = Type("numeric", DIGITS_MAX, kind.scale + 1)
         cut = function("trunc", tolerant(value, kind.scale), constant(finer.scale))
@@ -501,14 +500,14 @@ def common_type(values: Sequence[Value], place: str) -> Type:
     if kinds[0].category in ("string", "array"):
         return kinds[0].base
     widest = max(kinds, key=lambda kind: RANKS[kind.name]).base
-    return APPROXIMATE if widest == NUMERIC and APPROXIMATE in kinds else widest
+    return VARDECIMAL if widest == NUMERIC and VARDECIMAL in kinds else widest
 
 
 def widened(value: Value, kind: Type) -> Value:
     """Convert a value to a common type, except for a number that the store widens itself."""
     if value.type.category == "number" and kind != FLOAT4 and value.type.is_integer == kind.is_integer:
         return value
-    return scalar(converted(value, NUMERIC if kind == APPROXIMATE else kind))
+    return scalar(converted(value, NUMERIC if kind == VARDECIMAL else kind))
 
 
 def unified(values: Sequence[Value], place: str) -> tuple[list[Value], Type]:
