@@ -73,7 +73,7 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
     @property
     def types(self) -> tuple[DataType, ...]:
         """The column types."""
-        return tuple(column.type for column in self._columns)
+        return self._page.block.types()
 
     def column(self, name: str) -> list[Any]:
         """Return one column as Python values.
@@ -91,6 +91,16 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
         """Return the rows as tuples of Python values."""
         page = self._page
         return page.block.rows(page.start, page.stop)
+
+    def stored_rows(self) -> list[tuple[Any, ...]]:
+        """Return the rows in the internal form of their types, for a plug-in that encodes them exactly."""
+        page = self._page
+        return page.block.stored_rows(page.start, page.stop)
+
+    def by_column(self) -> list[Answer]:
+        """Return one answer per column, without copying or converting them."""
+        pairs = zip(self.names, self._columns, strict=True)
+        return [Answer.of(self.position, (name,), (column,), self.latest) for name, column in pairs]
 
     def slice(self, start: int, stop: int | None = None) -> Answer:
         """Return the rows ``[start:stop]`` as an answer, without copying or converting them."""

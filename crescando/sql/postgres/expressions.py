@@ -171,7 +171,7 @@ class Expressions(ABC):
         left, other = self.expression(node.this), node.expression
         if other.key in ("any", "all"):
             if other.this.key == "subquery":
-                tested, query = self._with_query(left, other.this)
+                tested, query = self._with_query(left, other.this, symbol)
                 return predicate(binary(tested, symbol, Node(other.key, this=query)))
             return operators.quantified(left, symbol, self.expression(other.this), is_all=other.key == "all")
         if symbol in _LIKES:
@@ -214,7 +214,7 @@ class Expressions(ABC):
             return Node("in", node.start, this=operand, query=query)
         return operators.among(left, self.listed(node.expressions))
 
-    def _with_query(self, left: Value, node: Node) -> tuple[Node, Node]:
+    def _with_query(self, left: Value, node: Node, symbol: str = "=") -> tuple[Node, Node]:
         """Return the two sides of a comparison with the rows of a subquery."""
         query = self.query(node.this)
         items = left.items if left.type == RECORD else [left]
@@ -224,11 +224,12 @@ class Expressions(ABC):
 
         def compared(index: int, output: Value) -> Value:
             output = scalar(output)
+            if output.type.category in rules.KEYS:
+                return operators.comparable((items[index], output), symbol)[1]
             return converted(output, BPCHAR) if operators.ignores_spaces((items[index], output)) else output
 
-        tree, outputs = query.converted(compared)
-        pairs = zip(items, outputs, strict=True)
-        tested = [operators.comparable((x, Value.of(y.type)), "=")[0].node for x, y in pairs]
+        tree, pairs = query.converted(compared)[0], zip(items, map(scalar, query.outputs), strict=True)
+        tested = [operators.comparable((x, Value.of(y.type)), symbol)[0].node for x, y in pairs]
         return tested[0] if len(tested) == 1 else Node("tuple", expressions=tested), Node(
             "subquery", this=tree
         )

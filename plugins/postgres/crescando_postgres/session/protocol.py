@@ -214,7 +214,7 @@ class Session:
         if indexes := result.indexes:
             portal.position = len(indexes)
             if portal.plan.command is None and not portal.formats[1:]:  # Then it is a whole answer.
-                write(data_rows_of(result.rows.rows(), result.fields, portal.formats))  # type: ignore[union-attr]
+                write(data_rows(result.rows, result.fields, portal.formats))  # type: ignore[arg-type]
             else:
                 write(_data_rows(result.rows, indexes, result.fields, portal.formats))
         self._interrupts.end_statement()
