@@ -108,8 +108,8 @@ class CopyOut:
         step, is_binary = max(1, VALUES_PER_STEP // max(1, self.n_columns)), self._copy.is_binary
         for start in range(0, len(page), step):
             if isinstance(page, Answer):
-                pairs = zip(page.slice(start, start + step).to_arrow().columns, self._fields, strict=False)
-                yield [vectors.encode_column(column, field, is_binary) for column, field in pairs]
+                parts = zip(page.slice(start, start + step).by_column(), self._fields, strict=False)
+                yield [vectors.encode_column(column, field, is_binary) for column, field in parts]
             else:
                 pairs = zip(zip(*page[start : start + step], strict=True), self._fields, strict=False)
                 yield [vectors.encode_values(values, field, is_binary) for values, field in pairs]

@@ -7,11 +7,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from crescando.schema import DataType
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.inputs import DESCRIBED, PLAIN, TEMPORAL, VECTORS, parser, refuse_type, strings
 from crescando.sql.postgres.inputs.invalid import bad_binary, utf8
+from crescando_postgres.errors import PgError
 from crescando_postgres.types import arrays, datetimes, numbers
+from crescando_postgres.types.described import BinaryForm, binary_form
 
 
 def decode_parameter(data: bytes | None, oid: int, is_binary: bool) -> Any:
@@ -66,17 +67,23 @@ def _unpack_array(oid: int, element: int, data: bytes) -> list[Any]:
     return [None if each is None else decode(each) for each in arrays.unpack_array(data, oid, element)]
 
 
-def _unpack_described(oid: int, kind: DataType, data: bytes) -> Any:
-    own, stored = kind.descriptor, _fixed_unpacker(oid, numbers.struct_format(kind))(data)
+def _unpack_described(oid: int, form: BinaryForm, data: bytes) -> Any:
+    own: Any = DESCRIBED[oid].descriptor
+    try:
+        stored = form.receive(data)
+    except (ValueError, struct.error):
+        raise bad_binary(oid) from None
     if not own.admits(stored):
-        raise bad_binary(oid)
-    return own.to_python(stored) if own.to_python else stored
+        raise PgError("22008", "time out of range") if oid == oids.TIME else bad_binary(oid)
+    return parser(oid)(own.format(stored))
 
 
 _unpack_uuid = _fixed_unpacker(oids.UUID, "16s")
 
 _UNPACKERS: dict[int, Callable[[bytes], Any]] = {
-    **{oid: partial(_unpack_described, oid, kind) for oid, kind in DESCRIBED.items() if not kind.is_textual},
+    **{
+        oid: partial(_unpack_described, oid, x) for oid, kind in DESCRIBED.items() if (x := binary_form(kind))
+    },
     **dict.fromkeys(PLAIN, utf8),
     **{oid: _from_utf8(parser(oid)) for oid in (oids.BPCHAR, oids.JSON)},
     **{oid: _fixed_unpacker(oid, code) for oid, code in {**oids.STRUCT_FORMATS, oids.BOOL: "?"}.items()},

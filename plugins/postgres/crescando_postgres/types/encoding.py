@@ -1,4 +1,4 @@
-"""Convert single Python values to the text or binary form of a field's type.
+"""Convert single values, as `stored` reads them, to the text or binary form of a field's type.
 
 A value need not have the field's type: the store may compute a wider or a narrower one than PostgreSQL.
 """
@@ -13,6 +13,7 @@ from decimal import Decimal
 from functools import lru_cache
 from typing import Any
 
+from crescando import DataType
 from crescando.sql.constant import to_stored
 from crescando.sql.postgres import floats, oids
 from crescando.sql.postgres.inputs import DESCRIBED, parser, strings
@@ -22,6 +23,8 @@ from crescando.sql.postgres.inputs.numbers import parse_numeric, to_float4, with
 from crescando.sql.postgres.system import Array
 from crescando_postgres.errors import PgError
 from crescando_postgres.types import arrays, datetimes, numbers
+from crescando_postgres.types.described import binary_form
+from crescando_postgres.types.stored import stays_stored
 
 Encoder = Callable[[Any], bytes]
 
@@ -45,15 +48,21 @@ def encoder(oid: int, typmod: int, is_binary: bool) -> Encoder:
         return lambda x: (x if type(x) is str else _string(x)).ljust(typmod - oids.HEADER).encode()
     if oid in _FORMS:
         return _FORMS[oid][is_binary]
-    if (kind := DESCRIBED.get(oid)) and not (is_binary and kind.is_textual):
-        write: Any = struct.Struct(numbers.struct_format(kind)).pack
-        spell: Any = kind.descriptor.format
-        return lambda value: (
-            write(to_stored(value, kind)) if is_binary else spell(to_stored(value, kind)).encode()
-        )
+    if (kind := DESCRIBED.get(oid)) and (encode := _described_encoder(kind, is_binary)):
+        return encode
     if is_binary and oid not in _SAME_IN_BINARY:
         raise PgError("42883", f"no binary output function available for type {oids.type_name(oid)}")
     return lambda value: (value if type(value) is str else _string(value)).encode()
+
+
+def _described_encoder(kind: DataType, is_binary: bool) -> Encoder | None:
+    own: Any = kind.descriptor
+    ready = own.stored if stays_stored(kind) else None
+    if not is_binary:
+        return lambda value: own.format(value if type(value) is ready else to_stored(value, kind)).encode()
+    if (form := binary_form(kind)) is None:
+        return None
+    return lambda value: form.send(value if type(value) is ready else to_stored(value, kind))
 
 
 def _string(value: Any) -> str:

@@ -6,7 +6,6 @@ import decimal
 import struct
 from decimal import Decimal
 
-from crescando.schema import DataType
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.inputs.invalid import bad_binary
 from crescando.sql.postgres.inputs.numbers import (
@@ -51,8 +50,3 @@ def pack_numeric(string: str) -> bytes:
     groups = [int(digits[at : at + 4]) for at in range(4 * first, len(digits.rstrip("0")), 4)]
     weight, sign = (len(whole) + 3) // 4 - 1 - first, _NEGATIVE if string[0] == "-" else 0
     return struct.pack(f">HhHH{len(groups)}H", len(groups), weight, sign, len(fraction), *groups)
-
-
-def struct_format(kind: DataType) -> str:
-    """Return the `struct` format of a type whose binary form is its stored number."""
-    return ">" + {"int16": "h", "int32": "i", "int64": "q", "float64": "d"}[kind.descriptor.dtype]

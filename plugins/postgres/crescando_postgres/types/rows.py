@@ -13,19 +13,28 @@ from typing import Any
 from crescando import Answer
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.fields import Field
+from crescando.sql.postgres.inputs import DESCRIBED
 from crescando_postgres.types import vectors
 from crescando_postgres.types.encoding import Encoder, encoder
+from crescando_postgres.types.stored import exact_rows, stays_stored
 
 VECTOR_ROWS_MIN = 256
 """The number of rows from which encoding by columns repays its fixed cost."""
 
+_STORED = {oid for oid, kind in DESCRIBED.items() if stays_stored(kind)}
 _NULL = b"\xff\xff\xff\xff"
 _length = struct.Struct(">i").pack
 _header = struct.Struct(">cih").pack
 
 
 def data_rows(
-    answer: Answer, fields: Sequence[Field], formats: Sequence[int], start: int = 0, stop: int | None = None
+    answer: Answer,
+    fields: Sequence[Field],
+    formats: Sequence[int],
+    start: int = 0,
+    stop: int | None = None,
+    *,
+    is_reversed: bool = False,
 ) -> bytes:
     """Return the DataRow messages for a range of an answer's rows.
 
@@ -34,15 +43,20 @@ def data_rows(
     n_rows = len(answer)
     if start or (stop is not None and stop < n_rows):
         n_rows = len(answer := answer.slice(start, stop))
-    if n_rows < VECTOR_ROWS_MIN or not fields:
-        return data_rows_of(answer.rows(), fields, formats)
-    columns = map(vectors.encode_column, answer.to_arrow().columns, fields, _are_binary(len(fields), formats))
+    if n_rows < VECTOR_ROWS_MIN or is_reversed or not fields:
+        encoders, needs_stored = _encoders(tuple(fields), tuple(formats))
+        rows = exact_rows(answer) if needs_stored else answer.rows()
+        return _encoded(rows[::-1] if is_reversed else rows, fields, encoders)
+    columns = map(vectors.encode_column, answer.by_column(), fields, _are_binary(len(fields), formats))
     return vectors.framed(b"D", vectors.tuples(list(columns)))
 
 
 def data_rows_of(rows: Sequence[Sequence[Any]], fields: Sequence[Field], formats: Sequence[int]) -> bytes:
     """Return the DataRow messages for rows of Python values."""
-    encoders = _encoders(tuple(fields), tuple(formats))
+    return _encoded(rows, fields, _encoders(tuple(fields), tuple(formats))[0])
+
+
+def _encoded(rows: Sequence[Sequence[Any]], fields: Sequence[Field], encoders: list[Encoder]) -> bytes:
     width, n_rows = len(encoders), len(rows)
     if n_rows == 1 and None not in rows[0]:
         cells = list(map(call, encoders, rows[0]))
@@ -74,6 +88,8 @@ def _are_binary(count: int, formats: Sequence[int]) -> list[bool]:
 
 
 @lru_cache(maxsize=1_024)
-def _encoders(fields: tuple[Field, ...], formats: tuple[int, ...]) -> list[Encoder]:
+def _encoders(fields: tuple[Field, ...], formats: tuple[int, ...]) -> tuple[list[Encoder], bool]:
+    """Return an encoder per field, and whether Python values could lose information."""
     pairs = zip(fields, _are_binary(len(fields), formats), strict=True)
-    return [encoder(field.oid, field.typmod, is_binary) for field, is_binary in pairs]
+    encoders = [encoder(field.oid, field.typmod, is_binary) for field, is_binary in pairs]
+    return encoders, any(x.oid not in oids.TYPES or x.oid in _STORED for x in fields)

@@ -10,10 +10,12 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from numpy.typing import NDArray
 
+from crescando import Answer
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.fields import Field
 from crescando.sql.postgres.inputs.invalid import out_of_range
 from crescando_postgres.types.encoding import encoder
+from crescando_postgres.types.stored import reader, stays_stored
 
 BYTES = pa.large_binary()
 
@@ -29,9 +31,13 @@ def encode_values(values: Iterable[Any], field: Field, is_binary: bool) -> pa.Ar
     return pa.array([None if each is None else encode(each) for each in values], BYTES)
 
 
-def encode_column(column: pa.ChunkedArray, field: Field, is_binary: bool) -> pa.Array:
-    """Encode a column of `Answer.to_arrow`; return an array of `BYTES`."""
-    array = column.combine_chunks()
+def encode_column(column: Answer, field: Field, is_binary: bool) -> pa.Array:
+    """Encode an answer with one column; return an array of `BYTES`."""
+    if (kind := column.types[0]).is_packed or stays_stored(kind):
+        distinct = pa.array([row[0] for row in column.stored_rows()]).dictionary_encode()
+        values, read = distinct.dictionary.drop_null().to_pylist(), reader(kind)
+        return encode_values(map(read, values) if read else values, field, is_binary).take(distinct.indices)
+    array = column.to_arrow().column(0).combine_chunks()
     if array.null_count == len(array):
         return pa.nulls(len(array), BYTES)
     encoded = _encode_at_once(array, field, is_binary)
