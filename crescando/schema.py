@@ -30,6 +30,7 @@ from crescando.datatypes.strings import StringType as StringType
 from crescando.errors import PluginError, SpecError, UnknownColumnError
 from crescando.registry import Choice, Plugin, select
 from crescando.types import HIDDEN, ProcessId
+from crescando.user_types import DOMAIN_CHECK, TYPE_ENTRY, VALUE, Domain, EnumType
 
 if TYPE_CHECKING:
     from numpy.typing import ArrayLike, NDArray
@@ -82,6 +83,12 @@ class ColumnDef(msgspec.Struct, frozen=True, array_like=True):
     max_length : int
         The most characters that a string may have, or 0 for no limit. Excess spaces at the end are removed;
         any other excess raises `ValueTooLongError`.
+    enum : EnumType or None
+        Set by SQL: the enum whose labels are the only strings that the column, or its arrays, may hold.
+    domain : Domain or None
+        Set by SQL: the domain of the column. Its checks are among the table's constraints.
+    inherited : tuple of str
+        Which of ``"default"`` and ``"nullable"`` the column has from its domain.
     """
 
     name: str
@@ -92,6 +99,9 @@ class ColumnDef(msgspec.Struct, frozen=True, array_like=True):
     identity: Identity | None = None
     declared: str = ""
     max_length: int = 0
+    enum: EnumType | None = None
+    domain: Domain | None = None
+    inherited: tuple[str, ...] = ()
 
     @property
     def string_type(self) -> StringType:
@@ -300,6 +310,16 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         return self.name.startswith(HIDDEN)
 
     @property
+    def defined_type(self) -> EnumType | Domain | None:
+        """The type of which this is the catalog entry: a view without rows, with one column of that type."""
+        return (self.columns[0].domain or self.columns[0].enum) if self.name.startswith(TYPE_ENTRY) else None
+
+    @property
+    def is_listed(self) -> bool:
+        """Whether users see it as a table or view."""
+        return not (self.is_hidden or self.defined_type)
+
+    @property
     def is_constrained(self) -> bool:
         """Whether it has an enforced constraint or is referenced by one, which makes every write atomic."""
         return self.has_rules and bool(self.referenced_by or self.enforced)
@@ -353,6 +373,35 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
                 kept.append(each)
         return msgspec.structs.replace(self, columns=tuple(columns.values()), constraints=tuple(kept))
 
+    def without_domain_rules(self) -> TableSchema:
+        """Return the table as it was declared, without what `with_domain_rules` adds."""
+        if not any(each.domain for each in self.columns):
+            return self
+        unset: dict[str, Any] = {"default": "", "nullable": True}
+        columns = tuple(
+            msgspec.structs.replace(x, inherited=(), **{y: unset[y] for y in unset if y in x.inherited})
+            for x in self.columns
+        )
+        own = tuple(each for each in self.constraints if not each.name.startswith(DOMAIN_CHECK))
+        return msgspec.structs.replace(self, columns=columns, constraints=own)
+
+    def with_domain_rules(self) -> TableSchema:
+        """Add the defaults, NOT NULL constraints and checks of the columns' domains to a declared table."""
+        columns, checks = list(self.columns), []
+        for at, column in enumerate(() if self.view else self.columns):
+            if not (domain := column.domain):
+                continue
+            rules: dict[str, Any] = {}
+            if domain.default and not (column.default or column.identity):
+                rules["default"] = domain.default
+            if column.nullable and not domain.nullable:
+                rules["nullable"] = False
+            columns[at] = msgspec.structs.replace(column, inherited=tuple(rules), **rules)
+            for each in domain.checks:
+                named = msgspec.structs.replace(each, name=f"{DOMAIN_CHECK}{at}${domain.name}${each.name}")
+                checks.append(with_columns_renamed(named, {VALUE: column.name}))
+        return msgspec.structs.replace(self, columns=tuple(columns), constraints=(*checks, *self.constraints))
+
     def with_ids(self, table_id: int) -> TableSchema:
         """Return the schema as the catalog stores it, with ids assigned and version 1."""
         columns = tuple(msgspec.structs.replace(each, id=index) for index, each in enumerate(self.columns))
@@ -383,6 +432,8 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
                 raise SpecError(f"the length of column {name!r} must be 0 to 2**31 - 1, not {limit!r:.200}")
             if limit and column.type is not DataType.STRING:
                 raise SpecError(f"column {name!r} is {column.type.value}; only a string can have a length")
+            if column.enum and column.type.value not in ("string", "string[]"):
+                raise SpecError(f"column {name!r} is {column.type.value}; only strings can be of an enum")
             if name in known:
                 raise SpecError(f"column {name!r} is declared twice", sqlstate="42701")
             known.add(name)

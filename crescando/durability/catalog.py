@@ -31,6 +31,7 @@ from crescando.schema import (
     TableSchema,
 )
 from crescando.types import HIDDEN, KeyRange, ProcessId, Scope
+from crescando.user_types import Domain, EnumType
 
 
 def directory_of(process: ProcessId) -> str:
@@ -162,14 +163,24 @@ def _schema(table: stored.Table) -> TableSchema:
 def _field(column: ColumnDef) -> stored.Field:
     own = column.identity
     identity = None if own is None else stored.Identity(own.start, own.step, own.is_always)
-    rules = column.default, identity, column.declared, column.max_length
+    enum = column.enum and stored.Enum(column.enum.oid, column.enum.name, column.enum.labels)
+    domain = None
+    if x := column.domain:
+        checks = tuple(stored.Check(y.name, y.expression, y.is_enforced, y.is_valid) for y in x.checks)
+        domain = stored.Domain(x.oid, x.name, x.default, x.nullable, checks)
+    rules = column.default, identity, column.declared, column.max_length, enum, domain, column.inherited
     return stored.Field(column.id, column.name, column.type.value, column.nullable, *rules)
 
 
 def _column(field: stored.Field) -> ColumnDef:
     own = field.identity
     identity = None if own is None else Identity(own.start, own.step, own.is_always)
-    rules = field.default, identity, field.declared, field.max_length
+    enum = field.enum and EnumType(field.enum.oid, field.enum.name, field.enum.labels)
+    domain = None
+    if x := field.domain:
+        checks = tuple(Check(y.expression, y.name, y.is_enforced, y.is_valid) for y in x.checks)
+        domain = Domain(x.oid, x.name, x.default, x.nullable, checks)
+    rules = field.default, identity, field.declared, field.max_length, enum, domain, field.inherited
     return ColumnDef(field.name, DataType(field.type), field.nullable, field.id, *rules)
 
 

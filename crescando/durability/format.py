@@ -43,6 +43,24 @@ class Identity(Struct, frozen=True):
     is_always: bool
 
 
+class Enum(Struct, frozen=True):
+    """An enum, with its labels in their order."""
+
+    oid: int
+    name: str
+    labels: tuple[str, ...]
+
+
+class Domain(Struct, frozen=True):
+    """A domain. Its checks refer to the column ``value``."""
+
+    oid: int
+    name: str
+    default: str
+    nullable: bool
+    checks: tuple[Check, ...]
+
+
 class Field(Struct, frozen=True, omit_defaults=True):
     """A column of a table. `default` is a SQL expression, and `declared` the type as SQL spelled it.
 
@@ -57,6 +75,9 @@ class Field(Struct, frozen=True, omit_defaults=True):
     identity: Identity | None = None
     declared: str = ""
     max_length: int = 0
+    enum: Enum | None = None
+    domain: Domain | None = None
+    inherited: tuple[str, ...] = ()
 
 
 class Unique(Struct, frozen=True, tag="unique"):
@@ -131,6 +152,7 @@ class Partitioning(Struct, frozen=True):
 class Table(Struct, frozen=True, omit_defaults=True):
     """A table definition, or that of a view if `view` holds a query.
 
+    A view named ``crescando$type$NAME`` defines the enum or domain of its only column.
     `is_locked` and `is_hidden` mark an unfinished validation or rewrite, which recovery abandons.
     """
 

@@ -1,0 +1,87 @@
+"""Resolves the names of enums and domains, and binds casts to them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Protocol
+
+from msgspec.structs import replace
+
+from crescando.errors import PostgresError
+from crescando.schema import ColumnDef, TableSchema
+from crescando.sql.postgres.defaults import parse_stored
+from crescando.sql.postgres.literals import unsupported
+from crescando.sql.postgres.types import Type, type_of
+from crescando.sql.postgres.values import NULL, Value, explicitly, scalar
+from crescando.sql.tree import Node, connected, function, literal
+from crescando.user_types import OIDS, TYPE_ENTRY, Domain
+
+_UNSUPPORTED = frozenset(
+    """aclitem bit box cid cidr circle citext datemultirange daterange hstore inet int4multirange int4range
+    int8multirange int8range jsonpath line lseg ltree macaddr macaddr8 money nummultirange numrange path
+    pg_lsn pg_snapshot point polygon record refcursor regcollation regconfig regdictionary regoper
+    regoperator regprocedure tid timetz tsmultirange tsquery tsrange tstzmultirange tstzrange tsvector
+    txid_snapshot unknown varbit vector void xid8 xml""".split()  # noqa: SIM905
+)
+"""The types of PostgreSQL and of common extensions, which are refused instead of reported as unknown."""
+
+
+class Lookup(Protocol):
+    """The catalog of a binder, and the entries on which its result depends."""
+
+    schemas: Mapping[str, TableSchema]
+    used: dict[str, TableSchema | None]
+
+
+def column_of(node: Node, binder: Lookup) -> ColumnDef:
+    """Return a column, without a name, of the enum or domain that a ``type`` node names."""
+    name, position = node.this, node.start + 1
+    entry = binder.used[TYPE_ENTRY + name] = binder.schemas.get(TYPE_ENTRY + name)
+    if entry is None:
+        if name in _UNSUPPORTED or name in binder.schemas:
+            raise unsupported(f'the type "{name}"', position=position)
+        raise PostgresError("42704", f'type "{name}" does not exist', position=position)
+    if node.args["is_sized"]:
+        raise PostgresError("42601", f'type modifier is not allowed for type "{name}"', position=position)
+    column = replace(entry.columns[0], name="", id=-1)
+    if not node.args["is_array"]:
+        return column
+    if column.domain:
+        raise unsupported("an array of a domain", "Use an array of its base type.", position)
+    return replace(column, type=type_of(column).array.data_type)
+
+
+def declared_parameters(oids: Sequence[int], binder: Lookup) -> dict[int, Type]:
+    """Return the parameters that a client has declared as enums or arrays of them, by index."""
+    found = {}
+    for index, oid in enumerate(oids):
+        for entry in binder.schemas.values() if oid in OIDS else ():
+            if (own := entry.defined_type) and own.oid == oid & ~1 and not isinstance(own, Domain):
+                binder.used[entry.name] = entry
+                found[index] = type_of(entry.columns[0])._replace(is_array=oid != own.oid)
+    return found
+
+
+def cast_to_defined(value: Value, target: Node, binder: Lookup) -> Value:
+    """Bind a cast to an enum or a domain. A value of a domain has the base type."""
+    column, is_weak = column_of(target, binder), value.is_name_weak or not value.name
+    result = explicitly(value, type_of(column))
+    if (domain := column.domain) and (domain.checks or not domain.nullable):
+        result = _checked(scalar(result), domain)
+    return replace(result, name=target.this if is_weak else value.name, is_name_weak=is_weak, literal=None)
+
+
+def _checked(value: Value, domain: Domain) -> Value:
+    tests = [_applied(parse_stored(each.expression), value.node) for each in domain.checks]
+    is_missing = literal(False) if domain.nullable else Node("is", this=value.node, expression=NULL.node)
+    test = function("domain_accepts", is_missing, connected("and", tests or [literal(True)]))
+    return Value(Node("case", ifs=[Node("if", this=test, true=value.node)]), value.type)
+
+
+def _applied(check: Node, value: Node) -> Node:
+    """Return a check with an expression in place of its column."""
+    for node in list(check.walk()):
+        node.start = -1
+        if node.key == "column":
+            node.key, node.args = "paren", {"this": value}
+    return check
