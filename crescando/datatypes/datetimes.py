@@ -1,12 +1,13 @@
-"""Dates and timestamps in the years 1 to 9999, as days and microseconds since 1970."""
+"""Dates and timestamps in the years 1 to 9999, as days and microseconds since 1970, and times of day."""
 
 from __future__ import annotations
 
 import re
-from datetime import UTC, date, datetime, timedelta
+from datetime import UTC, date, datetime, time, timedelta
 from functools import partial
 
-from crescando.datatypes.registry import Descriptor, PostgresType, register
+from crescando.datatypes.registry import BY_CLASS, DataType, Descriptor, PostgresType, register
+from crescando.datatypes.temporal.units import DAY, HOUR, MINUTE, SECOND, clock_string
 
 DATE_MIN, DATE_MAX = -719_162, 2_932_896
 TIMESTAMP_MIN, TIMESTAMP_MAX = -62_135_596_800_000_000, 253_402_300_799_999_999
@@ -56,6 +57,33 @@ def _format_timestamp(zone: str, stored: int) -> str:
     return (EPOCH_NTZ + stored * _MICROSECOND).isoformat(" ", "microseconds").rstrip("0").rstrip(".") + zone
 
 
+class _EndOfDay(time):
+    """24:00:00, which Python lacks. It equals `time.max`, and keeps its value when it is stored again."""
+
+    def __str__(self) -> str:
+        return clock_string(DAY)
+
+
+def _time(stored: int) -> time:
+    return _EndOfDay(23, 59, 59, 999_999) if stored == DAY else (EPOCH_NTZ + stored * _MICROSECOND).time()
+
+
+def _since_midnight(value: time) -> int:
+    if value.tzinfo:
+        raise ValueError
+    if isinstance(value, _EndOfDay):
+        return DAY
+    return value.hour * HOUR + value.minute * MINUTE + value.second * SECOND + value.microsecond
+
+
+def _parse_time(string: str) -> int:
+    if re.fullmatch(r"(?a)([01]\d|2[0-3]):\d\d(:\d\d(\.\d{1,6})?)?", string):
+        return _since_midnight(time.fromisoformat(string))
+    if string not in ("24:00", "24:00:00"):
+        raise ValueError
+    return DAY
+
+
 # fmt: off
 def _timestamp(name: str, epoch: datetime, postgres: PostgresType, spark: str, spellings: str) -> Descriptor:
     has_zone = epoch.tzinfo is not None
@@ -71,6 +99,7 @@ def _timestamp(name: str, epoch: datetime, postgres: PostgresType, spark: str, s
 
 _NAIVE = PostgresType("timestamp", 1114, 1115, 8, "time", "timestamp without time zone")
 _INSTANT = PostgresType("timestamptz", 1184, 1185, 8, "time", "timestamp with time zone")
+_TIME = PostgresType("time", 1083, 1183, 8, "clock", "time without time zone")
 
 register(
     Descriptor(
@@ -80,5 +109,11 @@ register(
     ),
     _timestamp("timestamp_ntz", EPOCH_NTZ, _NAIVE, "TimestampNTZType", "timestamp_ntz datetime"),
     _timestamp("timestamp", EPOCH, _INSTANT, "TimestampType", "timestamp timestamptz"),
+    Descriptor(
+        "time", int, "int64", time(12), [_TIME],
+        arrow=lambda pa: pa.time64("us"), duckdb="TIME", spark="TimeType", bounds=(0, DAY),
+        to_python=_time, from_python=_since_midnight, parse=_parse_time, format=clock_string,
+    ),
 )
 # fmt: on
+BY_CLASS[_EndOfDay] = DataType("time")
