@@ -17,7 +17,6 @@ from crescando.dbapi import column_types
 from crescando.dbapi.connection import Connection
 from crescando.dbapi.errors import translated
 from crescando.schema import ColumnDef, TableSchema
-from crescando.types import HIDDEN
 
 COUNTER_TABLE = "crescando_sequences"
 """The dialect's own table, which is not listed; see `sequences`."""
@@ -49,7 +48,7 @@ class ReflectingDialect(default.DefaultDialect):
 
     def _listed(self, connection: Any, schema: str | None, kw: Any) -> list[TableSchema]:
         catalog = self._catalog(connection, schema, info_cache=kw.get("info_cache"))
-        return [catalog[x] for x in sorted(catalog) if x != COUNTER_TABLE and not x.startswith(HIDDEN)]
+        return [catalog[x] for x in sorted(catalog) if x != COUNTER_TABLE and catalog[x].is_listed]
 
     # Names.
     def get_schema_names(self, connection: Any, **kw: Any) -> list[str]:

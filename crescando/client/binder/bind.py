@@ -163,10 +163,12 @@ class Binder:
         if isinstance(bound, _Untyped):
             if kind is DataType.BOOL:
                 bound = bound.converted(partial(compared, kind))
-            elif column.max_length:
+            elif column.max_length or column.enum:
                 bound = bound.converted(partial(fitted_value, self._schema.name, column))
             return self._as_assigned(bound, column)
         if is_assignable(kind, bound.type):
+            if column.enum:
+                return _apply("enum_value", bound, self._typed(Literal(column.enum.argument), None))
             limit = column.max_length
             return _apply("fit_length", bound, self._typed(Literal(limit), None)) if limit else bound
         if kind.is_exact and self._is_rounded(bound, kind.scale):

@@ -55,6 +55,7 @@ class Cause(IntEnum):
     INVALID_ESCAPE_USE = 31
     BACK_REFERENCE = 32
     LOOKAROUND = 33
+    INVALID_LABEL = 34
 
     @property
     def message(self) -> str:
@@ -103,6 +104,7 @@ _CAUSES = {
     Cause.UNSUPPORTED: ("0A000", "unsupported argument"),
     Cause.INVALID_FORMAT: ("42601", "invalid format string"),
     Cause.INVALID_DATA: ("22000", "invalid data"),
+    Cause.INVALID_LABEL: ("22P02", "invalid input value for an enum"),
     Cause.INVALID_ESCAPE_USE: ("2200C", "invalid use of the escape character"),
     Cause.BACK_REFERENCE: ("0A000", "back references are not supported in regular expressions"),
     Cause.LOOKAROUND: (

@@ -96,7 +96,7 @@ def _array(items: list[tuple[int, Any]]) -> tuple[int, list[Any]]:
 def _parsed(value: Any, oid: int) -> Any:
     if not isinstance(value, list):
         return None if value is None else inputs.parser(oid)(value)
-    if oid not in oids.ELEMENTS:
+    if (oid := oids.built_in(oid)) not in oids.ELEMENTS:
         message = f"a list was passed for a parameter of type {oids.type_name(oid)}"
         raise PostgresError("42804", message, hint="Compare with a list as in id = ANY($1).")
     return [_parsed(each, oids.ELEMENTS[oid]) for each in value]

@@ -160,7 +160,7 @@ class Calls(Expressions, ABC):
 
     def sort_key(self, value: Value, ordered: Node, *, has_nulls: bool = True) -> Node:
         """Return a sort key with its direction and PostgreSQL's place for NULL."""
-        if value.type.category in rules.KEYS:
+        if value.type.enum or value.type.category in rules.KEYS:
             value = values.keyed(value, is_ordered=True)
         elif arrays.is_array(value):
             if value.node.key == "literal":

@@ -15,6 +15,7 @@ from crescando.sql.postgres.operators import predicate
 from crescando.sql.postgres.scope import FIELD, Query, Scope, check_qualifiers, position_of
 from crescando.sql.postgres.system import SystemCatalog
 from crescando.sql.postgres.types import BOOL, BPCHAR, BY_OID, INT8, NUMERIC, RECORD, TEXT, UNKNOWN
+from crescando.sql.postgres.user_types import cast_to_defined, declared_parameters
 from crescando.sql.postgres.values import NULL, Inputs, Literal, Value, converted, required, scalar
 from crescando.sql.tree import BINARY, COMPARISON_SYMBOLS, Node, binary, identifier, literal
 
@@ -47,6 +48,7 @@ class Expressions(ABC):
         self.used: dict[str, TableSchema | None] = {}
         self.is_check = False
         declared = {i: BY_OID[oid] for i, oid in enumerate(parameter_oids) if oid and oid in BY_OID}
+        declared |= declared_parameters(parameter_oids, self)
         self.inputs = Inputs(declared, max(n_parameters, len(parameter_oids)))
         self.n_cases = 0
         """How many CASE expressions enclose the current node."""
@@ -246,6 +248,8 @@ class Expressions(ABC):
 
     def _cast(self, node: Node) -> Value:
         value, target = self.expression(node.this), node.args["to"]
+        if target.args.get("is_defined"):
+            return cast_to_defined(value, target, self)
         kind = target.value or BPCHAR  # A national string has a type that was not written.
         if node.args.get("is_prefix"):
             kind = kind if target.args["is_sized"] else kind.base

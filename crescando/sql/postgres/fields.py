@@ -44,4 +44,4 @@ def oid_of(kind: DataType | None) -> int:
 
 def data_type_of(oid: int) -> DataType | None:
     """Return the store type of a PostgreSQL type, or None if the value decides, as for ``numeric``."""
-    return _DATA_TYPES.get(oid)
+    return _DATA_TYPES.get(oids.built_in(oid))

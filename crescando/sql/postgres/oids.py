@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from crescando import user_types
 from crescando.datatypes import POSTGRES
 from crescando.datatypes.registry import PostgresType
 
@@ -62,6 +63,11 @@ STRUCT_FORMATS = {
 """The binary form of each number of fixed size, for `struct` and NumPy."""
 
 
+def built_in(oid: int) -> int:
+    """Return the built-in type with the same input and output: a string, or an array of them, for an enum."""
+    return oid if oid not in user_types.OIDS else TYPES[TEXT].array_oid if oid & 1 else TEXT
+
+
 def numeric_typmod(precision: int, scale: int) -> int:
     """Return the type modifier of ``numeric(precision, scale)``."""
     return (precision << 16 | scale) + HEADER
@@ -74,7 +80,7 @@ def numeric_digits(typmod: int) -> tuple[int, int]:
 
 def type_name(oid: int, typmod: int = -1) -> str:
     """Return the name of a type in SQL, as ``format_type`` does."""
-    if oid in ELEMENTS:
+    if (oid := built_in(oid)) in ELEMENTS:
         return type_name(ELEMENTS[oid], typmod) + "[]"
     name = TYPES[oid].title if oid in TYPES else f"with OID {oid}"
     if typmod >= HEADER and oid in (VARCHAR, BPCHAR):

@@ -65,7 +65,11 @@ def comparable(values: Sequence[Value], symbol: str) -> list[Value]:
     """Convert the first value and those that it is compared with."""
     first = next((each for each in values if each.type != UNKNOWN), None)
     for each in values:
-        if first and each.type != UNKNOWN and each.type.category != first.type.category:
+        if (
+            first
+            and each.type != UNKNOWN
+            and (each.type.category, each.type.enum) != (first.type.category, first.type.enum)
+        ):
             raise _missing(first, symbol, each)
     kind = common_type(values, symbol).base
     if kind == RECORD:
@@ -73,7 +77,7 @@ def comparable(values: Sequence[Value], symbol: str) -> list[Value]:
             raise PostgresError("42601", "unequal number of entries in row expressions")
         columns = [operands(column, symbol) for column in zip(*(x.items for x in values), strict=True)]
         return [Value(Node("tuple", expressions=list(row)), RECORD) for row in zip(*columns, strict=True)]
-    if kind.category in rules.KEYS:
+    if kind.enum or kind.category in rules.KEYS:
         is_ordered = symbol not in ("=", "<>")
         return [keyed(scalar(converted(each, kind)), is_ordered=is_ordered) for each in values]
     if kind.category == "array":
@@ -127,14 +131,19 @@ def quantified(value: Value, symbol: str, array: Value, *, is_all: bool) -> Valu
     if array.type == UNKNOWN:
         value = scalar(value)
         array = converted(
-            array, Type("text" if value.type.name == "varchar" else value.type.name, is_array=True)
+            array,
+            Type(
+                "text" if value.type.name == "varchar" else value.type.name,
+                is_array=True,
+                enum=value.type.enum,
+            ),
         )
     if not arrays.is_array(array):
         raise PostgresError("42809", "op ANY/ALL (array) requires array on right side")
     is_membership = symbol == ("<>" if is_all else "=")
     if array.parameter and is_membership and not array.type.element.is_alias:
         array.parameter[0].checks.append(partial(_check_array, array.parameter[1]))
-        tested = operands((value, Value(NULL.node, Type(array.type.name), bare=NULL.node)), symbol)[0]
+        tested = operands((value, Value(NULL.node, array.type.element.base, bare=NULL.node)), symbol)[0]
         return predicate(Node("in", this=tested, field=array.node), is_negated=is_all)
     if not array.is_listed:
         array = scalar(array)

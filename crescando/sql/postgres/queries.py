@@ -53,6 +53,8 @@ class Queries(Sources):
         level = self.scope = Scope(outer)
         clauses = {"with_": self.with_clause(node)}
         body = self._body(node)
+        if node.args.get("order") and node.key != "select" and any(map(_has_key, body.outputs)):
+            body = _enclosed(body)
         self.scope = body.scope or level
         clauses["order"] = self._sort_clause(node.args.get("order"), body)
         clauses |= {word: self._limit(node.args.get(word)) for word in ("limit", "offset")}
@@ -242,7 +244,7 @@ class Queries(Sources):
                 names = {each.name for each in node.walk() if each.key == "column"}
                 query.keys.update(n for n, x in enumerate(outputs) if x.name in names)
                 return replace(value, node=value.bare) if value.is_total and value.bare else _key(value)
-        if outputs[index - 1].type.category in ("array", *rules.KEYS) and query.scope:
+        if (outputs[index - 1].type.category == "array" or _has_key(outputs[index - 1])) and query.scope:
             return scalar(outputs[index - 1])  # It sorts by a key that is computed from it.
         return replace(outputs[index - 1], node=literal(index))
 
@@ -288,6 +290,17 @@ def _opaque(tree: Node, outputs: list[Value]) -> Query:
     return Query(
         columns, lambda final: tree if are_unchanged(final, columns) else selected_from(tree, columns, final)
     )
+
+
+def _has_key(value: Value) -> bool:
+    return bool(value.type.enum) or value.type.category in rules.KEYS
+
+
+def _enclosed(query: Query) -> Query:
+    """Select from a query, so that sort keys can be computed from its outputs."""
+    tree, outputs = query.finished()
+    columns = numbered(outputs)
+    return Query(columns, lambda final: selected_from(tree, columns, final), scope=Scope())
 
 
 def _combined(left: Query, operation: Node, right: Query) -> Query:

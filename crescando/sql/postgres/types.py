@@ -10,6 +10,7 @@ from crescando.schema import DIGITS_MAX, ColumnDef, DataType
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.fields import Field
 from crescando.sql.postgres.inputs import DESCRIBED
+from crescando.user_types import EnumType
 
 _OTHERS = {x.name: x for x in oids.TYPES.values() if x.category and x.name not in POSTGRES}
 _OIDS = [name for name, x in _OTHERS.items() if x.category == "number"]
@@ -19,6 +20,7 @@ _INTEGERS = frozenset({"int2", "int4", "int8", *_OIDS})
 _FACTS = {
     **POSTGRES,
     **_OTHERS,
+    "anyenum": PostgresType("anyenum", 3500, 0, 4, "enum", "anyenum"),
     "record": PostgresType("record", 2249, 2287, -1, "record", "record"),
     "unknown": PostgresType("unknown", 0, 0, -1, "unknown", "unknown"),
 }
@@ -41,9 +43,10 @@ class Type(NamedTuple):
     scale: int = 0
     is_vardecimal: bool = False
     is_array: bool = False
+    enum: EnumType | None = None
 
     def __str__(self) -> str:
-        return _FACTS[self.name].title + "[]" * self.is_array
+        return (self.enum.name if self.enum else _FACTS[self.name].title) + "[]" * self.is_array
 
     @property
     def category(self) -> str:
@@ -53,6 +56,8 @@ class Type(NamedTuple):
     @property
     def oid(self) -> int:
         """The type's OID, or 0 if it is unknown."""
+        if self.enum:
+            return self.enum.oid + self.is_array
         return _FACTS[self.name].array_oid if self.is_array else _FACTS[self.name].oid
 
     @property
@@ -93,6 +98,8 @@ class Type(NamedTuple):
     @property
     def data_type(self) -> DataType:
         """The store's type for these values."""
+        if self.enum:
+            return Type("text", is_array=self.is_array).data_type
         if self.is_array:
             return DataType.STRING
         if self.is_vardecimal:
@@ -124,12 +131,12 @@ INTERVAL, RECORD, UNKNOWN = Type("interval"), Type("record"), Type("unknown")
 
 BY_OID = {
     **{facts.array_oid: Type(name, is_array=True) for name, facts in _FACTS.items()},
-    **{facts.oid: Type(name) for name, facts in _FACTS.items()},
+    **{facts.oid: Type(name) for name, facts in _FACTS.items() if name != "anyenum"},
     705: UNKNOWN,
     19: TEXT,
 }
 SPELLINGS = {
-    **{name: name for name in _FACTS if name not in ("record", "unknown")},
+    **{name: name for name in _FACTS if name not in ("anyenum", "record", "unknown")},
     **dict.fromkeys(("sql_identifier", "character_data", "yes_or_no"), "text"),
     "cardinal_number": "int4",
     "xid": "oid",
@@ -140,6 +147,8 @@ OF_STORED = {kind: Type(each.postgres[0].name) for kind, each in TYPES.items()}
 
 def type_of(column: ColumnDef) -> Type:
     """Return the PostgreSQL type of a stored column."""
+    if column.enum:
+        return Type("anyenum", is_array=column.type is not DataType.STRING, enum=column.enum)
     if column.declared == "numeric":  # A view's column that has no precision.
         return NUMERIC if column.type.is_decimal else VARDECIMAL
     if column.type is VARDECIMAL.data_type:

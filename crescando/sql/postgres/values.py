@@ -57,6 +57,8 @@ class Inputs:
     """The offsets of the literals on whose values the tree depends."""
     checks: list[Callable[[list[Any]], None]] = field(default_factory=list)
     """Functions that validate or convert the parameter values in place."""
+    is_stored: bool = False
+    """Whether the catalog will store the expressions."""
 
     def derive(self, derivation: Derivation) -> int:
         """Add a parameter that is computed from the others or from the session, and return its index."""
@@ -224,7 +226,7 @@ def invoked(operator: str, *arguments: Value, result: Type) -> Value:
 
 def keyed(value: Value, *, is_ordered: bool) -> Value:
     """Return what a value is compared by: the value itself, unless a rule applies."""
-    return rules.KEYS.apply(value.type.category, value, is_ordered) or value
+    return rules.KEYS.apply("enum" if value.type.enum else value.type.category, value, is_ordered) or value
 
 
 def padded(value: Value) -> Value:
@@ -315,7 +317,7 @@ def _typed(value: Value, kind: Type) -> Value:
         inputs, index = value.parameter
         known = inputs.parameters.get(index, UNKNOWN)
         known = inputs.parameters[index] = (
-            Type(kind.name, is_array=kind.is_array) if known == UNKNOWN else known
+            Type(kind.name, is_array=kind.is_array, enum=kind.enum) if known == UNKNOWN else known
         )
         return converted(replace(value, type=known), kind)
     if (literal := value.literal) is None:
@@ -467,7 +469,8 @@ def explicitly(value: Value, kind: Type) -> Value:
 def assigned(value: Value, kind: Type, column: str) -> Value:
     """Convert a value for storage in a column."""
     source = value.type
-    if source != UNKNOWN and kind.category not in (source.category, "string"):
+    is_other_enum = kind.enum and source.enum != kind.enum
+    if source != UNKNOWN and (is_other_enum or kind.category not in (source.category, "string")):
         message = f'column "{column}" is of type {kind} but expression is of type {source}'
         raise PostgresError("42804", message, hint="Rewrite or cast the expression.")
     if value.parameter and source == UNKNOWN:

@@ -30,7 +30,7 @@ BOOLEANS = {
 
 def parser(oid: int) -> Callable[[str], Any]:
     """Return the function that parses the text form of a type."""
-    return _PARSERS.get(oid) or partial(refuse_type, oid)
+    return _PARSERS.get(oids.built_in(oid)) or partial(refuse_type, oid)
 
 
 def refuse_type(oid: int, _: object) -> None:

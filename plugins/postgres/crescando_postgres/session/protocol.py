@@ -638,9 +638,7 @@ def _data_rows(rows: Rows, indexes: range, fields: Fields, formats: tuple[int, .
         messages.expand_formats(formats, len(fields))  # The fields may have changed since Bind.
     if not isinstance(rows, crescando.Answer):
         return data_rows_of(rows[start:stop][:: indexes.step], fields, formats)
-    if indexes.step > 0:
-        return data_rows(rows, fields, formats, start, stop)
-    return data_rows_of(rows.slice(start, stop).rows()[::-1], fields, formats)
+    return data_rows(rows, fields, formats, start, stop, is_reversed=indexes.step < 0)
 
 
 def _split(text: str) -> list[Piece]:
