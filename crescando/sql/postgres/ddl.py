@@ -9,7 +9,7 @@ from crescando.schema import sources_of
 from crescando.sql.postgres.alter import bind_alteration
 from crescando.sql.postgres.elements import bind_element, stored
 from crescando.sql.postgres.literals import unsupported
-from crescando.sql.postgres.reader import column_type_of
+from crescando.sql.postgres.reader import column_type_of, declared_of
 from crescando.sql.postgres.scope import (
     columns_of,
     is_column,
@@ -20,7 +20,7 @@ from crescando.sql.postgres.scope import (
     stored_sql,
 )
 from crescando.sql.postgres.sources import renamed
-from crescando.sql.postgres.types import INT8, TEXT, type_of
+from crescando.sql.postgres.types import INT8, NUMERIC, TEXT, type_of
 from crescando.sql.postgres.values import Value, cast, converted, named, scalar
 from crescando.sql.postgres.writes import Binder
 from crescando.sql.tree import Node, identifier, literal
@@ -75,10 +75,10 @@ def _stored_query(node: Node, binder: Binder) -> tuple[Node, list[Value]]:
 
     def convert(_: int, value: Value) -> Value:
         value = named(value)
-        if value.type.category == "array":
+        if value.type.category == "array" and value.type.is_stored_as_string:
             raise unsupported(f"a column of type {value.type}", "Cast it to text.")
         if value.type.name in ("name", "char"):
-            return converted(value, TEXT)
+            return converted(value, TEXT.array if value.type.is_array else TEXT)
         is_narrow = (
             value.type.is_integer and value.type != INT8 and not (is_column(value) and any(value.origin))
         )
@@ -99,7 +99,7 @@ def _bind_copy(node: Node, binder: Binder) -> None:
     columns = []
     for each in renamed(outputs, [each.name for each in node.expressions]):
         columns.append(Node("add column", this=identifier(each.name)))
-        if each.type.is_stored_as_string:
+        if each.type.is_stored_as_string or declared_of(each.type):
             columns[-1].args["to"] = kind = column_type_of(each.type)
             if each.type in unenforced:
                 kind.value = replace(kind.value, max_length=0)
@@ -122,8 +122,6 @@ def _bind_view(node: Node, binder: Binder) -> None:
     for each in renamed(outputs, [each.name for each in node.columns]):
         kind = each.type
         columns.append(identifier(each.name))
-        # The column declares a type that the store's own would not convey.
-        if kind.name != "text" if kind.is_stored_as_string else kind.name == "numeric" and not kind.length:
-            columns[-1].value = f"{kind.name}({kind.length})" if kind.length else kind.name
+        columns[-1].value = "numeric" if kind == NUMERIC else declared_of(kind) or None
     node.value = stored_sql(query)
     node.args.update(expression=query, columns=columns)

@@ -5,19 +5,21 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from crescando.datatypes import STORED_AS
+from crescando.datatypes.registry import PRECISION_MAX
 from crescando.datatypes.strings import StringType
 from crescando.errors import PostgresError
-from crescando.schema import DIGITS_MAX, ColumnDef
+from crescando.schema import ColumnDef
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import Scanner
 from crescando.sql.parser import Parser
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.scope import check_qualifiers
-from crescando.sql.postgres.types import FLOAT4, FLOAT8, NUMERIC, SPELLINGS, TEXT, WITH_PRECISION, Type
+from crescando.sql.postgres.types import FLOAT4, FLOAT8, SPELLINGS, WITH_PRECISION, Type
 from crescando.sql.tree import Node
 
-WIDE_SCALE_MAX = 9
-"""The largest scale of a numeric with more than 18 digits; a larger one would leave too few whole digits."""
+_DECLARED_DIGITS_MAX = 1_000
+_NARROWED_SCALE_MAX = 30
+"""For a column with more than `PRECISION_MAX` digits; a larger scale would leave too few whole digits."""
 
 
 class Reader(Parser):
@@ -45,10 +47,7 @@ class Reader(Parser):
         """See `Parser.column_type`."""
         node = self.type_name()
         kind: Type = node.value
-        if kind == NUMERIC:
-            hint = f"Declare numeric(p,s) with at most {DIGITS_MAX} digits, or double precision."
-            raise unsupported("a numeric column without a precision", hint, node.start + 1)
-        if kind.is_array or kind.name not in STORED_AS:
+        if kind.name not in STORED_AS or (kind.is_array and kind.is_stored_as_string):
             raise unsupported(f"a column of type {kind}", position=node.start + 1)
         return column_type_of(kind)
 
@@ -61,13 +60,28 @@ class Reader(Parser):
 
 def column_type_of(kind: Type) -> Node:
     """Return the type of a column that holds values of `kind`, and enforces its length."""
-    column = ColumnDef("", kind.data_type)
-    if kind.is_stored_as_string and kind != TEXT:
-        declared = str(StringType(kind.name, kind.length))
-        column = ColumnDef("", kind.data_type, declared=declared, max_length=kind.length)
-    elif kind.name in WITH_PRECISION and kind.length and not kind.is_array:
-        column = ColumnDef("", kind.data_type, declared=f"{kind.name}({kind.length - 1})")
-    return Node("column type", -1, column)
+    if kind.name == "numeric":
+        if kind.length > PRECISION_MAX and kind.scale > _NARROWED_SCALE_MAX:
+            raise unsupported(f"a column of type numeric({kind.length},{kind.scale})", "Omit the precision.")
+        kind = kind._replace(length=min(kind.length, PRECISION_MAX), is_vardecimal=not kind.length)
+    limit = kind.length if kind.is_stored_as_string else 0
+    return Node(
+        "column type", -1, ColumnDef("", kind.data_type, declared=declared_of(kind), max_length=limit)
+    )
+
+
+def declared_of(kind: Type) -> str:
+    """Return the `ColumnDef.declared` from which `type_of` recovers what the store's type does not convey."""
+    element = kind.element
+    if element.is_stored_as_string and element.name not in ("text", "anyenum"):
+        name = str(StringType(kind.name, kind.length))
+    elif kind.name in WITH_PRECISION and kind.length:
+        name = f"{kind.name}({kind.length - 1})"
+    elif kind.name == "numeric" and kind.is_array and kind.length:
+        name = f"numeric({kind.length},{kind.scale})"
+    else:
+        return ""
+    return name + "[]" * kind.is_array
 
 
 def _sized(word: str, name: str, sizes: Sequence[int]) -> Type:
@@ -75,10 +89,10 @@ def _sized(word: str, name: str, sizes: Sequence[int]) -> Type:
     if not sizes:
         return Type(name, int(name == "bpchar" != word))
     size, scale = sizes[0], sizes[-1] * (len(sizes) > 1)
-    if name == "numeric" and len(sizes) <= 2 and size:
-        if scale > size or (size > DIGITS_MAX and scale > WIDE_SCALE_MAX):
-            raise unsupported(f"numeric({size},{scale})", f"A numeric holds at most {DIGITS_MAX} digits.")
-        return Type(name, min(size, DIGITS_MAX), scale)
+    if name == "numeric" and len(sizes) <= 2 and 1 <= size <= _DECLARED_DIGITS_MAX:
+        if scale > size:
+            raise unsupported(f"numeric({size},{scale})", "The scale cannot exceed the precision.")
+        return Type(name, size, scale)
     if len(sizes) == 1:
         if name in ("varchar", "bpchar") and 1 <= size <= 10_485_760:
             return Type(name, size)
