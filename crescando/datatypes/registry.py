@@ -238,21 +238,25 @@ def register(*descriptors: Descriptor) -> None:
         kind = members.setdefault(each.name, object.__new__(DataType))
         if kind in TYPES:
             raise ValueError(f"type {each.name!r} already exists; choose another name")
-        kind._name_, kind._value_ = "_".join(re.findall(r"\w+", each.name)).upper(), each.name
+        words = re.findall(r"\w+", each.name.replace("[]", " array"))
+        kind._name_, kind._value_ = "_".join(words).upper(), each.name
         kind.descriptor = TYPES[kind] = each
         if each.from_python and not isinstance(each.sample, str | list | Decimal):
             BY_CLASS[type(each.sample)] = kind
         if kind.precision:
             _DECIMALS[each.digits] = kind
         for postgres in each.postgres:
-            POSTGRES[postgres.name], STORED_AS[postgres.name] = postgres, kind
+            STORED_AS[postgres.name] = kind
+            if each.element is None:
+                POSTGRES[postgres.name] = postgres
 
 
 def reference_table() -> str:
     """Return the manual's table of the types, in Markdown."""
     rows = ["| Type | Also written | In PostgreSQL's dialect | Python |", "| --- | --- | --- | --- |"]
-    for name, each in {"decimal(p,s)" if x.digits[0] else x.name: x for x in TYPES.values()}.items():
+    scalars = (each for each in TYPES.values() if each.element is None)
+    for name, each in {"decimal(p,s)" if x.digits[0] else x.name: x for x in scalars}.items():
         spellings = ", ".join(f"`{x.upper()}`" for x in each.spellings.split() if x != name.partition("(")[0])
         titles = ", ".join(f"`{x.title}`" for x in each.postgres)
         rows.append(f"| `{name}` | {spellings} | {titles} | `{type(each.sample).__name__}` |")
-    return "\n".join(rows)
+    return "\n".join([*rows, "| `int32[]`, `string[]` and so on | | `integer[]`, `text[]` | `list` |"])

@@ -9,7 +9,7 @@ from crescando.schema import DataType, TableSchema
 from crescando.sql.postgres import oids
 
 _DATA_TYPES = {
-    **{POSTGRES[name].oid: kind for name, kind in STORED_AS.items() if name != "numeric"},
+    **{each.oid: STORED_AS[name] for name, each in POSTGRES.items() if name != "numeric"},
     oids.NAME: DataType.STRING,
     oids.CHAR: DataType.STRING,
     oids.OID: DataType.INT64,
