@@ -30,6 +30,12 @@ def lower(string: str) -> str:
     return string.translate(_mapping(LOWER))
 
 
+def capitalized(string: str) -> str:
+    """Capitalize each run of cased letters and ASCII digits."""
+    word = "[0-9A-Za-z]+" if string.isascii() else f"[0-9{_members(CASED)}]+"
+    return re.sub(word, lambda found: upper(found[0][0]) + lower(found[0][1:]), string)
+
+
 def fold(string: str) -> str:
     """Replace each character by one that stands for all its cases. The length does not change."""
     return string.lower() if string.isascii() else string.translate(_folding())
@@ -72,10 +78,12 @@ def _folding() -> dict[int, str]:
 
 
 @cache
+def _members(table: str) -> str:
+    return "".join(rf"\U{points[0]:08x}-\U{points[-1]:08x}" for points, _ in _entries(table))
+
+
+@cache
 def _word_ending() -> re.Pattern[str]:
     """Return Unicode's condition Final_Sigma. Letters that are also case-ignorable are not in `CASED`."""
-    cased, ignorable = (
-        "".join(rf"\U{points[0]:08x}-\U{points[-1]:08x}" for points, _ in _entries(table))
-        for table in (CASED, IGNORABLE)
-    )
+    cased, ignorable = _members(CASED), _members(IGNORABLE)
     return re.compile(f"(?<=[{cased}])([{ignorable}]*+){_CAPITAL_SIGMA}(?![{ignorable}]*+[{cased}])")

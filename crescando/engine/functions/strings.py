@@ -160,6 +160,11 @@ register(
         vector=lambda s, i, n=None: _encoded(*strings.substrings(s.dictionary, s.data, i.data, n and n.data)),
     ),
     Function(
+        "substr_for", "s, i, n", "`substr`, with the standard's error for a negative `n`.",
+        [x for kind in (STRING, BYTES) for x in takes(kind, INTEGER, INTEGER, returns=kind)],
+        lambda s, i, n: Cause.INVALID_SUBSTRING if n < 0 else _substr(s, i, n),
+    ),
+    Function(
         "left", "s, n", "The first `n` characters; if negative, all but the last `-n`.",
         takes(STRING, INTEGER, returns=STRING), lambda s, n: s[:n], postgres=("left",), can_fail=False,
     ),

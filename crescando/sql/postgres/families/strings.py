@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from crescando.engine.functions.registry import VARIADIC_MAX
+from crescando.errors import PostgresError
 from crescando.sql.postgres import rules
 from crescando.sql.postgres.overloads import overloaded
-from crescando.sql.postgres.types import BOOL, TEXT
-from crescando.sql.postgres.values import Value, padded
-from crescando.sql.tree import Node, literal
+from crescando.sql.postgres.types import BOOL, TEXT, Type
+from crescando.sql.postgres.values import Value, converted, padded
+from crescando.sql.tree import Node, function, literal
 
 
 @rules.CALLS.on("~", "~*", "!~", "!~*")
@@ -18,3 +20,49 @@ def _matches(symbol: str, operands: Sequence[Value], _call: rules.Call) -> Value
     flags = [Value(literal("i"), TEXT)] if "*" in symbol else []
     test = overloaded("regexp_like", [padded(operands[0]), operands[1], *flags])
     return Value(Node("not", this=test.node), BOOL) if test and "!" in symbol else test
+
+
+@rules.CALLS.on("^@")
+def _starts_with(_symbol: str, operands: Sequence[Value], _call: rules.Call) -> Value | None:
+    return overloaded("starts_with", operands)
+
+
+@rules.CALLS.on("substr", "substring")
+def _substring(name: str, arguments: Sequence[Value], _call: rules.Call) -> Value | None:
+    if len(arguments) != 3 or ((count := arguments[2].literal) and "-" not in count.sign + count.text):
+        return None
+    found = overloaded(name, arguments)
+    if found and found.node.this == "substr":
+        found.node = function("substr_for", *found.node.expressions)
+    return found
+
+
+@rules.CALLS.on("octet_length")
+def _octets(name: str, arguments: Sequence[Value], _call: rules.Call) -> Value | None:
+    return overloaded(name, list(map(padded, arguments)))
+
+
+@rules.CALLS.on("quote_literal", "quote_nullable")
+def _quoted(name: str, arguments: Sequence[Value], _call: rules.Call) -> Value | None:
+    return overloaded(name, [converted(each, TEXT) for each in arguments])
+
+
+def _printed(value: Value) -> Value:
+    """Return a value as its type prints it, which for a few types is not its cast to text."""
+    if value.type == BOOL:
+        return Value(function("left", converted(value, TEXT).node, literal(1)), TEXT)
+    if value.type == Type("inet"):
+        value = overloaded("abbrev", [value]) or value
+    return converted(padded(value), TEXT)
+
+
+@rules.CALLS.on("format", "concat_ws")
+def _assembled(name: str, arguments: Sequence[Value], _call: rules.Call) -> Value | None:
+    if len(arguments) > VARIADIC_MAX:
+        raise PostgresError("54023", f"a function takes at most {VARIADIC_MAX - 1} values")
+    return overloaded(name, [*arguments[:1], *map(_printed, arguments[1:])])
+
+
+@rules.CALLS.on("concat")
+def _concatenated(_name: str, arguments: Sequence[Value], call: rules.Call) -> Value | None:
+    return _assembled("concat_ws", [Value(literal(""), TEXT), *arguments], call)
