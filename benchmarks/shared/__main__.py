@@ -17,6 +17,7 @@ import numpy as np
 import crescando
 from benchmarks.kernels import wait_for_kernels
 from benchmarks.report import machine, out_path, progress
+from benchmarks.shared.events import KINDS, events
 from benchmarks.shared.pgbench import pgbench_unavailable
 from benchmarks.shared.workloads import COLUMNS, JOINS, SINGLE, Call, Dataset, check, dataset
 
@@ -67,6 +68,14 @@ def duckdb_rate(link: Any, streams: list[Iterator[Call]], seconds: float) -> flo
         return sum(pool.map(client, streams)) / (time.perf_counter() - began)
 
 
+def best_duckdb_rate(link: Any, data: Dataset, kind: str, n_cursors: int, seconds: float) -> float:
+    """Return the rate of DuckDB's fastest spelling of a kind."""
+    return max(
+        duckdb_rate(link, [map(spelled, data.calls(kind, i)) for i in range(n_cursors)], seconds)
+        for spelled in data.duckdb_spellings(kind)
+    )
+
+
 def verify(store: Any, link: Any, data: Dataset, kind: str, clients: int) -> list[tuple[Call, Any]]:
     """Compare answers from a whole batch, and a lone one, with DuckDB's; return all, the lone one last."""
     calls = list(islice(data.calls(kind, 9), clients))
@@ -74,7 +83,8 @@ def verify(store: Any, link: Any, data: Dataset, kind: str, clients: int) -> lis
     answers = [(call, handle.result().rows()) for call, handle in zip(calls, handles, strict=True)]
     lone = calls[-1], store.sql(*calls[-1]).rows()
     for call, rows in (*answers[:: -(-clients // _CHECKED)], lone):
-        check(kind, call, rows, link.execute(*call).fetchall(), "DuckDB")
+        for spelled in data.duckdb_spellings(kind):
+            check(kind, call, rows, link.execute(*spelled(call)).fetchall(), "DuckDB")
     return [*answers, lone]
 
 
@@ -111,15 +121,18 @@ def measure(
     """Load a dataset into both systems and run the selected sections."""
     found: dict[str, Any] = {"rows": len(data.large), "kinds": {}, "answers": {}}
     clients_of = {kind: min(clients, 64) if kind in JOINS else clients for kind in kinds}
-    with crescando.open() as store, duckdb.connect(config={"threads": 2}) as link:
+    with crescando.open(dialect=data.dialect) as store, duckdb.connect(config={"threads": 2}) as link:
         data.load(store)
-        link.from_arrow(data.large).create(data.name)
-        link.from_arrow(data.small).create("small")
+        data.load_duckdb(link)
         link.execute("CHECKPOINT")
         for kind, n_clients in clients_of.items() if "kinds" in sections else ():
             progress(f"{data.name}: {kind}")
+            # The first statement of a kind computes the function results that later ones find cached.
+            began = time.perf_counter()
+            store.sql(*next(data.calls(kind, 8))).rows()
+            found.setdefault("first statement, s", {})[kind] = round(time.perf_counter() - began, 3)
             found["answers"][kind] = verify(store, link, data, kind, n_clients)[-1]
-            one, two = (duckdb_rate(link, [data.calls(kind, i) for i in range(n)], seconds) for n in (1, 2))
+            one, two = (best_duckdb_rate(link, data, kind, n, seconds) for n in (1, 2))
             alone, many = (store_rate(store, data.calls(kind), n, seconds) for n in (1, n_clients))
             best = max(one, two)
             found["kinds"][kind] = {
@@ -133,6 +146,8 @@ def measure(
         # Before the sections that update rows, since PostgreSQL must reproduce the answers.
         if "server" in sections:
             found["server"] = measure_server(store, link, data, clients_of, seconds, found["answers"])
+        if data.name not in COLUMNS:
+            return found
         if "mixed" in sections:
             found["mixed"] = {
                 kind: store_rate(store, data.calls(kind), clients, 3 * seconds)
@@ -190,7 +205,8 @@ def plot(results: dict[str, Any], path: Path) -> None:
 def main() -> None:
     """Run the benchmark."""
     parser = argparse.ArgumentParser(description=__doc__)
-    for flag, choices in (("tables", tuple(COLUMNS)), ("kinds", SINGLE + JOINS), ("sections", SECTIONS)):
+    kinds_of = {**dict.fromkeys(COLUMNS, SINGLE + JOINS), "events": KINDS}
+    for flag, choices in (("tables", [*kinds_of]), ("kinds", SINGLE + JOINS + KINDS), ("sections", SECTIONS)):
         parser.add_argument(f"--{flag}", nargs="+", choices=choices, default=choices)
     parser.add_argument("--copies", type=int, default=10)
     parser.add_argument("--clients", type=int, default=256)
@@ -208,8 +224,10 @@ def main() -> None:
     extra: dict[str, Any] = {"setting": machine()}
     out, results = out_path(args.out, "shared.json"), {}
     for name in args.tables:
-        data = dataset(name, copies)
-        found = results[name] = measure(data, args.kinds, sections, seconds, args.clients)
+        if not (kinds := [kind for kind in args.kinds if kind in kinds_of[name]]):
+            continue
+        data = dataset(name, copies) if name in COLUMNS else events(100_000 * copies)
+        found = results[name] = measure(data, kinds, sections, seconds, args.clients)
         if "postgresql" in args.peers and found["answers"]:
             add_postgres(data, found, seconds)
         del found["answers"]

@@ -8,7 +8,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from benchmarks.peers.result import PeerError
-from benchmarks.shared.workloads import Call
+from benchmarks.shared.workloads import PLACEHOLDER, Call
 
 MAX_SCRIPTS = 128
 """The most scripts that pgbench accepts."""
@@ -28,7 +28,7 @@ def inline(call: Call) -> str:
     if not parameters:
         return sql
     literals = ("'" + x.replace("'", "''") + "'" if isinstance(x, str) else str(x) for x in parameters)
-    return "".join(part + next(literals, "") for part in sql.split("?"))
+    return "".join(part + next(literals, "") for part in PLACEHOLDER.split(sql))
 
 
 def script(statements: Sequence[str]) -> str:

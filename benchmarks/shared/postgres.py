@@ -1,4 +1,4 @@
-"""PostgreSQL with a key and four indexes."""
+"""PostgreSQL with a key and up to four indexes."""
 
 import io
 import time
@@ -8,12 +8,11 @@ from contextlib import closing, contextmanager
 from itertools import islice
 from typing import Any
 
-import pyarrow as pa
 import pyarrow.csv
 
 from benchmarks.peers.databases.postgres_server import PostgresServer
 from benchmarks.shared.pgbench import MAX_SCRIPTS, STATEMENTS, inline, pgbench_rate
-from benchmarks.shared.workloads import COLUMNS, Call, Dataset, check
+from benchmarks.shared.workloads import PLACEHOLDER, Call, Dataset, check
 
 _SLOW_S = 0.01
 """Above this time per statement, two connections fill the cores and planning is negligible."""
@@ -21,16 +20,15 @@ _SLOW_S = 0.01
 
 @contextmanager
 def loaded(data: Dataset, answers: dict[str, tuple[Call, Any]]) -> Iterator[PostgresServer]:
-    """Start a server with both tables, which must reproduce crescando's answer for each kind."""
+    """Start a server with the tables, which must reproduce crescando's answer for each kind."""
     with closing(PostgresServer(1 << 30)) as server, server.connect() as link:
-        for name, rows in ((data.name, data.large), ("small", data.small)):
-            types = (f"{x.name} {'text' if x.type == pa.string() else 'integer'}" for x in rows.schema)
-            link.execute(f"CREATE UNLOGGED TABLE {name} ({', '.join(types)})")
+        for name, columns, rows in data.definitions():
+            link.execute(f"CREATE UNLOGGED TABLE {name} ({columns})")
             with link.cursor().copy(f"COPY {name} FROM STDIN (FORMAT csv, HEADER)") as copy:
                 pyarrow.csv.write_csv(rows, buffer := io.BytesIO())
                 copy.write(buffer.getbuffer())
             link.execute(f"ALTER TABLE {name} ADD PRIMARY KEY ({rows.column_names[0]})")
-        for column in COLUMNS[data.name].split()[:4]:
+        for column in data.indexed():
             link.execute(f"CREATE INDEX ON {data.name} ({column})")
         link.execute("VACUUM ANALYZE")
         for kind, (call, rows) in answers.items():
@@ -48,7 +46,7 @@ def psycopg_rate(server: PostgresServer, data: Dataset, kind: str, seconds: floa
             done = 0
             while not done or time.perf_counter() < began + seconds:
                 sql, parameters = next(streams[number])
-                (first, second)[number].execute(sql.replace("?", "%s"), parameters).fetchall()
+                (first, second)[number].execute(PLACEHOLDER.sub("%s", sql), parameters).fetchall()
                 done += 1
             return done
 

@@ -1,8 +1,9 @@
 """The tables, and seeded statements whose constants are drawn from their rows."""
 
 import random
+import re
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import combinations
 from typing import Any
@@ -14,6 +15,9 @@ from benchmarks.application.workloads import flights
 from benchmarks.tickets.generate import tickets
 
 Call = tuple[str, tuple[object, ...]]
+PLACEHOLDER = re.compile(r"\?|\$\d")
+"""Each parameter occurs once, in order."""
+
 SINGLE = (
     "count",
     "rows",
@@ -41,6 +45,7 @@ class Dataset:
     name: str
     large: pa.Table
     small: pa.Table
+    dialect = "crescando"
 
     def calls(self, kind: str, seed: int = 0) -> Iterator[Call]:
         """Yield statements of a kind, or of the mixes ``mixed`` and ``mixed-updates``."""
@@ -129,6 +134,28 @@ class Dataset:
             for start in range(0, len(rows), 1 << 19):
                 large.insert(rows.slice(start, 1 << 19)).result()
         store.create_table("small", like=self.small, primary_key="label").insert(self.small).result()
+
+    def load_duckdb(self, link: Any) -> None:
+        """Create the tables in DuckDB."""
+        link.from_arrow(self.large).create(self.name)
+        link.from_arrow(self.small).create("small")
+
+    def duckdb_spellings(self, kind: str) -> list[Callable[[Call], Call]]:
+        """Return the ways to write a statement for DuckDB; the fastest counts."""
+        return [lambda call: call]
+
+    def definitions(self) -> list[tuple[str, str, pa.Table]]:
+        """Return the name of each table, its columns in PostgreSQL and its rows."""
+
+        def column(field: pa.Field) -> str:
+            return f"{field.name} {'text' if field.type == pa.string() else 'integer'}"
+
+        tables = (self.name, self.large), ("small", self.small)
+        return [(name, ", ".join(map(column, rows.schema)), rows) for name, rows in tables]
+
+    def indexed(self) -> list[str]:
+        """Return the columns or expressions of PostgreSQL's indexes."""
+        return COLUMNS[self.name].split()[:4]
 
 
 def check(kind: str, call: Call, found: Iterable[Any], expected: Iterable[Any], peer: str) -> None:
