@@ -15,7 +15,6 @@ from crescando.sql.postgres import families, operators, overloads, rules  # noqa
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.rules import Call
 from crescando.sql.postgres.types import (
-    BOOL,
     FLOAT4,
     FLOAT8,
     INT4,
@@ -33,7 +32,6 @@ from crescando.sql.postgres.values import (
     Value,
     cast,
     converted,
-    padded,
     round_even,
     scalar,
     tolerant,
@@ -181,22 +179,6 @@ def _no_composite(value: Value) -> Value:
     return value if value.type == UNKNOWN else scalar(value)
 
 
-def _concat(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
-    def string(value: Value) -> Node:
-        if value.type == BOOL:
-            return function("left", converted(value, TEXT).node, literal(1))
-        return converted(padded(value), TEXT).node
-
-    if len(arguments) < (1 if name == "concat" else 2):
-        return None
-    parts, empty = list(map(string, arguments)), literal("")
-    if name == "concat":
-        return Value(_joined(*(function("coalesce", part, empty) for part in parts)), TEXT)
-    separator = parts.pop(0)
-    joined = _joined(*(function("coalesce", _joined(separator, part), empty) for part in parts))
-    return Value(function("substr", joined, binary(function("length", separator), "+", literal(1))), TEXT)
-
-
 def _count(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
     if len(arguments) != 1:
         return None
@@ -255,7 +237,6 @@ _SPECIAL: dict[str, Callable[[str, Sequence[Value], Call], Value | None]] = {
     **dict.fromkeys(("abs", "floor", "ceil", "round", "trunc", "sign", "sqrt", "sum", *_MEANS), _numeric),
     **dict.fromkeys(("mod", "power"), _operator),
     **dict.fromkeys(("coalesce", "greatest", "least"), _choice),
-    **dict.fromkeys(("concat", "concat_ws"), _concat),
     **dict.fromkeys(("min", "max"), _extreme),
     **dict.fromkeys(("lag", "lead", "first_value", "last_value", "nth_value"), _neighbor),
     **dict.fromkeys(("bit_and", "bit_or"), _bits),

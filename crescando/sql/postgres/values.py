@@ -211,7 +211,12 @@ def applied(entry: Function, overload: Overload, arguments: Sequence[Value]) -> 
             continue
         value, kind = next(given), _declared(name)
         is_kept = value.type.is_integer and kind.is_integer
-        nodes.append((value if is_kept else scalar(converted(value, kind))).node)
+        value = value if is_kept else scalar(converted(value, kind))
+        # The store could not infer the type of a NULL parameter among several signatures.
+        is_mixed = any(x is not kind.data_type for each in entry.signatures for x in each.arguments)
+        nodes.append(
+            (cast(value.node, value.type) if value.node.key == "placeholder" and is_mixed else value).node
+        )
     return Value(function((entry.names or (entry.operator,))[0], *nodes), _declared(overload.result))
 
 
