@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from crescando.datatypes import TYPES
+from crescando.datatypes.arrays import array_type
 from crescando.errors import SpecError, SqlError
 from crescando.schema import DIGITS_MAX, DataType
 from crescando.sql.tokens import TokenCursor
 
-_SPELLINGS = {each.name.partition("(")[0]: each.spellings for each in TYPES.values()}
+_SPELLINGS = {each.name.partition("(")[0]: each.spellings for each in TYPES.values() if not each.element}
 """The SQL spellings of each type, the usual one first. A type's own name is accepted too."""
 
 _TYPES = {word: name for name, words in _SPELLINGS.items() for word in (name, *words.split())}
@@ -56,9 +57,19 @@ def read_declared_type(cursor: TokenCursor) -> tuple[DataType, str]:
         kind = DataType.decimal(*(sizes or (DIGITS_MAX, 3))) if name == "decimal" else DataType(name)
     except SpecError as error:
         raise SqlError(str(error), cursor.text, token.start) from None
-    return kind, declared
+    return read_array_suffix(cursor, kind, declared)
+
+
+def read_array_suffix(cursor: TokenCursor, kind: DataType, declared: str) -> tuple[DataType, str]:
+    """Consume any ``[]`` after a type. The declared type of an array is that of its elements, with ``[]``."""
+    if not cursor.accept("[ ]"):
+        return kind, declared
+    declared = f"numeric({kind.precision},{kind.scale})" if kind.precision else declared
+    return array_type(kind), declared and f"{declared}[]"
 
 
 def type_name(kind: DataType) -> str:
     """Return the usual SQL name of a type."""
+    if kind.descriptor.element:
+        return f"{type_name(kind.descriptor.element)}[]"
     return (_SPELLINGS.get(kind.value) or kind.value).split(" ")[0].upper()

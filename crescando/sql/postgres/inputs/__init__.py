@@ -19,7 +19,7 @@ _INTEGER = re.compile(r"\s*+([+-]?)(?=\d)0*+(\d*+)\s*+", re.ASCII)
 TEMPORAL = (oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ)
 PLAIN = (0, oids.UNKNOWN, oids.TEXT, oids.VARCHAR, oids.NAME)
 VECTORS = {oids.INT2VECTOR: oids.INT2, oids.OIDVECTOR: oids.OID}
-DESCRIBED = {each.postgres[0].oid: kind for kind, each in TYPES.items() if each.parse}
+DESCRIBED = {each.postgres[0].oid: kind for kind, each in TYPES.items() if each.parse and not each.element}
 """The types whose descriptor supplies their input and output, unless PostgreSQL has functions of its own."""
 
 BOOLEANS = {
