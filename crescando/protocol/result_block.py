@@ -84,7 +84,7 @@ class ResultBlock:
 
     def types(self) -> tuple[DataType, ...]:
         """Return the column types."""
-        return tuple([column.type for column in self.columns])
+        return tuple([column.type for column in self.slice(0, len(self))])
 
     def _convert_slice(self, index: int) -> list[Row]:
         start = index * SLICE_ROWS
