@@ -107,12 +107,10 @@ class _Entry:
 
 
 class ResultCache:
-    """The entries of all dictionaries. An entry of None marks a function whose results are too large."""
+    """Bounds the entries of all dictionaries. None marks a function whose results are too large."""
 
     def __init__(self, bytes_max: int = BYTES_MAX) -> None:
         self._bytes_max, self._lock = bytes_max, Lock()
-        self._entries: weakref.WeakKeyDictionary[Lineage, dict[Hashable, _Entry | None]]
-        self._entries = weakref.WeakKeyDictionary()
         self._sizes: OrderedDict[tuple[weakref.ref[Lineage], Hashable], int] = OrderedDict()
         self._n_swept = self.n_bytes = 0
 
@@ -121,7 +119,9 @@ class ResultCache:
         dictionary = argument.get_dictionary()
         lineage = dictionary.lineage
         with self._lock:
-            entries = self._entries.setdefault(lineage, {})
+            if lineage.results is None:
+                lineage.results = {}
+            entries: dict[Hashable, _Entry | None] = lineage.results
             n_codes_max = self._bytes_max // 2 // (1 + PHYSICAL[kind].itemsize)
             if key not in entries and len(dictionary) <= min(
                 _CODES_PER_ROW * len(argument.data), n_codes_max
@@ -150,8 +150,8 @@ class ResultCache:
         while self.n_bytes > self._bytes_max * 7 // 8:
             (reference, key), size = self._sizes.popitem(last=False)
             self.n_bytes -= size
-            if (lineage := reference()) is not None:
-                del self._entries[lineage][key]
+            if (lineage := reference()) and lineage.results:
+                del lineage.results[key]
 
 
 RESULTS = ResultCache()

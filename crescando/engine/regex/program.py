@@ -84,10 +84,13 @@ class Program:
         self._is_lazy = _is_lazy(tree)
         self._overrun = _CHARACTER_BYTES_MAX * (_width if self._is_lazy else _overrun)(tree)
         self._numbers: list[int] = []
-        self.source = self._written(tree, False)
+        self.source = self._alternatives(tree.branches, False)
         self.approximation = Approximation(tree)
         self.bytes_max = WORK_MAX // self.size
         """The size of the longest string that may be searched."""
+
+    def _alternatives(self, branches: list[list[Node]], is_lazy: bool) -> str:
+        return "|".join(["".join([self._written(x, is_lazy) for x in each]) for each in branches])
 
     def _written(self, node: Node, is_lazy: bool) -> str:
         if isinstance(node, Constraint):
@@ -103,7 +106,7 @@ class Program:
             self._numbers.append(node.number)
         # PostgreSQL prefers the longest alternative, and RE2 the first.
         branches = sorted(node.branches, key=lambda each: sum(map(_width, each)), reverse=not is_lazy)
-        body = "|".join(["".join([self._written(x, is_lazy) for x in each]) for each in branches])
+        body = self._alternatives(branches, is_lazy)
         return f"({body})" if node.number else f"(?:{body})"
 
     @property

@@ -52,7 +52,7 @@ class Statements:
         rng, col, op = self.rng, self.col, self.rng.choice(OPERATORS)
         name, (a, b) = rng.choice([*VALUES]), map(col, rng.sample(INTEGERS, 2))
         word, small = col(rng.choice(["name", "code"])), range(-3, 1_000, 7)
-        match rng.randrange(14):
+        match rng.randrange(18):
             case 0 | 1 | 2:
                 return apply(op, col(name), self.given(*VALUES[name]))
             case 3:
@@ -65,6 +65,16 @@ class Statements:
                 )
             case 7:
                 return apply(op, apply("lower", word), self.given(STRING, ["n1x", "n30x", "b", "zz"]))
+            case 14:
+                patterns = ["1x$", r"^N(2|3\d)", r"(\d\d)+x", r"\mn", *["("] * (rng.random() < 0.2)]
+                return apply("regexp_like", word, self.given(STRING, patterns), self.given(STRING, ["i"]))
+            case 15 | 16:
+                many, patterns = rng.random() < 0.3, rng.choice([["[1-3]"], ["[1-3]", "x", "("]])
+                part = apply("regexp_substr", word, self.given(STRING, patterns))
+                part = apply("quote_nullable", part) if rng.random() < 0.3 else part
+                return apply(
+                    "in" if many else op, part, self.given(STRING, ["", "1", "3", "NULL", "'2'"], many)
+                )
             case 8:
                 return apply(
                     op, a, apply(rng.choice("+-"), b, self.given(INT64, rng.choice([small, [2**62, 0]])))
@@ -100,7 +110,7 @@ class Statements:
         if rng.random() < 0.8:
             return col(rng.choice([*VALUES]))
         if rng.random() < 0.3:
-            return apply("lower", col("name"))
+            return apply(rng.choice(["lower", "quote_nullable"]), col("name"))
         return apply("div", col("medium"), self.given(INT64, rng.choice([[100], [100], [7, 0]])))
 
     def shape(self):
@@ -237,6 +247,7 @@ def test_the_random_statements_reach_every_operand_and_reader(monkeypatch):
         operands.StoredColumn,
         operands.Lookup,
         operands.ComputedValue,
+        operands.ComputedString,
         operands.Truth,
         operands.Sum,
         operands.Patterns,
