@@ -56,6 +56,9 @@ class Cause(IntEnum):
     BACK_REFERENCE = 32
     LOOKAROUND = 33
     INVALID_LABEL = 34
+    INVALID_JSON = 35
+    WRONG_JSON_TYPE = 36
+    DEEP_JSON = 37
 
     @property
     def message(self) -> str:
@@ -111,6 +114,12 @@ _CAUSES = {
         "0A000",
         "lookahead and lookbehind constraints are not supported in regular expressions",
     ),
+    Cause.INVALID_JSON: ("22P02", "invalid input syntax for type json"),
+    Cause.WRONG_JSON_TYPE: (
+        "22023",
+        "the JSON value has the wrong type for this operation; test it with jsonb_typeof",
+    ),
+    Cause.DEEP_JSON: ("54001", "a JSON value can have at most 128 levels of nesting"),
 }
 _BY_SQLSTATE = {cause.sqlstate: cause for cause in reversed(Cause) if cause is not Cause.NAN_KEY}
 BY_MESSAGE = {cause.message: cause for cause in Cause}

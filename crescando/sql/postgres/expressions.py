@@ -129,7 +129,8 @@ class Expressions(ABC):
                 a, b = operators.operands(self.listed((node.this, node.expression)), "=")
                 return predicate(Node(key, this=a, expression=b))
             case "tuple":
-                return Value.of(RECORD, items=self.listed(node.expressions))
+                items = enumerate(self.listed(node.expressions), 1)
+                return Value.of(RECORD, items=[replace(x, name=f"f{n}", is_required=False) for n, x in items])
             case "prefix":
                 operand = self.expression(node.this)
                 return _operator(node.value, operand) or operators.prefixed(node.value, operand)
