@@ -1,0 +1,262 @@
+"""Binds the JSON functions that take values of any type or return sets, and the comparisons and casts."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Any
+
+from msgspec.structs import replace
+
+from crescando.errors import PostgresError
+from crescando.sql.postgres import literals, rules
+from crescando.sql.postgres.literals import unsupported
+from crescando.sql.postgres.overloads import bound, is_implicit, overloaded
+from crescando.sql.postgres.types import BOOL, BYTEA, INT4, NUMERIC, RECORD, TEXT, UNKNOWN, Type
+from crescando.sql.postgres.values import (
+    NULL,
+    Value,
+    converted,
+    invoked,
+    padded,
+    parameter,
+    range_checked,
+    scalar,
+)
+from crescando.sql.tree import Node, binary, literal
+
+JSON, JSONB = Type("json"), Type("jsonb")
+
+
+def _both(*suffixes: str) -> list[str]:
+    return [f"{kind}_{suffix}" for kind in ("json", "jsonb") for suffix in suffixes]
+
+
+def _type_of(function: str) -> Type:
+    return JSONB if "jsonb" in function else JSON
+
+
+def _constant(string: str) -> Value:
+    return Value(literal(string), TEXT)
+
+
+def _text(value: Value) -> Value:
+    return converted(range_checked(padded(scalar(value))), TEXT)
+
+
+def _strings(values: Sequence[Value]) -> Value:
+    return Value.of(TEXT.array, items=list(map(_text, values)))
+
+
+def _when(*branches: tuple[Node, Node]) -> Node:
+    return Node("case", ifs=[Node("if", this=test, true=result) for test, result in branches])
+
+
+# Comparisons and casts
+
+
+@rules.KEYS.on("json")
+def _key(value: Value, is_ordered: bool) -> Value:
+    if value.type.name == "json":
+        raise PostgresError("42883", "type json has no comparison operators", hint="Cast it to jsonb.")
+    if is_ordered:
+        return invoked("jsonb_sort_key", value, result=BYTEA)
+    return invoked("jsonb_canonical", value, result=JSONB)
+
+
+@rules.CASTS.on("json", "uuid")
+def _cast(value: Value, kind: Type) -> Value | None:
+    source = value.type
+    if source == JSONB:
+        if kind == BOOL:
+            word = invoked("jsonb_scalar", value, _constant("boolean"), result=TEXT)
+            return Value(binary(word.node, "=", literal("true")), BOOL)
+        if kind.category == "number":
+            digits = invoked("jsonb_scalar", value, _constant("number"), result=TEXT)
+            return converted(converted(digits, NUMERIC) if kind.is_integer else digits, kind)
+        return replace(value, type=kind) if kind == JSON else None
+    if value.parameter and (source.category == "string" or (source, kind) == (JSON, JSONB)):
+        # It remains a parameter, so that a comparison with a key remains a lookup.
+        inputs, index = value.parameter
+        return parameter(inputs, inputs.derive(partial(_checked, kind, index)), kind)
+    return None
+
+
+def _checked(kind: Type, index: int, parameters: list[Any], _session: object) -> Any:
+    value = parameters[index]
+    return literals.checked(kind, value) if isinstance(value, str) else value
+
+
+# Paths
+
+
+@rules.CALLS.on("[]", "[:]")
+def _subscript(symbol: str, operands: Sequence[Value], _call: rules.Call) -> Value | None:
+    document, step = operands[:2]
+    if document.type != JSONB:
+        return None
+    if symbol != "[]" or not (is_implicit(step.type, INT4) or is_implicit(step.type, TEXT)):
+        raise PostgresError("42804", "a subscript of jsonb must be one integer or string")
+    return overloaded("#>", [document, _strings([converted(step, TEXT)])])
+
+
+@rules.CALLS.on(*_both("extract_path", "extract_path_text"))
+def _extracted(name: str, arguments: Sequence[Value], _call: rules.Call) -> Value | None:
+    kinds = [_type_of(name), *[TEXT] * (len(arguments) - 1)]
+    if len(arguments) < 2 or not all(map(is_implicit, (each.type for each in arguments), kinds)):
+        return None
+    document, *steps = map(converted, arguments, kinds)
+    return overloaded("#>>" if name.endswith("text") else "#>", [document, _strings(steps)])
+
+
+_PATH_FUNCTIONS = ("exists", "match", "query", "query_array", "query_first")
+
+
+@rules.CALLS.on("@?", "@@", *(f"jsonb_path_{x}{zone}" for x in _PATH_FUNCTIONS for zone in ("", "_tz")))
+def _path_query(name: str, arguments: Sequence[Value], _call: rules.Call) -> None:
+    if name != "@@" or arguments[0].type == JSONB:
+        raise unsupported(f"the SQL/JSON path language ({name})", "Use ->, #>, @> or jsonb_array_elements.")
+
+
+@rules.CALLS.on(*_both("populate_record", "populate_recordset", "to_record", "to_recordset"))
+def _record(name: str, _arguments: Sequence[Value], _call: rules.Call) -> None:
+    raise unsupported(name, "Use ->> with casts, and jsonb_array_elements.")
+
+
+for _name, _last in {"set": {"create_if_missing": True}, "insert": {"insert_after": False}}.items():
+    rules.PARAMETERS[f"jsonb_{_name}"] = {
+        **dict.fromkeys(("jsonb_in", "path", "replacement")),
+        **{key: literal(default) for key, default in _last.items()},
+    }
+
+# Builders
+
+
+def _spelling(kind: Type) -> str:
+    """Return how ``json_of`` treats the text form of a type."""
+    if kind.name in ("json", "jsonb", "bool", "int2", "int4", "int8"):
+        return "json"
+    if kind.name in ("numeric", "float4", "float8"):
+        return "number"
+    return kind.name if kind.name in ("timestamp", "timestamptz") else "string"
+
+
+def _json(value: Value, comma: Value | None = None) -> Value:
+    """Convert any value to ``json``. `comma` separates the members of a row or array."""
+    comma = comma or _constant(",")
+    if value.type == RECORD:
+        keys = [_constant(each.name) for each in value.items]
+        row = _object(keys, value.items, ":", comma)
+        # A NOT NULL column is NULL only in the missing row of an outer join.
+        if required := next((each for each in value.items if each.is_required), None):
+            exists = Node("not", this=Node("is", this=required.node, expression=NULL.node))
+            return Value(_when((exists, row.node)), JSON)
+        return row
+    spelling = _spelling(value.type.element)
+    if value.type.category == "array":
+        strings = _strings(value.items) if value.is_listed else converted(value, TEXT.array)
+        return invoked("json_of_array", strings, _constant(spelling), comma, result=JSON)
+    if spelling == "json":
+        return Value(_text(value).node, JSON)
+    return invoked("json_of", _text(value), _constant(spelling), result=JSON)
+
+
+def _object(keys: Sequence[Value], values: Sequence[Value], colon: str, comma: Value) -> Value:
+    members = _strings(list(map(_json, values)))
+    return invoked("json_of_fields", _strings(keys), members, _constant(colon), comma, result=JSON)
+
+
+def _object_key(value: Value) -> Value:
+    if value.type.category in ("record", "array", "json"):
+        raise PostgresError("22023", f"the key of a JSON object must be a scalar, not of type {value.type}")
+    if _spelling(value.type).startswith("timestamp"):
+        return invoked("json_text_at", _json(value), _strings([]), result=TEXT)
+    return _text(value)
+
+
+def _require_type(value: Value) -> None:
+    if value.type == UNKNOWN:
+        message = "could not determine polymorphic type because input has type unknown"
+        raise PostgresError("42804", message, hint="Add a cast.")
+
+
+@rules.CALLS.on("to_json", "to_jsonb")
+def _to_json(name: str, arguments: Sequence[Value], _call: rules.Call) -> Value | None:
+    if len(arguments) != 1:
+        return None
+    _require_type(arguments[0])
+    return converted(_json(arguments[0]), _type_of(name))
+
+
+@rules.CALLS.on("array_to_json", "row_to_json")
+def _composite(name: str, arguments: Sequence[Value], _call: rules.Call) -> Value | None:
+    if not arguments or arguments[0].type.category != ("record" if name == "row_to_json" else "array"):
+        return None
+    if len(arguments) == 1:
+        return _json(arguments[0])
+    if len(arguments) > 2 or not is_implicit(arguments[1].type, BOOL):
+        return None
+    is_pretty = converted(arguments[1], BOOL).node
+    comma = _when((is_pretty, literal(",\n ")), (Node("not", this=is_pretty), literal(",")))
+    return _json(arguments[0], Value(comma, TEXT))
+
+
+@rules.CALLS.on(*_both("build_array"))
+def _build_array(name: str, arguments: Sequence[Value], _call: rules.Call) -> Value:
+    elements = Value.of(JSON.array, items=list(map(_json, arguments)))
+    return converted(_json(elements, _constant(", ")), _type_of(name))
+
+
+@rules.CALLS.on(*_both("build_object"))
+def _build_object(name: str, arguments: Sequence[Value], _call: rules.Call) -> Value:
+    if len(arguments) % 2:
+        raise PostgresError("22023", f"{name} takes alternating keys and values, an even number of arguments")
+    keys = list(map(_object_key, arguments[::2]))
+    return converted(_object(keys, arguments[1::2], " : ", _constant(", ")), _type_of(name))
+
+
+# Aggregates and sets
+
+rules.AGGREGATES.update(_both("agg", "object_agg"))
+
+
+def _collected(value: Value, call: rules.Call) -> Value:
+    array = bound("array_agg", [value], call)
+    assert array is not None
+    return array
+
+
+@rules.CALLS.on(*_both("agg"))
+def _aggregate(name: str, arguments: Sequence[Value], call: rules.Call) -> Value | None:
+    if len(arguments) != 1:
+        return None
+    _require_type(value := arguments[0])
+    if value.type.category in ("record", "array"):
+        array = invoked("json_of_lines", _collected(_text(_json(value)), call), result=JSON)
+    else:  # It is converted afterwards, so that DISTINCT compares and sorts it by its own type.
+        array = _json(_collected(padded(value), call), _constant(", "))
+    return converted(array, _type_of(name))
+
+
+@rules.CALLS.on(*_both("object_agg"))
+def _object_aggregate(name: str, arguments: Sequence[Value], call: rules.Call) -> Value | None:
+    if len(arguments) != 2:
+        return None
+    pair = invoked("json_pair", _object_key(arguments[0]), _json(arguments[1]), result=TEXT)
+    return converted(invoked("json_of_pairs", _collected(pair, call), result=JSON), _type_of(name))
+
+
+@rules.SETS.on(*_both("each", "each_text", "array_elements", "array_elements_text", "object_keys"))
+def _members(name: str, arguments: Sequence[Value]) -> list[Value] | None:
+    kind, is_text = _type_of(name), name.endswith("text")
+    if len(arguments) != 1 or not is_implicit(arguments[0].type, kind):
+        return None
+    document = converted(arguments[0], kind)
+    if kind == JSONB:  # The Python API stores a document as it was written.
+        document = invoked("jsonb_input", document, result=kind)
+    keys = invoked("json_keys", document, result=TEXT.array)
+    if name.endswith("keys"):
+        return [keys]
+    operator, element = "json_values" if "each" in name else "json_elements", TEXT if is_text else kind
+    values = invoked(operator, document, Value(literal(is_text), BOOL), result=element.array)
+    return [replace(keys, name="key")] * ("each" in name) + [replace(values, name="value")]
