@@ -151,6 +151,12 @@ class WriterApplication:
             attempts.append(attempt := self._begin("transaction"))
             for statement in statements:
                 result = await _execute(tx, statement)
+                if (
+                    level == "read committed"
+                    and self._session.locking.is_default
+                    and result in (0, DUPLICATE)
+                ):
+                    continue  # A write that changes no row keeps no lock, as in PostgreSQL.
                 is_exempt = level == "read committed" and statement.verb in READS
                 attempt.results.append((statement, UNSEEN if is_exempt else result))
                 for write in undone if statement is statements[0] else ():
