@@ -3,6 +3,7 @@ import pytest
 import crescando
 from benchmarks.peers.databases.postgres_server import unavailable
 from benchmarks.shared.__main__ import add_postgres, measure
+from benchmarks.shared.events import KINDS, events
 from benchmarks.shared.pgbench import inline, pgbench_unavailable, script
 from benchmarks.shared.workloads import COLUMNS, JOINS, SINGLE, dataset
 from tests.scale import full_only
@@ -16,6 +17,10 @@ def test_every_kind_is_compared_with_duckdb(name, monkeypatch):
     monkeypatch.setattr(crescando.Answer, "rows", lambda _: [(-1,)])
     with pytest.raises(AssertionError, match="different answers"):
         measure(data, ["or"], ["kinds"], 0.001, 2)
+
+
+def test_the_kinds_of_events_are_compared_with_duckdb():
+    assert tuple(measure(events(300), KINDS, ["kinds"], 0.001, 2)["kinds"]) == KINDS
 
 
 def test_a_script_chooses_among_statements_with_literals():

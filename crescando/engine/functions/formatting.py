@@ -31,6 +31,7 @@ KEYWORDS = frozenset(
 """The words that `quote_ident` quotes. Unlike the parser's, they can never change."""
 
 _SPECIFIER = r"(?as)%(?:%|(?:(\d++)\$)?(-*+)(?:(\d++)|(\*)(?:(\d++)\$)?)?(.?))"
+_NAME = r'(?a)[ \t\n\r\f]*+(?:"((?:[^"]|"")++)"|(?![\d$])((?:[\w$]|[^\0-\x7f])++))[ \t\n\r\f]*+(\.?)'
 _INT4_MAX = (1 << 31) - 1
 
 
@@ -153,3 +154,17 @@ def _overlay(string: AnyStr, new: AnyStr, start: int, count: int | None = None) 
         raise DataError("22003", "integer out of range")
     check_length(len(result := string[: start - 1] + new + string[max(end - 1, 0) :]))
     return result
+
+
+@_define("parse_ident", "parse_ident: text bool? -> _text")
+def _names(string: str, is_strict: bool = True) -> list[str]:
+    """The parts of a qualified name. Unless it is strict, any characters after them are ignored."""
+    names, at, part = [], 0, re.compile(_NAME)
+    while found := part.match(string, at):
+        (quoted, plain, dot), at = found.groups(), found.end()
+        names.append(quoted.replace('""', '"') if quoted else re.sub("[A-Z]+", lambda x: x[0].lower(), plain))
+        if not dot:
+            break
+    if not found or (is_strict and at < len(string)):
+        raise DataError("22023", "string is not a valid identifier")
+    return names

@@ -9,6 +9,7 @@ from typing import Any
 
 import numpy as np
 
+from crescando.datatypes.array_literals import join_array
 from crescando.datatypes.registry import DataError
 from crescando.engine.expressions.values import Value, distinct_codes
 from crescando.engine.functions.registry import define
@@ -18,6 +19,8 @@ from crescando.engine.regex.program import Program, Span, compiled
 from crescando.engine.statement.functions import STRING_LENGTH_MAX
 
 _define = partial(define, "regexes")
+
+_MATCHES_LENGTH_MAX = 8 * STRING_LENGTH_MAX
 
 
 def _check(name: str, value: int, low: int, high: int = (1 << 63) - 1) -> None:
@@ -159,3 +162,33 @@ def _replace(string: str, pattern: str, replacement: str, *options: Any) -> str:
     if len(parts[-1]) > room:
         raise DataError("54000", "the result of regexp_replace is too long")
     return "".join(parts)
+
+
+@_define("regexp_match", "regexp_match: text text text? -> _text")
+def _match(string: str, pattern: str, flags: str = "") -> list[str | None] | None:
+    """The groups of the first match, or else the match. `regexp_matches` returns these as rows."""
+    search = _Search(string, pattern, flags)
+    return next(map(search.captured, search), None)
+
+
+@_define("regexp_match_list", "_: text text text? -> _text", size=lambda string, *_: 16 * (string + 1))
+def _matches(string: str, pattern: str, flags: str = "") -> list[str]:
+    """The rows of `regexp_matches`, as array literals."""
+    search, rows, size = _Search(string, pattern, flags.replace("g", ""), n=int("g" not in flags)), [], 0
+    for span in search:
+        rows.append(join_array(search.captured(span)))
+        if (size := size + len(rows[-1])) > _MATCHES_LENGTH_MAX:
+            raise DataError("54000", "the result of regexp_matches is too large")
+    return rows
+
+
+@_define("regexp_split_to_array", "regexp_split_to_array: text text text? -> _text")
+def _split(string: str, pattern: str, flags: str = "") -> list[str]:
+    """The parts between the matches. `regexp_split_to_table` returns them as rows."""
+    search, parts, at = _Search(string, pattern, flags), [], 0
+    for start, end in search:
+        # An empty match at either end, or just after another match, separates nothing.
+        if start < len(search.data) and end > at:
+            parts.append(search.part(at, start))
+            at = end
+    return [*parts, search.part(at, None)]

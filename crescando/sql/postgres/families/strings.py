@@ -22,6 +22,15 @@ def _matches(symbol: str, operands: Sequence[Value], _call: rules.Call) -> Value
     return Value(Node("not", this=test.node), BOOL) if test and "!" in symbol else test
 
 
+@rules.SETS.on("regexp_matches", "regexp_split_to_table")
+def _rows(name: str, arguments: Sequence[Value]) -> list[Value] | None:
+    found = overloaded("regexp_split_to_array", arguments)
+    if found and name == "regexp_matches":
+        found.node = function("regexp_match_list", *found.node.expressions)
+        found.items = [Value.of(TEXT.array)]
+    return [found] if found else None
+
+
 @rules.CALLS.on("^@")
 def _starts_with(_symbol: str, operands: Sequence[Value], _call: rules.Call) -> Value | None:
     return overloaded("starts_with", operands)

@@ -56,6 +56,15 @@ regexp_replace(<text>, <pattern>, <new>, 'g')
 regexp_replace(<text>, <pattern>, <new>, <flags>)
 regexp_replace(<text>, <pattern>, <new>, <int>)
 regexp_replace(<text>, <pattern>, <new>, <int>, <bit>, <flags>)
+regexp_match(<text>, <pattern>)
+regexp_match(<text>, <pattern>, <flags>)
+regexp_split_to_array(<text>, <pattern>)
+regexp_split_to_array(<text>, <pattern>, <flags>)
+SELECT regexp_matches(<text!>, <pattern!>, <flags!>)
+SELECT (regexp_matches(<text!>, <pattern!>, 'g'))[1]
+SELECT id, m, m[1] FROM <>, regexp_matches(<text>, <pattern>, 'g') WITH ORDINALITY t(m, n) ORDER BY id, n
+SELECT * FROM regexp_split_to_table(<text!>, <pattern!>)
+SELECT id, regexp_split_to_table(<text>, <pattern>, 'i') FROM <> ORDER BY 1, 2
 SELECT id FROM <> WHERE <text> ~ <pattern!> ORDER BY id
 SELECT substring(<text#1> FROM <pattern!>), count(*) FROM <> GROUP BY 1 ORDER BY 1
 UPDATE <> SET <text#1> = regexp_replace(<text#1>, <pattern>, <new>, 'g') RETURNING id, <text#1>

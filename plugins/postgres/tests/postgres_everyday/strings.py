@@ -12,6 +12,12 @@ SAMPLES = {
     "int": ["-7", "-1", "0", "1", "2", "3", "9", "300"],
     "count=int": ["0", "1", "2", "50"],
     "bool": ["t", "f"],
+    "inet": ["10.0.0.1", "10.0.0.0/8"],
+    "interval": ["1 day 2 hours"],
+    "text[]": ["{a,NULL}"],
+    "jsonb": ['{"a": 1}'],
+    "float8": ["1e20", "0.1"],
+    "timestamptz": ["2024-02-29 12:00+02"],
     "date": ["2024-02-29"],
     "numeric(6,2)": ["1.50", "-0.05"],
     "template=text": [
@@ -45,6 +51,9 @@ quote_literal(<text>)
 quote_literal(<bool>) || quote_literal(<char(5)>) || quote_literal(<bytea>)
 quote_nullable(<text>) || quote_nullable(<int>)
 initcap(<text>)
+parse_ident(<name>)
+parse_ident(<name>, <bool>)
+concat(<inet>, <interval>, <text[]>, <jsonb>, <float8>, <timestamptz>)
 overlay(<text> PLACING <text> FROM <int>)
 overlay(<text> PLACING <char(5)> FROM <int> FOR <int>)
 overlay(<bytea> PLACING <bytea> FROM <int> FOR <int>)
