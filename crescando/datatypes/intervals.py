@@ -1,7 +1,7 @@
 """Intervals, which count months, days and microseconds separately.
 
-The stored form is the length in microseconds (10 bytes), with 30 days to a month, then the months and the days
-(4 bytes each). Each is big-endian and offset by half of its range, so that the bytes sort by length.
+The stored form is the length in microseconds (10 bytes), with 30 days to a month, then the months and the
+days (4 bytes each). Each is big-endian and offset by half of its range, so that the bytes sort by length.
 """
 
 from __future__ import annotations

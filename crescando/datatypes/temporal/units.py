@@ -14,6 +14,9 @@ CYCLE_YEARS, CYCLE_DAYS = 400, 146_097
 """The period after which dates and weekdays repeat."""
 
 JULIAN_EPOCH = 2_440_588
+POSTGRES_EPOCH = 10_957 * DAY
+"""The start of the year 2000."""
+
 _EPOCH_DAY = date(1970, 1, 1).toordinal()
 
 Span = tuple[int, int, int]
@@ -61,6 +64,11 @@ def rounded(micros: int, digits: int) -> int:
     """Round to fractional digits of a second, with ties away from zero."""
     size: int = 10 ** (6 - max(0, min(digits, 6)))
     return (abs(micros) + size // 2) // size * size * (-1 if micros < 0 else 1)
+
+
+def rounded_timestamp(stored: int, digits: int) -> int:
+    """Like `rounded`, with ties away from `POSTGRES_EPOCH`."""
+    return rounded(stored - POSTGRES_EPOCH, digits) + POSTGRES_EPOCH
 
 
 def _in_cycle(day: int) -> tuple[int, date]:
