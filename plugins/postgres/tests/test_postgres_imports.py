@@ -1,4 +1,4 @@
-"""The plug-in uses only crescando's public names."""
+"""The plug-in uses only crescando's public names, its SQL front end, and the text forms of its types."""
 
 import ast
 from pathlib import Path
@@ -9,7 +9,7 @@ import pytest
 import crescando
 
 PUBLIC_MODULES = {"crescando.constraints", "crescando.errors", "crescando.schema"}
-FRONT_END = "crescando.sql."
+FRONT_END = ("crescando.sql.", "crescando.datatypes.")
 
 
 def is_public(name):

@@ -16,6 +16,7 @@ from crescando.sql.postgres.types import BOOL, BYTEA, INT4, NUMERIC, RECORD, TEX
 from crescando.sql.postgres.values import (
     NULL,
     Value,
+    cast,
     converted,
     invoked,
     padded,
@@ -41,6 +42,8 @@ def _constant(string: str) -> Value:
 
 
 def _text(value: Value) -> Value:
+    if value.type.category == "network":  # Its cast always appends the prefix length, unlike its output.
+        return cast(value.node, TEXT)
     return converted(range_checked(padded(scalar(value))), TEXT)
 
 

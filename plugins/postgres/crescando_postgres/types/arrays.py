@@ -5,12 +5,20 @@ from __future__ import annotations
 import struct
 from collections.abc import Sequence
 
+from crescando.datatypes.array_literals import ELEMENTS_MAX, multidimensional, starting_at, too_many
 from crescando.sql.postgres import oids
-from crescando.sql.postgres.inputs.arrays import ELEMENTS_MAX, multidimensional, too_many
+from crescando.sql.postgres.inputs import VECTORS
 from crescando.sql.postgres.inputs.invalid import bad_binary
 from crescando_postgres.errors import PgError
 
 _INT = struct.Struct(">i")
+
+
+def element_of(oid: int) -> int:
+    """Return the type of the elements of an array or vector, or 0 for another type."""
+    if oids.built_in(oid) not in oids.ELEMENTS:
+        return VECTORS.get(oid, 0)
+    return oids.ELEMENTS.get(oid, oid - 1)  # The array of an enum follows the enum.
 
 
 def unpack_array(data: bytes, oid: int, element: int) -> list[bytes | None]:
@@ -25,7 +33,8 @@ def unpack_array(data: bytes, oid: int, element: int) -> list[bytes | None]:
             raise PgError("42804", "binary data has array element type {} instead of {}".format(*names))
         if dimensions > 1:
             raise multidimensional()
-        count, at = _INT.unpack_from(data, 12)[0] if dimensions else 0, 12 + 8 * dimensions
+        count, first = struct.unpack_from(">ii", data, 12) if dimensions else (0, 1)
+        at = 12 + 8 * dimensions
         if count > ELEMENTS_MAX:
             raise too_many()
         for _ in range(count):
@@ -38,7 +47,9 @@ def unpack_array(data: bytes, oid: int, element: int) -> list[bytes | None]:
         raise bad_binary(oid) from None
     if count < 0 or at != len(data):
         raise bad_binary(oid)
-    return elements
+    if first + count >= 1 << 31:
+        raise PgError("54000", f"array lower bound is too large: {first}")
+    return starting_at(first, elements)
 
 
 def pack_array(elements: Sequence[bytes | None], element: int, first: int = 1) -> bytes:

@@ -7,8 +7,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from crescando.datatypes import json, uuids
+from crescando.datatypes.array_literals import mapped
 from crescando.sql.postgres import oids
-from crescando.sql.postgres.inputs import DESCRIBED, PLAIN, TEMPORAL, VECTORS, parser, refuse_type, strings
+from crescando.sql.postgres.inputs import DESCRIBED, PLAIN, TEMPORAL, parser, refuse_type
 from crescando.sql.postgres.inputs.invalid import bad_binary, utf8
 from crescando_postgres.errors import PgError
 from crescando_postgres.types import arrays, datetimes, numbers
@@ -25,7 +27,9 @@ def decode_parameter(data: bytes | None, oid: int, is_binary: bool) -> Any:
 def decoder(oid: int, is_binary: bool) -> Callable[[bytes], Any]:
     """Return the function that decodes the text or binary form of a type."""
     if is_binary:
-        return _UNPACKERS.get(oid) or partial(refuse_type, oid)
+        if element := arrays.element_of(oid):
+            return partial(_unpack_array, oid, element)
+        return _UNPACKERS.get(oids.built_in(oid)) or partial(refuse_type, oid)
     if oid in PLAIN:
         return utf8
     decode = _from_utf8(parser(oid))
@@ -59,12 +63,11 @@ def _fixed_unpacker(oid: int, code: str) -> Callable[[bytes], Any]:
 def _unpack_jsonb(data: bytes) -> str:
     if data[:1] != b"\1":
         raise bad_binary(oids.JSONB)
-    return strings.parse_json(utf8(data[1:]), oids.JSONB)
+    return json.normalized(utf8(data[1:]))
 
 
 def _unpack_array(oid: int, element: int, data: bytes) -> list[Any]:
-    decode = decoder(element, True)
-    return [None if each is None else decode(each) for each in arrays.unpack_array(data, oid, element)]
+    return mapped(decoder(element, True), arrays.unpack_array(data, oid, element))
 
 
 def _unpack_described(oid: int, form: BinaryForm, data: bytes) -> Any:
@@ -88,10 +91,9 @@ _UNPACKERS: dict[int, Callable[[bytes], Any]] = {
     **{oid: _from_utf8(parser(oid)) for oid in (oids.BPCHAR, oids.JSON)},
     **{oid: _fixed_unpacker(oid, code) for oid, code in {**oids.STRUCT_FORMATS, oids.BOOL: "?"}.items()},
     **{oid: partial(datetimes.unpack_datetime, oid=oid) for oid in TEMPORAL},
-    **{oid: partial(_unpack_array, oid, element) for oid, element in (oids.ELEMENTS | VECTORS).items()},
     oids.NUMERIC: numbers.unpack_numeric,
     oids.BYTEA: bytes,
     oids.CHAR: lambda data: utf8(data[:1].rstrip(b"\0")),
-    oids.UUID: lambda data: strings.uuid_text(_unpack_uuid(data)),
+    oids.UUID: lambda data: uuids.normalized(_unpack_uuid(data).hex()),
     oids.JSONB: _unpack_jsonb,
 }

@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-import socket
 import struct
 from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple
 
 from crescando import DataType
+from crescando.datatypes.networks import Address
 
 _NUMBERS = {"int16": ">h", "int32": ">i", "int64": ">q", "float64": ">d"}
 _INTERVAL = struct.Struct(">qii")
-_FAMILIES = {2: socket.AF_INET, 3: socket.AF_INET6}
-"""By PostgreSQL's number, which is the same on every platform."""
+_FAMILIES = {32: 2, 128: 3}
+"""PostgreSQL's number for the addresses with so many bits."""
 
 
 class BinaryForm(NamedTuple):
@@ -44,17 +44,17 @@ def _receive_interval(own: Any, data: bytes) -> Any:
 
 
 def _send_address(own: Any, stored: bytes) -> bytes:
-    host, _, bits = own.format(stored).partition("/")
-    family = 3 if ":" in host else 2
-    address = socket.inet_pton(_FAMILIES[family], host)
-    return bytes([family, int(bits or 8 * len(address)), own.name == "cidr", len(address)]) + address
+    width, prefix, number = own.unpack(stored)
+    return bytes([_FAMILIES[width], prefix, own.name == "cidr", width // 8, *number.to_bytes(width // 8)])
 
 
 def _receive_address(own: Any, data: bytes) -> Any:
-    family, bits, _, size = data[:4]
-    if family not in _FAMILIES or size != len(data) - 4:
+    family, prefix, _, size = data[:4]
+    address = Address(8 * size, prefix, int.from_bytes(data[4:]))
+    is_valid = _FAMILIES.get(address.width) == family and size == len(data) - 4 and prefix <= address.width
+    if not is_valid or (own.name == "cidr" and address != address.network):
         raise ValueError
-    return own.parse(f"{socket.inet_ntop(_FAMILIES[family], data[4:])}/{bits}")
+    return own.pack(address)
 
 
 _SPECIAL: dict[str, tuple[Callable[[Any, bytes], Any], ...]] = {

@@ -14,13 +14,13 @@ from functools import lru_cache
 from typing import Any
 
 from crescando import DataType
+from crescando.datatypes import json, uuids
+from crescando.datatypes.array_literals import join_array, lower_bound, mapped, split_array
 from crescando.sql.constant import to_stored
 from crescando.sql.postgres import floats, oids
-from crescando.sql.postgres.inputs import DESCRIBED, parser, strings
-from crescando.sql.postgres.inputs.arrays import split_array
+from crescando.sql.postgres.inputs import DESCRIBED, VECTORS, parser
 from crescando.sql.postgres.inputs.invalid import out_of_range
 from crescando.sql.postgres.inputs.numbers import parse_numeric, to_float4, with_scale
-from crescando.sql.postgres.system import Array
 from crescando_postgres.errors import PgError
 from crescando_postgres.types import arrays, datetimes, numbers
 from crescando_postgres.types.described import binary_form
@@ -28,14 +28,13 @@ from crescando_postgres.types.stored import stays_stored
 
 Encoder = Callable[[Any], bytes]
 
-_VECTORS = {oids.INT2VECTOR: oids.INT2, oids.OIDVECTOR: oids.OID}
-
 
 @lru_cache(maxsize=1_024)
 def encoder(oid: int, typmod: int, is_binary: bool) -> Encoder:
     """Return the function that encodes the values of a type, other than NULL."""
-    if oid in oids.ELEMENTS or oid in _VECTORS:
-        return _array_encoder(oid, typmod, is_binary)
+    if element := arrays.element_of(oid):
+        return _array_encoder(oid, encoder(element, typmod, is_binary), is_binary)
+    oid = oids.built_in(oid)
     if oid in oids.INTEGER_RANGES:
         return _integer_encoder(oid, is_binary)
     if oid in (oids.FLOAT4, oids.FLOAT8):
@@ -128,30 +127,34 @@ def _numeric_text(value: Any, typmod: int) -> str:
     return f"{value:f}"
 
 
-def _array_encoder(oid: int, typmod: int, is_binary: bool) -> Encoder:
-    element = _VECTORS.get(oid) or oids.ELEMENTS[oid]
-    encode_element = encoder(element, typmod, is_binary)
+def _array_encoder(oid: int, encode_element: Encoder, is_binary: bool) -> Encoder:
+    element, is_vector = arrays.element_of(oid), oid in VECTORS
 
     def encode(value: Any) -> bytes:
         if type(value) is str:  # The input function of an element would drop the padding of a char(n).
-            value = value.split() if oid in _VECTORS else split_array(value)
-        elements = [None if each is None else encode_element(each) for each in value]
+            value = value.split() if is_vector else split_array(value)
+        elements = mapped(encode_element, value)
         if is_binary:
-            return arrays.pack_array(elements, element, first=0 if oid in _VECTORS else 1)
-        if oid in _VECTORS:
+            return arrays.pack_array(elements, element, 0 if is_vector else lower_bound(elements))
+        if is_vector:
             return b" ".join(filter(None, elements))
-        return str(Array(None if each is None else each.decode() for each in elements)).encode()
+        return join_array(mapped(bytes.decode, elements)).encode()
 
     return encode
 
 
-def _uuid(value: Any) -> bytes:
-    return value if isinstance(value, bytes) else strings.parse_uuid(str(value))
+def _uuid(value: Any) -> str:
+    return uuids.normalized(value.hex() if isinstance(value, bytes) else str(value))
 
 
 def _jsonb(value: Any) -> bytes:
-    # Other interfaces store a document as it was written.
-    return strings.parse_json(_string(value), oids.JSONB).encode()
+    """Normalize a document, which other interfaces store as it was written. One that is too deep stays so."""
+    try:
+        return json.normalized(_string(value)).encode()
+    except PgError as error:
+        if error.sqlstate != "54001":
+            raise
+        return _string(value).encode()
 
 
 _SAME_IN_BINARY = (
@@ -187,7 +190,10 @@ _FORMS: dict[int, tuple[Encoder, Encoder]] = {
         lambda value: datetimes.timestamp_text(_parsed(value, oids.TIMESTAMPTZ)).encode() + b"+00",
         lambda value: datetimes.pack_timestamp(_parsed(value, oids.TIMESTAMPTZ)),
     ),
-    oids.UUID: (lambda value: strings.uuid_text(_uuid(value)).encode(), _uuid),
+    oids.UUID: (
+        lambda value: _uuid(value).encode(),
+        lambda value: bytes.fromhex(_uuid(value).replace("-", "")),
+    ),
     oids.JSONB: (_jsonb, lambda value: b"\1" + _jsonb(value)),
 }
 """The text encoder and the binary encoder of each type."""

@@ -16,7 +16,7 @@ from crescando.sql.postgres.fields import Field
 from crescando.sql.postgres.inputs import DESCRIBED
 from crescando_postgres.types import vectors
 from crescando_postgres.types.encoding import Encoder, encoder
-from crescando_postgres.types.stored import exact_rows, stays_stored
+from crescando_postgres.types.stored import rows_of, stays_stored
 
 VECTOR_ROWS_MIN = 256
 """The number of rows from which encoding by columns repays its fixed cost."""
@@ -45,7 +45,7 @@ def data_rows(
         n_rows = len(answer := answer.slice(start, stop))
     if n_rows < VECTOR_ROWS_MIN or is_reversed or not fields:
         encoders, needs_stored = _encoders(tuple(fields), tuple(formats))
-        rows = exact_rows(answer) if needs_stored else answer.rows()
+        rows = rows_of(answer) if needs_stored else answer.rows()
         return _encoded(rows[::-1] if is_reversed else rows, fields, encoders)
     columns = map(vectors.encode_column, answer.by_column(), fields, _are_binary(len(fields), formats))
     return vectors.framed(b"D", vectors.tuples(list(columns)))
@@ -89,7 +89,7 @@ def _are_binary(count: int, formats: Sequence[int]) -> list[bool]:
 
 @lru_cache(maxsize=1_024)
 def _encoders(fields: tuple[Field, ...], formats: tuple[int, ...]) -> tuple[list[Encoder], bool]:
-    """Return an encoder per field, and whether Python values could lose information."""
+    """Return an encoder per field, and whether some of them take stored values."""
     pairs = zip(fields, _are_binary(len(fields), formats), strict=True)
     encoders = [encoder(field.oid, field.typmod, is_binary) for field, is_binary in pairs]
-    return encoders, any(x.oid not in oids.TYPES or x.oid in _STORED for x in fields)
+    return encoders, any(x.oid in _STORED for x in fields)

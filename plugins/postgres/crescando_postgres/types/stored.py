@@ -1,4 +1,4 @@
-"""Read results without loss. Python has no value for the time 24:00, or for the months of an interval."""
+"""Read results for the encoders. Arrow has no value for the time 24:00, or for the months of an interval."""
 
 from __future__ import annotations
 
@@ -14,27 +14,18 @@ from crescando import Answer, DataType
 def stays_stored(kind: DataType) -> bool:
     """Return whether the encoders take the stored values of a type instead of its Python values."""
     own = kind.descriptor
-    return own.parse is not None and own.stored is not str and not isinstance(own.sample, date | Decimal)
+    return (
+        own.parse is not None and own.stored is not str and not isinstance(own.sample, date | Decimal | list)
+    )
 
 
 @cache
 def reader(kind: DataType) -> Callable[[Any], Any] | None:
     """Return the function that converts a stored value for the encoders, if they need one."""
-    own: Any = kind.descriptor
-    if own.element is None:
-        return None if stays_stored(kind) else kind.descriptor.to_python
-    steps = list(filter(None, (own.element.descriptor.pack, reader(own.element))))
-
-    def read(stored: bytes) -> Any:
-        elements = own.unpack(stored)
-        for step in steps:
-            elements = [None if each is None else step(each) for each in elements]
-        return elements
-
-    return read
+    return None if stays_stored(kind) else kind.descriptor.to_python
 
 
-def exact_rows(answer: Answer) -> list[tuple[Any, ...]]:
+def rows_of(answer: Answer) -> list[tuple[Any, ...]]:
     """Return rows for the encoders."""
     readers = list(map(reader, answer.types))
     return [

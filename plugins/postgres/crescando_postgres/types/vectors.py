@@ -50,7 +50,7 @@ def encode_column(column: Answer, field: Field, is_binary: bool) -> pa.Array:
 
 
 def _encode_at_once(array: pa.Array, field: Field, is_binary: bool) -> pa.Array | None:
-    kind, oid = array.type, field.oid
+    kind, oid = array.type, oids.built_in(field.oid)
     if pa.types.is_string(kind) and oid == oids.BPCHAR:
         return pc.utf8_rpad(array.cast(pa.large_string()), max(field.typmod - oids.HEADER, 0))
     if (pa.types.is_string(kind) and oid in _PLAIN) or (

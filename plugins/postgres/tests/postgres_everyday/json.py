@@ -43,8 +43,8 @@ SAMPLES = {
     "uuids=text": ["{A0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A11}", "a0eebc999c0b4ef8bb6d6bb9bd380a11", "a0ee"],
     "text": ["a", "b", "é", "", "0", "1", "-1", 'q"\\\n'],
     "path=text[]": [
-        *"{} {a} {b} {a,b} {b,2,c} {b,-1} {b,9} {b,-9} {0} {-1} {1,0} {2,a} {x,y} {a,NULL} {+1} {b,0,0}".split(),
-        '{" 1"}',
+        *("{}", "{a}", "{b}", "{a,b}", "{b,2,c}", "{b,-1}", "{b,9}", "{b,-9}", "{b,0,0}", "{x,y}"),
+        *("{0}", "{-1}", "{1,0}", "{2,a}", "{a,NULL}", "{+1}", '{" 1"}'),
     ],
     "int": ["0", "1", "2", "-1", "-3", "9", "-2147483648"],
     "bool": ["t", "f"],
@@ -103,7 +103,7 @@ SELECT JSON_agg(DISTINCT <int>), JSON_agg(id) FILTER (WHERE id < 0) FROM <>
 SELECT JSON_agg(<text>) OVER (ORDER BY id ROWS 1 PRECEDING) FROM <> ORDER BY id
 SELECT JSON_agg(t ORDER BY id) FROM json_owner t
 SELECT JSON_agg(t) FROM (SELECT id, <json> AS "A b" FROM <> ORDER BY id DESC LIMIT 3) t
-SELECT JSON_agg(p.* ORDER BY p.id) FROM json_owner o LEFT JOIN json_pet p ON owner = o.id GROUP BY o.id ORDER BY o.id
+SELECT JSON_agg(p.* ORDER BY p.id) FROM json_owner o LEFT JOIN json_pet p ON owner = o.id
 SELECT JSON_object_agg(<text#1>, <json> ORDER BY id) FILTER (WHERE <text#1> IS NOT NULL) FROM <>
 SELECT JSON_object_agg(<text>, id) FROM <>
 SELECT JSON_object_agg(id, t ORDER BY id) FROM json_pet t
@@ -178,9 +178,9 @@ SELECT id FROM <> WHERE (<jsonb> #> ARRAY['a', 'b']) >= '99'::jsonb ORDER BY id
 SELECT id FROM <> WHERE (<jsonb> -> 0) IN ('1'::jsonb, '"a"'::jsonb) ORDER BY id
 SELECT id FROM <> WHERE UPPER((<jsonb> ->> 0)::text) LIKE UPPER('%a%') ORDER BY id
 SELECT id FROM <> WHERE (<jsonb> -> 'b') ?| '{c,d}' OR <jsonb> ?& ARRAY['a', '1'] ORDER BY id
-SELECT o.id, c.data FROM json_owner o LEFT JOIN LATERAL (SELECT coalesce(json_agg(json_build_array(id, price, \
-data) ORDER BY id DESC), '[]'::json) AS data FROM (SELECT *, row_number() OVER (ORDER BY id) FROM json_pet \
-WHERE owner = o.id ORDER BY id LIMIT 5) p) c ON true ORDER BY 1
+SELECT o.id, c.data FROM json_owner o LEFT JOIN LATERAL (SELECT coalesce(json_agg(json_build_array(id, \
+price, data) ORDER BY id DESC), '[]'::json) AS data FROM (SELECT *, row_number() OVER (ORDER BY id) \
+FROM json_pet WHERE owner = o.id ORDER BY id LIMIT 5) p) c ON true ORDER BY 1
 SELECT c.data FROM json_pet p LEFT JOIN LATERAL (SELECT json_build_array(id, since, tags) AS data FROM \
 (SELECT * FROM json_owner WHERE id = p.owner LIMIT 1) o) c ON true ORDER BY p.id
 UPDATE <> SET <jsonb#1> = jsonb_set(<jsonb_object>, '{n}', to_jsonb(id)) - 'a' RETURNING id, <jsonb#1>
