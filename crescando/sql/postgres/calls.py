@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from crescando.errors import PostgresError
 from crescando.sql.aggregates import SIGNATURES
-from crescando.sql.postgres import arrays, functions, rules, values
+from crescando.sql.postgres import arrays, functions, overloads, rules, values
 from crescando.sql.postgres.expressions import Expressions, without_text_cast
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.system import Function, needs_server
@@ -27,7 +27,6 @@ from crescando.sql.postgres.values import Value, converted, required, scalar
 from crescando.sql.routines import JSON_LIST
 from crescando.sql.tree import Node, function
 
-_WITH_LITERAL = ("date_trunc", "date_part", "to_char", "timezone")
 _OF_SERVER = re.compile(r"pg_.*|current_.*|(?:session_)?user|version|set_config")
 """The usual functions of a `SystemCatalog`, for the error if there is none."""
 
@@ -110,7 +109,7 @@ class Calls(Expressions, ABC):
     def _called(self, name: str, node: Node) -> Value:
         args = node.args
         is_star = name == "count" and [each.key for each in node.expressions] == ["star"]
-        nodes = list(map(without_text_cast, node.expressions)) if name in _WITH_LITERAL else node.expressions
+        nodes = node.expressions
         arguments = [Value(nodes[0], INT8)] if is_star else self.listed(nodes)
         clauses: dict[str, Any] = {}
         if "filter" in args:
@@ -186,13 +185,20 @@ class Calls(Expressions, ABC):
         args["order"] = self._order(args["order"])
         if frame := args.get("frame"):
             args["frame"] = frame.copy()
-            args["frame"].args.update({end: self._frame_bound(frame.args[end]) for end in ("low", "high")})
+            args["frame"].args.update(
+                {end: self._frame_bound(frame.args[end], node) for end in ("low", "high")}
+            )
         return Node("window", node.start, **args)
 
-    def _frame_bound(self, node: Node) -> Node:
+    def _frame_bound(self, node: Node, window: Node) -> Node:
         if node.this is None:
             return node
-        offset = self.expression(node.this)
+        offset, order = self.expression(node.this), window.args["order"]
+        if window.args["frame"].value == "range" and order:
+            key = self.expression(order.expressions[0].this)
+            is_temporal = key.type.category in ("time", "clock", "interval")
+            if is_temporal and (found := overloads.bound("frame offset", [key, offset])):
+                return Node("bound", -1, node.value, this=found.node)
         offset = converted(offset, INT8) if offset.type == UNKNOWN else scalar(offset)
         return Node("bound", -1, node.value, this=offset.bare or offset.node)
 

@@ -23,7 +23,6 @@ from crescando.sql.postgres.types import (
     OF_STORED,
     RECORD,
     TEXT,
-    TIMESTAMPTZ,
     UNKNOWN,
     VARDECIMAL,
     Type,
@@ -43,11 +42,9 @@ _ALIASES = {
     "ceiling": "ceil",
     "pow": "power",
     "every": "bool_and",
-    "transaction_timestamp": "now",
-    "statement_timestamp": "now",
 }
 _AGGREGATES = {name: each for name, each in SIGNATURES.items() if each.in_postgres}
-_PLAIN: dict[str, tuple[Sequence[Type], Type]] = {"now": ((), TIMESTAMPTZ), "ntile": ((INT4,), INT4)}
+_PLAIN: dict[str, tuple[Sequence[Type], Type]] = {"ntile": ((INT4,), INT4)}
 """The signatures of functions that mean the same in the store, unless their registry has PostgreSQL's."""
 
 _MEANS = ("avg", "stddev", "stddev_pop", "stddev_samp", "variance", "var_pop", "var_samp")

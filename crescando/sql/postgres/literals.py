@@ -12,7 +12,7 @@ from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX, DataType
 from crescando.sql.constant import Numeral
 from crescando.sql.lexicon import STRING
-from crescando.sql.postgres import oids
+from crescando.sql.postgres import oids, zones
 from crescando.sql.postgres.inputs import parser
 from crescando.sql.postgres.inputs.invalid import out_of_range
 from crescando.sql.postgres.inputs.numbers import fit_numeric, parse_numeric, with_scale
@@ -138,8 +138,11 @@ def plain_pattern(kind: Type) -> str:
         # A national string is a char(n), and loses its trailing spaces.
         return f"[nN]?{body}(?<! ')" if kind.name == "bpchar" else f"{body}|[nN]{body}(?<! ')"
     if kind.category == "time":
-        zone = "(?:[-+](?:0[0-9]|1[0-4])(?::[0-5][0-9])?)?" * (kind.name == "timestamptz")
-        clock = rf"(?:[ T](?:[01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9](?:\.[0-9]{{1,6}})?{zone})?"
+        zone = "(?:[-+](?:0[0-9]|1[0-4])(?::[0-5][0-9])?)" if kind.name == "timestamptz" else "(?:)"
+        # The store reads an instant without an offset as UTC, and does not round.
+        optional = "?" * (kind.name != "timestamptz" or zones.current().is_utc)
+        fraction = "" if kind.length == 1 else rf"(?:\.[0-9]{{1,{(kind.length or 7) - 1}}})?"
+        clock = rf"(?:[ T](?:[01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9]{fraction}{zone}{optional}){optional}"
         return "'[0-9]{4}-[0-9]{2}-[0-9]{2}" + clock * (kind.name != "date") + "'"
     if kind.name == "uuid":
         return "'[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}'"

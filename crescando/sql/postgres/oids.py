@@ -26,12 +26,10 @@ _WITHOUT_COLUMNS = (
     PostgresType("name", NAME, 1003, 64, "string", "name"),
     PostgresType("int2vector", INT2VECTOR, 1006, -1, "array", "int2vector"),
     PostgresType("oidvector", OIDVECTOR, 1013, -1, "array", "oidvector"),
-    PostgresType("interval", INTERVAL, 1187, 16, "interval", "interval"),
     PostgresType("xid", XID, 1011, 4, "", "xid"),
     PostgresType("pg_node_tree", PG_NODE_TREE, 0, -1, "", "pg_node_tree"),
     PostgresType("unknown", UNKNOWN, 0, -2, "", "unknown"),
     PostgresType("aclitem", ACLITEM, 1034, 12, "", "aclitem"),
-    PostgresType("time", TIME, 1183, 8, "", "time without time zone"),
     PostgresType("void", VOID, 0, 4, "", "void"),
 )
 """The types that no column can have. Those without a category are only listed in the catalog."""

@@ -94,6 +94,8 @@ def comparable(values: Sequence[Value], symbol: str) -> list[Value]:
 def operands(values: Sequence[Value], symbol: str) -> list[Node]:
     """Return the operands of a comparison, with bare literals where a column gives their type."""
     values = comparable(values, symbol)
+    if cheaper := rules.OPERANDS.apply(values[0].type.category, values):
+        return list(cheaper)
     has_column = any(not each.bare and not each.parameter and each.node.key != "slot" for each in values[:2])
     return [each.bare if has_column and each.bare else each.node for each in values]
 

@@ -56,6 +56,9 @@ CASTS: Rules[Callable[[Value, Type], Value | None]] = Rules()
 KEYS: Rules[Callable[[Value, bool], Value | None]] = Rules()
 """By category: what values are compared by, if not as stored. The flag is set if their order matters too."""
 
+OPERANDS: Rules[Callable[[Sequence[Value]], list[Node] | None]] = Rules()
+"""By category: cheaper operands for a comparison of these values."""
+
 IMPLICIT: Rules[Callable[[], Value]] = Rules()
 """Supply the arguments that the registry's table of this name lists."""
 

@@ -33,6 +33,7 @@ from crescando.sql.postgres.types import (
     TEXT,
     UNKNOWN,
     VARDECIMAL,
+    WITH_PRECISION,
     Type,
 )
 from crescando.sql.routines import SystemSession
@@ -42,6 +43,9 @@ from crescando.sql.tree import literal as constant
 Render = Callable[[str], Node]
 Derivation = Callable[[list[Any], SystemSession | None], Any]
 
+
+_ASSIGNABLE = {("timestamp", "time"), ("timestamptz", "time"), ("interval", "time"), ("time", "interval")}
+"""The assignments between categories."""
 
 _ABSENT = Node("absent")
 
@@ -475,11 +479,16 @@ def assigned(value: Value, kind: Type, column: str) -> Value:
     """Convert a value for storage in a column."""
     source = value.type
     is_other_enum = kind.enum and source.enum != kind.enum
-    if source != UNKNOWN and (is_other_enum or kind.category not in (source.category, "string")):
+    is_related = (
+        kind.category in (source.category, "string") or (_cast_name(source), _cast_name(kind)) in _ASSIGNABLE
+    )
+    if source != UNKNOWN and (is_other_enum or not is_related):
         message = f'column "{column}" is of type {kind} but expression is of type {source}'
         raise PostgresError("42804", message, hint="Rewrite or cast the expression.")
     if value.parameter and source == UNKNOWN:
         value = converted(value, kind.base)
+    if kind.length and kind.name in WITH_PRECISION:
+        return converted(value, kind)
     # The store checks the range of integers and rounds constants itself.
     if value.literal and kind == FLOAT4:
         return converted(value, FLOAT8)

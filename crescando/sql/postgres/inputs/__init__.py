@@ -93,7 +93,7 @@ _PARSERS: dict[int, Callable[[str], Any]] = {
     **dict.fromkeys(PLAIN, str),
     **{oid: _integer_parser(oid) for oid in oids.INTEGER_RANGES},
     **{oid: partial(numbers.parse_float, oid=oid) for oid in (oids.FLOAT4, oids.FLOAT8)},
-    **{oid: partial(datetimes.parse_datetime, oid=oid) for oid in TEMPORAL},
+    **{oid: partial(datetimes.parse_datetime, oid=oid) for oid in (*TEMPORAL, oids.TIME)},
     **{oid: partial(strings.parse_json, oid=oid) for oid in (oids.JSON, oids.JSONB)},
     **{oid: partial(_parse_array, element) for oid, element in oids.ELEMENTS.items()},
     **{oid: partial(_parse_vector, element) for oid, element in VECTORS.items()},
