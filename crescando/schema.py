@@ -30,7 +30,7 @@ from crescando.datatypes.strings import StringType as StringType
 from crescando.errors import PluginError, SpecError, UnknownColumnError
 from crescando.registry import Choice, Plugin, select
 from crescando.types import HIDDEN, ProcessId
-from crescando.user_types import DOMAIN_CHECK, TYPE_ENTRY, VALUE, Domain, EnumType
+from crescando.user_types import DOMAIN_CHECK, TYPE_ENTRY, VALUE, Domain, EnumType, enums_in
 
 if TYPE_CHECKING:
     from numpy.typing import ArrayLike, NDArray
@@ -313,6 +313,17 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     def defined_type(self) -> EnumType | Domain | None:
         """The type of which this is the catalog entry: a view without rows, with one column of that type."""
         return (self.columns[0].domain or self.columns[0].enum) if self.name.startswith(TYPE_ENTRY) else None
+
+    @property
+    def used_types(self) -> list[EnumType | Domain]:
+        """The enums and domains of its columns and expressions, as it has recorded them."""
+        domains = [each.domain for each in self.columns if each.domain]
+        checks = (*self.constraints, *(check for each in domains for check in each.checks))
+        expressions = [self.view, *(x.default for x in self.columns), *(x.default for x in domains)]
+        expressions += [each.expression for each in checks if isinstance(each, Check)]
+        expressions += [sql for each in self.indexes for sql in (*each.elements, each.where)]
+        enums = [each.enum for each in self.columns if each.enum]
+        return [*domains, *enums, *enums_in(" ".join(expressions))]
 
     @property
     def is_listed(self) -> bool:

@@ -6,6 +6,7 @@ keeps the copies equal to the type's own entry; see `TableSchema.defined_type`.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from functools import lru_cache
 
@@ -27,6 +28,8 @@ OIDS = range(1 << 29, 1 << 30)
 """A type has an even OID, which survives a rename and a restore. The next one is that of its array."""
 
 LABELS_MAX, LABEL_BYTES_MAX = 4_096, 63
+
+_ARGUMENT = re.compile(r""", '(\[[0-9]{9,10},"(?:[^']|'')*+)'\)""")
 
 
 class EnumType(Struct, frozen=True, array_like=True, cache_hash=True):
@@ -68,6 +71,12 @@ def enum_of(argument: str) -> EnumType | None:
         return msgspec.json.decode(argument, type=EnumType)
     except (msgspec.DecodeError, ValueError, RecursionError):
         return None
+
+
+def enums_in(sql: str) -> list[EnumType]:
+    """Return the enums that a stored expression or query uses."""
+    found = (enum_of(each.replace("''", "'")) for each in _ARGUMENT.findall(sql)) if "enum_" in sql else ()
+    return [each for each in found if each]
 
 
 class Domain(Struct, frozen=True, array_like=True):

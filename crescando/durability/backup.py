@@ -43,6 +43,7 @@ from crescando.protocol.loads import RESTORE_JOB
 from crescando.schema import TableSchema
 from crescando.session.store import Session
 from crescando.types import FULL_RING
+from crescando.user_types import TYPE_ENTRY
 
 T = TypeVar("T")
 
@@ -182,6 +183,10 @@ def restore(store: Session, path: str | os.PathLike[str]) -> Backup:
         raise _exists(min(x.name for x in schemas))
     created = []
     try:
+        # A domain can use an enum.
+        for schema in sorted((x for x in new if x.defined_type), key=lambda x: bool(x.columns[0].domain)):
+            store.create_table(schema)
+            created.append(schema.name)
         for schema in (x for x in new if not x.view):
             recorded = tuple(each for each in schema.constraints if not each.is_enforced)
             store.create_table(replace(schema, constraints=recorded).with_references(()))
@@ -194,7 +199,7 @@ def restore(store: Session, path: str | os.PathLike[str]) -> Backup:
             saved = {targets[schema.id].column(x.name).id for x in schema.columns if x.id in counted}
             _load(store, schema, saved, job, _rows(disk, manifest, schema, targets))
         _add_constraints(store, [x for x in schemas if not x.view], targets)
-        for schema in (x for x in new if x.view):
+        for schema in (x for x in new if x.view and not x.defined_type):
             store.create_table(schema)
             created.append(schema.name)
     except LoadGoneError:
@@ -280,12 +285,13 @@ def _lacks_rows(store: Session, schema: TableSchema, job: str, summary: Backup) 
 
 def _definition(schema: TableSchema) -> object:
     """Return what an existing table must share with that of the backup."""
-    columns = [(column.name, column.type, column.nullable) for column in schema.columns]
+    columns = [(x.name, x.type, x.nullable, x.enum, x.domain) for x in schema.columns]
     return columns, schema.primary_key, schema.partition_key, schema.partition, schema.view
 
 
 def _exists(table: str) -> SpecError:
-    return SpecError(f"table {table!r} already exists; drop it, or restore into an empty store")
+    kind, name = ("type" if table.startswith(TYPE_ENTRY) else "table"), table.removeprefix(TYPE_ENTRY)
+    return SpecError(f"{kind} {name!r} already exists; drop it, or restore into an empty store")
 
 
 def _rows(

@@ -103,7 +103,7 @@ def _names_digest(shape: Shape, schema: TableSchema, *, by_position: bool) -> in
         *map(columns_of, terms_of(shape))
     )
     names = [schema.name, *(x.name for x in schema.columns if x.id in used and not by_position)]
-    lengths = [x.max_length for x in schema.columns if x.id in used and shape.checks_length]
+    lengths = [x.enum or x.max_length for x in schema.columns if x.id in used and shape.checks_length]
     digest = int.from_bytes(
         blake2b(msgspec.msgpack.encode([*names, *lengths]), digest_size=7).digest(), "little"
     )

@@ -28,6 +28,7 @@ from crescando.schema import ColumnDef, DataType, TableSchema, dependent_views, 
 from crescando.sql.parser import parse, quote_name
 from crescando.sql.printer import quoted
 from crescando.sql.tree import Parsed
+from crescando.user_types import EnumType
 
 
 class ViewColumn(NamedTuple):
@@ -36,6 +37,7 @@ class ViewColumn(NamedTuple):
     name: ColumnName
     declared: str | None
     """The column's `ColumnDef.declared`; None takes that of the query's output."""
+    enum: EnumType | None = None
 
 
 def create_view(
@@ -116,14 +118,16 @@ def _defined(context: PlanContext, name: str, renamed: Sequence[ViewColumn], que
             sqlstate="42601",
         )
     for at, output in enumerate(outputs):
-        given, declared = renamed[at] if at < len(renamed) else (ColumnName(output.name), None)
+        given, declared, enum = (
+            renamed[at] if at < len(renamed) else ViewColumn(ColumnName(output.name), None)
+        )
         if (column := resolve(given, tuple(columns))) in columns:
             raise StatementError(
                 f"view {name!r} has two columns named {column!r}; give one of them an alias", sqlstate="42701"
             )
         if declared is None:  # On other types, it describes storage, such as SERIAL.
             declared = output.declared if output.type is DataType.STRING else ""
-        columns[column] = ColumnDef(column, output.type, declared=declared)
+        columns[column] = ColumnDef(column, output.type, declared=declared, enum=enum)
     sources = QueryCompiler(parsed, catalog, {}, Cancellation(), expands_views=False).sources(parsed.tree)
     view = TableSchema(name, tuple(columns.values()), "", view=query, view_sources=sources)
     view.validate()
@@ -159,7 +163,10 @@ def _replacement(old: TableSchema, view: TableSchema) -> TableSchema:
                 "add new columns at the end, or drop the view first",
                 sqlstate="42P16",
             )
-    kept = (replace(x, declared=new.declared) for x, new in zip(old.columns, view.columns, strict=False))
+    kept = (
+        replace(x, declared=new.declared, enum=new.enum)
+        for x, new in zip(old.columns, view.columns, strict=False)
+    )
     columns = (*kept, *view.columns[len(old.columns) :])
     return replace(old, columns=columns, view=view.view, view_sources=view.view_sources)
 

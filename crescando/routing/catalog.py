@@ -7,6 +7,7 @@ Invariants:
 - Every change of a table's definition increments its version.
 - A locked table keeps its version until its owner's `Redefine` unlocks or drops it, or the owner is gone.
 - A hidden table exists only while the table that it is to replace is locked, and has the same column ids.
+- Every copy of an enum or a domain equals the definition in its own entry.
 - Equal catalogs encode to equal bytes.
 - An invalid change raises `Refusal`.
 """
@@ -14,7 +15,7 @@ Invariants:
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Container, Sequence
+from collections.abc import Container, Mapping, Sequence
 from itertools import count, pairwise
 
 import msgspec
@@ -240,6 +241,7 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
             tables = linked(tables, self.tables)
         except RefusedError as error:
             raise Refusal(error.reason) from error
+        _check_types(tables, old)
         below_views = check_views(tables, self.tables)
         next_columns = dict(zip(old, self.next_columns, strict=True))
         return Catalog(
@@ -285,6 +287,18 @@ def _without_abandoned(tables: Sequence[TableSchema]) -> list[TableSchema]:
     """Omit the hidden tables whose original is no longer locked."""
     in_use = {_copy_name(each) for each in tables if each.locked_by}
     return [each for each in tables if each.name in in_use or not each.is_hidden]
+
+
+def _check_types(tables: Sequence[TableSchema], old: Mapping[int, TableSchema]) -> None:
+    """Refuse a change that was prepared before a type was altered or dropped, or got another user."""
+    before, after = ([x.defined_type for x in each if x.defined_type] for each in (old.values(), tables))
+    types, has_changed = {each.oid: each for each in after}, before != after
+    for table in (each for each in tables if has_changed or old.get(each.id) != each):
+        for used in table.used_types:
+            if types.get(used.oid) != used:
+                raise Refusal(
+                    f"{OUTDATED}; {table.name!r} uses type {used.name!r}, which is missing or differs"
+                )
 
 
 def _locked(table: TableSchema) -> Refusal:

@@ -355,7 +355,7 @@ class Session:
         """Look up a table in the cluster's catalog and return a handle; see `table`."""
 
         def found(catalog: Catalog) -> Table:
-            if name not in catalog or catalog[name].is_hidden:
+            if name not in catalog or not catalog[name].is_listed:
                 raise UnknownTableError(name, _names(catalog, _is_table))
             if catalog[name].view:
                 raise StatementError(f"{name!r} is a view, not a table; use it in SQL", sqlstate="42809")
@@ -374,7 +374,8 @@ class Session:
     def views(self, *, timeout_s: float | None = None) -> tuple[str, ...]:
         """Return the names of all views, sorted."""
         handle = self._fetch_catalog(
-            lambda catalog: _names(catalog, lambda x: bool(x.view)), "the request to list views"
+            lambda catalog: _names(catalog, lambda x: bool(x.view) and x.is_listed),
+            "the request to list views",
         )
         names: tuple[str, ...] = handle.result(timeout_s)
         return names
@@ -384,7 +385,7 @@ class Session:
 
         The result is the same object until a definition changes, and must not be modified. After BEGIN, it
         has the definitions that the transaction sees. It may lack a change that another connection has just
-        made; `schemas_nowait` does not.
+        made; `schemas_nowait` does not. Enums and domains have entries too; see `TableSchema.defined_type`.
         """
         native = self._executors.native
         return self._visible.of((self._dispatcher if native is None else native.dispatcher).catalog())

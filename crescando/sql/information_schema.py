@@ -184,5 +184,5 @@ def is_system_table(schema: TableSchema) -> bool:
 
 def rows_of(name: str, catalog: Catalog) -> list[Row]:
     """Return the rows of one of `TABLES`, in the order of table names."""
-    tables = (catalog[each] for each in sorted(catalog) if not catalog[each].is_hidden)
+    tables = (catalog[each] for each in sorted(catalog) if catalog[each].is_listed)
     return [named("table", table.name) | row for table in tables for row in _ROWS[name](table, catalog)]

@@ -124,17 +124,24 @@ def _alter_locked(
     needed: Requirements,
     views: Sequence[TableSchema],
 ) -> None:
-    new, changed = alteration.table, {each.id: each for each in alteration.referrers}
+    changed = {each.id: each for each in alteration.referrers}
     others = [
         replace(changed.get(x.id, x), version=x.version, locked_by=None)
         for x in held.values()
         if x.id != old.id
     ]
-    others += views
+    new = prepared_rows(statement, held, old, alteration, needed)
+    statement.commit([new, *others, *views], [*[old] * needed.is_rewritten, *alteration.views])
+
+
+def prepared_rows(
+    statement: SchemaChange, held: Locked, old: TableSchema, alteration: Alteration, needed: Requirements
+) -> TableSchema:
+    """Validate or copy the rows of a locked table, and return the definition to commit."""
+    new = alteration.table
     if not needed.is_rewritten:
         _validate(statement, held, needed, old, needed.table)
-        statement.commit([replace(new, version=old.version), *others], alteration.views)
-        return
+        return replace(new, version=old.version)
     copy = create_copy(statement, old, new)
     with statement.pin([old.name]) as pinned:
         has_rows = fill(statement, pinned, old, alteration, copy)
@@ -142,7 +149,7 @@ def _alter_locked(
     if extremes or alteration.restarts:
         copy = with_identities(statement, new, copy)
         _set_counters(statement, copy, alteration, extremes)
-    statement.commit([on_copy(new, copy), *others], [old, *alteration.views])
+    return on_copy(new, copy)
 
 
 def _validate(

@@ -108,7 +108,10 @@ def _converter(slot: Slot, value_type: type) -> Callable[[Any], Any] | None:
         return lambda _: slot.stored
     if value_type is str and slot.target is not None and slot.target.type is DataType.STRING:
         limit = slot.target.max_length
-        if limit and getattr(slot.convert, "func", None) is fitted_value:
+        if getattr(slot.convert, "func", None) is fitted_value:
+            if slot.target.enum:
+                labels = slot.target.enum.ranks
+                return lambda value: value if value in labels else fill_slot(slot, value)
             return lambda value: value if len(value) <= limit and value.isascii() else fill_slot(slot, value)
     if slot.convert is None and not slot.many:
         # Compared with another type, a constant's type can depend on its value.

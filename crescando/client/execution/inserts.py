@@ -145,6 +145,7 @@ class RowPlan:
             if index not in generated
         ]
         """For each column, the Python type that needs no conversion, and the range of values or lengths."""
+        self._labels = [(n, x.enum.ranks) for n, x in enumerate(columns) if x.enum and n not in generated]
         self._key = None
         if schema.partition_key:
             self._key, self._position = self._names.index(schema.partition_key), position_function(schema)
@@ -173,6 +174,9 @@ class RowPlan:
             if value != value or (isinstance(value, (str, bytes)) and len(value) > high):
                 return None
             if value and column.type.is_timestamp and not TIMESTAMP_MIN <= value <= TIMESTAMP_MAX:
+                return None
+        for index, labels in self._labels:
+            if values[index] not in labels and values[index] is not None:
                 return None
         if self._key is None:
             position = secrets.randbits(64)

@@ -26,10 +26,10 @@ def _rank(value: Any, argument: str) -> Any:
 
 @define("enums", "enum_label", "_: int4 text -> text")
 def _label(rank: Any, argument: str) -> Any:
-    """The label at a position."""
+    """The label at a position; a negative one counts from the end."""
     if not (enum := enum_of(argument)):
         return Cause.INVALID_ARGUMENT
-    return _mapped(rank, lambda at: enum.labels[at] if 0 <= at < len(enum.labels) else None)
+    return _mapped(rank, lambda at: enum.labels[at] if -len(enum.labels) <= at < len(enum.labels) else None)
 
 
 @define("enums", "enum_value", "_: text text -> text")

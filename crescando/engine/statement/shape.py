@@ -183,8 +183,10 @@ class Shape(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def checks_length(self) -> bool:
-        """Whether an update computes a string that may be too long, in which case no row may change."""
-        return any(type(x.term) is Apply and x.term.op == "fit_length" for x in self.assignments)
+        """Whether an update computes a string that may not fit its column; then no row may change."""
+        return any(
+            type(x.term) is Apply and x.term.op in ("fit_length", "enum_value") for x in self.assignments
+        )
 
     def encode(self) -> bytes:
         """Return the canonical encoding."""

@@ -52,7 +52,7 @@ def alter(run: StatementRun, parsed: Parsed) -> None:
         current = verified(current, run.planned_for)  # It may have waited for the lock of another change.
 
         def applied(steps: Sequence[tuple[int, Node]]) -> Alteration:
-            draft = Draft(run.dispatcher, current, old, Alteration(old))
+            draft = Draft(run.dispatcher, current, old, Alteration(old.without_domain_rules()))
             for number, action in steps:
                 _apply(draft, action, -2 - number, parsed)
             return draft.finished()
@@ -90,7 +90,7 @@ def _apply(draft: Draft, action: Node, new_id: int, parsed: Parsed) -> None:
             if not is_column and action.name in table.length_checks:
                 after = without_constraint(table, action.name)
             elif not args["may_be_missing"] or is_among(action.this, names):
-                after = (_without_column if is_column else _without_constraint)(table, action.this)
+                after = (without_column if is_column else _without_constraint)(table, action.this)
             draft.drop(after, f"{action.key.removeprefix('drop ')} {action.name!r}", args["behavior"])
         case "rename":
             others = [each for each in draft.catalog if each != table.name]
@@ -138,7 +138,7 @@ def _with_type(draft: Draft, column: ColumnDef, action: Node, parsed: Parsed) ->
     new, kind, using = action.args["to"].value, action.args["to"].value.type, action.args["using"]
     default, declared = converted_default(column, kind), redeclared(column, kind, new.declared)
     fields = {"type": kind, "default": default, "declared": declared, "max_length": new.max_length}
-    table = with_column_changed(draft.table, column.name, **fields)
+    table = with_column_changed(draft.table, column.name, enum=new.enum, domain=new.domain, **fields)
     if own := draft.added.get(column.id):
         draft.added[column.id] = replace(own, type=kind, default=converted_default(own, kind))
     if using:
@@ -148,7 +148,8 @@ def _with_type(draft: Draft, column: ColumnDef, action: Node, parsed: Parsed) ->
     return table
 
 
-def _without_column(schema: TableSchema, name: Node) -> TableSchema:
+def without_column(schema: TableSchema, name: Node) -> TableSchema:
+    """Drop a column with its constraints and indexes."""
     dropped = changes.find_column(schema, name_of(name)).name
     if dropped in schema.key_columns:
         raise RefusedError(
@@ -185,7 +186,7 @@ def _unused(schema: TableSchema, name: Node) -> str:
 
 def _with_default(schema: TableSchema, column: ColumnDef, sql: str) -> TableSchema:
     """A default replaces an identity, since SERIAL declares one here and a default in PostgreSQL."""
-    name, identity, fields = column.name, column.identity, default_of(sql)
+    name, identity, fields = column.name, column.identity, default_of(sql, column)
     if identity is not None and identity.is_always:
         raise RefusedError(f"column {name!r} is GENERATED ALWAYS; use DROP IDENTITY first", sqlstate="428C9")
     if "identity" in fields:

@@ -20,7 +20,7 @@ from crescando.query.ddl.sequences import require_own_sequences
 from crescando.query.describe import describe
 from crescando.query.insert import InsertPlan
 from crescando.query.plans import ParamValues, PlanContext
-from crescando.query.running import StatementRun
+from crescando.query.running import StatementRun, verified
 from crescando.query.select import plan_query
 from crescando.schema import COLUMNS_MAX, ColumnDef, DataType, HashPartition, RangePartition, TableSchema
 from crescando.sql.constant import to_stored
@@ -53,6 +53,8 @@ def create_table(run: StatementRun, context: PlanContext, params: ParamValues) -
     except RefusedError:
         if node.args["may_exist"] and name in run.catalog():
             return
+        if schema.used_types:
+            verified(run.catalog(), run.planned_for)
         raise
     if answer is not None:
         _fill(run, name, answer)
@@ -104,7 +106,7 @@ def _schema(node: Node, name: str, outputs: tuple[ColumnDef, ...], catalog: Cata
         others = [schema.primary_key, *(x.columns for n, x in enumerate(keys) if n < at or x.name)]
         if not unique.name and unique.columns in others:
             constraints = [each for each in constraints if each is not unique]
-    return prepared_schema(structs.replace(schema, constraints=tuple(constraints)))
+    return prepared_schema(structs.replace(schema, constraints=tuple(constraints)).with_domain_rules())
 
 
 def _resolve_references(run: StatementRun, catalog: Catalog, new: TableSchema) -> None:

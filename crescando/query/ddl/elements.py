@@ -20,7 +20,7 @@ from crescando.sql.tree import Node
 def with_column(schema: TableSchema, node: Node, typed: ColumnDef) -> TableSchema:
     """Append a column, which is like `typed`. An unquoted name that differs only in case is a duplicate."""
     args, name = node.args, resolved(node.this, schema.column_names)
-    fields = default_of(args["default"].value) if "default" in args else {}
+    fields = default_of(args["default"].value, typed) if "default" in args else {}
     identity = args["identity"].value if "identity" in args else fields.get("identity")
     column = replace(typed, name=name, nullable=not args.get("is_required"), **fields)
     schema = replace(schema, columns=(*schema.columns, column))

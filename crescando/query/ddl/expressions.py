@@ -43,7 +43,7 @@ class _Scanner(Scanner):
         return True
 
 
-def default_of(sql: str) -> dict[str, Any]:
+def default_of(sql: str, column: ColumnDef) -> dict[str, Any]:
     """Return the fields of `ColumnDef` that a default sets. NULL is empty, and a sequence is an identity."""
     folded = sql.lower()
     if found := _NEXTVAL.fullmatch(sql):
@@ -51,7 +51,7 @@ def default_of(sql: str) -> dict[str, Any]:
         assert name is not None
         return {"identity": Identity(), "declared": NEXTVAL + (name[1] or name[2].lower())}
     if _NULL.fullmatch(folded):
-        return {"default": ""}
+        return {"default": "NULL" if column.domain else ""}  # It overrides the default of the domain.
     return {"default": next((x.upper() for x, pattern in _CLOCKS.items() if pattern.fullmatch(folded)), sql)}
 
 

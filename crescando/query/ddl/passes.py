@@ -70,7 +70,7 @@ class Draft:
         """Return the alteration, or raise if the definition is invalid."""
         require_own_sequences(self.table, self.catalog)
         self._require_valid_checks()
-        table = prepared_schema(self.table)
+        table = prepared_schema(self.table.with_domain_rules())
         added = {x.name: self._filler(x) for x in table.columns if x.id in self.added}
         return with_fields(
             self.alteration,
@@ -100,6 +100,8 @@ class Draft:
     def _filler(self, column: ColumnDef) -> ColumnDef:
         """An added column is filled with the default of its own clause, but by its final identity counter."""
         own = self.added[column.id]
+        if own.domain and not (own.default or own.identity):
+            return replace(own, default=own.domain.default)
         if own.identity is None or column.identity is None:
             return own
         start = self.restarts.get(column.id, own.identity.start)

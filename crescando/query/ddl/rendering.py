@@ -57,6 +57,8 @@ def _column(column: ColumnDef) -> str:
     if column.max_length:
         declared = f"{column.string_type} enforced".upper()
     text = f"{quote_name(column.name)} {declared or type_name(column.type)}"
+    if own := column.domain or column.enum:
+        text += f" /* {own.name.replace('*/', '* /')} */"
     text += " NOT NULL" * (not column.nullable)
     if column.default:
         is_simple = re.fullmatch(rf"{STRING}|[-\w.]+(?:\(\))?", column.default)

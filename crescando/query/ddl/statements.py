@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from crescando.client.binder.template import Params
 from crescando.query import views
-from crescando.query.ddl import alter, drop, ignored, indexes
+from crescando.query.ddl import alter, drop, ignored, indexes, user_types
 from crescando.query.ddl.changes import name_of
 from crescando.query.ddl.create import create_table
 from crescando.query.plans import PlanContext, SqlPlan
@@ -20,7 +20,7 @@ def _create_view(run: StatementRun, parsed: Parsed) -> None:
     views.create_view(
         run,
         name_of(node.this),
-        [views.ViewColumn(name_of(each), each.value) for each in node.columns],
+        [views.ViewColumn(name_of(each), each.value, each.args.get("enum")) for each in node.columns],
         replace(parsed, tree=node.expression.copy()),
         node.value,
         may_replace=bool(node.args["modifier"]),
@@ -30,6 +30,9 @@ def _create_view(run: StatementRun, parsed: Parsed) -> None:
 
 _CHANGES: dict[str, Callable[[StatementRun, Parsed], None]] = {
     **dict.fromkeys(("alter table", "alter view"), alter.alter),
+    **dict.fromkeys(("create type", "create domain"), user_types.create_type),
+    **dict.fromkeys(("alter type", "alter domain"), user_types.alter_type),
+    **dict.fromkeys(("drop type", "drop domain"), user_types.drop_types),
     "alter index": indexes.rename_index,
     "create index": indexes.create_index,
     "create view": _create_view,

@@ -64,6 +64,7 @@ class _Table:
     """
 
     def __init__(self, binder: Binder, schema: TableSchema) -> None:
+        schema = schema.without_domain_rules()
         self.binder, self.schema, self.actions = binder, schema, list[Node]()
         self.types = {each.name: type_of(each) for each in schema.columns}
         self.defaults = {each.name: each for each in schema.columns if each.default}
@@ -183,7 +184,8 @@ class _Table:
             if categories == {"string", "time"} and "'" in check.expression:
                 hint = "Drop it and add it again in the same statement."
                 raise unsupported(f'converting check "{check.name}" to type {kind}', hint)
-            if categories == {"bool", "number"} and _has_constant_operand(check, name):
+            is_incomparable = categories == {"bool", "number"} or kind.enum != column.type.enum
+            if is_incomparable and _has_constant_operand(check, name):
                 message = f'operator does not exist: check "{check.name}" cannot apply to type {kind}'
                 raise PostgresError("42883", message, hint="Drop the check first.")
 

@@ -20,7 +20,9 @@ from crescando.sql.postgres.scope import (
     stored_sql,
 )
 from crescando.sql.postgres.sources import renamed
+from crescando.sql.postgres.type_ddl import bind_type_definition, require_no_type
 from crescando.sql.postgres.types import INT8, NUMERIC, TEXT, type_of
+from crescando.sql.postgres.user_types import column_of
 from crescando.sql.postgres.values import Value, cast, converted, named, scalar
 from crescando.sql.postgres.writes import Binder
 from crescando.sql.tree import Node, identifier, literal
@@ -28,7 +30,15 @@ from crescando.sql.tree import Node, identifier, literal
 
 def bind_definition(node: Node, binder: Binder) -> None:
     """Replace the expressions and the query of a statement by their bound forms, in place."""
+    binder.inputs.is_stored = True
+    for each in list(node.walk()):
+        if each.key == "column type" and each.this:
+            each.value = column_of(each.args.pop("this"), binder)
+    if node.key in ("create table", "create view"):
+        require_no_type(node.name, binder)
     match node.key:
+        case key if key.endswith((" type", " domain")):
+            bind_type_definition(node, binder)
         case "create table" if node.expression:
             _bind_copy(node, binder)
         case "create table":
@@ -99,7 +109,7 @@ def _bind_copy(node: Node, binder: Binder) -> None:
     columns = []
     for each in renamed(outputs, [each.name for each in node.expressions]):
         columns.append(Node("add column", this=identifier(each.name)))
-        if each.type.is_stored_as_string or declared_of(each.type):
+        if each.type.is_stored_as_string or each.type.enum or declared_of(each.type):
             columns[-1].args["to"] = kind = column_type_of(each.type)
             if each.type in unenforced:
                 kind.value = replace(kind.value, max_length=0)
@@ -123,5 +133,6 @@ def _bind_view(node: Node, binder: Binder) -> None:
         kind = each.type
         columns.append(identifier(each.name))
         columns[-1].value = "numeric" if kind == NUMERIC else declared_of(kind) or None
+        columns[-1].args["enum"] = kind.enum
     node.value = stored_sql(query)
     node.args.update(expression=query, columns=columns)

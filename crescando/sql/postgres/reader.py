@@ -11,7 +11,7 @@ from crescando.errors import PostgresError
 from crescando.schema import ColumnDef
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import Scanner
-from crescando.sql.parser import Parser
+from crescando.sql.parser.user_types import TypeParser
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.scope import check_qualifiers
 from crescando.sql.postgres.types import FLOAT4, FLOAT8, SPELLINGS, WITH_PRECISION, Type
@@ -21,9 +21,18 @@ _DECLARED_DIGITS_MAX = 1_000
 _NARROWED_SCALE_MAX = 30
 """For a column with more than `PRECISION_MAX` digits; a larger scale would leave too few whole digits."""
 
+_UNSUPPORTED = frozenset(
+    """aclitem bit box cid cidr circle datemultirange daterange int4multirange int4range
+    int8multirange int8range jsonpath line lseg macaddr macaddr8 money nummultirange numrange path
+    pg_lsn pg_snapshot point polygon record refcursor regcollation regconfig regdictionary regoper
+    regoperator regprocedure tid timetz tsmultirange tsquery tsrange tstzmultirange tstzrange tsvector
+    txid_snapshot unknown varbit void xid8 xml""".split()  # noqa: SIM905
+)
+"""Built-in types of PostgreSQL, which are refused instead of reported as unknown."""
 
-class Reader(Parser):
-    """Parses ``text[start:end]``. The `value` of a ``type`` node is its `Type`.
+
+class Reader(TypeParser):
+    """Parses ``text[start:end]``. The `value` of a ``type`` node is its `Type`, if it is built in.
 
     In a long INSERT, consecutive rows of constants become one ``rows`` node, whose value is their span.
     """
@@ -35,17 +44,22 @@ class Reader(Parser):
 
     def type_name(self) -> Node:
         """Read the name of a type, and resolve it."""
-        node = super().type_name()
+        start, node = self.at, super().type_name()
         word = node.this
         name = word if node.quoted and word == "char" else SPELLINGS.get(word)
         if name is None or (node.quoted and name != word):
-            raise unsupported(f'the type "{word}"', position=node.start + 1)
+            if word in _UNSUPPORTED and self.keys[start] != "public":
+                raise unsupported(f'the type "{word}"', position=node.start + 1)
+            node.args["is_defined"] = True  # Only the binder has the catalog.
+            return node
         node.value = _sized(word, name, node.value)._replace(is_array=node.args["is_array"])
         return node
 
     def column_type(self) -> Node:
         """See `Parser.column_type`."""
         node = self.type_name()
+        if node.args.get("is_defined"):
+            return Node("column type", node.start, this=node)
         kind: Type = node.value
         if kind.name not in STORED_AS or (kind.is_array and kind.is_stored_as_string):
             raise unsupported(f"a column of type {kind}", position=node.start + 1)
@@ -66,7 +80,9 @@ def column_type_of(kind: Type) -> Node:
         kind = kind._replace(length=min(kind.length, PRECISION_MAX), is_vardecimal=not kind.length)
     limit = kind.length if kind.is_stored_as_string else 0
     return Node(
-        "column type", -1, ColumnDef("", kind.data_type, declared=declared_of(kind), max_length=limit)
+        "column type",
+        -1,
+        ColumnDef("", kind.data_type, declared=declared_of(kind), max_length=limit, enum=kind.enum),
     )
 
 

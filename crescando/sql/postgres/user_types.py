@@ -16,15 +16,6 @@ from crescando.sql.postgres.values import NULL, Value, explicitly, scalar
 from crescando.sql.tree import Node, connected, function, literal
 from crescando.user_types import OIDS, TYPE_ENTRY, Domain
 
-_UNSUPPORTED = frozenset(
-    """aclitem bit box cid cidr circle citext datemultirange daterange hstore inet int4multirange int4range
-    int8multirange int8range jsonpath line lseg ltree macaddr macaddr8 money nummultirange numrange path
-    pg_lsn pg_snapshot point polygon record refcursor regcollation regconfig regdictionary regoper
-    regoperator regprocedure tid timetz tsmultirange tsquery tsrange tstzmultirange tstzrange tsvector
-    txid_snapshot unknown varbit vector void xid8 xml""".split()  # noqa: SIM905
-)
-"""The types of PostgreSQL and of common extensions, which are refused instead of reported as unknown."""
-
 
 class Lookup(Protocol):
     """The catalog of a binder, and the entries on which its result depends."""
@@ -38,8 +29,8 @@ def column_of(node: Node, binder: Lookup) -> ColumnDef:
     name, position = node.this, node.start + 1
     entry = binder.used[TYPE_ENTRY + name] = binder.schemas.get(TYPE_ENTRY + name)
     if entry is None:
-        if name in _UNSUPPORTED or name in binder.schemas:
-            raise unsupported(f'the type "{name}"', position=position)
+        if name in binder.schemas:
+            raise unsupported(f'the row type "{name}"', position=position)
         raise PostgresError("42704", f'type "{name}" does not exist', position=position)
     if node.args["is_sized"]:
         raise PostgresError("42601", f'type modifier is not allowed for type "{name}"', position=position)

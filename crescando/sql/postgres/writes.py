@@ -207,7 +207,11 @@ def _column(schema: TableSchema, name: str) -> ColumnDef:
 
 def _plain_rows(columns: Sequence[ColumnDef]) -> re.Pattern[str]:
     """Return a pattern for further rows that need no binding."""
-    values = (literals.plain_pattern(type_of(x)) + ("" if x.identity else "|(?i:null)") for x in columns)
+    values = (
+        (STRING if type_of(x).category == "enum" else literals.plain_pattern(type_of(x)))
+        + ("" if x.identity else "|(?i:null)")
+        for x in columns
+    )
     row = ",".join(rf"\s*+(?:{value})\s*+" for value in values)
     return re.compile(rf"(?:\s*+,\s*+\({row}\))++", re.ASCII)
 

@@ -7,7 +7,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from crescando import errors
+from crescando.engine.statement.functions import Cause
 from crescando.schema import DataType, TableSchema
+from crescando.user_types import DOMAIN_CHECK
 
 _log = logging.getLogger(__name__)
 
@@ -87,7 +89,7 @@ def _report(error: errors.CrescandoError, written: TableSchema | None) -> PgErro
 
 
 def _row_error(sqlstate: str, cause: str) -> PgError:
-    if sqlstate == "22P02":  # A storage process reports neither the value nor the type.
+    if cause == Cause.INVALID_CONVERSION.message:  # A storage process reports neither the value nor the type.
         hint = "Check the casts and assignments. If the type is date, a string must have the form YYYY-MM-DD."
         return PgError(sqlstate, "a value is not valid for the type that it is converted to", hint=hint)
     return PgError(
@@ -151,6 +153,9 @@ def _violation(error: errors.ConstraintError) -> PgError:
         case "23502", False:
             column, detail = error.columns[0], ""
             message = f'null value in column "{column}" of relation "{table}" violates not-null constraint'
+        case "23514", _ if name.startswith(DOMAIN_CHECK):
+            domain, _, name = name.split("$", 2)[-1].partition("$")
+            message = f'value for domain {domain} violates check constraint "{name}"'
         case "23514", True:
             message = f'check constraint "{name}" of relation "{table}" is violated by some row'
         case "23514", False:

@@ -1,0 +1,224 @@
+"""CREATE, ALTER and DROP of enums and domains. The value of the statement is the column of the new entry.
+
+A change replaces a type's entry and every copy of its definition at one log position. The catalog refuses it
+if the type has got another user meanwhile, and it is then prepared again.
+"""
+
+from __future__ import annotations
+
+import re
+import zlib
+from collections.abc import Callable
+from dataclasses import replace as with_fields
+from functools import partial
+from typing import Any
+
+from msgspec.structs import replace
+
+from crescando.client.alteration.attempts import SchemaChange
+from crescando.client.alteration.changes import prepared_rows
+from crescando.client.alteration.definitions import Alteration, prepared_schema, requirements
+from crescando.client.alteration.dependents import dependents
+from crescando.client.execution.dispatcher import Catalog
+from crescando.client.execution.locks import require_unlocked
+from crescando.client.expressions.parser import parse_where
+from crescando.constraints import Check
+from crescando.errors import PostgresError, RefusedError
+from crescando.query.ddl.alter import without_column
+from crescando.query.running import StatementRun, verified
+from crescando.schema import ColumnDef, DataType, TableSchema, dependent_views, sources_of
+from crescando.sql.lexicon import STRING
+from crescando.sql.printer import quoted, quoted_name
+from crescando.sql.tree import Parsed, identifier
+from crescando.user_types import OIDS, TYPE_ENTRY, VALUE, Domain, EnumType, enums_in
+
+_QUERY = f'SELECT NULL AS "{VALUE}" LIMIT 0'
+
+
+def create_type(run: StatementRun, parsed: Parsed) -> None:
+    """Execute CREATE TYPE or CREATE DOMAIN."""
+    run.dispatcher.before_ddl(None)
+    name, column = parsed.tree.name, _validated(parsed.tree.value)
+    change = SchemaChange(run.dispatcher, run.left_s, f"the creation of type {name!r}")
+
+    def attempt(catalog: Catalog) -> None:
+        taken = {x.defined_type.oid for x in verified(catalog, run.planned_for).values() if x.defined_type}
+        # A hash is unlikely to collide with the types of a store into which a backup is restored.
+        seed = zlib.crc32(name.encode())
+        while (oid := OIDS[2 * seed % len(OIDS)]) in taken:
+            seed += 1
+        field = "domain" if column.domain else "enum"
+        numbered = replace(column, **{field: replace(getattr(column, field), oid=oid)})
+        run.check()
+        try:
+            run.wait(
+                change.backend.create_table(TableSchema(TYPE_ENTRY + name, (numbered,), "", view=_QUERY))
+            )
+        except RefusedError:
+            verified(run.catalog(), run.planned_for)  # Another session may have taken the name.
+            raise
+
+    change.run(attempt)
+
+
+def _validated(column: ColumnDef) -> ColumnDef:
+    """Raise unless a table could have a column of this type."""
+    prepared_schema(TableSchema(VALUE, (column,), "").with_domain_rules())
+    return column
+
+
+def _users(catalog: Catalog, oids: set[int]) -> list[TableSchema]:
+    """Return the entries that have a copy of one of these types, including their own."""
+    return [each for each in catalog.values() if any(x.oid in oids for x in each.used_types)]
+
+
+def alter_type(run: StatementRun, parsed: Parsed) -> None:
+    """Execute ALTER TYPE or ALTER DOMAIN."""
+    run.dispatcher.before_ddl(None)
+    name, column = parsed.tree.name, _validated(parsed.tree.value)
+    change = SchemaChange(run.dispatcher, run.left_s, f"the change of type {name!r}")
+
+    def attempt(catalog: Catalog) -> None:
+        old, new = (
+            verified(catalog, run.planned_for)[TYPE_ENTRY + name].defined_type,
+            column.domain or column.enum,
+        )
+        assert old is not None
+        assert new is not None
+        if new == old:
+            return
+        require_unlocked(users := _users(catalog, {old.oid}))
+        changes = {each.name: _following(each, old, new) for each in users}
+        needs = {x.name: requirements(catalog, x, changes[x.name]) for x in users if not x.view}
+        if isinstance(new, EnumType):  # Renaming a label everywhere cannot violate a key.
+            needs = {
+                table: with_fields(
+                    x, constraints=[y for y in x.constraints if x.is_rewritten and isinstance(y[1], Check)]
+                )
+                for table, x in needs.items()
+            }
+        change.announce([*needs, *sources_of(catalog, users)])
+        run.check()
+        tables = {table: each.table for table, each in changes.items()}
+        if not (read := [catalog[table] for table, each in needs.items() if each.needs_rows]):
+            change.commit(list(tables.values()))
+            return
+        with change.locking(read) as held:
+            tables |= {x: prepared_rows(change, held, held[x], changes[x], needs[x]) for x in held}
+            change.commit(list(tables.values()), [held[x] for x in held if needs[x].is_rewritten])
+
+    change.run(attempt)
+
+
+def _following(table: TableSchema, old: EnumType | Domain, new: EnumType | Domain) -> Alteration:
+    """Return the change that gives an entry the new definition of a type."""
+    field, own, using = "domain" if isinstance(new, Domain) else "enum", table.without_domain_rules(), {}
+    if isinstance(old, EnumType) and isinstance(new, EnumType):
+        own = _with_expressions(own, partial(_respelled, old, new))
+        if not set(old.labels) <= set(new.labels):
+            before, after = quoted(old.argument), quoted(new.argument)
+            using = {
+                each.name: parse_where(f"enum_label(enum_rank({quoted_name(each.name)}, {before}), {after})")
+                for each in own.columns
+                if each.enum == old
+            }
+    columns = tuple(replace(x, **{field: new}) if getattr(x, field) == old else x for x in own.columns)
+    name = TYPE_ENTRY + new.name if table.defined_type == old else table.name
+    return Alteration(replace(own, name=name, columns=columns).with_domain_rules(), using)
+
+
+def _respelled(old: EnumType, new: EnumType, sql: str) -> str:
+    """Return stored SQL for the new definition of an enum. Its constants are arguments of ``enum_value``."""
+    before, after = (f", {quoted(each.argument)})" for each in (old, new))
+    if before not in sql or len(old.labels) != len(new.labels):
+        return sql.replace(before, after)
+    labels = dict(zip(old.labels, new.labels, strict=True))
+
+    def renamed(found: re.Match[str]) -> str:
+        string = found[3][1:-1].replace("''", "'")
+        if not found[2]:
+            return found[1] + quoted(labels.get(string, string))
+        array: Any = DataType("string[]").descriptor
+        items = [labels.get(each, each) for each in array.unpack(array.parse(string))]
+        return found[1] + quoted(array.format(array.pack(items)))
+
+    constant = rf"(enum_value\((CAST\()?)({STRING})(?=(?(2) AS \w+\[]\)){re.escape(before)})"
+    return re.sub(constant, renamed, sql).replace(before, after)
+
+
+def _with_expressions(table: TableSchema, change: Callable[[str], str]) -> TableSchema:
+    """Apply a function to the stored SQL of an entry. An empty result drops the default, check or index."""
+
+    def constraints(old: tuple[Any, ...]) -> tuple[Any, ...]:
+        new = (replace(x, expression=change(x.expression)) if isinstance(x, Check) else x for x in old)
+        return tuple(each for each in new if not isinstance(each, Check) or each.expression)
+
+    def column(x: ColumnDef) -> ColumnDef:
+        own = x.domain and replace(
+            x.domain, default=change(x.domain.default), checks=constraints(x.domain.checks)
+        )
+        return replace(x, default=change(x.default), domain=own)
+
+    indexes = (x for x in table.indexes if all(change(sql) for sql in (*x.elements, x.where) if sql))
+    return replace(
+        table,
+        columns=tuple(map(column, table.columns)),
+        constraints=constraints(table.constraints),
+        indexes=tuple(
+            replace(x, elements=tuple(map(change, x.elements)), where=change(x.where)) for x in indexes
+        ),
+        view=change(table.view),
+    )
+
+
+def drop_types(run: StatementRun, parsed: Parsed) -> None:
+    """Execute DROP TYPE or DROP DOMAIN. The value of the statement is the names of the entries."""
+    run.dispatcher.before_ddl(None)
+    node = parsed.tree
+    change = SchemaChange(run.dispatcher, run.left_s, f"the removal of type {node.expressions[0].name!r}")
+
+    def attempt(catalog: Catalog) -> None:
+        verified(catalog, run.planned_for)
+        oids = {own.oid for name in node.value if (own := catalog[name].defined_type)}
+        after = {name: each for name, each in catalog.items() if name not in node.value}
+        while users := _users(after, oids):
+            if not node.args["cascades"]:
+                raise _in_use(users[0], oids)
+            _cascade(after, users[0], oids)
+        touched = [each for name, each in catalog.items() if after.get(name) != each]
+        require_unlocked(touched)
+        change.announce([*(x.name for x in touched if not x.view), *sources_of(catalog, touched)])
+        run.check()
+        if touched:
+            change.commit(
+                [after[x.name] for x in touched if x.name in after],
+                [x for x in touched if x.name not in after],
+            )
+
+    change.run(attempt)
+
+
+def _in_use(user: TableSchema, oids: set[int]) -> PostgresError:
+    name = next(each.name for each in user.used_types if each.oid in oids)
+    kind = "type" if user.defined_type else "view" if user.view else "table"
+    return PostgresError(
+        "2BP01",
+        f"cannot drop type {name} because {kind} {user.name.removeprefix(TYPE_ENTRY)} depends on it",
+        hint="Drop that first, or use CASCADE.",
+    )
+
+
+def _cascade(catalog: dict[str, TableSchema], user: TableSchema, oids: set[int]) -> None:
+    """Remove from a catalog the parts of an entry that use one of the types, and what depends on those."""
+    lost = [x.name for x in user.columns if any(own and own.oid in oids for own in (x.enum, x.domain))]
+    if user.view and (lost or not user.defined_type):
+        views = [user, *dependent_views(catalog.values(), user.name)]
+    else:
+        new = user.without_domain_rules()
+        for name in lost:
+            new = without_column(new, identifier(name))
+        new = _with_expressions(new, lambda sql: "" if any(x.oid in oids for x in enums_in(sql)) else sql)
+        tables, views = dependents(catalog, user, new := new.with_domain_rules())
+        catalog.update({each.name: each for each in (new, *tables)})
+    for each in views:
+        del catalog[each.name]

@@ -1,0 +1,82 @@
+"""Binds the casts, the order and the functions of enums. Equality is that of the stored labels."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Any
+
+from crescando.errors import PostgresError
+from crescando.sql.postgres import rules
+from crescando.sql.postgres.types import INT4, TEXT, UNKNOWN, Type
+from crescando.sql.postgres.values import NULL, Value, converted, invoked, unified
+from crescando.sql.tree import Node, literal
+from crescando.user_types import EnumType
+
+
+def _call(operator: str, enum: EnumType, *arguments: Value, result: Type) -> Value:
+    return invoked(operator, *arguments, Value(literal(enum.argument), TEXT), result=result)
+
+
+def _label(enum: EnumType, string: str) -> Node:
+    if string not in enum.ranks:
+        raise PostgresError("22P02", enum.rejection(string))
+    return literal(string)
+
+
+def _check_parameter(enum: EnumType, index: int, parameters: list[Any]) -> None:
+    if parameters[index] is not None:
+        _label(enum, parameters[index])
+
+
+@rules.CASTS.on("enum")
+def _cast(value: Value, kind: Type) -> Value | None:
+    source, enum = value.type, kind.enum
+    if enum is None or kind.is_array:
+        return converted(Value(value.node, TEXT), kind) if kind.category == "string" else None
+    if source.category == "string":
+        return _call("enum_value", enum, value, result=kind)
+    if source == UNKNOWN and value.literal:
+        label = Value(value.literal.slot(partial(_label, enum)), kind)
+        # The call marks a constant that must follow RENAME VALUE.
+        return _call("enum_value", enum, label, result=kind) if value.literal.inputs.is_stored else label
+    if source == UNKNOWN and value.parameter:
+        value.parameter[0].checks.append(partial(_check_parameter, enum, value.parameter[1]))
+    return None
+
+
+@rules.KEYS.on("enum")
+def _key(value: Value, is_ordered: bool) -> Value:
+    if not (is_ordered and value.type.enum):
+        return value
+    return _call("enum_rank", value.type.enum, value, result=INT4.array if value.type.is_array else INT4)
+
+
+@rules.CALLS.on("min", "max", "least", "greatest")
+def _extreme(name: str, arguments: Sequence[Value], call: rules.Call) -> Value | None:
+    if not any(each.type.enum for each in arguments) or (name in ("min", "max") and arguments[1:]):
+        return None
+    values, kind = unified(arguments, name.upper())
+    assert kind.enum is not None
+    ranks = [_key(each, True) for each in values]
+    return _call("enum_label", kind.enum, Value(call(name, ranks), ranks[0].type), result=kind)
+
+
+@rules.CALLS.on("enum_first", "enum_last", "enum_range")
+def _of_type(name: str, arguments: Sequence[Value], _call_with_clauses: rules.Call) -> Value | None:
+    kinds = {each.type for each in arguments} - {UNKNOWN}
+    if (
+        len(kinds) != 1
+        or (kind := kinds.pop()).is_array
+        or not kind.enum
+        or arguments[1 + (name == "enum_range") :]
+    ):
+        return None
+    if name == "enum_range":
+        bounds = [converted(each, kind) for each in (arguments if arguments[1:] else (NULL, NULL))]
+        return _call(name, kind.enum, *bounds, result=kind.array)
+    if not kind.enum.labels:
+        raise PostgresError("55000", f"enum {kind} contains no values")
+    return _call(
+        "enum_label", kind.enum, Value(literal(0 if name == "enum_first" else -1), INT4), result=kind
+    )
