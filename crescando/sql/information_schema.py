@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 from crescando.constraints import Check, ForeignKey, Unique
-from crescando.datatypes import POSTGRES
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.sql.postgres.types import WITH_PRECISION, type_of
 
 NAME = "information_schema"
 DATABASE, SCHEMA = "crescando", "public"
@@ -33,18 +33,22 @@ def named(prefix: str, name: str) -> Row:
 
 
 def _type_of(column: ColumnDef) -> Row:
-    kind = column.type
-    name, length = column.string_type if kind is DataType.STRING else (kind.descriptor.postgres[0].name, 0)
-    row: Row = {"data_type": POSTGRES[name].title, "udt_catalog": DATABASE, "udt_schema": "pg_catalog"}
-    row |= {"udt_name": name, "character_maximum_length": length or (1 if name == "bpchar" else None)}
-    if kind.is_number:
-        bits = {"float32": 24, "float64": 53}.get(kind.value, 8 * PHYSICAL[kind].itemsize)
-        row["numeric_precision"], row["numeric_precision_radix"] = (
-            (kind.precision, 10) if kind.is_decimal else (bits, 2)
-        )
-        row["numeric_scale"] = kind.scale if kind.is_exact else None
-    elif kind.is_timestamp or kind is DataType.DATE:
-        row["datetime_precision"] = 6 if kind.is_timestamp else 0
+    kind, own = column.type, type_of(column)
+    row = named("udt", "_" * own.is_array + (own.enum or own).name)
+    row["domain_name"] = column.domain and column.domain.name
+    if not own.enum:
+        row["udt_schema"] = "pg_catalog"
+    row["data_type"] = "ARRAY" if own.is_array else "USER-DEFINED" if own.enum else str(own)
+    if own.category == "string":
+        row["character_maximum_length"] = own.length or (1 if own.name == "bpchar" else None)
+    elif kind.is_integer or kind.is_float:
+        row["numeric_precision"] = {"float32": 24, "float64": 53}.get(kind.value, 8 * PHYSICAL[kind].itemsize)
+        row.update(numeric_precision_radix=2, numeric_scale=0 if kind.is_integer else None)
+    elif own.category == "number":
+        row.update(numeric_precision=kind.precision or None, numeric_precision_radix=10)
+        row["numeric_scale"] = kind.scale if kind.precision else None
+    elif own.name in (*WITH_PRECISION, "date") and not own.is_array:
+        row["datetime_precision"] = own.length - 1 if own.length else 6 * (own.name != "date")
     return row
 
 
@@ -84,7 +88,7 @@ def _constraints_of(table: TableSchema) -> Iterator[tuple[str, Unique | Check | 
     """Yield the type and definition of each constraint. As in PostgreSQL, a unique index is not one."""
     if table.primary_key:
         yield "PRIMARY KEY", Unique(table.primary_key, table.key_name)
-    for each in table.constraints:
+    for each in table.without_domain_rules().constraints:
         if not (isinstance(each, Unique) and each.is_index):
             yield {Unique: "UNIQUE", Check: "CHECK", ForeignKey: "FOREIGN KEY"}[type(each)], each
 

@@ -18,13 +18,13 @@ def _mapped(value: Any, find: Callable[[Any], Any]) -> Any:
     return items if items.count(None) == value.count(None) else Cause.INVALID_LABEL
 
 
-@define("enums", "enum_rank", "_: text text -> int4")
+@define("enums", "enum_rank", "_: text text -> int4", "_: _text text -> _int4")
 def _rank(value: Any, argument: str) -> Any:
     """The position of a label, from 0."""
     return _mapped(value, enum.ranks.get) if (enum := enum_of(argument)) else Cause.INVALID_ARGUMENT
 
 
-@define("enums", "enum_label", "_: int4 text -> text")
+@define("enums", "enum_label", "_: int4 text -> text", "_: _int4 text -> _text")
 def _label(rank: Any, argument: str) -> Any:
     """The label at a position; a negative one counts from the end."""
     if not (enum := enum_of(argument)):
@@ -32,10 +32,20 @@ def _label(rank: Any, argument: str) -> Any:
     return _mapped(rank, lambda at: enum.labels[at] if -len(enum.labels) <= at < len(enum.labels) else None)
 
 
-@define("enums", "enum_value", "_: text text -> text")
+@define("enums", "enum_value", "_: text text -> text", "_: _text text -> _text")
 def _value(value: Any, argument: str) -> Any:
     """A string that must be a label."""
     return found if type(found := _rank(value, argument)) is Cause else value
+
+
+@define("enums", "enum_range", "_: text text text -> _text", accepts_null=True)
+def _range(first: str | None, last: str | None, argument: str | None) -> list[str] | Cause:
+    """The labels from one to another. NULL leaves that side open."""
+    if not (enum := enum_of(argument or "")):
+        return Cause.INVALID_ARGUMENT
+    start = 0 if first is None else enum.ranks.get(first)
+    end = len(enum.labels) if last is None else enum.ranks.get(last)
+    return Cause.INVALID_LABEL if start is None or end is None else list(enum.labels[start : end + 1])
 
 
 @define("enums", "domain_accepts", "_: bool bool -> bool", accepts_null=True)

@@ -22,7 +22,7 @@ _NARROWED_SCALE_MAX = 30
 """For a column with more than `PRECISION_MAX` digits; a larger scale would leave too few whole digits."""
 
 _UNSUPPORTED = frozenset(
-    """aclitem bit box cid cidr circle datemultirange daterange int4multirange int4range
+    """aclitem bit box cid circle datemultirange daterange int4multirange int4range
     int8multirange int8range jsonpath line lseg macaddr macaddr8 money nummultirange numrange path
     pg_lsn pg_snapshot point polygon record refcursor regcollation regconfig regdictionary regoper
     regoperator regprocedure tid timetz tsmultirange tsquery tsrange tstzmultirange tstzrange tsvector

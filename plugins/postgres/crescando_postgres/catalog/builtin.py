@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
+from crescando.engine.functions.formatting import quote_ident
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.postgres import oids, scope
 from crescando.sql.postgres.inputs import VECTORS
@@ -25,6 +26,13 @@ class Type(NamedTuple):
     size: int
     category: str
     element: int = 0
+    kind: str = "b"
+    """``typtype``: "e" for an enum, and "d" for a domain."""
+
+    @property
+    def is_array(self) -> bool:
+        """Whether it is an array, and not a vector."""
+        return bool(self.element) and self.oid not in VECTORS
 
 
 _CATEGORIES = {
@@ -33,6 +41,7 @@ _CATEGORIES = {
     oids.INTERVAL: "T",
     oids.UNKNOWN: "X",
     oids.VOID: "P",
+    **{x.oid: "I" for x in oids.TYPES.values() if x.name in ("inet", "cidr")},
     **dict.fromkeys(VECTORS, "A"),
     **dict.fromkeys((oids.TEXT, oids.NAME, oids.BPCHAR, oids.VARCHAR), "S"),
     **dict.fromkeys((oids.DATE, oids.TIME, oids.TIMESTAMP, oids.TIMESTAMPTZ), "D"),
@@ -46,19 +55,21 @@ _ARRAYS = tuple(Type(f"_{x.name}", x.array, 0, -1, "A", x.oid) for x in _SCALARS
 TYPES = {each.name: each for each in (*_SCALARS, *_ARRAYS)}
 TYPES_BY_OID = {each.oid: each for each in TYPES.values()}
 
-_UNDERSCORED = re.compile("date|interval|json|numeric|time|uuid|void")
+_UNDERSCORED = re.compile("cidr|date|inet|interval|json|numeric|time|uuid|void")
 
 
 def io_functions(kind: Type) -> dict[str, str]:
     """Return a type's I/O functions by ``pg_type`` column. Some drivers recognize a type by their names."""
-    prefix = "array_" if kind.name[0] == "_" else kind.name + "_" * bool(_UNDERSCORED.match(kind.name))
+    prefix = "array_" if kind.is_array else kind.name + "_" * bool(_UNDERSCORED.match(kind.name))
+    prefix = {"e": "enum_", "d": "domain_"}.get(kind.kind, prefix)
     suffixes = {"typinput": "in", "typoutput": "out", "typreceive": "recv", "typsend": "send"}
     return {column: prefix + suffix for column, suffix in suffixes.items()}
 
 
+_WITH_FUNCTIONS = (*TYPES.values(), *(TYPES["text"]._replace(kind=each) for each in "ed"))
 PROCEDURES = {
     name: oid
-    for oid, name in enumerate(sorted({x for y in TYPES.values() for x in io_functions(y).values()}), 7000)
+    for oid, name in enumerate(sorted({x for y in _WITH_FUNCTIONS for x in io_functions(y).values()}), 7000)
 }
 """The OIDs of the functions in ``pg_proc``."""
 
@@ -71,16 +82,6 @@ _SYNONYMS = {each.title: each.name for each in oids.TYPES.values()} | {
 }
 
 RESERVED = POSTGRES.reserved | {"collation", "current_schema", "freeze", "verbose"}
-KEYWORDS = RESERVED | frozenset(
-    """between bigint bit boolean char character coalesce dec decimal exists extract float greatest grouping
-    inout int integer interval least national nchar none normalize nullif numeric out overlay position
-    precision real row setof smallint substring time timestamp treat trim values varchar xmlattributes
-    xmlconcat xmlelement xmlexists xmlforest xmlnamespaces xmlparse xmlpi xmlroot xmlserialize
-    xmltable""".split()  # noqa: SIM905
-)
-"""The words that `quote_ident` quotes."""
-
-_PLAIN = re.compile(r"[a-z_][a-z0-9_]*")
 
 
 def type_named(name: str) -> Type | None:
@@ -90,21 +91,20 @@ def type_named(name: str) -> Type | None:
     return TYPES_BY_OID.get(found.array) if found and base != name else found
 
 
-def format_type(oid: int, modifier: int | None = None) -> str:
+def format_type(oid: int, modifier: int | None = None, types: Mapping[int, Type] = TYPES_BY_OID) -> str:
     """Return the SQL name of a type."""
-    if (kind := TYPES_BY_OID.get(oid)) is None:
+    if (kind := types.get(oid)) is None:
         return "???" if oid else "-"
-    if kind.name[0] == "_":
-        return format_type(kind.element, modifier) + "[]"
+    if kind.is_array:
+        return format_type(kind.element, modifier, types) + "[]"
+    if oid not in TYPES_BY_OID:
+        return quote_ident(kind.name)
     if modifier is None or modifier < 0:
         return "bpchar" if kind.name == "bpchar" and modifier else oids.type_name(oid)
+    if oid == oids.INTERVAL:
+        return f"interval({modifier & 0xFFFF})"
     name = oids.type_name(oid, modifier)
     return name.replace(" ", f"({modifier}) ", 1) if kind.name.startswith("time") else name
-
-
-def quote_ident(name: str) -> str:
-    """Return a name as SQL, quoted only if necessary."""
-    return name if _PLAIN.fullmatch(name) and name not in KEYWORDS else '"' + name.replace('"', '""') + '"'
 
 
 def name_list(names: Iterable[str]) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from datetime import UTC, datetime
 from functools import partial
 from itertools import product
@@ -13,8 +12,9 @@ from crescando.sql.postgres import oids
 from crescando.sql.postgres.system import Array, Functions
 from crescando_postgres.advisory import AdvisoryLocks, Request
 from crescando_postgres.catalog import builtin
-from crescando_postgres.catalog.builtin import NAMESPACES, quote_ident
+from crescando_postgres.catalog.builtin import NAMESPACES
 from crescando_postgres.catalog.hashing import lookup3
+from crescando_postgres.catalog.overloads import overload_rows
 from crescando_postgres.catalog.session import Session
 from crescando_postgres.errors import PgError
 
@@ -44,12 +44,11 @@ _constant(
     "oid -> bool",
     True,
 )
-# A store has no comments, functions, triggers, rules or partitioned tables, and no files per relation.
+# A store has no comments, user functions, triggers, rules or partitioned tables, and no files per relation.
 _constant("obj_description, shobj_description, col_description", "oid text? -> text", None)
 _constant(
     """pg_get_triggerdef, pg_get_ruledef, pg_get_partkeydef, pg_get_partition_constraintdef,
-    pg_get_statisticsobjdef, pg_get_statisticsobjdef_columns, pg_get_functiondef, pg_get_function_result,
-    pg_get_function_arguments, pg_get_function_identity_arguments, pg_get_function_sqlbody""",
+    pg_get_statisticsobjdef, pg_get_statisticsobjdef_columns, pg_get_functiondef, pg_get_function_sqlbody""",
     "oid bool? -> text",
     None,
 )
@@ -65,7 +64,6 @@ FUNCTIONS.add("pg_backend_pid", "-> int4", lambda session: session.pid)
 FUNCTIONS.add("current_schemas", "bool -> _name", lambda _, every: Array(["pg_catalog"] * every + ["public"]))
 FUNCTIONS.add("pg_encoding_to_char", "int4 -> name", lambda _, code: "UTF8" if code == 6 else "")
 FUNCTIONS.add("pg_char_to_encoding", "text -> int4", lambda _, x: 6 if x.upper() in ("UTF8", "UTF-8") else -1)
-FUNCTIONS.add("quote_ident", "text -> text", lambda _, name: quote_ident(name))
 FUNCTIONS.add("clock_timestamp", "-> timestamptz", lambda _: datetime.now(UTC))
 FUNCTIONS.add("pg_partition_ancestors.relid", "regclass -> _regclass", lambda *_: Array())
 
@@ -149,9 +147,21 @@ def _hash_text(_: Session, value: str) -> int:
     return lookup3(value.encode())
 
 
-@_function("format_type", "oid int4 -> text", is_strict=False)
-def _format_type(_: Session, oid: int | None, modifier: int | None) -> str | None:
-    return None if oid is None else builtin.format_type(oid, modifier)
+@_function("format_type", "oid int4 -> text", is_strict=False, reads_schemas=True)
+def _format_type(session: Session, oid: int | None, modifier: int | None) -> str | None:
+    return None if oid is None else builtin.format_type(oid, modifier, session.snapshot.types)
+
+
+@_function("pg_get_function_result", "oid -> text")
+def _result_type(_: Session, oid: int) -> str | None:
+    rows = (each for each in overload_rows()["pg_proc"] if each["oid"] == oid)
+    return next((builtin.format_type(each["prorettype"]) for each in rows), None)
+
+
+@_function("pg_get_function_arguments, pg_get_function_identity_arguments", "oid -> text")
+def _argument_types(_: Session, oid: int) -> str | None:
+    rows = (each for each in overload_rows()["pg_proc"] if each["oid"] == oid)
+    return next((", ".join(map(builtin.format_type, each["proargtypes"])) for each in rows), None)
 
 
 @_function("pg_get_userbyid", "oid -> name")
@@ -207,30 +217,3 @@ def _size(_: Session, size: int) -> str:
     units = ("bytes", "kB", "MB", "GB", "TB", "PB")
     power = next((n for n in range(5) if abs(size) < 10_240 << 10 * n), 5)
     return f"{(size + (1 << 10 * power) // 2) >> 10 * power} {units[power]}"
-
-
-@_function("quote_literal", "text -> text")
-def _literal(_: Session, value: str) -> str:
-    return "E" * ("\\" in value) + "'" + value.replace("'", "''").replace("\\", "\\\\") + "'"
-
-
-@_function("format", "text " + "unknown? " * 16 + "-> text", is_strict=False)
-def _format(session: Session, template: str | None, *values: str | None) -> str | None:
-    remaining = list(reversed(values))
-
-    def replace(found: re.Match[str]) -> str:
-        if found[1] == "%":
-            return "%"
-        if found[1] not in ("s", "I", "L") or not remaining:
-            raise PgError(
-                "22023", "format() needs one argument for each %s, %I or %L, and supports no others"
-            )
-        if (value := remaining.pop()) is None:
-            if found[1] == "I":
-                raise PgError("22004", "null values cannot be formatted as an SQL identifier")
-            return "NULL" if found[1] == "L" else ""
-        return (
-            value if found[1] == "s" else quote_ident(value) if found[1] == "I" else _literal(session, value)
-        )
-
-    return template and re.sub("(?s)%(.?)", replace, template)

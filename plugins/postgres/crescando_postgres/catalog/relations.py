@@ -122,6 +122,7 @@ _PG_CATALOG = {
         last_value:int8""",
     "pg_available_extensions 12008": "name:name default_version:text installed_version:text comment:text",
     "pg_get_keywords 12009": "word:text catcode:char",
+    "pg_timezone_names 12010": "name:text abbrev:text utc_offset:interval is_dst:bool",
 }
 
 _TABLE = "table_catalog table_schema table_name"
@@ -139,6 +140,13 @@ _INFORMATION_SCHEMA = {
         udt_schema udt_name scope_catalog scope_schema scope_name maximum_cardinality:int4 dtd_identifier
         is_self_referencing is_identity identity_generation identity_start identity_increment identity_maximum
         identity_minimum identity_cycle is_generated generation_expression is_updatable""",
+    "domains": f"""domain_catalog domain_schema domain_name data_type character_maximum_length:int4
+        character_octet_length:int4 character_set_catalog character_set_schema character_set_name
+        collation_catalog collation_schema collation_name {_NUMERIC} datetime_precision:int4 interval_type
+        interval_precision:int4 domain_default udt_catalog udt_schema udt_name scope_catalog scope_schema
+        scope_name maximum_cardinality:int4 dtd_identifier""",
+    "domain_constraints": f"""{_CONSTRAINT} domain_catalog domain_schema domain_name is_deferrable
+        initially_deferred""",
     "views": f"{_TABLE} view_definition check_option is_updatable is_insertable_into",
     "table_constraints": f"""{_CONSTRAINT} {_TABLE} constraint_type is_deferrable initially_deferred enforced
         nulls_distinct""",

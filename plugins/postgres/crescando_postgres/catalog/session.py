@@ -10,14 +10,16 @@ from dataclasses import dataclass, field
 from functools import cached_property, lru_cache
 from typing import Any
 
+from crescando.engine.functions.formatting import quote_ident
 from crescando.schema import TableSchema
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.postgres.system import Array
+from crescando.sql.postgres.zones import catalog_rows
 from crescando.sql.routines import SystemSession
 from crescando_postgres.advisory import AdvisoryLocks
 from crescando_postgres.catalog import builtin
-from crescando_postgres.catalog.builtin import NAMESPACES, OWNER, OWNER_OID, PROCEDURES, quote_ident
+from crescando_postgres.catalog.builtin import NAMESPACES, OWNER, OWNER_OID, PROCEDURES
 from crescando_postgres.catalog.relations import RELATIONS, Row
 from crescando_postgres.catalog.snapshot import Snapshot
 from crescando_postgres.catalog.standard import standard_rows
@@ -72,6 +74,11 @@ class Session(SystemSession):
         """The catalog. It is taken at the first use, when the query has fetched the current schemas."""
         return self.take_snapshot()
 
+    @cached_property
+    def _zones(self) -> list[Row]:
+        names = RELATIONS["pg_timezone_names"].columns
+        return [dict(zip(names, each, strict=True)) for each in catalog_rows()]
+
     @property
     def roles(self) -> dict[str, int]:
         """The OIDs by name."""
@@ -89,6 +96,8 @@ class Session(SystemSession):
         defaults = RELATIONS[relation].defaults
         if relation == "pg_settings":
             return [defaults | {"name": x, "setting": y} for x, y in sorted(self.settings.items())]
+        if relation == "pg_timezone_names":
+            return self._zones
         if relation == "pg_roles":
             login = defaults | {"rolinherit": True, "rolcanlogin": True, "rolconnlimit": -1}
             return [login | {"rolname": x, "oid": y, "rolsuper": x == OWNER} for x, y in self.roles.items()]
@@ -105,7 +114,7 @@ class Session(SystemSession):
         if kind == "regtype":
             plain = re.sub(r"\([\d, ]*\)|^pg_catalog\.", "", name.strip().lower())
             found = builtin.type_named(" ".join(plain.split()).replace(" [", "["))
-            return found.oid if found else None
+            return found.oid if found else self._defined_type(name)
         parts = list(scan(name, POSTGRES))
         is_name = all(x.kind in ("word", "quoted") for x in parts[::2]) and all(
             x.value == "." for x in parts[1::2]
@@ -118,6 +127,14 @@ class Session(SystemSession):
         keys = ((NAMESPACES.get(each, 0), last) for each in qualifiers[-1:] or ("pg_catalog", "public"))
         return next(filter(None, map(self.snapshot.oids.get, keys)), None)
 
+    def _defined_type(self, name: str) -> int | None:
+        parts = [each.value for each in scan(name, POSTGRES)]
+        parts = parts[2:] if parts[:2] == ["public", "."] else parts
+        for each in self.snapshot.types.values():
+            if parts in ([each.name], [each.name, "[", "]"]):
+                return (each.array or None) if parts[1:] else each.oid
+        return None
+
     def oid_of(self, name: str, kind: str) -> int:
         """See `SystemSession.oid_of`."""
         if (oid := int(name) if name.isdecimal() else self.find_oid(name, kind)) is None:
@@ -129,6 +146,8 @@ class Session(SystemSession):
         """See `SystemSession.name_of`."""
         if kind == "regtype" and oid in builtin.TYPES_BY_OID:
             return builtin.format_type(oid)
+        if kind == "regtype" and oid in self.snapshot.types:
+            return builtin.format_type(oid, None, self.snapshot.types)
         if kind == "regclass" and (row := self.snapshot.relations.get(oid)):
             is_hidden: bool = row["relnamespace"] == NAMESPACES["information_schema"]
             return "information_schema." * is_hidden + quote_ident(row["relname"])

@@ -8,9 +8,12 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
 from crescando.constraints import Check, ForeignKey, Identity, Unique, quoted
+from crescando.engine.functions.formatting import KEYWORDS, quote_ident
 from crescando.schema import ColumnDef, TableSchema
+from crescando.user_types import VALUE, Domain
 from crescando_postgres.catalog import builtin, spelling
-from crescando_postgres.catalog.builtin import NAMESPACES, OWNER, OWNER_OID, Type, name_list, quote_ident
+from crescando_postgres.catalog.builtin import NAMESPACES, OWNER, OWNER_OID, Type, name_list
+from crescando_postgres.catalog.overloads import overload_rows
 from crescando_postgres.catalog.relations import RELATIONS, Row
 from crescando_postgres.types import field_of, table_oid
 
@@ -18,22 +21,9 @@ _HASHED_OIDS = 1 << 30
 """Objects without an id in the store get a hash of their name in the range from this to twice this."""
 
 _PUBLIC = NAMESPACES["public"]
-"""The prefix of the CHECK constraints that enforce ``varchar(n)``."""
 
 _ORDERED = re.compile(r"(?is)(.*?)(?: (ASC|DESC))?(?: NULLS (FIRST|LAST))?")
 _ACTIONS = {"no action": "a", "restrict": "r", "cascade": "c", "set null": "n"}
-
-
-def _storage(kind: Type) -> str:
-    return "p" if kind.size != -1 or "vector" in kind.name else "m" if kind.name == "numeric" else "x"
-
-
-def _alignment(kind: Type) -> str:
-    return {1: "c", 2: "s", 8: "d"}.get(kind.size, "i")
-
-
-def _collation(kind: Type) -> int:
-    return 100 if builtin.TYPES_BY_OID.get(kind.element, kind).category == "S" else 0
 
 
 class Snapshot:
@@ -47,6 +37,8 @@ class Snapshot:
         The ``pg_class`` rows by OID.
     oids : dict
         The OIDs of relations, by namespace and name.
+    types, type_rows : dict
+        The types and their ``pg_type`` rows by OID.
     definitions : dict
         The SQL of views, indexes and constraints by OID: in full, and in the form for display.
     index_keys : dict
@@ -63,10 +55,16 @@ class Snapshot:
         self.definitions: dict[int, tuple[str, str]] = {}
         self.index_keys: dict[int, list[str]] = {}
         self.sequences: dict[tuple[int, str], Row] = {}
+        self.types: dict[int, Type] = {}
+        self.type_rows: dict[int, Row] = {}
         self._taken: set[int] = set()
         self._unique_indexes: dict[tuple[str, frozenset[str]], int] = {}
         self._add_system()
-        tables = sorted((x for x in schemas.values() if not x.is_hidden), key=lambda x: x.id)
+        entries = sorted(schemas.values(), key=lambda x: x.id)  # A domain follows its base type.
+        for entry in entries:
+            if entry.defined_type:
+                self._add_defined_type(entry)
+        tables = [each.without_domain_rules() for each in entries if each.is_listed]
         # Tables go first, because an index can share a table's name here, and the table must win.
         for table in tables:
             self._add_table(table)
@@ -80,7 +78,7 @@ class Snapshot:
                 elif isinstance(each, Check):
                     self._add_check(table, each)
         for row in self.rows["pg_constraint"]:
-            if row["contype"] == "c":
+            if row["contype"] == "c" and row["conrelid"]:
                 self.relations[row["conrelid"]]["relchecks"] += 1
         for table in tables:
             self._add_summary(table)
@@ -116,7 +114,7 @@ class Snapshot:
         return self.relations[oid]
 
     def _add_attribute(self, relation: int, number: int, name: str, oid: int, modifier: int = -1) -> Row:
-        kind = builtin.TYPES_BY_OID[oid]
+        kind, own = self.types[oid], self.type_rows[oid]
         return self._add(
             "pg_attribute",
             attrelid=relation,
@@ -125,13 +123,14 @@ class Snapshot:
             attstattarget=-1,
             attlen=kind.size,
             attnum=number,
+            attndims=int(kind.is_array),
             attcacheoff=-1,
             atttypmod=modifier,
             attbyval=0 < kind.size <= 8,
-            attalign=_alignment(kind),
-            attstorage=_storage(kind),
+            attalign=own["typalign"],
+            attstorage=own["typstorage"],
             attislocal=True,
-            attcollation=_collation(kind),
+            attcollation=own["typcollation"],
         )
 
     def _add_system(self) -> None:
@@ -147,36 +146,79 @@ class Snapshot:
         for oid, name, provider in ((100, "default", "d"), (950, "C", "c")):
             row = self._add("pg_collation", oid=oid, collname=name, collnamespace=system, collencoding=-1)
             row.update(collowner=OWNER_OID, collprovider=provider, collisdeterministic=True)
-        for word in sorted(builtin.KEYWORDS):
+        for word in sorted(KEYWORDS):
             self._add("pg_get_keywords", word=word, catcode="R" if word in builtin.RESERVED else "C")
         for name, oid in builtin.PROCEDURES.items():
             self._add("pg_proc", oid=oid, proname=name, pronamespace=system, proowner=OWNER_OID, prokind="f")
         for kind in builtin.TYPES.values():
-            self._add(
-                "pg_type",
-                oid=kind.oid,
-                typname=kind.name,
-                typnamespace=system,
-                typowner=OWNER_OID,
-                typlen=kind.size,
-                typbyval=0 < kind.size <= 8,
-                typtype="p" if kind.category in "PX" else "b",
-                typcategory=kind.category,
-                typisdefined=True,
-                typdelim=",",
-                typelem=kind.element,
-                typarray=kind.array,
-                typalign=_alignment(kind),
-                typstorage=_storage(kind),
-                typtypmod=-1,
-                typcollation=_collation(kind),
-                **{column: builtin.PROCEDURES[name] for column, name in builtin.io_functions(kind).items()},
-            )
+            self._add_type(kind, system)
+        for relation, rows in overload_rows().items():
+            self.rows[relation] += rows
         for each in RELATIONS.values():
             letter = "r" if each.oid < 10000 else "v"
             self._add_class(each.oid, each.name, letter, len(each.columns), NAMESPACES[each.namespace])
             for number, (name, type_name) in enumerate(each.columns.items(), 1):
                 self._add_attribute(each.oid, number, name, builtin.TYPES[type_name].oid)
+
+    def _add_type(self, kind: Type, namespace: int) -> Row:
+        element = self.type_rows[kind.element] if kind.is_array else {}
+        alignment = "d" if kind.name == "interval" else {1: "c", 2: "s", 8: "d", 16: "c"}.get(kind.size, "i")
+        storage = "m" if kind.category in "NI" else "x"
+        self.types[kind.oid] = kind
+        self.type_rows[kind.oid] = self._add(
+            "pg_type",
+            oid=kind.oid,
+            typname=kind.name,
+            typnamespace=namespace,
+            typowner=OWNER_OID,
+            typlen=kind.size,
+            typbyval=0 < kind.size <= 8,
+            typtype="p" if kind.category in "PX" else kind.kind,
+            typcategory=kind.category,
+            typisdefined=True,
+            typdelim=",",
+            typelem=kind.element,
+            typarray=kind.array,
+            typalign="d" if element.get("typalign") == "d" else alignment,
+            typstorage="p" if kind.size != -1 or (kind.element and not element) else storage,
+            typtypmod=-1,
+            typcollation=100 if kind.category == "S" else element.get("typcollation", 0),
+            **{column: builtin.PROCEDURES[name] for column, name in builtin.io_functions(kind).items()},
+        )
+        return self.type_rows[kind.oid]
+
+    def _add_defined_type(self, entry: TableSchema) -> None:
+        own = entry.defined_type
+        assert own is not None
+        if isinstance(own, Domain):
+            self._add_domain(entry, own)
+        else:
+            self._add_type(Type(own.name, own.oid, own.oid + 1, 4, "E", kind="e"), _PUBLIC)
+            # Some clients order the labels by OID.
+            oids = sorted(self._oid(entry, "label", each) for each in own.labels)
+            for position, label in enumerate(own.labels, 1):
+                row = self._add("pg_enum", oid=oids[position - 1], enumtypid=own.oid)
+                row.update(enumsortorder=float(position), enumlabel=label)
+        self._add_type(Type(f"_{own.name}", own.oid + 1, 0, -1, "A", own.oid), _PUBLIC)
+
+    def _add_domain(self, entry: TableSchema, domain: Domain) -> None:
+        field = field_of(column := entry.columns[0])
+        base, default = self.types[field.oid], self._default(domain.default, column) or None
+        row = self._add_type(
+            Type(domain.name, domain.oid, domain.oid + 1, base.size, base.category, kind="d"), _PUBLIC
+        )
+        row.update(
+            {x: self.type_rows[base.oid][x] for x in ("typoutput", "typsend", "typalign", "typcollation")}
+        )
+        row.update(typbasetype=base.oid, typtypmod=field.typmod, typndims=int(base.is_array))
+        row.update(typnotnull=not domain.nullable, typdefault=default, typdefaultbin=default)
+        for check in domain.checks:
+            row = self._add_check(entry, check, keyword=VALUE)
+            row.update(conrelid=0, contypid=domain.oid, conkey=None)
+
+    def _default(self, sql: str, column: ColumnDef) -> str:
+        name = builtin.format_type(field_of(column).oid, -1, self.types)
+        return spelling.default(sql, column.type.value, name)
 
     def _add_table(self, table: TableSchema) -> None:
         row = self._add_class(table_oid(table), table.name, "v" if table.view else "r", len(table.columns))
@@ -198,8 +240,9 @@ class Snapshot:
         oid = table_oid(table)
         for number, column in enumerate(table.columns, 1):
             field = field_of(column)
-            row = self._add_attribute(oid, number, column.name, field.oid, field.typmod)
-            default = spelling.default(column.default, column.type.value, field.oid)
+            kind = (column.domain.oid, -1) if column.domain else (field.oid, field.typmod)
+            row = self._add_attribute(oid, number, column.name, *kind)
+            default = self._default(column.default, column)
             if column.identity:
                 is_serial = "serial" in column.declared.lower()
                 sequence = self._add_sequence(table, column, column.identity, number, is_serial)
@@ -319,9 +362,11 @@ class Snapshot:
             conkey=[table.column_names.index(name) + 1 for name in constraint.columns] or None,
         )
 
-    def _add_check(self, table: TableSchema, check: Check) -> None:
-        sql = spelling.expression(check.expression)
-        self._add_constraint(table, check, "c", f"CHECK (({sql}))", f"CHECK ({sql})")["conbin"] = f"({sql})"
+    def _add_check(self, table: TableSchema, check: Check, keyword: str = "") -> Row:
+        sql = spelling.expression(check.expression, keyword)
+        row = self._add_constraint(table, check, "c", f"CHECK (({sql}))", f"CHECK ({sql})")
+        row["conbin"] = f"({sql})"
+        return row
 
     def _add_foreign_key(self, table: TableSchema, key: ForeignKey) -> None:
         target = self.schemas.get(key.table)  # The store lets a key precede the table that it references.

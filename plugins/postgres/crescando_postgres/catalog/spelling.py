@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import re
+from functools import partial
 
+from crescando.constraints import quoted
+from crescando.engine.functions.formatting import quote_ident
 from crescando.schema import DataType
-from crescando_postgres.catalog.builtin import format_type, quote_ident
+from crescando.user_types import enum_of
 
 _TYPES = {kind.value: kind.descriptor.postgres[0].title for kind in DataType if kind is not DataType.INT8}
 _WORDS = {"true": "true", "false": "false", "current_date": "CURRENT_DATE"}
@@ -13,14 +16,44 @@ _WORDS = {"true": "true", "false": "false", "current_date": "CURRENT_DATE"}
 _STRING = r"'(?:[^']|'')*+'"
 _PART = re.compile(
     rf"""(?i)\bx'(?P<bytes>[0-9a-f]*)' | {_STRING} | "(?P<name>(?:[^"]|"")*+)"
-    | \bAS\ (?P<type>{"|".join(_TYPES)})(?=\)) | \b(?P<word>{"|".join(_WORDS)})\b""",
+    | \bAS\ (?P<type>{"|".join(_TYPES)})(?=(?:\[])?\)) | \b(?P<word>{"|".join(_WORDS)})\b""",
     re.VERBOSE,
 )
-_CAST_OF_ATOM = re.compile(rf"CAST\(({_STRING}|[-\w.]+(?:\(\))?) AS (\w+)\)")
+_CAST_OF_ATOM = re.compile(rf"CAST\(({_STRING}|[-\w.]+(?:\(\))?) AS (\w+(?:\[])?)\)")
+_TOKEN = re.compile(rf'(?s){_STRING}|"(?:[^"]|"")*+"|\w++\(?|.')
 _ENCLOSED_CALL = re.compile(r"\((\w+\([^()]*\))\)")
 
 
-def _respelled(found: re.Match[str]) -> str:
+def _without_enum_calls(sql: str) -> str:
+    """Write the calls that carry an enum's definition as casts and as PostgreSQL's functions."""
+    parts, opened = list[str](), list[int]()
+    for token in _TOKEN.findall(sql):
+        if token == ")" and opened:
+            start = opened.pop()
+            if parts[start].startswith("enum_") and (enum := enum_of(parts[-1][1:-1].replace("''", "'"))):
+                parts[start:] = [_enum_call(parts[start], "".join(parts[start + 1 : -3]), quoted(enum.name))]
+                continue
+        elif token.endswith("("):
+            opened.append(len(parts))
+        parts.append(token)
+    return "".join(parts)
+
+
+def _enum_call(head: str, operand: str, name: str) -> str:
+    if head == "enum_range(":
+        return f"{head}{operand.replace('CAST(NULL AS string)', f'NULL::{name}')})"
+    if head == "enum_label(" and operand in ("0", "-1"):
+        return f"enum_{'first' if operand == '0' else 'last'}(NULL::{name})"
+    if head != "enum_value(":
+        return operand
+    if (found := _CAST_OF_ATOM.fullmatch(operand)) and found[2] == "string[]":
+        return f"{found[1]}::{name}[]"
+    return f"{operand}::{name}" if _TOKEN.fullmatch(operand) else f"({operand})::{name}"
+
+
+def _respelled(keyword: str, found: re.Match[str]) -> str:
+    if found["name"] == keyword:
+        return keyword.upper()
     if found["name"]:
         return quote_ident(found["name"].replace('""', '"'))
     if found["type"]:
@@ -30,9 +63,12 @@ def _respelled(found: re.Match[str]) -> str:
     return _WORDS[found["word"].lower()] if found["word"] else found[0]
 
 
-def expression(sql: str) -> str:
-    """Return SQL with PostgreSQL's type names and literals, and without needless quotes."""
-    return _PART.sub(_respelled, sql)
+def expression(sql: str, keyword: str = "") -> str:
+    """Return SQL with PostgreSQL's type names and literals, and without needless quotes.
+
+    The column named `keyword` is written as one, as ``VALUE`` is in the check of a domain.
+    """
+    return _PART.sub(partial(_respelled, keyword), _without_enum_calls(sql) if "enum_" in sql else sql)
 
 
 def index_key(sql: str) -> str:
@@ -41,8 +77,8 @@ def index_key(sql: str) -> str:
     return found[1] if found else sql
 
 
-def default(sql: str, stored_type: str, oid: int) -> str:
+def default(sql: str, stored_type: str, type_name: str) -> str:
     """Return a column's default. PostgreSQL hides the cast to the column's type, except for a string."""
     if (found := _CAST_OF_ATOM.fullmatch(sql)) and found[2] == stored_type:
         sql = found[1]
-    return f"{sql}::{format_type(oid, -1)}" if re.fullmatch(_STRING, sql) else expression(sql)
+    return f"{sql}::{type_name}" if re.fullmatch(_STRING, sql) else expression(sql)

@@ -38,6 +38,25 @@ def _numeric(oid: int, modifier: int) -> Row:
     return {"numeric_precision": precision, "numeric_precision_radix": radix, "numeric_scale": scale}
 
 
+def _described(snapshot: Snapshot, own: Row, modifier: int) -> Row:
+    """Return the columns that describe the type in a row of ``pg_type``."""
+    if base := snapshot.type_rows.get(own["typbasetype"]):
+        return _described(snapshot, base, own["typtypmod"]) | named("domain", own["typname"])
+    kind = snapshot.types[own["oid"]]
+    row = named("udt", kind.name)
+    if kind.oid in TYPES_BY_OID:
+        row.update(_numeric(kind.oid, modifier), udt_schema="pg_catalog")
+    row["data_type"] = (
+        "ARRAY" if kind.is_array else "USER-DEFINED" if kind.kind == "e" else format_type(kind.oid)
+    )
+    if kind.category == "S":
+        row["character_maximum_length"] = modifier - 4 if modifier >= 0 else None
+        row["character_octet_length"] = 4 * (modifier - 4) if modifier >= 0 else 1 << 30
+    elif kind.category in "DT":
+        row["datetime_precision"] = 0 if kind.name == "date" else min(modifier & 0xFFFF, 6)
+    return row
+
+
 def _relations(snapshot: Snapshot) -> Iterator[tuple[str, Row]]:
     for name in NAMESPACES:
         yield "schemata", {"catalog_name": DATABASE, "schema_name": name, "schema_owner": OWNER}
@@ -49,6 +68,15 @@ def _relations(snapshot: Snapshot) -> Iterator[tuple[str, Row]]:
         if row["contype"] == "c":
             clause = f"({row['conbin']})"
             yield "check_constraints", named("constraint", row["conname"]) | {"check_clause": clause}
+        if row["contypid"]:
+            names = named("constraint", row["conname"]) | named(
+                "domain", snapshot.types[row["contypid"]].name
+            )
+            yield "domain_constraints", names | {"is_deferrable": "NO", "initially_deferred": "NO"}
+    for row in snapshot.rows["pg_type"]:
+        if row["typbasetype"]:
+            own = {"domain_default": row["typdefault"], "dtd_identifier": "1"}
+            yield "domains", _described(snapshot, row, -1) | own
     for row in snapshot.rows["pg_sequences"]:
         sequence = named("sequence", row["sequencename"]) | _numeric(row["data_type"], -1)
         sequence.update(data_type=format_type(row["data_type"]), cycle_option="NO")
@@ -63,13 +91,10 @@ def _columns(snapshot: Snapshot) -> Iterator[tuple[str, Row]]:
     for row in rows_of("columns", snapshot.schemas):
         key = snapshot.oids[NAMESPACES["public"], row["table_name"]], row["ordinal_position"]
         attribute = attributes[key]
-        kind, modifier = TYPES_BY_OID[attribute["atttypid"]], attribute["atttypmod"]
-        row.update(_numeric(kind.oid, modifier), data_type=format_type(kind.oid), udt_name=kind.name)
-        row.update(column_default=defaults.get(key), is_nullable=yes(not attribute["attnotnull"]))
+        own = snapshot.type_rows[attribute["atttypid"]]
+        row.update(_described(snapshot, own, attribute["atttypmod"]), column_default=defaults.get(key))
+        row.update(is_nullable=yes(not (attribute["attnotnull"] or own["typnotnull"])))
         row.update(dtd_identifier=str(key[1]), is_self_referencing="NO", identity_cycle="NO")
-        if kind.category == "S":
-            row["character_maximum_length"] = modifier - 4 if modifier >= 0 else None
-            row["character_octet_length"] = 4 * (modifier - 4) if modifier >= 0 else 1 << 30
         if attribute["attidentity"]:
             sequence = snapshot.sequences[key[0], row["column_name"]]
             row.update(identity_maximum=str(sequence["seqmax"]), identity_minimum=str(sequence["seqmin"]))
