@@ -176,9 +176,9 @@ def columns_of(rows: Any, types: tuple[str, ...]) -> list[Column]:
     import pyarrow as pa
 
     wide = {pa.string(): pa.large_string(), pa.binary(): pa.large_binary()}
-    return [
-        column_from_arrow(
-            array.cast(wide.get(array.type, array.type)).combine_chunks(), ColumnDef(name, DataType(kind))
-        )
-        for array, name, kind in zip(rows.columns, rows.column_names, types, strict=True)
-    ]
+    columns = []
+    for array, name, kind in zip(rows.columns, rows.column_names, map(DataType, types), strict=True):
+        values = array.cast(wide.get(array.type, array.type)).combine_chunks()
+        read = column_from_arrow(values, ColumnDef(name, DataType.BYTES if kind.is_packed else kind))
+        columns.append(Column(kind, read.values, read.valid, read.dictionary))
+    return columns

@@ -15,7 +15,6 @@ from crescando.client.bulk.load import Load, StagedPart
 from crescando.client.bulk.rows import Rows
 from crescando.client.bulk.tickets import LoadRuleName, LoadTicket, LoadWriteName, make_begin
 from crescando.client.data.answer import Answer
-from crescando.client.data.arrow import arrow_table
 from crescando.client.data.coercion import coerced_column
 from crescando.client.data.columns import (
     column_from_list,
@@ -349,7 +348,7 @@ class InsertPlan(WritePlan):
             for start in range(0, intake.n_rows, BATCH_ROWS_MAX):
                 run.check()
                 rows = np.arange(start, min(start + BATCH_ROWS_MAX, intake.n_rows))
-                part.write(arrow_table(names, [take(column, rows) for column in intake.columns]), run.left_s)
+                part.write({x: take(y, rows) for x, y in zip(names, intake.columns, strict=True)}, run.left_s)
             receipt = part.finish(run.left_s)
             run.check()
             done = load.commit([receipt], run.left_s)

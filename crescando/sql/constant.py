@@ -12,26 +12,32 @@ from __future__ import annotations
 
 import datetime as dt
 import decimal
+import ipaddress
 import math
 import re
 import uuid
+from collections.abc import Iterable
 from fractions import Fraction
+from functools import partial
 from typing import Any
 
 import numpy as np
 
-from crescando.datatypes import BY_CLASS, datetimes
+from crescando.datatypes import BY_CLASS, datetimes, vardecimal
+from crescando.datatypes.array_literals import ELEMENTS_MAX, Shifted, starting_at, too_many
+from crescando.datatypes.arrays import LAYOUTS, array_type
 from crescando.datatypes.datetimes import DATE_MAX, DATE_MIN, EPOCH, TIMESTAMP_MAX, TIMESTAMP_MIN
+from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.scaled import UNITS_MAX
 from crescando.engine.statement.shape import Scalar
 from crescando.errors import PostgresError, TypeMismatchError
 from crescando.schema import DIGITS_MAX, DataType
 
-Constant = None | bool | int | float | decimal.Decimal | str | bytes | dt.date | dt.datetime
-"""The types of a literal or bound parameter after `normalise`, in addition to those in `BY_CLASS`."""
+Constant = None | bool | int | float | decimal.Decimal | str | bytes | dt.date | dt.datetime | tuple[Any, ...]
+"""A literal or bound parameter after `normalise`, unless its class is in `BY_CLASS`. A tuple is an array."""
 
-INPUT_DIGITS_MAX = 1_000
+INPUT_DIGITS_MAX = 2 * vardecimal.PLACES_MAX
 """Limit on a Decimal's digits and exponent, checked before any arithmetic on it."""
 
 INT64_MIN, INT64_MAX = -(1 << 63), (1 << 63) - 1
@@ -47,14 +53,14 @@ INTEGER_RANGE = {
 }
 
 _TYPE_HINTS: tuple[tuple[type, str], ...] = (
-    (dt.time, "use a datetime with a zone, or an int"),
-    (dt.timedelta, "store a number of seconds; in an expression, write INTERVAL ? SECOND or date_add()"),
     (complex, "use two float columns"),
-    (list, "a list is allowed only in isin() and IN"),
-    (tuple, "a tuple is allowed only in isin() and IN"),
     (set, "a set is allowed only in isin()"),
     (dict, "use one column per key"),
 )
+
+LIST_HINT = "only IN, isin() and arrays take a list"
+
+_ADDRESSES = (ipaddress.IPv4Address, ipaddress.IPv6Address, ipaddress.IPv4Network, ipaddress.IPv6Network)
 
 _TIMESTAMP = re.compile(
     r"(?P<year>\d{4})(?P<mark>[-/.])(?P<month>\d\d?)(?P=mark)(?P<day>\d\d?)"
@@ -81,7 +87,9 @@ class Numeral(float):
 
     def resolve(self, other: DataType | None) -> decimal.Decimal | float:
         """Return the value to use with an operand of the given type."""
-        return self.exact if other is not None and other.is_decimal else float(self)
+        return (
+            self.exact if other is not None and (other.is_decimal or other.is_wide_decimal) else float(self)
+        )
 
 
 class UuidString(str):
@@ -101,6 +109,26 @@ class AssumedUtc(dt.datetime):
         return cls.combine(value.date(), value.time(), dt.UTC)
 
 
+class _ShiftedTuple(tuple[Any, ...]):
+    """An array constant whose subscripts start at `lower`."""
+
+    lower: int
+
+
+def with_elements(array: object, elements: Iterable[Constant]) -> tuple[Constant, ...]:
+    """Return an array constant with the first subscript of `array`."""
+    if not isinstance(array, (Shifted, _ShiftedTuple)):
+        return tuple(elements)
+    shifted = _ShiftedTuple(elements)
+    shifted.lower = array.lower
+    return shifted
+
+
+def is_list(value: object) -> bool:
+    """Return whether a Python value can stand for an array."""
+    return isinstance(value, (list, tuple)) or (isinstance(value, np.ndarray) and value.ndim > 0)
+
+
 def as_written(value: float) -> decimal.Decimal:
     """Return a float as the shortest decimal that round-trips: 9.99, not its binary expansion."""
     return value.exact if isinstance(value, Numeral) else decimal.Decimal(repr(value)).normalize(_WIDE)
@@ -118,7 +146,7 @@ def adapt(value: Constant, kind: DataType | None) -> Constant:
 
 
 def normalise(value: object) -> Constant:
-    """Convert a Python or NumPy scalar to a `Constant`, or raise `TypeMismatchError` with a hint."""
+    """Convert a Python or NumPy value to a `Constant`, or raise `TypeMismatchError` with a hint."""
     if type(value) is int and value.bit_length() > INTEGER_BITS_MAX:
         raise TypeMismatchError(
             f"an integer of {value.bit_length()} bits is too large for any column type", sqlstate="22003"
@@ -128,7 +156,7 @@ def normalise(value: object) -> Constant:
     if type(value) is dt.datetime and (value.tzinfo is dt.UTC or value.tzinfo is None):
         return value
     if isinstance(value, decimal.Decimal):
-        return _finite(value)
+        return math.nan if value.is_qnan() else _finite(value)
     if isinstance(value, (Numeral, UuidString, AssumedUtc)):
         return value
     if isinstance(value, np.generic):
@@ -151,15 +179,31 @@ def normalise(value: object) -> Constant:
         return value  # type: ignore[return-value]
     if value.__class__.__name__ in ("NAType", "NaTType", "MaskedConstant"):
         return None
-    if isinstance(value, np.ndarray) and value.ndim == 0:
+    if isinstance(value, dt.timedelta):
+        if getattr(value, "nanoseconds", 0):
+            raise TypeMismatchError(f"{value} is finer than a microsecond; round it with .floor('us')")
+        return normalise(dt.timedelta(value.days, value.seconds, value.microseconds))
+    if isinstance(value, _ADDRESSES):
+        return str(value)
+    if is_list(value):
+        return _array(value)
+    if isinstance(value, np.ndarray):
         return normalise(value[()])
     for kind, fix in _TYPE_HINTS:
         if isinstance(value, kind):
             raise TypeMismatchError(f"values of type {type(value).__name__} are not supported; {fix}")
     raise TypeMismatchError(
         f"values of type {type(value).__name__} are not supported; "
-        "use None, bool, int, float, Decimal, str, bytes, UUID, date or datetime"
+        "use None, bool, int, float, Decimal, str, bytes, UUID, date, time, datetime, timedelta or list"
     )
+
+
+def _array(values: Any) -> Constant:
+    if len(values) > ELEMENTS_MAX:
+        raise TypeMismatchError(too_many().message, sqlstate="54000")
+    if any(map(is_list, values)):
+        raise TypeMismatchError("an array has only one dimension; flatten the list", sqlstate="0A000")
+    return with_elements(values, map(normalise, values))
 
 
 def _finite(value: decimal.Decimal) -> decimal.Decimal:
@@ -204,9 +248,7 @@ def _numpy_scalar(value: np.generic) -> object:
     if isinstance(value, np.datetime64):
         return _numpy_datetime(value)
     if isinstance(value, np.timedelta64):
-        raise TypeMismatchError(
-            "values of type timedelta64 are not supported; divide by np.timedelta64(1, 's')"
-        )
+        return _numpy_timedelta(value)
     # item() returns extended-precision scalars unchanged.
     if isinstance(value, np.complexfloating):
         return complex(value)
@@ -220,6 +262,8 @@ def _numpy_scalar(value: np.generic) -> object:
 
 
 _MICROSECONDS_PER: dict[str, int | Fraction] = {
+    "W": 604_800_000_000,
+    "D": 86_400_000_000,
     "h": 3_600_000_000,
     "m": 60_000_000,
     "s": 1_000_000,
@@ -227,6 +271,19 @@ _MICROSECONDS_PER: dict[str, int | Fraction] = {
     "us": 1,
     **{unit: Fraction(1, 1_000**power) for power, unit in enumerate(("ns", "ps", "fs", "as"), 1)},
 }
+
+
+def _numpy_timedelta(value: np.timedelta64) -> dt.timedelta:
+    unit, step = np.datetime_data(value.dtype)
+    if unit not in _MICROSECONDS_PER:
+        raise TypeMismatchError(f"{value!r} has no fixed length; pass a string such as '1 month'")
+    microseconds, rest = divmod(int(value.astype(np.int64)) * step * _MICROSECONDS_PER[unit], 1)
+    if rest:
+        raise TypeMismatchError(f"{value} is finer than a microsecond; round it to microseconds")
+    try:
+        return dt.timedelta(microseconds=int(microseconds))
+    except OverflowError:
+        raise TypeMismatchError(f"{value} is out of range for interval", sqlstate="22008") from None
 
 
 def _numpy_datetime(value: np.datetime64) -> dt.date:
@@ -272,7 +329,7 @@ def _datetime(value: dt.datetime) -> dt.datetime | None:
 def type_of(value: Constant) -> DataType | None:
     """Return a constant's own type, or None for NULL.
 
-    Raises `TypeMismatchError` for an integer beyond int64 or a Decimal of more than 18 digits.
+    Raises `TypeMismatchError` for an integer beyond int64.
     """
     match value:
         case None:
@@ -288,10 +345,7 @@ def type_of(value: Constant) -> DataType | None:
         case decimal.Decimal():
             scale = scale_of(value)
             if scale > DIGITS_MAX or units_of(value, scale) is None:
-                raise TypeMismatchError(
-                    f"{value} has more than {DIGITS_MAX} digits; round it with .quantize() or float()",
-                    sqlstate="22003",
-                )
+                return VARDECIMAL
             return DataType.decimal(DIGITS_MAX, scale)
         case str():
             return DataType.STRING
@@ -299,6 +353,14 @@ def type_of(value: Constant) -> DataType | None:
             return DataType.BYTES
         case dt.datetime():
             return DataType.TIMESTAMP_NTZ if value.tzinfo is None else DataType.TIMESTAMP
+        case tuple():
+            kinds = [array_type(kind) for kind in dict.fromkeys(map(type_of, value)) if kind]
+            # Integers widen to the other numbers. `to_stored` rejects any other mixture.
+            return min(
+                kinds,
+                key=lambda x: x.descriptor.element is DataType.INT64,
+                default=array_type(DataType.STRING),
+            )
         case _:
             return BY_CLASS[type(value)]
 
@@ -311,7 +373,10 @@ def physical(value: Constant) -> Scalar:
     if isinstance(value, Numeral):
         return float(value)
     if isinstance(value, decimal.Decimal):
-        return units_of(value, scale_of(value))
+        units = units_of(value, scale) if (scale := scale_of(value)) <= DIGITS_MAX else None
+        return to_stored(value, VARDECIMAL) if units is None else units
+    if isinstance(value, tuple) and (kind := type_of(value)):
+        return to_stored(value, kind)
     if isinstance(value, dt.datetime):
         return datetimes.microseconds(value)
     if kind := BY_CLASS.get(type(value)):
@@ -323,7 +388,7 @@ def physical(value: Constant) -> Scalar:
     return value  # type: ignore[return-value]
 
 
-def _converted(convert: Any, value: Constant, kind: DataType) -> Scalar:
+def _converted(convert: Any, value: object, kind: DataType) -> Scalar:
     try:
         stored: Scalar = convert(value)
     except PostgresError as error:
@@ -394,8 +459,8 @@ def to_stored(value: Constant, kind: DataType) -> Scalar:
     """Return the physical value that a column of type `kind` stores for a constant.
 
     Integers and Decimals fit any numeric type that holds them exactly, and floats fit decimals that hold
-    them `as_written`. Only floats are rounded, to fit a float32 column. Strings are parsed as
-    dates or timestamps. Any other conversion, or a value out of range, raises `TypeMismatchError`.
+    them `as_written`. Only floats are rounded, to fit a float32 column. Strings are parsed by the
+    types that have a `Descriptor.parse`. Any other conversion, or a value out of range, raises `TypeMismatchError`.
     """
     if value is None:
         return None
@@ -410,10 +475,16 @@ def to_stored(value: Constant, kind: DataType) -> Scalar:
         return physical(parse_date(value))
     if isinstance(value, str) and kind.is_timestamp:
         return physical(parse_timestamp(value, kind))
+    if kind.is_wide_decimal and isinstance(value, (str, int, float, decimal.Decimal)):
+        return _converted(partial(_fit_wide_decimal, kind), value, kind)
     if isinstance(value, str) and kind.descriptor.parse:
         return _converted(kind.descriptor.parse, value, kind)
-    if kind.is_packed:
-        return _converted(kind.descriptor.from_python, value, kind)
+    if isinstance(value, tuple):
+        if not (element := kind.descriptor.element):
+            raise TypeMismatchError(f"a list is not {kind.value}; {LIST_HINT}")
+        return stored_array(
+            starting_at(getattr(value, "lower", 1), [_element(x, element) for x in value]), kind
+        )
     if isinstance(value, int) and not isinstance(value, bool):
         if kind.is_integer:
             low, high = INTEGER_RANGE[kind]
@@ -434,6 +505,24 @@ def to_stored(value: Constant, kind: DataType) -> Scalar:
     if own_type is kind:
         return physical(value)
     raise TypeMismatchError(f"{value!r} is {describe(value)}, not {kind.value}{conversion_hint(value, kind)}")
+
+
+def stored_array(elements: list[Scalar], kind: DataType) -> Scalar:
+    """Return the physical value of an array from those of its elements."""
+    return _converted(LAYOUTS[kind].store, elements, kind)
+
+
+def _element(value: Constant, kind: DataType) -> Scalar:
+    stored = to_stored(value, kind)
+    if stored is not None and not kind.descriptor.admits(stored):
+        raise TypeMismatchError(f"{value} is out of range for {kind.value}", sqlstate="22008")
+    return stored
+
+
+def _fit_wide_decimal(kind: DataType, value: object) -> Any:
+    assert kind.descriptor.from_python is not None
+    # The type's own `parse` serves casts, and rounds.
+    return kind.descriptor.from_python(vardecimal.parse(value) if isinstance(value, str) else value)
 
 
 def _fit_decimal(value: int | decimal.Decimal, kind: DataType) -> int:
@@ -491,6 +580,7 @@ _NAMES: dict[type, str] = {
     decimal.Decimal: "decimal",
     str: "string",
     UuidString: "UUID",
+    tuple: "a list",
 }
 
 
@@ -514,6 +604,8 @@ def conversion_hint(value: Constant, kind: DataType) -> str:
         return "; pass value.date()"
     if isinstance(value, dt.date) and kind is DataType.TIMESTAMP:
         return "; pass a datetime with a zone"
+    if kind.descriptor.element:
+        return "; pass a list"
     if kind is DataType.STRING:
         return "; pass str(value)"
     return ""

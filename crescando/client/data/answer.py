@@ -10,6 +10,7 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.client.data.pandas import converted_values, frame
 from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.shape import Column
 from crescando.errors import UnknownColumnError, counted
@@ -123,9 +124,9 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
         Returns
         -------
         dict of str to ndarray
-            Boolean, integer and float columns keep their dtype. Strings and decimals are objects, dates
-            ``datetime64[D]`` and timestamps ``datetime64[us]`` (UTC). A column that contains NULL is a
-            masked array.
+            Boolean, integer and float columns keep their dtype. Dates are ``datetime64[D]``, timestamps
+            ``datetime64[us]`` (UTC), intervals without months ``timedelta64[us]``, and other values objects.
+            A column that contains NULL is a masked array.
         """
         return dict(zip(_unique_names(self.names), map(_to_numpy, self._columns), strict=True))
 
@@ -134,23 +135,32 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
 
         Columns that contain NULL use nullable dtypes such as ``Int64`` and ``Float64``, which keep NULL
         distinct from NaN; others use plain dtypes. Strings are ``str`` (``object`` before pandas 3).
-        Decimals and dates are Python objects. Timestamps are ``datetime64[us, UTC]``, or
-        ``datetime64[us]`` for ``timestamp_ntz``.
+        Timestamps are ``datetime64[us, UTC]``, or ``datetime64[us]`` for ``timestamp_ntz``. Intervals without
+        months are ``timedelta64[us]``. Other values are Python objects.
 
         Raises
         ------
         ModuleNotFoundError
             If pandas is not installed.
         """
-        from crescando.client.data.pandas import frame
-
         return frame(self.names, self._columns)
 
     def to_arrow(self) -> Any:
-        """Return a pyarrow Table."""
-        from crescando.client.data.arrow import arrow_table
+        """Return a pyarrow Table.
 
-        return arrow_table(self.names, self._columns)
+        A ``vardecimal`` column becomes ``decimal128`` at the largest scale of its values, or strings if they
+        do not fit.
+
+        Raises
+        ------
+        TypeMismatchError
+            For an interval with months, the time 24:00:00, or an array that does not start at subscript 1.
+        """
+        import pyarrow as pa
+
+        from crescando.client.data.arrow_results import result_array
+
+        return pa.Table.from_arrays(list(map(result_array, self.names, self._columns)), list(self.names))
 
     def to_polars(self) -> Any:
         """Return a Polars DataFrame with the types of `to_arrow`.
@@ -229,7 +239,7 @@ def _to_numpy(column: Column) -> NDArray[Any]:
     if column.type is DataType.DATE or column.type.is_timestamp:
         values = column.values.astype("datetime64[us]" if column.type.is_timestamp else "datetime64[D]")
     elif column.type.is_textual or column.type.descriptor.to_python:
-        values = np.array(python_values(column), object)
+        values = converted_values(column)
     else:
         values = column.values.copy()
     if column.valid is None or column.valid.all():

@@ -1,11 +1,13 @@
 """Conversion between Arrow arrays and columns. Arrow's null is NULL, and NaN stays NaN.
 
+`arrow_table` keeps the stored form, for checkpoints and DuckDB; `arrow_results` builds what users see.
 pyarrow is imported inside functions because it is slow to load.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from itertools import pairwise
 from typing import Any
 
 import numpy as np
@@ -16,8 +18,11 @@ from crescando.client.data.columns import (
     column_from_array,
     column_from_list,
     null_column,
+    string_column,
 )
 from crescando.client.data.decimals import arrow_decimals, units_from_arrow
+from crescando.client.data.sources import normalise_column
+from crescando.datatypes.intervals import Interval
 from crescando.engine import kernels
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.string_heap import StringArray, shrink_offsets
@@ -26,9 +31,12 @@ from crescando.engine.kernels.string_codes import NO_MASK, factorize_strings
 from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError
 from crescando.schema import ColumnDef, DataType
+from crescando.sql.constant import stored_array
 
 _SAMPLE_MIN, _SAMPLE_MAX = 1_024, 2_048
 """Bounds on the sample (one value in 32) that decides whether to deduplicate a string column."""
+
+_TOO_FINE = "the value is finer than a microsecond; round it to microseconds"
 
 _LARGE_BYTES = 1 << 31
 """Size from which strings need Arrow's large types, because the plain ones have 32-bit offsets."""
@@ -48,7 +56,18 @@ def column_from_arrow(array: Any, definition: ColumnDef, *, nan_is_null: bool = 
         return check_nullable(_from_strings(array, definition, valid), definition)
     if types.is_large_string(kind):
         strings = _from_strings(array, ColumnDef(definition.name, DataType.STRING), valid)
+        if target.is_packed:
+            return _from_distinct(array, definition)
         return column_from_list(strings.to_list(), definition)
+    if types.is_large_list(kind) and target.descriptor.element:
+        return _from_lists(array, definition, target.descriptor.element, valid)
+    if kind == pa.month_day_nano_interval() or types.is_duration(kind):
+        if types.is_duration(target.descriptor.arrow(pa)):
+            return _from_distinct(array, definition)
+    elif types.is_time(kind) and types.is_time(target.descriptor.arrow(pa)):
+        if kind.unit == "ns" and (finer := _fill_nulls(pa, array.view(pa.int64())) % 1_000 != 0).any():
+            raise TypeMismatchError.of_value(definition.name, int(finer.argmax()), _TOO_FINE)
+        array = array.cast(kind := pa.time64("us"))
     if types.is_decimal(kind) and target.is_decimal:
         units = units_from_arrow(pa, array, definition, valid)
         if units is not None:
@@ -64,6 +83,57 @@ def column_from_arrow(array: Any, definition: ColumnDef, *, nan_is_null: bool = 
         if domain_errors(target, values) is None:
             return check_nullable(Column(target, values, valid), definition)
     raise _mismatch(definition, kind, "cast it")
+
+
+def _from_distinct(array: Any, definition: ColumnDef) -> Column:
+    """Convert each distinct value once, in Python."""
+    encoded = array.dictionary_encode("encode")
+    codes = encoded.indices.to_numpy()
+    try:
+        values = _objects(encoded.dictionary, definition.name)
+        distinct = column_from_list(values, ColumnDef(definition.name, definition.type))
+    except TypeMismatchError as error:
+        raise _relocated(error, definition, lambda code: (codes == code).argmax()) from error
+    valid = None if distinct.valid is None else distinct.valid[codes]
+    return check_nullable(Column(distinct.type, distinct.values[codes], valid, distinct.strings), definition)
+
+
+def _objects(array: Any, name: str) -> list[Any]:
+    import pyarrow as pa
+
+    if pa.types.is_duration(array.type):
+        return list(array.to_numpy(zero_copy_only=False))
+    values: list[Any] = array.to_pylist()
+    if array.type == pa.month_day_nano_interval():
+        for row, each in enumerate(values):
+            if each and each.nanoseconds % 1_000:
+                raise TypeMismatchError.of_value(name, row, _TOO_FINE)
+            values[row] = each and Interval.of(each.months, each.days, each.nanoseconds // 1_000)
+    return values
+
+
+def _from_lists(array: Any, definition: ColumnDef, element: DataType, valid: Mask | None) -> Column:
+    ends = np.cumsum(array.value_lengths().fill_null(0).to_numpy())
+    flat = normalise_column(definition.name, array.flatten())
+    convert: Any = column_from_list if isinstance(flat, list) else column_from_arrow
+    try:
+        items = convert(flat, ColumnDef(definition.name, element)).to_list()
+        stored = [
+            stored_array(items[start:stop], definition.type) if valid is None or valid[row] else None
+            for row, (start, stop) in enumerate(pairwise([0, *ends.tolist()]))
+        ]
+    except TypeMismatchError as error:
+        if error.column is None and error.sqlstate != "54000":
+            raise _mismatch(definition, array.type, "cast it") from error
+        raise _relocated(error, definition, lambda item: ends.searchsorted(item, "right")) from error
+    return check_nullable(string_column(definition.type, stored, valid), definition)
+
+
+def _relocated(
+    error: TypeMismatchError, column: ColumnDef, row_of: Callable[[int], Any]
+) -> TypeMismatchError:
+    row = None if error.row is None else int(row_of(error.row))
+    return TypeMismatchError.of_value(column.name, row, error.problem or str(error), error.sqlstate)
 
 
 def _large(pa: Any, kind: DataType) -> Any:
@@ -150,13 +220,14 @@ def _check_unicode(strings: StringArray, definition: ColumnDef) -> StringArray:
 
 
 def arrow_table(names: Sequence[str], columns: Sequence[Column]) -> Any:
-    """Return columns as a pyarrow Table; strings are not dictionary encoded."""
+    """Return columns as a pyarrow Table, in which packed values are binary."""
     import pyarrow as pa
 
-    return pa.Table.from_arrays([_array(pa, column) for column in columns], names=list(names))
+    return pa.Table.from_arrays([stored_arrow(pa, column) for column in columns], names=list(names))
 
 
-def _array(pa: Any, column: Column) -> Any:
+def stored_arrow(pa: Any, column: Column) -> Any:
+    """Return one column of `arrow_table`."""
     mask = None if column.valid is None else ~column.valid
     if column.type.is_textual:
         return _string_array(pa, column)
@@ -167,7 +238,10 @@ def _array(pa: Any, column: Column) -> Any:
 
 def _string_array(pa: Any, column: Column) -> Any:
     """Return a string or bytes column as an Arrow array without a dictionary."""
-    kind, wide = column.type.descriptor.arrow(pa), _large(pa, column.type)
+    kind, wide = (
+        pa.binary() if column.type.is_packed else column.type.descriptor.arrow(pa),
+        _large(pa, column.type),
+    )
     n, valid = len(column), column.valid
     if len(column.strings) == 0:
         return pa.nulls(n, kind)

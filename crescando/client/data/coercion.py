@@ -14,18 +14,19 @@ from decimal import Decimal
 from typing import Any
 
 from crescando.client.data.columns import check_nullable, column_from_array, column_from_list
+from crescando.datatypes.registry import PRECISION_MAX
 from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.functions import TEMPORAL
 from crescando.engine.statement.shape import Column
 from crescando.errors import StatementError
-from crescando.schema import DIGITS_MAX, ColumnDef, DataType
-from crescando.sql.constant import AssumedUtc, Numeral, as_written, parse_datetime, scale_of
+from crescando.schema import ColumnDef, DataType
+from crescando.sql.constant import AssumedUtc, Numeral, as_written, parse_datetime, scale_of, with_elements
 from crescando.sql.postgres.inputs import BOOLEANS
 from crescando.sql.postgres.inputs.strings import parse_bytea
 
 _NUMBER = re.compile(r"[+-]?(\d{1,400}(\.\d{0,400})?|\.\d{1,400})(e[+-]?\d{1,3})?", re.ASCII)
 _NOT_FINITE = re.compile(r"nan|[+-]?inf(inity)?")
-_ROUNDING = decimal.Context(prec=2 * DIGITS_MAX + 1, rounding=decimal.ROUND_HALF_UP)
+_ROUNDING = decimal.Context(prec=2 * PRECISION_MAX + 1, rounding=decimal.ROUND_HALF_UP)
 
 
 def coerced(value: Any, kind: DataType) -> Any:
@@ -46,6 +47,8 @@ def coerced(value: Any, kind: DataType) -> Any:
         return str(value) if kind is DataType.STRING and value.bit_length() <= 256 else value
     if isinstance(value, (float, Decimal)):
         return _fraction(value, kind)
+    if isinstance(value, (list, tuple)) and (element := kind.descriptor.element):
+        return with_elements(value, (coerced(each, element) for each in value))
     if type(value) is dt.date and kind.is_timestamp:
         return AssumedUtc(value.year, value.month, value.day, tzinfo=dt.UTC)
     if type(value) is dt.datetime and value.tzinfo is None and kind is DataType.TIMESTAMP:
@@ -70,14 +73,14 @@ def _fraction(value: float | Decimal, kind: DataType) -> Any:
             return int(value)
         if kind is DataType.STRING and isinstance(value, Numeral):
             return format(value.exact, "f")
-        if not (kind.is_decimal and math.isfinite(value)):
+        if not (kind.precision and math.isfinite(value)):
             return value
         value = as_written(value)
     if not value.is_finite():
         return value
     if kind.is_float and value.adjusted() < 308:
         return float(value)
-    if kind.is_decimal and value.adjusted() < DIGITS_MAX and scale_of(value) > kind.scale:
+    if kind.precision and value.adjusted() < PRECISION_MAX and scale_of(value) > kind.scale:
         return value.quantize(Decimal(1).scaleb(-kind.scale), context=_ROUNDING)
     return value
 
@@ -88,7 +91,7 @@ def _parsed(string: str, kind: DataType) -> Any:
     word = string.strip().lower()
     if kind is DataType.BOOL:
         return BOOLEANS.get(word, string)
-    if kind.is_number:
+    if kind.is_numeric:
         if kind.is_float and _NOT_FINITE.fullmatch(word):
             return float(word)
         return _fraction(Decimal(word), kind) if _NUMBER.fullmatch(word) else string

@@ -168,8 +168,8 @@ def column_from_array(
         valid = unmasked if valid is None else valid & unmasked
         values = np.asarray(values.data)
     kind = values.dtype.kind
-    if kind in "OUT":
-        listed = values.tolist()
+    if kind in "OUT" or definition.type.is_packed:
+        listed = values.tolist() if kind in "OUT" else _scalars(values)
         if valid is not None:
             listed = [
                 value if is_valid else None for value, is_valid in zip(listed, valid.tolist(), strict=True)
@@ -190,6 +190,11 @@ def column_from_array(
     if valid is not None:
         stored = np.where(valid, stored, stored.dtype.type(0))
     return check_nullable(Column(definition.type, stored, valid), definition)
+
+
+def _scalars(values: NDArray[Any]) -> list[Any]:
+    # A float stands for the shortest decimal form at its own width.
+    return [float(str(each)) for each in values] if values.dtype.kind == "f" else list(values)
 
 
 def _convert_array(
@@ -444,7 +449,7 @@ def concatenate(columns: Sequence[Column]) -> Column:
     lengths = [len(column.strings) for column in columns]
     new_codes: NDArray[Any] = np.arange(len(strings), dtype=np.int32)
     if len(strings) * _ROWS_PER_ENTRY < sum(map(len, columns)):
-        dictionary = Dictionary(binary=first.type is DataType.BYTES)
+        dictionary = Dictionary(binary=first.type.descriptor.stored is bytes)
         new_codes = dictionary.intern_array(strings)
         strings = dictionary.strings
     translated = []

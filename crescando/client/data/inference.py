@@ -3,13 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from datetime import time, timedelta
 from decimal import Decimal
+from itertools import chain
 from typing import Any
 
 import numpy as np
 
 from crescando.client.data.columns import is_nan
 from crescando.client.data.sources import normalise_column, sample_columns
+from crescando.datatypes import BY_CLASS
+from crescando.datatypes.arrays import array_type
+from crescando.datatypes.registry import PRECISION_MAX
+from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.errors import SpecError, TypeMismatchError
 from crescando.registry import Choice
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, Partition, TableSchema, select_partition
@@ -109,6 +115,8 @@ def _from_dtype(name: str, dtype: np.dtype[Any]) -> DataType:
         return DataType.STRING
     if dtype.kind == "M":
         return DataType.DATE if np.datetime_data(dtype)[0] in ("Y", "M", "W", "D") else DataType.TIMESTAMP
+    if dtype.kind == "m":
+        return BY_CLASS[timedelta]
     if dtype.name not in _NUMPY:
         raise _unsupported(name, dtype)
     return _NUMPY[dtype.name]
@@ -126,11 +134,17 @@ def _from_arrow(name: str, array: Any) -> DataType:
         return DataType.DATE
     if types.is_timestamp(kind):
         return DataType.TIMESTAMP_NTZ if kind.tz is None else DataType.TIMESTAMP
+    if types.is_time(kind):
+        return BY_CLASS[time]
+    if types.is_duration(kind) or types.is_interval(kind):
+        return BY_CLASS[timedelta]
+    if types.is_large_list(kind) and not types.is_nested(kind.value_type):
+        return array_type(infer_type(name, array.flatten()))
     if types.is_decimal(kind):
         precision = max(kind.precision, kind.scale)
         if kind.scale >= 0 and precision <= DIGITS_MAX:
             return DataType.decimal(precision, kind.scale)
-        return _reduced_decimal(name, array.drop_null().unique().to_pylist(), kind.scale)
+        return _reduced_decimal(array.drop_null().unique().to_pylist(), kind.scale)
     found = _NUMPY.get({"float": "float32", "double": "float64"}.get(str(kind), str(kind)))
     if found is None:
         raise _unsupported(name, kind)
@@ -159,6 +173,9 @@ def _from_objects(name: str, values: list[Any]) -> DataType:
             kinds = {_PYTHON.get(type(value)) or type_of(value) for value in values}
         except TypeMismatchError as error:
             raise TypeMismatchError.of_value(name, None, str(error), error.sqlstate) from error
+        present = [each for each in values if each is not None and not is_nan(each)]
+        if present and all(isinstance(each, tuple) for each in present):
+            return array_type(_from_objects(name, [None, *chain.from_iterable(present)]))
     found = {kind for kind in kinds if kind is not None}
     if found == {DataType.INT64, DataType.FLOAT64}:
         return DataType.FLOAT64
@@ -170,22 +187,21 @@ def _from_objects(name: str, values: list[Any]) -> DataType:
         scale = max(map(scale_of, numbers))
         if scale + _whole_digits(numbers) <= DIGITS_MAX:
             return DataType.decimal(DIGITS_MAX, scale)
-        return _reduced_decimal(name, numbers, scale)
+        return _reduced_decimal(numbers, scale)
     if len(found) > 1:
         seen = ", ".join(sorted(each.value for each in found))
         raise TypeMismatchError(f"column {name!r} mixes {seen}; convert its values to one type")
     return found.pop() if found else DataType.STRING
 
 
-def _reduced_decimal(name: str, numbers: Sequence[Decimal], scale: int) -> DataType:
-    """Return an 18-digit decimal type that holds `numbers`, whose declared precision is larger."""
+def _reduced_decimal(numbers: Sequence[Decimal], scale: int) -> DataType:
+    """Return a decimal type that holds `numbers`, whose declared precision is over 18; 18 digits are fastest."""
     whole = _whole_digits(numbers)
     fraction = max((len(f"{number:f}".partition(".")[2].rstrip("0")) for number in numbers), default=0)
+    if whole + fraction > PRECISION_MAX:
+        return VARDECIMAL
     if whole + fraction > DIGITS_MAX:
-        raise TypeMismatchError(
-            f"column {name!r} needs {whole} digits before the point and {fraction} after it, and a decimal "
-            f"has at most {DIGITS_MAX}; round it, or convert it to floats or strings"
-        )
+        return DataType.decimal(PRECISION_MAX, max(fraction, min(scale, PRECISION_MAX - whole)))
     return DataType.decimal(DIGITS_MAX, max(fraction, min(scale, WIDE_SCALE, DIGITS_MAX - whole)))
 
 

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from datetime import timedelta
 from typing import Any
 
 import numpy as np
+from numpy.typing import NDArray
 
+from crescando.datatypes import BY_CLASS
 from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.shape import Column
 from crescando.schema import DataType
@@ -23,6 +26,17 @@ def frame(names: Sequence[str], columns: Sequence[Column]) -> Any:
     return built
 
 
+def converted_values(column: Column) -> NDArray[Any]:
+    """Return a column whose stored form NumPy cannot use: as durations if possible, or else as objects."""
+    if column.type is BY_CLASS[timedelta]:
+        from crescando.client.data.arrow_results import durations
+
+        if (lengths := durations(column)) is not None:
+            return np.asarray(lengths)
+    # np.array would turn lists of equal length into a second dimension.
+    return np.fromiter(python_values(column), object, len(column))
+
+
 def _array(pd: Any, column: Column) -> Any:
     has_null = column.valid is not None and not column.valid.all()
     missing = ~column.valid if column.valid is not None and has_null else None
@@ -36,7 +50,9 @@ def _array(pd: Any, column: Column) -> Any:
             instants[missing] = np.datetime64("NaT")
         return pd.DatetimeIndex(instants).tz_localize("UTC" if column.type is DataType.TIMESTAMP else None)
     if column.type.is_textual or column.type.descriptor.to_python:
-        return np.array(python_values(column), object)
+        values = converted_values(column)
+        # pandas would infer durations from objects, and drop the months of intervals.
+        return pd.Series(values, dtype=values.dtype, copy=False) if column.type.is_packed else values
     if missing is None:
         return column.values.copy()
     kinds = {"b": pd.arrays.BooleanArray, "i": pd.arrays.IntegerArray, "f": pd.arrays.FloatingArray}

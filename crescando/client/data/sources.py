@@ -17,9 +17,10 @@ import numpy as np
 
 from crescando.errors import TypeMismatchError, counted
 from crescando.schema import ColumnDef, TableSchema
+from crescando.sql.constant import is_list
 
 _SCALARS = (int, str, float, bytes, bytearray, memoryview, Mapping)
-_BUFFERS = frozenset({bytearray, memoryview})
+_COPIES: dict[type, Any] = {bytearray: bytes, memoryview: bytes, list: list, np.ndarray: np.copy}
 
 
 class Ragged(list[Any]):
@@ -45,9 +46,9 @@ def split_columns(
     """
     if isinstance(rows, Mapping):
         is_default_row = not rows and schema is not None and any(map(is_generated, schema.columns))
-        return _split_rows([rows], schema, True) if is_default_row else _split_mapping(rows)
+        return _split_rows([rows], schema, True) if is_default_row else _split_mapping(rows, schema)
     if isinstance(rows, (list, tuple)):
-        is_one_row = isinstance(rows, tuple) and rows and not _is_row(rows[0])
+        is_one_row = isinstance(rows, tuple) and not all(map(_is_row, rows if _arrays(schema) else rows[:1]))
         return _split_rows([rows] if is_one_row else rows, schema, fills_missing)
     if isinstance(rows, np.ndarray):
         if rows.dtype.names is None:
@@ -132,12 +133,20 @@ def normalise_column(name: str, values: Any, *, keeps_nan: bool = False) -> Any:
         return values if isinstance(values, list) else _plain_arrow(values)
 
 
-def _split_mapping(rows: Mapping[Any, object]) -> Mapping[str, object]:
+def _arrays(schema: TableSchema | None) -> set[str]:
+    return {each.name for each in schema.columns if each.type.descriptor.element} if schema else set()
+
+
+def _split_mapping(rows: Mapping[Any, Any], schema: TableSchema | None) -> Mapping[str, object]:
     _check_names(rows)
     listed = [name for name, value in rows.items() if _is_columnar(value)]
     if not rows:
         raise TypeMismatchError("the row is empty")
-    if not listed:
+    # For an array column, a flat list is one value.
+    if not listed or (
+        _arrays(schema).issuperset(listed)
+        and (len(listed) < len(rows) or all(is_list(x) and not any(map(is_list, x)) for x in rows.values()))
+    ):
         return {name: [value] for name, value in rows.items()}
     if len(listed) < len(rows):
         single = next(name for name in rows if name not in listed)
@@ -219,9 +228,9 @@ def _row_as_dict(row: Any, index: int, schema: TableSchema | None) -> dict[str, 
 def _copy_row(row: object, index: int, schema: TableSchema | None) -> dict[str, Any]:
     """Copy a row of an iterator, which may reuse the row and its buffers for the next one."""
     named = _row_as_dict(row, index, schema)
-    if _BUFFERS.isdisjoint(map(type, named.values())):
+    if _COPIES.keys().isdisjoint(map(type, named.values())):
         return named
-    return {name: bytes(value) if type(value) in _BUFFERS else value for name, value in named.items()}
+    return {name: _COPIES[type(x)](x) if type(x) in _COPIES else x for name, x in named.items()}
 
 
 def _split_pandas(frame: Any, schema: TableSchema | None) -> Mapping[str, object]:
@@ -310,6 +319,8 @@ def _decoded(array: Any) -> Any:
         return array.cast(pa.large_string())
     if types.is_binary(kind) or types.is_binary_view(kind) or types.is_fixed_size_binary(kind):
         return array.cast(pa.large_binary())
+    if types.is_list(kind) or types.is_fixed_size_list(kind):
+        return array.cast(pa.large_list(kind.value_type))
     if types.is_float16(kind):
         return array.cast(pa.float32())
     match getattr(kind, "extension_name", None):

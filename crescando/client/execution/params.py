@@ -7,6 +7,7 @@ from typing import Any
 
 from crescando.client.binder.template import Params
 from crescando.client.expressions.parameters import by_key
+from crescando.datatypes.array_literals import starting_at
 
 
 def detached(params: Any) -> Params:
@@ -22,5 +23,5 @@ def _detached(value: Any) -> Any:
     if isinstance(value, (bytearray, memoryview)):
         return bytes(value)
     if isinstance(value, (list, tuple, set)):
-        return list(map(_detached, value))
+        return starting_at(getattr(value, "lower", 1), map(_detached, value))
     return copy.deepcopy(value) if hasattr(value, "shape") else value

@@ -11,6 +11,8 @@ from collections.abc import Callable, Iterable, Sequence
 from decimal import Decimal
 from typing import Any, ClassVar, NoReturn
 
+from crescando.datatypes import TYPES
+from crescando.datatypes.intervals import Interval
 from crescando.engine.expressions import case
 from crescando.engine.statement.functions import EXTRACT_FIELDS, TRUNC_UNITS
 from crescando.engine.validate import NODES_MAX
@@ -570,7 +572,7 @@ def lit(value: Operand) -> Expr:
     """Return a constant expression. An expression is returned unchanged."""
     if isinstance(value, Expr):
         return value
-    if isinstance(value, dt.timedelta):
+    if isinstance(value, dt.timedelta) and not isinstance(value, Interval):
         if getattr(value, "nanoseconds", 0):
             raise TypeMismatchError(f"{value} is finer than a microsecond; round it with .floor('us')")
         if value.seconds or value.microseconds:
@@ -616,5 +618,6 @@ def data_type(kind: DataType | str) -> DataType:
     try:
         return DataType(kind.lower().replace(" ", ""))
     except (ValueError, AttributeError):
-        known = ", ".join([*(each.value for each in DataType), "decimal(precision,scale)"])
+        names = (x.value for x, own in TYPES.items() if not (x.precision or own.element))
+        known = ", ".join([*names, "decimal(precision,scale)", "and arrays such as int32[]"])
         raise TypeMismatchError(f"{kind!r} is not a type; the types are {known}", sqlstate="42704") from None

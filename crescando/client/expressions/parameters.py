@@ -14,6 +14,7 @@ from __future__ import annotations
 import datetime as dt
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from decimal import Decimal
 from fractions import Fraction
@@ -21,6 +22,7 @@ from typing import Any
 
 from crescando.client.expressions.exact import compared
 from crescando.client.expressions.expression import Expr, InList, Literal, Placeholder, with_children
+from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.errors import PredicateError, TypeMismatchError, counted
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType
 from crescando.sql.constant import (
@@ -36,6 +38,7 @@ from crescando.sql.constant import (
     to_stored,
     type_of,
     units_of,
+    with_elements,
 )
 from crescando.sql.routines import SystemSession
 
@@ -46,8 +49,8 @@ class Unbound:
 
 UNBOUND = Unbound()
 
-Value = Constant | Unbound | tuple[Constant, ...]
-"""The value of a placeholder: a scalar, or a tuple of scalars for IN."""
+Value = Constant | Unbound
+"""The value of a placeholder. A tuple is the list of an IN, or an array."""
 
 
 Convert = Callable[[Constant], Constant]
@@ -110,12 +113,15 @@ def literal_type(kind: DataType) -> DataType:
 def type_constant(value: Constant | Unbound, peer_type: DataType | None) -> tuple[DataType, Any]:
     """Return the type and physical value of a constant that is combined with an operand of `peer_type`.
 
-    A malformed date or timestamp, an integer beyond int64 or a Decimal beyond 18 digits raises
-    `TypeMismatchError`.
+    A malformed date or timestamp, or an integer beyond int64, raises `TypeMismatchError`.
     """
     if value is None or isinstance(value, Unbound):
         return (DataType.INT64 if peer_type is None else literal_type(peer_type)), None
-    if peer_type is not None and peer_type.is_packed:
+    if peer_type is not None and peer_type.is_wide_decimal:
+        with suppress(TypeMismatchError):
+            return peer_type, to_stored(value, peer_type)
+        peer_type = VARDECIMAL
+    if peer_type is not None and (peer_type.is_packed or isinstance(value, tuple)):
         return peer_type, to_stored(value, peer_type)
     value = adapt(value, peer_type)
     if type(value) is dt.date and peer_type is not None and peer_type.is_timestamp:
@@ -162,6 +168,10 @@ def type_list(values: Iterable[Constant], peer_type: DataType) -> tuple[tuple[An
         if value is None:
             listed.append(None)
             continue
+        if isinstance(value, tuple) and not kind.descriptor.element:
+            raise TypeMismatchError(
+                "one value of the IN list is itself a list; for a parameter, write IN ? without parentheses"
+            )
         if kind.is_number and isinstance(value, (int, float, Decimal)) and not isinstance(value, bool):
             number: int | float | None
             if kind.is_float:
@@ -174,6 +184,9 @@ def type_list(values: Iterable[Constant], peer_type: DataType) -> tuple[tuple[An
                 listed.append(number)
             continue
         own, stored = type_constant(value, peer_type)
+        if own is not kind and kind.is_wide_decimal:
+            dropped = True
+            continue
         if own is not kind:
             is_nan = isinstance(value, float) and value != value
             hint = "; remove missing values first, in pandas with .dropna()" if is_nan else ""
@@ -228,12 +241,6 @@ def list_values(source: Any, values: Mapping[int | str, Value]) -> tuple[Constan
     listed: list[Constant] = []
     for each in source:
         value = values.get(each.key, UNBOUND) if isinstance(each, Placeholder) else each
-        if isinstance(value, tuple):
-            marker = f":{each.key}" if isinstance(each.key, str) else "?"
-            raise TypeMismatchError(
-                f"{each!r} is one value of an IN list but is bound to a list; "
-                f"write IN {marker} without parentheses"
-            )
         if not isinstance(value, Unbound):
             listed.append(value)
     return tuple(listed)
@@ -252,8 +259,6 @@ def _fill_slot(slot: Slot, values: Mapping[int | str, Value]) -> Any:
             raise Rebind
         return stored
     value = values[slot.source.key]
-    if isinstance(value, tuple):
-        raise TypeMismatchError(f"{slot.source!r} is bound to a list, which only IN and isin() take")
     if slot.convert is not None and not isinstance(value, Unbound):
         value = slot.convert(value)
     if slot.target is not None:
@@ -318,7 +323,7 @@ def _bound_value(value: object) -> Value:
     if isinstance(value, (list, tuple, set, frozenset, range)) or (
         not isinstance(value, memoryview) and getattr(value, "shape", None)
     ):
-        return tuple(normalise(each) for each in value)  # type: ignore[attr-defined]
+        return with_elements(value, map(normalise, value))  # type: ignore[call-overload]
     return value if isinstance(value, SystemSession) else normalise(value)  # type: ignore[return-value]
 
 
