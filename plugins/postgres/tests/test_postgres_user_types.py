@@ -18,7 +18,8 @@ CREATE TYPE "Rating" AS ENUM ('G', 'R', 'NC-17');
 CREATE DOMAIN released AS integer DEFAULT 2000 CHECK (VALUE >= 1901);
 CREATE DOMAIN title AS varchar(20) NOT NULL;
 CREATE TABLE film (
-    id integer PRIMARY KEY, rating "Rating" DEFAULT 'G' CHECK (rating < 'NC-17'), others "Rating"[] DEFAULT '{R}',
+    id integer PRIMARY KEY, rating "Rating" DEFAULT 'G' CHECK (rating < 'NC-17'),
+    others "Rating"[] DEFAULT '{R}',
     made released, name title DEFAULT 'none', cost numeric DEFAULT 1.50, gross numeric(30,4) DEFAULT 0,
     features varchar(9)[] DEFAULT '{}', starts time(3) DEFAULT '20:15:00', runs interval(2), host inet,
     pause interval DEFAULT '1 day', seen timestamptz(3) DEFAULT now(), tags text[] DEFAULT '{a,b}'
