@@ -89,6 +89,8 @@ class ColumnDef(msgspec.Struct, frozen=True, array_like=True):
         Set by SQL: the domain of the column. Its checks are among the table's constraints.
     inherited : tuple of str
         Which of ``"default"`` and ``"nullable"`` the column has from its domain.
+    is_canonical : bool
+        Assigned by the catalog: the column is part of a key, and so stores equal values alike: 1.50 as 1.5.
     """
 
     name: str
@@ -102,6 +104,7 @@ class ColumnDef(msgspec.Struct, frozen=True, array_like=True):
     enum: EnumType | None = None
     domain: Domain | None = None
     inherited: tuple[str, ...] = ()
+    is_canonical: bool = False
 
     @property
     def string_type(self) -> StringType:
@@ -364,10 +367,16 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         )
 
     def with_references(self, referenced_by: tuple[Reference, ...]) -> TableSchema:
-        """Return the schema with these `referenced_by`, and with `has_rules` derived again."""
+        """Return the schema with these `referenced_by`, and with `has_rules` and `is_canonical` derived again."""
         has_defaults = any(column.default or column.identity for column in self.columns)
         has_rules = bool(has_defaults or self.enforced or referenced_by or self.view or self.locked_by)
-        return msgspec.structs.replace(self, referenced_by=referenced_by, has_rules=has_rules)
+        keys = self.key_columns.union(*(x.columns for x in self.enforced if not isinstance(x, Check)))
+        flags = (x.name in keys and x.type.descriptor.canonical is not None for x in self.columns)
+        columns = tuple(
+            x if x.is_canonical == flag else msgspec.structs.replace(x, is_canonical=flag)
+            for x, flag in zip(self.columns, flags, strict=True)
+        )
+        return msgspec.structs.replace(self, columns=columns, referenced_by=referenced_by, has_rules=has_rules)
 
     def without_length_checks(self) -> TableSchema:
         """Return the schema with a `ColumnDef.max_length` in place of each `LENGTH_CHECK`."""

@@ -83,7 +83,7 @@ def _converted(
     """Yield the rows of `old` as pages with the new columns."""
     from crescando.client.execution.defaults import default_column
 
-    new, using = alteration.table, alteration.using
+    new, using = alteration.table.with_references(()), alteration.using
     sources: dict[str, Expr] = {}
     identities: dict[str, Identity] = {}
     defaults: dict[str, Column] = {}

@@ -191,6 +191,8 @@ def requirements(catalog: Catalog, old: TableSchema, alteration: Alteration) -> 
 
 def _is_converted(old: ColumnDef, new: ColumnDef) -> bool:
     """Return whether a column's values may have to change. A shorter length can cut off spaces."""
+    if new.is_canonical and not old.is_canonical:
+        return True
     if new.enum and not (old.enum and set(old.enum.labels) <= set(new.enum.labels)):
         return True
     return old.type is not new.type or (new.max_length > 0 and not 0 < old.max_length <= new.max_length)

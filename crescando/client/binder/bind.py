@@ -22,7 +22,7 @@ from fractions import Fraction
 from functools import partial
 from typing import Any
 
-from crescando.client.binder.spellings import canonical_constant, canonical_term
+from crescando.client.data.spellings import canonical_constant, canonical_term
 from crescando.client.data.coercion import coerced
 from crescando.client.data.lengths import fitted_value
 from crescando.client.expressions.exact import SCALE_MAX, cast_operand, compared, operand, ratio_part
@@ -147,7 +147,8 @@ class Binder:
             stored = slot.stored and term.type.descriptor.canonical(slot.stored)
             self.slots[term.index] = replace(slot, stored=stored, convert=convert, peer_type=term.type)
             return term
-        return canonical_term(term)
+        column = self._schema.column_by_id(term.column) if isinstance(term, ColumnRef) else None
+        return term if column and column.is_canonical else canonical_term(term)
 
     def limit(self, expression: Expr) -> Parameter:
         """Bind a LIMIT."""
@@ -157,6 +158,12 @@ class Binder:
 
     def assignment(self, column: ColumnDef, expression: Expr) -> Term:
         """Bind the right side of ``SET column = …``."""
+        term = self._assigned(column, expression)
+        if not column.is_canonical or isinstance(term, Parameter):
+            return term
+        return canonical_term(term if term.type is column.type else _cast(term, column.type))
+
+    def _assigned(self, column: ColumnDef, expression: Expr) -> Term:
         kind = column.type
         with self._decimal_context(expression, kind):
             bound = self._bind(expression)

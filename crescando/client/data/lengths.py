@@ -8,6 +8,7 @@ import numpy as np
 
 from crescando.client.data.columns import string_column
 from crescando.client.expressions.parameters import fit_column
+from crescando.client.data.spellings import canonical_column
 from crescando.engine.functions.strings import fit_length
 from crescando.engine.statement.row_errors import too_long
 from crescando.engine.statement.shape import Column
@@ -38,6 +39,8 @@ def fitted_value(table: str, column: ColumnDef, value: Constant) -> Constant:
 
 def fitted_column(table: str, column: ColumnDef, values: Column) -> Column:
     """Like `fitted_value`, for all rows."""
+    if column.is_canonical:
+        values = canonical_column(values)
     limit, strings = column.max_length, values.strings
     if column.enum and len(strings):
         # A dictionary can have entries that no row uses.

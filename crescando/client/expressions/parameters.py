@@ -224,7 +224,8 @@ def fit_column(value: Constant, column: ColumnDef) -> Any:
             column=column.name,
         )
     try:
-        return to_stored(value, column.type)
+        stored, canonical = to_stored(value, column.type), column.type.descriptor.canonical
+        return canonical(stored) if column.is_canonical and canonical and isinstance(stored, bytes) else stored
     except TypeMismatchError as error:
         raise TypeMismatchError.of_value(column.name, None, str(error), error.sqlstate) from error
 
