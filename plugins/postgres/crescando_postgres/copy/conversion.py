@@ -6,9 +6,8 @@ which applies all of PostgreSQL's rules and finds the row of an error.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
-from decimal import Decimal
 from functools import partial
 from typing import Any
 
@@ -16,20 +15,20 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from crescando import ColumnDef, DataType, TableSchema
+from crescando import ColumnDef, TableSchema
 from crescando.sql.parser.copy import Copy
+from crescando.sql.postgres import zones
 from crescando.sql.postgres.inputs import BOOLEANS
 from crescando.sql.postgres.inputs.invalid import quoted
-from crescando.sql.postgres.inputs.numbers import fit_numeric
+from crescando_postgres.copy.fitting import field_reader, is_written_as_string
 from crescando_postgres.copy.splitting import Block
 from crescando_postgres.errors import PgError
 from crescando_postgres.types import field_of, oids
-from crescando_postgres.types.decoding import decoder
 from crescando_postgres.types.vectors import content
 
 _CHARACTERS = (oids.TEXT, oids.VARCHAR, oids.BPCHAR)
 _DATE = r"[1-8]\d{3}-\d\d-\d\d"
-_TIMESTAMP = _DATE + r"[ T]\d\d:\d\d:\d\d(\.\d{1,6})?"
+_CLOCK = r"([01]\d|2[0-3]):[0-5]\d:[0-5]\d"
 _ZONE = r"(Z|[+-](0\d|1[0-5])(:[0-5]\d)?)"
 _FLOATS = {
     oids.FLOAT4: r"-?\d{1,20}(\.\d{1,20})?([eE][+-]?(0?\d|1[0-7]))?",
@@ -79,7 +78,7 @@ class _Column:
     def __init__(self, copy: Copy, column: ColumnDef, force_not_null: bool, force_null: bool) -> None:
         self._copy, self._column, self._field = copy, column, field_of(column)
         self._force_not_null, self._force_null = force_not_null, force_null
-        kind = column.type.descriptor.arrow(pa)
+        kind = pa.string() if is_written_as_string(column.type) else column.type.descriptor.arrow(pa)
         self._type = {pa.string(): pa.large_string(), pa.binary(): pa.large_binary()}.get(kind, kind)
 
     def convert(self, fields: Sequence[bytes | None] | pa.Array) -> pa.Array:
@@ -101,7 +100,7 @@ class _Column:
         return [unquoted if each is None else in_quotes if each == null else each for each in fields]
 
     def _convert_each(self, fields: Sequence[bytes | None]) -> pa.Array:
-        decode, name = self._decoder(), self._column.name
+        decode, name = field_reader(self._column, self._copy.is_binary), self._column.name
         # Input often repeats a value, and the distinct fields keep the order of their first rows.
         values: dict[bytes | None, Any] = dict.fromkeys(fields)
         for field in values:
@@ -115,20 +114,6 @@ class _Column:
                 place = f", column {name}" + (f": {quoted(shown)}" if shown else "")
                 raise _FieldError(fields.index(field), error, place) from None
         return pa.array(list(map(values.__getitem__, fields)), self._type)
-
-    def _decoder(self) -> Callable[[bytes], Any]:
-        decode, typmod = decoder(self._field.oid, self._copy.is_binary), self._field.typmod
-        if self._column.type is DataType.INT8:
-            return lambda field: _fit_byte(decode(field))
-        if self._column.type.is_decimal:
-            return lambda field: _finite(fit_numeric(decode(field), typmod))
-        return (lambda field: self._fit_string(decode(field))) if typmod >= 0 else decode
-
-    def _fit_string(self, string: str) -> str:
-        oid, typmod = self._field.oid, self._field.typmod
-        if string[typmod - oids.HEADER :].strip(" "):
-            raise PgError("22001", f"value too long for type {oids.type_name(oid, typmod)}")
-        return string[: typmod - oids.HEADER]
 
     def _convert_at_once(self, fields: pa.Array) -> pa.Array | None:
         """Convert with Arrow. Return None or raise `ArrowInvalid` unless every field has the usual form."""
@@ -154,9 +139,13 @@ class _Column:
             )
         if kind.is_timestamp:
             return self._timestamps(strings)
-        if kind.is_decimal:
+        if kind.precision:
             whole = rf"\d{{1,{kind.precision - kind.scale}}}" if kind.precision > kind.scale else "0"
-            pattern = f"-?{whole}" + (rf"(\.\d{{1,{kind.scale}}})?" if kind.scale else "")
+            pattern = f"-?{whole}{_fraction(kind.scale)}"
+        elif oid == oids.NUMERIC:
+            pattern = r"-?\d{1,38}" + _fraction(38)
+        elif oid == oids.TIME:
+            pattern = self._clock()
         else:
             pattern = _DATE if oid == oids.DATE else _FLOATS.get(oid, "")
         return strings.cast(self._type) if pattern and _all_match(strings, pattern) else None
@@ -169,27 +158,24 @@ class _Column:
         values[is_valid] = np.frombuffer(content(present), form)
         return pa.array(values, mask=~is_valid).cast(self._type)
 
+    def _clock(self) -> str:
+        """Return the pattern of the times that need no rounding."""
+        return _CLOCK + _fraction(6 if self._field.typmod < 0 else self._field.typmod)
+
     def _timestamps(self, strings: pa.Array) -> pa.Array | None:
-        if _all_match(strings, _TIMESTAMP + _ZONE):
+        pattern = f"{_DATE}[ T]{self._clock()}"
+        if _all_match(strings, pattern + _ZONE):
             if self._type.tz:
                 return strings.cast(self._type)
             strings = pc.replace_substring_regex(strings, _ZONE + "$", "")
-        elif not _all_match(strings, _TIMESTAMP):
+        elif (self._type.tz and not zones.current().is_utc) or not _all_match(strings, pattern):
             return None
         return strings.cast(pa.timestamp("us")).view(self._type)
 
 
+def _fraction(digits: int) -> str:
+    return rf"(\.\d{{1,{digits}}})?" if digits else ""
+
+
 def _all_match(strings: pa.Array, pattern: str) -> bool:
     return not pc.match_substring_regex(strings, f"^{pattern}$").false_count
-
-
-def _fit_byte(value: int) -> int:
-    if -128 <= value <= 127:
-        return value
-    raise PgError("22003", f"value {value} is out of range for a column of 8 bits")
-
-
-def _finite(value: Decimal) -> Decimal:
-    if value.is_finite():
-        return value
-    raise PgError("0A000", "a numeric column cannot store NaN", hint="Use NULL, or double precision.")

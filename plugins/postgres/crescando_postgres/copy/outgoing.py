@@ -29,8 +29,8 @@ Page = Answer | Sequence[Sequence[Any]]
 class CopyOut:
     """Produces one COPY. Call `start` or `start_with`, iterate over `messages`, and always call `close`."""
 
-    def __init__(self, session: Session, copy: Copy) -> None:
-        self._session, self._copy = session, copy
+    def __init__(self, session: Session, copy: Copy, *, zone: str = "") -> None:
+        self._session, self._copy, self._zone = session, copy, zone
         self._thread = ThreadPoolExecutor(1, "crescando-copy")
         self._pinned: Pinned | None = None
         self._is_closed = False
@@ -109,10 +109,10 @@ class CopyOut:
         for start in range(0, len(page), step):
             if isinstance(page, Answer):
                 parts = zip(page.slice(start, start + step).by_column(), self._fields, strict=False)
-                yield [vectors.encode_column(column, field, is_binary) for column, field in parts]
+                yield [vectors.encode_column(x, field, is_binary, self._zone) for x, field in parts]
             else:
                 pairs = zip(zip(*page[start : start + step], strict=True), self._fields, strict=False)
-                yield [vectors.encode_values(values, field, is_binary) for values, field in pairs]
+                yield [vectors.encode_values(x, field, is_binary, self._zone) for x, field in pairs]
 
 
 def _lines(copy: Copy, columns: Sequence[pa.Array], is_quoted: Sequence[bool]) -> pa.Array:

@@ -5,9 +5,11 @@ from __future__ import annotations
 import datetime as dt
 import struct
 
+from crescando.datatypes.datetimes import EPOCH_NTZ
+from crescando.datatypes.temporal.datetime_strings import RANGE_HINT
 from crescando.sql.postgres import oids
-from crescando.sql.postgres.inputs.datetimes import RANGE_HINT
 from crescando.sql.postgres.inputs.invalid import bad_binary
+from crescando.sql.postgres.instants import instant_text
 from crescando_postgres.errors import PgError
 
 EPOCH = dt.datetime(2000, 1, 1)
@@ -47,6 +49,11 @@ def timestamp_text(value: dt.date) -> str:
     """Return the text form of a ``timestamp``, whose fraction has no trailing zeros."""
     string = _in_utc(value).isoformat(" ")
     return string.rstrip("0") if "." in string else string
+
+
+def local_text(value: dt.date, zone: str) -> str:
+    """Return the text form of a ``timestamptz`` in a session's zone."""
+    return instant_text((_in_utc(value) - EPOCH_NTZ) // _MICROSECOND, zone)
 
 
 def pack_date(value: dt.date) -> bytes:

@@ -30,10 +30,10 @@ Encoder = Callable[[Any], bytes]
 
 
 @lru_cache(maxsize=1_024)
-def encoder(oid: int, typmod: int, is_binary: bool) -> Encoder:
-    """Return the function that encodes the values of a type, other than NULL."""
+def encoder(oid: int, typmod: int, is_binary: bool, zone: str = "") -> Encoder:
+    """Return the function that encodes the values of a type, other than NULL. An empty `zone` is UTC."""
     if element := arrays.element_of(oid):
-        return _array_encoder(oid, encoder(element, typmod, is_binary), is_binary)
+        return _array_encoder(oid, encoder(element, typmod, is_binary, zone), is_binary)
     oid = oids.built_in(oid)
     if oid in oids.INTEGER_RANGES:
         return _integer_encoder(oid, is_binary)
@@ -45,6 +45,8 @@ def encoder(oid: int, typmod: int, is_binary: bool) -> Encoder:
         return lambda value: _numeric_text(value, typmod).encode()
     if oid == oids.BPCHAR:
         return lambda x: (x if type(x) is str else _string(x)).ljust(typmod - oids.HEADER).encode()
+    if oid == oids.TIMESTAMPTZ and zone and not is_binary:
+        return lambda value: datetimes.local_text(_parsed(value, oid), zone).encode()
     if oid in _FORMS:
         return _FORMS[oid][is_binary]
     if (kind := DESCRIBED.get(oid)) and (encode := _described_encoder(kind, is_binary)):

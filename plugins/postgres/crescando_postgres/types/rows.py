@@ -35,6 +35,7 @@ def data_rows(
     stop: int | None = None,
     *,
     is_reversed: bool = False,
+    zone: str = "",
 ) -> bytes:
     """Return the DataRow messages for a range of an answer's rows.
 
@@ -44,16 +45,19 @@ def data_rows(
     if start or (stop is not None and stop < n_rows):
         n_rows = len(answer := answer.slice(start, stop))
     if n_rows < VECTOR_ROWS_MIN or is_reversed or not fields:
-        encoders, needs_stored = _encoders(tuple(fields), tuple(formats))
+        encoders, needs_stored = _encoders(tuple(fields), tuple(formats), zone)
         rows = rows_of(answer) if needs_stored else answer.rows()
         return _encoded(rows[::-1] if is_reversed else rows, fields, encoders)
-    columns = map(vectors.encode_column, answer.by_column(), fields, _are_binary(len(fields), formats))
+    are_binary = _are_binary(len(fields), formats)
+    columns = map(vectors.encode_column, answer.by_column(), fields, are_binary, repeat(zone))
     return vectors.framed(b"D", vectors.tuples(list(columns)))
 
 
-def data_rows_of(rows: Sequence[Sequence[Any]], fields: Sequence[Field], formats: Sequence[int]) -> bytes:
+def data_rows_of(
+    rows: Sequence[Sequence[Any]], fields: Sequence[Field], formats: Sequence[int], zone: str = ""
+) -> bytes:
     """Return the DataRow messages for rows of Python values."""
-    return _encoded(rows, fields, _encoders(tuple(fields), tuple(formats))[0])
+    return _encoded(rows, fields, _encoders(tuple(fields), tuple(formats), zone)[0])
 
 
 def _encoded(rows: Sequence[Sequence[Any]], fields: Sequence[Field], encoders: list[Encoder]) -> bytes:
@@ -88,8 +92,8 @@ def _are_binary(count: int, formats: Sequence[int]) -> list[bool]:
 
 
 @lru_cache(maxsize=1_024)
-def _encoders(fields: tuple[Field, ...], formats: tuple[int, ...]) -> tuple[list[Encoder], bool]:
+def _encoders(fields: tuple[Field, ...], formats: tuple[int, ...], zone: str) -> tuple[list[Encoder], bool]:
     """Return an encoder per field, and whether some of them take stored values."""
     pairs = zip(fields, _are_binary(len(fields), formats), strict=True)
-    encoders = [encoder(field.oid, field.typmod, is_binary) for field, is_binary in pairs]
+    encoders = [encoder(field.oid, field.typmod, is_binary, zone) for field, is_binary in pairs]
     return encoders, any(x.oid in _STORED for x in fields)

@@ -10,10 +10,11 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from numpy.typing import NDArray
 
-from crescando import Answer
+from crescando import Answer, DataType
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.fields import Field
 from crescando.sql.postgres.inputs.invalid import out_of_range
+from crescando.sql.postgres.instants import localized
 from crescando_postgres.types.encoding import encoder
 from crescando_postgres.types.stored import reader, stays_stored
 
@@ -25,31 +26,33 @@ _FLOATS = {oids.FLOAT4: (pa.float32(), 1e6), oids.FLOAT8: (pa.float64(), 1e10)}
 """The type of each float, and the magnitude from which Arrow or PostgreSQL prints an exponent."""
 
 
-def encode_values(values: Iterable[Any], field: Field, is_binary: bool) -> pa.Array:
+def encode_values(values: Iterable[Any], field: Field, is_binary: bool, zone: str) -> pa.Array:
     """Encode Python values one by one; return an array of `BYTES`."""
-    encode = encoder(field.oid, field.typmod, is_binary)
+    encode = encoder(field.oid, field.typmod, is_binary, zone)
     return pa.array([None if each is None else encode(each) for each in values], BYTES)
 
 
-def encode_column(column: Answer, field: Field, is_binary: bool) -> pa.Array:
+def encode_column(column: Answer, field: Field, is_binary: bool, zone: str) -> pa.Array:
     """Encode an answer with one column; return an array of `BYTES`."""
     if (kind := column.types[0]).is_packed or stays_stored(kind):
         distinct = pa.array([row[0] for row in column.stored_rows()]).dictionary_encode()
         values, read = distinct.dictionary.drop_null().to_pylist(), reader(kind)
-        return encode_values(map(read, values) if read else values, field, is_binary).take(distinct.indices)
+        return encode_values(map(read, values) if read else values, field, is_binary, zone).take(
+            distinct.indices
+        )
     array = column.to_arrow().column(0).combine_chunks()
     if array.null_count == len(array):
         return pa.nulls(len(array), BYTES)
-    encoded = _encode_at_once(array, field, is_binary)
+    encoded = _encode_at_once(array, field, is_binary, zone)
     if encoded is not None:
         return encoded.cast(BYTES)
     if pa.types.is_floating(array.type):
-        return encode_values(array.to_pylist(), field, is_binary)
+        return encode_values(array.to_pylist(), field, is_binary, zone)
     distinct = array.dictionary_encode()
-    return encode_values(distinct.dictionary.to_pylist(), field, is_binary).take(distinct.indices)
+    return encode_values(distinct.dictionary.to_pylist(), field, is_binary, zone).take(distinct.indices)
 
 
-def _encode_at_once(array: pa.Array, field: Field, is_binary: bool) -> pa.Array | None:
+def _encode_at_once(array: pa.Array, field: Field, is_binary: bool, zone: str) -> pa.Array | None:
     kind, oid = array.type, oids.built_in(field.oid)
     if pa.types.is_string(kind) and oid == oids.BPCHAR:
         return pc.utf8_rpad(array.cast(pa.large_string()), max(field.typmod - oids.HEADER, 0))
@@ -70,13 +73,26 @@ def _encode_at_once(array: pa.Array, field: Field, is_binary: bool) -> pa.Array 
     if pa.types.is_timestamp(kind) and oid in (oids.TIMESTAMP, oids.TIMESTAMPTZ):
         if is_binary:
             return _packed(array.view(pa.int64()), ">i8", _EPOCH_DAYS * 86_400_000_000)
-        text = pc.ascii_rtrim(pc.ascii_rtrim(array.view(pa.timestamp("us")).cast(pa.string()), "0"), ".")
-        return pc.binary_join_element_wise(text, "+00", "") if oid == oids.TIMESTAMPTZ else text
+        return _instant_text(array, zone) if oid == oids.TIMESTAMPTZ else _timestamp_text(array)
     if pa.types.is_decimal(kind) and oid == oids.NUMERIC and not is_binary:
         scale = kind.scale if field.typmod < 0 else oids.numeric_digits(field.typmod)[1]
         # With a larger scale, Arrow prints small numbers with an exponent.
         return array.cast(pa.string()) if scale == kind.scale <= 6 else None
     return None
+
+
+def _timestamp_text(array: pa.Array) -> pa.Array:
+    return pc.ascii_rtrim(pc.ascii_rtrim(array.view(pa.timestamp("us")).cast(pa.string()), "0"), ".")
+
+
+def _instant_text(array: pa.Array, zone: str) -> pa.Array | None:
+    suffix = "+00"
+    if zone:
+        local, offsets, index = localized(array.view(pa.int64()).fill_null(0).to_numpy(), zone)
+        if not all(map(DataType.TIMESTAMP.descriptor.admits, (local.min(), local.max()))):
+            return None
+        array, suffix = pa.array(local, mask=array.is_null().to_numpy(False)), pa.array(offsets).take(index)
+    return pc.binary_join_element_wise(_timestamp_text(array), suffix, "")
 
 
 def _float_text(array: pa.Array, field: Field) -> pa.Array:
@@ -86,7 +102,7 @@ def _float_text(array: pa.Array, field: Field) -> pa.Array:
     if not is_rare.any():
         return text
     mask = pa.array(is_rare)
-    return pc.replace_with_mask(text, mask, encode_values(array.filter(mask).to_pylist(), field, False))
+    return pc.replace_with_mask(text, mask, encode_values(array.filter(mask).to_pylist(), field, False, ""))
 
 
 def _packed(array: pa.Array, dtype: str, origin: int = 0) -> pa.Array:

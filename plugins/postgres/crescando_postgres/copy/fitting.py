@@ -1,0 +1,86 @@
+"""Decode single fields of a COPY, and apply the length, precision or labels of their column."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from decimal import Decimal
+from functools import partial
+from typing import Any
+
+from crescando import ColumnDef, DataType
+from crescando.datatypes.array_literals import mapped
+from crescando.datatypes.vardecimal import fitted
+from crescando.sql.constant import to_stored
+from crescando.sql.postgres.inputs.datetimes import with_precision
+from crescando.sql.postgres.types import WITH_PRECISION, Type, type_of
+from crescando_postgres.errors import PgError
+from crescando_postgres.types.decoding import decoder
+from crescando_postgres.types.stored import stays_stored
+
+Step = Callable[[Any], Any]
+
+
+def is_written_as_string(kind: DataType) -> bool:
+    """Return whether the store receives values in their text form, because Arrow's type can lose some."""
+    return kind.is_packed or stays_stored(kind)
+
+
+def field_reader(column: ColumnDef, is_binary: bool) -> Step:
+    """Return the function that converts a field other than NULL to a value for Arrow."""
+    declared, kind = type_of(column), column.type
+    read: Step = decoder(declared.oid, is_binary)
+    if fit := _fitter(declared.element, kind.descriptor.element or kind):
+        read = _then(read, partial(mapped, fit) if declared.is_array else fit)
+    return _then(read, partial(_string, kind.descriptor)) if is_written_as_string(kind) else read
+
+
+def _then(first: Step, second: Step) -> Step:
+    return lambda value: second(first(value))
+
+
+def _string(own: Any, value: Any) -> Any:
+    return value if type(value) is str else own.format(own.from_python(value))
+
+
+def _fitter(declared: Type, kind: DataType) -> Step | None:
+    if kind is DataType.INT8:
+        return _fit_byte
+    if declared.enum:
+        return partial(_fit_label, declared.enum)
+    if not declared.length:
+        return None
+    if declared.name in WITH_PRECISION:
+        return partial(_fit_seconds, declared.length - 1, kind)
+    return (
+        partial(_fit_number, declared, kind) if declared.name == "numeric" else partial(_fit_string, declared)
+    )
+
+
+def _fit_byte(value: int) -> int:
+    if -128 <= value <= 127:
+        return value
+    raise PgError("22003", f"value {value} is out of range for a column of 8 bits")
+
+
+def _fit_label(enum: Any, label: str) -> str:
+    if label not in enum.ranks:
+        raise PgError("22P02", enum.rejection(label))
+    return label
+
+
+def _fit_seconds(digits: int, kind: DataType, value: Any) -> Any:
+    own: Any = kind.descriptor
+    return own.to_python(with_precision(kind, to_stored(value, kind), digits))
+
+
+def _fit_number(declared: Type, kind: DataType, value: Decimal) -> Decimal:
+    if value.is_nan() and kind.precision:
+        hint = "Use NULL, or numeric without a precision."
+        raise PgError("0A000", "a numeric column with a precision cannot store NaN", hint=hint)
+    return fitted(value, declared.length, declared.scale)
+
+
+def _fit_string(declared: Type, string: str) -> str:
+    if string[declared.length :].strip(" "):
+        raise PgError("22001", f"value too long for type {declared}({declared.length})")
+    return string[: declared.length]
