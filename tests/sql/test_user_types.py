@@ -22,7 +22,8 @@ SCHEMA = (
 
 
 def sql(store, *statements):
-    return [store.sql(each, dialect="postgres") for each in statements][-1]
+    with store.subsession(dialect="postgres") as session:
+        return [session.sql(each) for each in statements][-1]
 
 
 def sqlstate(action):

@@ -53,6 +53,12 @@ def declared_parameters(oids: Sequence[int], binder: Lookup) -> dict[int, Type]:
     return found
 
 
+def names_unread_type(used: Mapping[str, TableSchema | None]) -> bool:
+    """Return whether a statement names a type that none of its tables has, and so cannot notice a change."""
+    types = {each.defined_type for each in used.values() if each and each.defined_type}
+    return bool(types and types.difference(*(x.used_types for x in used.values() if x and not x.view)))
+
+
 def cast_to_defined(value: Value, target: Node, binder: Lookup) -> Value:
     """Bind a cast to an enum or a domain. A value of a domain has the base type."""
     column, is_weak = column_of(target, binder), value.is_name_weak or not value.name
