@@ -32,6 +32,7 @@ from crescando.client.feeds.subscription import ChangeBatch
 from crescando.client.table import Table
 from crescando.client.write_batch import Transaction, WriteBatch
 from crescando.constraints import Check, ForeignKey, Identity, Unique
+from crescando.datatypes.intervals import Interval
 from crescando.protocol.pins import PinnedPart, PinTicket
 from crescando.query.description import Description
 from crescando.registry import plugin
@@ -63,6 +64,7 @@ __all__ = [
     "ForeignKey",
     "HashPartition",
     "Identity",
+    "Interval",
     "Load",
     "LoadOutcome",
     "LoadTicket",

@@ -68,10 +68,14 @@ def table_lines(answer: Answer, n_rows: int, width: int | None) -> Iterator[str]
     """Yield an aligned table. Columns beyond `width` continue in further blocks, and long values wrap."""
     from rich.cells import cell_len
 
-    columns, head = [], answer.to_arrow().slice(0, n_rows)
-    for name, kind, values in zip(answer.names, answer.types, head.columns, strict=True):
+    from crescando.client.data.arrow_results import result_array
+    from crescando.files.spelling import is_parsed
+
+    columns, head = [], answer.slice(0, n_rows)
+    for name, column in zip(head.names, head._columns, strict=True):
+        kind, values = column.type, result_array(name, column, is_parsed)
         cells = [_cell(name, DataType.STRING), *(_cell(value, kind) for value in values.to_pylist())]
-        columns.append(_TableColumn(cells, max(map(cell_len, set(cells))), kind.is_number))
+        columns.append(_TableColumn(cells, max(map(cell_len, set(cells))), kind.is_numeric))
     if width is None:
         yield from _block([x._replace(width=min(x.width, _PADDING_MAX)) for x in columns], wrap=False)
     elif _width(columns) <= width:

@@ -439,6 +439,6 @@ class Cursor:
 
 
 def _described(name: str, kind: DataType) -> ColumnDescription:
-    if kind.is_decimal:
+    if kind.precision:
         return ColumnDescription(name, kind, precision=kind.precision, scale=kind.scale)
     return ColumnDescription(name, kind)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import datetime as dt
 
-from crescando.schema import DECIMALS, DataType
+from crescando.datatypes import BY_CLASS, TYPES
+from crescando.schema import DataType
 
 
 class TypeGroup:
@@ -19,10 +20,12 @@ class TypeGroup:
     __hash__ = object.__hash__
 
 
-STRING = TypeGroup(DataType.STRING)
+STRING = TypeGroup(*(kind for kind, own in TYPES.items() if isinstance(own.sample, str)))
 BINARY = TypeGroup(DataType.BYTES)
-NUMBER = TypeGroup(DataType.BOOL, *(kind for kind in DataType if kind.is_number), *DECIMALS)
-DATETIME = TypeGroup(DataType.DATE, DataType.TIMESTAMP, DataType.TIMESTAMP_NTZ)
+NUMBER = TypeGroup(DataType.BOOL, *(kind for kind in TYPES if kind.is_numeric))
+DATETIME = TypeGroup(
+    DataType.DATE, DataType.TIMESTAMP, DataType.TIMESTAMP_NTZ, BY_CLASS[dt.time], BY_CLASS[dt.timedelta]
+)
 ROWID = TypeGroup()
 
 Binary = bytes

@@ -9,7 +9,8 @@ import pyarrow.compute as pc
 
 from crescando.files import dates, numbers
 from crescando.files.base import as_numpy, matches
-from crescando.files.spelling import is_uuid, spell
+from crescando.files.jsonlines import array_literals
+from crescando.files.spelling import is_parsed, is_uuid, spell
 from crescando.schema import DataType
 
 _NUMBER = r"[-+]?(?:(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d{1,4})?|(?i:nan|inf|infinity))"
@@ -23,7 +24,7 @@ def is_formatted(stored: Any) -> bool:
 
 
 def is_wide(stored: Any) -> bool:
-    """Return whether a numeric type has values that no column type holds."""
+    """Return whether a numeric type has values beyond int64 or 18 decimal digits."""
     return bool(stored == pa.uint64() or (pa.types.is_decimal(stored) and stored.precision > 18))
 
 
@@ -39,6 +40,10 @@ def cast(array: Any, kind: DataType, timezone: str | None) -> Any:
         is_decimal = types.is_decimal(stored)
         is_special = is_decimal or is_uuid(stored) or types.is_nested(stored) or types.is_duration(stored)
         return spell(array) if is_special else array.cast(target)
+    if kind.descriptor.element and stored == pa.string():
+        return array_literals(array)
+    if is_parsed(kind):
+        return array  # Staging converts it, and rounds nothing.
     is_temporal = types.is_timestamp(stored) or types.is_date(stored)
     if kind is DataType.DATE or kind.is_timestamp:
         if is_temporal:

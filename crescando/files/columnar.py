@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -19,7 +20,7 @@ from crescando.files.base import Findings, Options, RowBatch, find_name, shown
 from crescando.files.columns import Columns, first_failure
 from crescando.files.dataset import Dataset
 from crescando.files.source import BLOCK_BYTES, SourceFile
-from crescando.files.spelling import decoded
+from crescando.files.spelling import decoded, is_parsed
 from crescando.schema import DIGITS_MAX, DataType
 
 _BATCH_ROWS = 65_536
@@ -201,7 +202,7 @@ class ColumnarInput:
                 row = first_failure(cast, array)
                 problem = f"{shown(str(array[row]))} is not a valid {kind.value}; check --type"
                 raise FileError(problem, int(batch.lines[row]), name) from None
-            if pa.types.is_temporal(array.type):
+            if pa.types.is_temporal(array.type) and not is_parsed(kind):
                 self._check_temporal(name, array, kind)
         return RowBatch(arrays, batch.lines)
 
@@ -247,7 +248,9 @@ class ColumnarInput:
                 raise FileError(
                     f"no column type holds {stored}; omit it with --ignore", column=name
                 ) from None
-        self._findings.warnings[name] = f"column {name!r} is string, because no other type holds its {stored}"
+        exact = "vardecimal" if casts.is_wide(stored) else infer_type(name, pa.nulls(0, stored)).value
+        option = shlex.quote(f"{name}={exact}")
+        self._findings.warnings[name] = f"column {name!r} is string; --type {option} keeps its {stored} typed"
         return DataType.STRING
 
 

@@ -18,6 +18,7 @@ import zipfile
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import IO, Any
@@ -26,12 +27,14 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from crescando.client.data.answer import Answer
+from crescando.client.data.arrow_results import result_array
 from crescando.client.table import Table
 from crescando.constraints import quoted
 from crescando.errors import FileError
 from crescando.files.base import FORMULA, MARKERS, NULL, SPACES, TOTAL, plain_name, unique_names
 from crescando.files.source import format_of, local_path
-from crescando.files.spelling import concat, json_string, json_values, spell
+from crescando.files.spelling import concat, is_parsed, json_string, json_values, spell
+from crescando.schema import DataType
 from crescando.session.store import Session
 
 FORMATS = ("csv", "tsv", "jsonl", "parquet")
@@ -93,6 +96,8 @@ def export_file(
     ------
     FileError
         If the format is unknown or the file cannot be written. An existing file is unchanged.
+    TypeMismatchError
+        If the format cannot hold a value. CSV and TSV hold all.
     UnknownTableError
         If the table does not exist.
     """
@@ -107,10 +112,10 @@ def export_file(
         table = store.sql(f"SELECT * FROM {quoted(table)}")
     n_rows = 0
 
-    def tables(pages: Iterable[Answer]) -> Iterator[Any]:
+    def counted(pages: Iterable[Answer]) -> Iterator[Answer]:
         nonlocal n_rows
         for page in pages:
-            yield page.to_arrow()
+            yield page
             n_rows += len(page)
             if progress:
                 progress(n_rows)
@@ -125,7 +130,7 @@ def export_file(
             pages = (page for part in pinned.parts(table) for page in store.read_pinned(pinned.ticket, part))
         try:
             with _replacing(name) as file, _compressing(file, compression, Path(name).stem) as stream:
-                _write(tables(pages), stream, format, raw, marks_empty=not raw)
+                _write(counted(pages), stream, format, raw, marks_empty=not raw)
         except BrokenPipeError:
             raise
         except OSError as error:
@@ -136,7 +141,7 @@ def export_file(
 def write_answer(answer: Answer, stream: IO[bytes], format: str, *, raw: bool = False) -> None:
     """Write a query result to a binary stream. `format` and `raw` are as for `export_file`."""
     _check_format(format, "")
-    _write(iter([answer.to_arrow()]), stream, format, raw, marks_empty=False)
+    _write(iter([answer]), stream, format, raw, marks_empty=False)
 
 
 def _check_format(format: str, path: str) -> None:
@@ -189,9 +194,19 @@ def _compressing(file: IO[bytes], compression: str | None, member: str) -> Itera
                 yield file
 
 
-def _write(tables: Iterator[Any], stream: Any, format: str, raw: bool, marks_empty: bool) -> None:
-    first = next(tables)
-    names, tables = unique_names(first.column_names), chain([first], tables)
+def _table(format: str, page: Answer) -> Any:
+    def as_string(kind: DataType) -> bool:
+        if format == "parquet":  # It has neither intervals with microseconds nor a scale per value.
+            return kind.is_packed and not (kind.descriptor.element or kind.precision)
+        return is_parsed(kind) and not (format == "jsonl" and kind.descriptor.element)
+
+    arrays = map(partial(result_array, as_string=as_string), page.names, page._columns)
+    return pa.Table.from_arrays(list(arrays), list(page.names))
+
+
+def _write(pages: Iterator[Answer], stream: Any, format: str, raw: bool, marks_empty: bool) -> None:
+    first, kinds = _table(format, page := next(pages)), page.types
+    names, tables = unique_names(first.column_names), chain([first], map(partial(_table, format), pages))
     if format == "parquet":
         import pyarrow.parquet as pq
 
@@ -213,11 +228,11 @@ def _write(tables: Iterator[Any], stream: Any, format: str, raw: bool, marks_emp
                 for index, (name, column) in enumerate(zip(names, columns, strict=True)):
                     parts += [
                         f"{',' if index else '{'}{json_string(name)}:",
-                        json_values(column).fill_null("null"),
+                        _json_values(column, kinds[index]).fill_null("null"),
                     ]
                 lines = concat(*parts, "}")
             else:
-                fields = (_csv_strings(x, raw) if x.type == pa.string() else spell(x) for x in columns)
+                fields = map(partial(_csv_fields, raw=raw), columns, kinds)
                 lines = pc.binary_join_element_wise(*fields, delimiter, null_handling="replace")
                 if marks_empty:
                     # Loading skips a row of empty fields.
@@ -226,6 +241,16 @@ def _write(tables: Iterator[Any], stream: Any, format: str, raw: bool, marks_emp
             if len(lines):
                 joined = pc.binary_join(pa.ListArray.from_arrays([0, len(lines)], lines), "\n")
                 stream.write(joined.cast(pa.binary())[0].as_py() + b"\n")
+
+
+def _json_values(array: Any, kind: DataType) -> Any:
+    return pc.replace_substring(array, "NaN", '"NaN"') if kind.is_wide_decimal else json_values(array)
+
+
+def _csv_fields(array: Any, kind: DataType, raw: bool) -> Any:
+    if array.type != pa.string() or kind.is_wide_decimal:
+        return spell(array)
+    return _csv_strings(array, raw or kind is not DataType.STRING)
 
 
 def _csv_strings(strings: Any, raw: bool, always_quoted: Any = False) -> Any:

@@ -20,6 +20,8 @@ from crescando.errors import FileError
 from crescando.files import dates, numbers
 from crescando.files.base import FORMULA, SPACES, Cells, Indices, as_numpy, matches, shown
 from crescando.files.columns import first_failure
+from crescando.files.jsonlines import array_literals
+from crescando.files.spelling import is_parsed
 from crescando.schema import DataType
 
 _TRUE, _FALSE = "(?i:true|t|yes|y|on|1)", "(?i:false|f|no|n|off|0)"
@@ -86,7 +88,7 @@ class Fields:
     def classify(self, declared: DataType | None, date_format: str | None) -> None:
         """Assign every present value to a form, or to ``other``."""
         rest, self._date_format = self.present, date_format or ""
-        if not date_format and (declared is None or declared.is_number):
+        if not date_format and (declared is None or declared.is_numeric):
             rest = self._match({name: form.pattern for name, form in numbers.FORMS.items()}, rest)
         if len(rest) and (declared in (None, DataType.DATE) or (declared and declared.is_timestamp)):
             others = self._match_dates(rest, date_format)
@@ -135,7 +137,10 @@ class Fields:
         return values.take(pa.array(codes, mask=null[codes] if null.any() else None)), changed
 
     def typed(self, rule: ColumnRule, timezone: str | None) -> Any:
-        """Return the column in a type other than string. All markers are NULL."""
+        """Return the column in a type other than string. All markers are NULL.
+
+        The values of a type that `is_parsed` stay strings, which staging converts.
+        """
         kind, strings = rule.type, self.trimmed.take(self.present)
         if not len(strings):
             return pa.nulls(len(self._lines))
@@ -143,15 +148,21 @@ class Fields:
         fix = "specify --date-format" if is_date else "specify --null if it stands for NULL"
         if self._date_format:
             fix = "check --date-format" + ", in which %Z matches only UTC" * ("%Z" in self._date_format)
-        self._reject("other", f"is not a valid {kind.value}; correct it, or {fix}")
+        if kind.is_numeric or not is_parsed(kind):
+            self._reject("other", f"is not a valid {kind.value}; correct it, or {fix}")
         self._reject("nanoseconds", f"{dates.TOO_PRECISE}; round it, or use a string column")
-        if kind.is_number:
+        if kind.is_numeric:
             for name in self.forms:
                 if numbers.FORMS[name].mark not in ("", rule.mark):
                     self._reject(name, f"does not use the decimal separator {rule.mark!r}; check --decimal")
             if set(self.forms) != {"1"}:
                 strings = numbers.plain(strings, rule.mark)
-            values = self._numbers(strings, rule)
+            values = strings if kind.is_wide_decimal else self._numbers(strings, rule)
+        elif kind.descriptor.element:
+            problem = f"is not a valid {kind.value}; write a flat list, such as [1, 2] or {{1,2}}"
+            values = self._apply(array_literals, strings, self.present, problem)
+        elif is_parsed(kind):
+            values = strings
         elif is_date:
             values = self._temporal(rule, timezone)
         elif kind is DataType.BOOL:

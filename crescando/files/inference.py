@@ -189,7 +189,11 @@ class StringInput:
             raise
         found = {name: fields for name, fields in found.items() if name in self._profiles}
         for name, fields in found.items():
-            self._profiles[name].observe(fields)
+            if (declared := self._profiles[name].declared) and declared.is_wide_decimal:
+                found[name] = fields.as_written()  # Trailing zeros are part of the value.
+            elif declared and declared.descriptor.element:
+                self._findings.notes.pop(("nested", name), None)
+            self._profiles[name].observe(found[name])
         return RowBatch(found, batch.lines)
 
     def _add(self, names: list[str]) -> None:
@@ -273,7 +277,7 @@ class StringInput:
         """Return the kind of value that the whole column holds, or "" for strings."""
         if declared := profile.declared:
             is_date = declared is DataType.DATE or declared.is_timestamp
-            return "number" if declared.is_number else "date" if is_date else ""
+            return "number" if declared.is_numeric else "date" if is_date else ""
         if profile.date_format:
             return "date"
         family = max(profile.families, key=lambda name: (profile.families[name], name), default="")

@@ -19,6 +19,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import json as arrow_json
 
+from crescando.datatypes.array_literals import join_array
 from crescando.errors import FileError
 from crescando.files.base import Cells, Findings, RowBatch, as_numpy, matches, shown
 from crescando.files.source import SourceFile, count_lines, split_lines
@@ -161,6 +162,23 @@ def decode(string: str, start: int) -> tuple[Any, int]:
     except (UnicodeError, RecursionError):
         raise FileError("the object has invalid Unicode or is nested too deeply; repair it") from None
     return value, end
+
+
+def array_literals(strings: Any) -> Any:
+    """Rewrite the JSON arrays among strings in PostgreSQL's syntax. Raises ValueError for a malformed one."""
+    return pa.array(
+        [x if x is None or x[-1:] != "]" else _array_literal(x) for x in strings.to_pylist()], pa.string()
+    )
+
+
+def _array_literal(string: str) -> str:
+    try:
+        items, end = decode(string, 0)
+    except FileError:
+        raise ValueError from None
+    if end < len(string) or list in map(type, items):
+        raise ValueError
+    return join_array([x if x is None or type(x) is str else _ENCODER.encode(x).decode() for x in items])
 
 
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:

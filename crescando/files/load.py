@@ -24,6 +24,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from crescando.client.binder.spellings import canonical_column
 from crescando.client.bulk.chunks import CHUNK_BYTES_MAX
 from crescando.client.bulk.load import Load, StagedPart
 from crescando.client.bulk.tickets import LoadOutcome, LoadRuleName
@@ -52,6 +53,7 @@ from crescando.files.inputs import open_input
 from crescando.files.source import FORMATS, local_path
 from crescando.schema import ColumnDef, DataType, TableSchema, check_table_name
 from crescando.session.store import Session
+from crescando.sql.constant import normalise, to_stored
 from crescando.sql.lexer import Scanner
 from crescando.sql.tokens import TokenCursor
 from crescando.sql.type_names import read_type
@@ -465,8 +467,11 @@ class _Loader:
         for batch in self._rows.batches():
             batch = self._typed(schema, self._rows.observe(batch))
             taken = convert_rows(bare, {name: batch.columns[name] for name in values})
-            found = arrow_table(bare.column_names, taken.columns)
-            equal = [as_numpy(_equals(found[name], value)) for name, value in values.items()]
+            found = arrow_table(bare.column_names, list(map(canonical_column, taken.columns)))
+            equal = [
+                as_numpy(_equals(found[name], bare.column(name).type, value))
+                for name, value in values.items()
+            ]
             lines += batch.lines[np.all(equal, axis=0)][:n_lines].tolist()
             if len(lines) >= n_lines:
                 break
@@ -504,7 +509,9 @@ class _Loader:
         )
 
 
-def _equals(array: Any, value: object) -> Any:
+def _equals(array: Any, kind: DataType, value: Any) -> Any:
+    if kind.is_packed and value is not None:
+        value = (kind.descriptor.canonical or bytes)(to_stored(normalise(value), kind))
     return (
         array.is_null() if value is None else pc.equal(array, pa.scalar(value, array.type)).fill_null(False)
     )

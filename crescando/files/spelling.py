@@ -12,6 +12,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from crescando.files.base import as_numpy
+from crescando.schema import DataType
 
 _STRINGS = (pa.string(), pa.large_string(), pa.string_view())
 _BINARIES = (pa.binary(), pa.large_binary())
@@ -25,6 +26,11 @@ def concat(*parts: Any) -> Any:
 def is_uuid(kind: Any) -> bool:
     """Return whether a type is Arrow's UUID."""
     return getattr(kind, "extension_name", "") == "arrow.uuid"
+
+
+def is_parsed(kind: DataType) -> bool:
+    """Return whether a type is written and read by its descriptor, in PostgreSQL's syntax."""
+    return kind.descriptor.parse is not None and kind is not DataType.DATE and not kind.is_timestamp
 
 
 def decoded(array: Any) -> Any:

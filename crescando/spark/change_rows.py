@@ -7,9 +7,13 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
+from crescando.client.bulk.rows import Rows
+from crescando.client.data.answer import Answer
+from crescando.client.data.arrow import arrow_table
 from crescando.client.feeds.subscription import ChangeBatch
 from crescando.errors import SpecError
 from crescando.schema import TableSchema
+from crescando.spark.reading import arrow_rows
 from crescando.spark.types import spark_schema
 
 if TYPE_CHECKING:
@@ -57,7 +61,7 @@ def change_rows(batches: Sequence[ChangeBatch], schema: pa.Schema) -> pa.Table:
             parts.append(_marker(batch.position, schema))
         for change, answer in (("remove", batch.removed), ("upsert", batch.upserts)):
             if len(answer):
-                parts.append(_labeled(answer.to_arrow(), change, batch.position, schema))
+                parts.append(_labeled(_converted(_rows(answer), schema), change, batch.position, schema))
     return pa.concat_tables(parts)
 
 
@@ -70,16 +74,24 @@ def rewound_rows(
     names = schema.names[:-2]
     terms = [(snapshot.upserts, 1)]
     terms += [term for batch in undone for term in ((batch.upserts, -1), (batch.removed, 1))]
-    weighted = pa.concat_tables(
-        answer.to_arrow().select(names).append_column(CHANGE, pa.repeat(weight, len(answer)))
-        for answer, weight in terms
-    )
-    # Arrow interprets some column names as paths.
+    joined = Rows.join([_rows(answer).only(names) for answer, _ in terms])
+    weights = np.repeat([weight for _, weight in terms], [len(answer) for answer, _ in terms])
+    # Arrow interprets some column names as paths, and can group arrays only in their stored form.
     keys = [f"c{index}" for index in range(len(names))]
-    counted = weighted.rename_columns([*keys, "n"]).group_by(keys).aggregate([("n", "sum")])
-    repeated = np.arange(len(counted)).repeat(counted["n_sum"].to_numpy())
-    rows = counted.select(keys).rename_columns(names).take(repeated)
+    weighted = arrow_table(keys, list(joined.columns.values())).append_column("n", pa.array(weights))
+    numbered = weighted.append_column("row", pa.array(np.arange(len(joined))))
+    counted = numbered.group_by(keys).aggregate([("n", "sum"), ("row", "min")])
+    rows = _converted(joined.take(counted["row_min"].to_numpy().repeat(counted["n_sum"].to_numpy())), schema)
     return pa.concat_tables([_marker(position, schema), _labeled(rows, "upsert", position, schema)])
+
+
+def _rows(answer: Answer) -> Rows:
+    return Rows(dict(zip(answer.names, answer._columns, strict=True)))
+
+
+def _converted(rows: Rows, schema: pa.Schema) -> pa.Table:
+    fields = [field for field in list(schema)[:-2] if field.name in rows.columns]
+    return arrow_rows([rows.columns[field.name] for field in fields], fields)
 
 
 def chunks(rows: pa.Table) -> list[pa.RecordBatch]:
@@ -101,7 +113,6 @@ def _labeled(rows: pa.Table, change: str, position: int, schema: pa.Schema) -> p
 
     n, present = len(rows), set(rows.column_names)
     columns = [
-        rows[field.name].cast(field.type) if field.name in present else pa.nulls(n, field.type)
-        for field in list(schema)[:-2]
+        rows[field.name] if field.name in present else pa.nulls(n, field.type) for field in list(schema)[:-2]
     ]
     return pa.Table.from_arrays([*columns, pa.repeat(change, n), pa.repeat(position, n)], schema=schema)

@@ -11,14 +11,24 @@ from functools import partial, reduce
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from crescando.client.data.columns import column_from_list
 from crescando.client.expressions.expression import Expr, col, param
 from crescando.errors import TypeMismatchError
 from crescando.protocol.requests import Isolation
 from crescando.schema import TableSchema
 from crescando.spark.connections import ConnectionInfo, connected
 from crescando.spark.options import CLIENT, read_options
-from crescando.spark.reading import arrow_schema, fetch_schema
-from crescando.spark.types import column_of, columns_of, data_type, fits, numbered, resolve, spark_schema
+from crescando.spark.reading import arrow_rows, arrow_schema, fetch_schema
+from crescando.spark.types import (
+    column_of,
+    columns_of,
+    data_type,
+    fits,
+    is_checked_by_value,
+    numbered,
+    resolve,
+    spark_schema,
+)
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame
@@ -134,6 +144,7 @@ def _keys(
         wanted_kind = table.column(column).type
         if not (
             fits(kind, wanted_kind)
+            or (not wanted_kind.is_number and is_checked_by_value(kind, wanted_kind))
             or (kind.is_number and kind.descriptor.family == wanted_kind.descriptor.family)
         ):
             raise TypeMismatchError(
@@ -187,19 +198,18 @@ def _lookup_task(
     with connected(target, timeout_s) as store:
         tests: list[Expr] = [col(column) == param(number) for number, (_, column) in enumerate(keys)]
         where = reduce(lambda left, right: left & right, tests)
-        statement = (
-            store.table_nowait(table)
-            .result(timeout_s)
-            .prepare_select([col(name) for name in columns], where, isolation=isolation)
-        )
+        source = store.table_nowait(table).result(timeout_s)
+        statement = source.prepare_select([col(name) for name in columns], where, isolation=isolation)
         for batch in (each.rename_columns(names) for each in batches):
             wanted = list(zip(*(_values(pa, batch.column(df_name)) for df_name, _ in keys), strict=True))
             rows = _rows(statement, wanted, timeout_s)
-            null_row = (None,) * len(columns)
-            found = [rows.get(key, null_row) for key in wanted]
-            appended = [
-                pa.array([row[number] for row in found], field.type) for number, field in enumerate(types)
-            ]
+            appended = [pa.nulls(len(wanted), field.type) for field in types]
+            if rows:
+                numbers = {key: number for number, key in enumerate(rows)}
+                values = zip(*rows.values(), strict=True)
+                found = arrow_rows(map(column_from_list, values, map(source.schema.column, columns)), types)
+                indices = pa.array(map(numbers.get, wanted), pa.int64())
+                appended = [each.combine_chunks().take(indices) for each in found.columns]
             yield pa.RecordBatch.from_arrays(
                 [*batch.columns, *appended], schema=pa.schema([*batch.schema, *types])
             )
@@ -209,8 +219,7 @@ def _values(pa: Any, column: Any) -> list[Any]:
     """Return a key column as Python values, with timestamps in UTC regardless of the session's time zone."""
     if pa.types.is_timestamp(column.type) and column.type.tz is not None:
         column = column.cast(pa.timestamp("us", "UTC"))
-    values: list[Any] = column.to_pylist()
-    return values
+    return [tuple(each) if isinstance(each, list) else each for each in column.to_pylist()]
 
 
 def _rows(statement: Any, wanted: list[Key], timeout_s: float | None) -> dict[Key, tuple[Any, ...]]:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from crescando.client.binder.arguments import expr
 from crescando.client.expressions.expression import Expr, col
+from crescando.engine.statement.shape import Column
 from crescando.errors import SnapshotExpiredError
 from crescando.protocol.pins import PinnedPart, PinTicket
 from crescando.schema import TableSchema
@@ -48,7 +49,7 @@ class ReadPartition:
                     timeout_s=self.timeout_s,
                 ):
                     if len(answer):
-                        yield from answer.to_arrow().rename_columns(schema.names).cast(schema).to_batches()
+                        yield from arrow_rows(answer._columns, schema).to_batches()
         except SnapshotExpiredError as error:
             raise SnapshotExpiredError(
                 f"{error.reason} (a DataFrame keeps its snapshot: call load() or extract() again for a "
@@ -97,6 +98,23 @@ def pin_frame(options: ReadOptions, schema: StructType, frame_id: str) -> tuple[
         ReadPartition(options.target, ticket, part, tuple(columns), where, options.timeout_s)
         for ticket, part, columns in once(f"frame-{frame_id}", first_plan)
     )
+
+
+def arrow_rows(columns: Iterable[Column], fields: Iterable[Any]) -> Any:
+    """Return columns as a pyarrow Table with the given fields."""
+    import pyarrow as pa
+
+    from crescando.client.data.arrow_results import result_array
+
+    def converted(column: Column, field: Any) -> Any:
+        wanted = {
+            column.type: field.type,
+            column.type.descriptor.element: getattr(field.type, "value_type", None),
+        }
+        return result_array(field.name, column, lambda kind: wanted[kind] == pa.string()).cast(field.type)
+
+    schema = pa.schema(fields)
+    return pa.Table.from_arrays(list(map(converted, columns, schema)), schema=schema)
 
 
 def arrow_schema(schema: StructType) -> Any:

@@ -11,6 +11,8 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from crescando.client.data.inference import WIDE_SCALE
+from crescando.datatypes import BY_CLASS
+from crescando.datatypes.arrays import array_type
 from crescando.errors import SpecError, TypeMismatchError, UnknownColumnError
 from crescando.registry import Choice
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, Partition, TableSchema, select_partition
@@ -19,7 +21,7 @@ if TYPE_CHECKING:
     from pyspark.sql import DataFrame
     from pyspark.sql import types as spark
 
-_TYPES = {kind.descriptor.spark: kind for kind in DataType}
+_TYPES = {kind.descriptor.spark: kind for kind in (*DataType, *BY_CLASS.values())}
 """By class name in `pyspark.sql.types`. Types are matched by name, since older versions lack some classes."""
 
 _NESTED = (
@@ -35,8 +37,6 @@ _UNSUPPORTED_HINTS = {
         "is nested, which is not supported: store it as a string (to_json), or extract columns from it "
         "(variant_get)"
     ),
-    "TimeType": "is not supported: store microseconds as a bigint, or cast it to string",
-    "DayTimeIntervalType": "is not supported: store microseconds as a bigint",
     "YearMonthIntervalType": "is not supported: store months as an int",
     "CalendarIntervalType": "is not supported: cast it to string",
     "NullType": "has no type: cast it, as in lit(None).cast('string')",
@@ -86,7 +86,11 @@ def spark_type(kind: DataType) -> spark.DataType:
     """Return the Spark type for a column type."""
     from pyspark.sql import types as spark
 
-    if kind.is_decimal:
+    if kind.descriptor.element:
+        return spark.ArrayType(spark_type(kind.descriptor.element))
+    if kind.descriptor.spark == "TimeType":  # Spark disables it by default.
+        return spark.StringType()
+    if kind.precision:
         return spark.DecimalType(kind.precision, kind.scale)
     made: spark.DataType = getattr(spark, kind.descriptor.spark)()
     return made
@@ -129,6 +133,9 @@ def data_type(kind: spark.DataType, column: str) -> DataType:
         if precision > DIGITS_MAX:
             precision, scale = DIGITS_MAX, min(scale, WIDE_SCALE)
         return DataType.decimal(precision, scale)
+    element = getattr(kind, "elementType", None)
+    if element is not None and _UNSUPPORTED_HINTS.get(type(element).__name__) != _NESTED:
+        return array_type(data_type(element, column))
     if name in ("CharType", "VarcharType"):
         return DataType.STRING
     # Only a string with a non-default collation has another `simpleString`.
@@ -206,6 +213,10 @@ def fits(source: DataType, target: DataType) -> bool:
     """Return whether `target` can represent every value of `source` exactly."""
     if source is target:
         return True
+    if source.descriptor.element and target.descriptor.element:
+        return (
+            fits(source.descriptor.element, target.descriptor.element) and source.descriptor.element.is_number
+        )
     if target.is_decimal:
         return _fits_decimal(source, target.precision, target.scale)
     if source.is_exact and source.scale == 0:
@@ -216,13 +227,33 @@ def fits(source: DataType, target: DataType) -> bool:
     return (source, target) in ((DataType.FLOAT32, DataType.FLOAT64), (DataType.DATE, DataType.TIMESTAMP_NTZ))
 
 
+def is_checked_by_value(source: DataType, target: DataType) -> bool:
+    """Return whether `target` takes those values of `source` that it can represent exactly."""
+    if source.descriptor.element and target.descriptor.element:
+        return is_checked_by_value(source.descriptor.element, target.descriptor.element)
+    if source is DataType.STRING:
+        return _has_string_form(target)
+    return source.is_exact and (
+        target.is_wide_decimal or target.is_decimal or (source.is_decimal and target.is_exact)
+    )
+
+
+def _has_string_form(kind: DataType) -> bool:
+    """Return whether a type is also exchanged as strings, because Spark may be unable to hold its values."""
+    return kind.is_packed or kind.descriptor.spark == "TimeType"
+
+
 def _fits_decimal(source: DataType, precision: int, scale: int) -> bool:
-    return source.is_exact and source.scale <= scale and _largest(source) <= 10 ** (precision - scale)
+    return (
+        (source.is_exact or source.precision > 0)
+        and source.scale <= scale
+        and _largest(source) <= 10 ** (precision - scale)
+    )
 
 
 def _largest(kind: DataType) -> int:
     """Return the bound on the magnitude of an exact type's values."""
-    if kind.is_decimal:
+    if kind.precision:
         return int(10 ** (kind.precision - kind.scale))
     return 1 << (int(kind.value.removeprefix("int")) - 1)
 
@@ -232,6 +263,11 @@ def _is_readable_as(source: DataType, requested: spark.DataType) -> bool:
 
     if isinstance(requested, spark.DecimalType):
         return _fits_decimal(source, requested.precision, requested.scale)
+    if isinstance(requested, spark.ArrayType) and source.descriptor.element:
+        return requested.containsNull and _is_readable_as(source.descriptor.element, requested.elementType)
+    if _has_string_form(source):
+        is_time = source.descriptor.spark == "TimeType" and requested.simpleString() == "time(6)"
+        return is_time or requested in (spark.StringType(), spark_type(source))
     return any(requested == spark_type(kind) and fits(source, kind) for kind in DataType)
 
 
@@ -307,8 +343,7 @@ def check_write(
             continue
         kind = data_type(field.dataType, field.name)
         target = definition.type
-        is_checked_by_value = kind.is_exact and target.is_exact and (kind.is_decimal or target.is_decimal)
-        if not (fits(kind, target) or is_checked_by_value):
+        if not (fits(kind, target) or is_checked_by_value(kind, target)):
             expected = spark_type(definition.type).simpleString()
             raise TypeMismatchError(
                 f"DataFrame column {field.name!r} is {field.dataType.simpleString()}, but table "

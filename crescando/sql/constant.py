@@ -460,7 +460,8 @@ def to_stored(value: Constant, kind: DataType) -> Scalar:
 
     Integers and Decimals fit any numeric type that holds them exactly, and floats fit decimals that hold
     them `as_written`. Only floats are rounded, to fit a float32 column. Strings are parsed by the
-    types that have a `Descriptor.parse`. Any other conversion, or a value out of range, raises `TypeMismatchError`.
+    types that have a `Descriptor.parse`. Any other conversion, or a value out of range, raises
+    `TypeMismatchError`.
     """
     if value is None:
         return None

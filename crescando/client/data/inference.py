@@ -195,7 +195,7 @@ def _from_objects(name: str, values: list[Any]) -> DataType:
 
 
 def _reduced_decimal(numbers: Sequence[Decimal], scale: int) -> DataType:
-    """Return a decimal type that holds `numbers`, whose declared precision is over 18; 18 digits are fastest."""
+    """Return a decimal type that holds `numbers`, with 18 digits if possible, which is fastest."""
     whole = _whole_digits(numbers)
     fraction = max((len(f"{number:f}".partition(".")[2].rstrip("0")) for number in numbers), default=0)
     if whole + fraction > PRECISION_MAX:
