@@ -367,7 +367,7 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         )
 
     def with_references(self, referenced_by: tuple[Reference, ...]) -> TableSchema:
-        """Return the schema with these `referenced_by`, and with `has_rules` and `is_canonical` derived again."""
+        """Return the schema with these `referenced_by`, and derive `has_rules` and `is_canonical` again."""
         has_defaults = any(column.default or column.identity for column in self.columns)
         has_rules = bool(has_defaults or self.enforced or referenced_by or self.view or self.locked_by)
         keys = self.key_columns.union(*(x.columns for x in self.enforced if not isinstance(x, Check)))
@@ -376,7 +376,9 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
             x if x.is_canonical == flag else msgspec.structs.replace(x, is_canonical=flag)
             for x, flag in zip(self.columns, flags, strict=True)
         )
-        return msgspec.structs.replace(self, columns=columns, referenced_by=referenced_by, has_rules=has_rules)
+        return msgspec.structs.replace(
+            self, columns=columns, referenced_by=referenced_by, has_rules=has_rules
+        )
 
     def without_length_checks(self) -> TableSchema:
         """Return the schema with a `ColumnDef.max_length` in place of each `LENGTH_CHECK`."""

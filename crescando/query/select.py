@@ -19,10 +19,10 @@ import numpy as np
 
 from crescando.client.binder.arguments import with_sort_keys
 from crescando.client.binder.bind import comparison_key
-from crescando.client.data.spellings import canonical_column
 from crescando.client.binder.template import AggregateCall, Params, Template
 from crescando.client.data.answer import Answer
 from crescando.client.data.columns import take
+from crescando.client.data.spellings import canonical_column
 from crescando.client.execution.clauses import BoundTerms, RowEvaluator, sort_and_slice
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ReadHandle, StepsHandle

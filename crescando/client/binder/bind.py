@@ -22,9 +22,9 @@ from fractions import Fraction
 from functools import partial
 from typing import Any
 
-from crescando.client.data.spellings import canonical_constant, canonical_term
 from crescando.client.data.coercion import coerced
 from crescando.client.data.lengths import fitted_value
+from crescando.client.data.spellings import canonical_constant, canonical_term
 from crescando.client.expressions.exact import SCALE_MAX, cast_operand, compared, operand, ratio_part
 from crescando.client.expressions.expression import (
     CLOCKS,
@@ -159,9 +159,9 @@ class Binder:
     def assignment(self, column: ColumnDef, expression: Expr) -> Term:
         """Bind the right side of ``SET column = …``."""
         term = self._assigned(column, expression)
-        if not column.is_canonical or isinstance(term, Parameter):
+        if not column.is_canonical:
             return term
-        return canonical_term(term if term.type is column.type else _cast(term, column.type))
+        return self._canonical(term if term.type is column.type else _cast(term, column.type))
 
     def _assigned(self, column: ColumnDef, expression: Expr) -> Term:
         kind = column.type

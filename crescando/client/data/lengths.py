@@ -7,8 +7,8 @@ from typing import Any
 import numpy as np
 
 from crescando.client.data.columns import string_column
-from crescando.client.expressions.parameters import fit_column
 from crescando.client.data.spellings import canonical_column
+from crescando.client.expressions.parameters import fit_column
 from crescando.engine.functions.strings import fit_length
 from crescando.engine.statement.row_errors import too_long
 from crescando.engine.statement.shape import Column

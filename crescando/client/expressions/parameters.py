@@ -225,7 +225,9 @@ def fit_column(value: Constant, column: ColumnDef) -> Any:
         )
     try:
         stored, canonical = to_stored(value, column.type), column.type.descriptor.canonical
-        return canonical(stored) if column.is_canonical and canonical and isinstance(stored, bytes) else stored
+        return (
+            canonical(stored) if column.is_canonical and canonical and isinstance(stored, bytes) else stored
+        )
     except TypeMismatchError as error:
         raise TypeMismatchError.of_value(column.name, None, str(error), error.sqlstate) from error
 

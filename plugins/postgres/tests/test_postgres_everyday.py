@@ -5,7 +5,7 @@ from dataclasses import replace
 from functools import cache
 
 import pytest
-from postgres_everyday import FAMILIES, Family
+from postgres_everyday import FAMILIES, Family, agree, outcome
 from test_postgres_dialect import ours, referee  # noqa: F401
 
 from crescando.engine.functions import FUNCTIONS, OVERLOADS
@@ -45,3 +45,31 @@ def test_every_function_is_compared():
     words = set(re.findall(r"\w+", " ".join(x for each in FAMILIES for x in Family(each).forms).lower()))
     names = {each for each in (*OVERLOADS, *rules.CALLS, *rules.SETS) if re.fullmatch(r"[a-z]\w*", each)}
     assert not sorted(names - words - {"cast"})
+
+
+KEYS = """
+CREATE TABLE spelled (id numeric PRIMARY KEY, u numeric UNIQUE, i interval, v numeric)
+CREATE TABLE user_of (id int PRIMARY KEY, p numeric REFERENCES spelled ON UPDATE CASCADE ON DELETE CASCADE)
+INSERT INTO spelled VALUES (1.0, 2.50, '1 day', 1.0), (2, 3, '24 hours', 1.00)
+INSERT INTO spelled VALUES (1.00, 7)
+INSERT INTO spelled VALUES (5, 2.500)
+INSERT INTO spelled VALUES (5, 9.0), (6, 9.00)
+INSERT INTO spelled SELECT v, 11 FROM spelled WHERE id=2
+INSERT INTO spelled VALUES (1.000, 8) ON CONFLICT (id) DO UPDATE SET u = 3.0
+INSERT INTO spelled VALUES (1.000, 8) ON CONFLICT (id) DO UPDATE SET u = excluded.v
+INSERT INTO user_of VALUES (1, 1.000), (2, 2.0)
+INSERT INTO user_of VALUES (3, 1.5)
+UPDATE spelled SET u = v
+UPDATE spelled SET id = v WHERE id = 2.00
+SELECT count(*) FROM spelled WHERE id = 1.000
+ALTER TABLE spelled ADD UNIQUE (v)
+ALTER TABLE spelled ADD UNIQUE (i)
+CREATE UNIQUE INDEX ON spelled (v)
+DELETE FROM spelled WHERE id IN (1.0)
+SELECT id FROM user_of
+"""
+
+
+def test_keys_treat_equal_values_as_one(ours, referee):  # noqa: F811
+    for each in KEYS.strip().splitlines():
+        assert agree(each, *(outcome(x, each, is_kept=True) for x in (ours, referee))), each

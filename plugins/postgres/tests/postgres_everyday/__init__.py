@@ -92,8 +92,8 @@ class Family:
                 yield f"{seed}: {statement[0]} {statement[1]}\n    ours: {a!r:.600}\n  theirs: {b!r:.600}"
 
 
-def outcome(connection, statement, parameters=()):
-    """Return the error of a statement, or its columns and rows. Its effects are undone."""
+def outcome(connection, statement, parameters=(), *, is_kept=False):
+    """Return the error of a statement, or its columns and rows. Its effects are undone, unless `is_kept`."""
     cursor = psycopg.RawCursor(connection)
     try:
         if statement.startswith("CREATE VIEW"):
@@ -102,7 +102,7 @@ def outcome(connection, statement, parameters=()):
             cursor.execute(f"DROP VIEW {statement.split()[2]}")
             return found
         is_query = statement.startswith(("SELECT", "WITH"))
-        if is_query:
+        if is_query or is_kept:
             cursor.execute(statement, parameters or None)
         else:
             with connection.transaction(force_rollback=True):
