@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from crescando.client.data.arrow import column_from_arrow
 from crescando.client.data.coercion import coerced_column
-from crescando.client.data.columns import Mask, column_from_array, column_from_list
+from crescando.client.data.columns import Mask, column_from_array, column_from_list, take
 from crescando.client.data.lengths import fitted_column
 from crescando.client.data.sources import Ragged, is_generated, normalise_column, split_columns
 from crescando.engine.statement.shape import Column
@@ -102,8 +102,8 @@ def fillable(column: ColumnDef, is_omitted: bool) -> ColumnDef:
 
 
 def _convert_column(values: object, definition: ColumnDef, nan_is_null: bool | None) -> Column:
-    if isinstance(values, Column):  # From a query or a backup.
-        return coerced_column(values, definition)
+    if isinstance(values, Column):  # From a query or a backup. `take` drops unused dictionary entries.
+        return coerced_column(take(values, np.arange(len(values))), definition)
     if not isinstance(values, list):
         keeps_nan = definition.type.is_float and (nan_is_null is not None or not definition.nullable)
         values = normalise_column(definition.name, values, keeps_nan=keeps_nan)

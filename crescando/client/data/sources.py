@@ -15,6 +15,7 @@ from typing import Any
 
 import numpy as np
 
+from crescando.client.data.answer import Answer
 from crescando.errors import TypeMismatchError, counted
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.constant import is_list
@@ -65,6 +66,18 @@ def split_columns(
         )
     if _is_from(rows, "polars", "DataFrame"):
         return {series.name: series for series in rows.get_columns()}
+    if isinstance(rows, Answer) and schema is not None:
+        # Arrow cannot hold every value of the types that have a string form.
+        kinds = {each.name: each.type for each in schema.columns}
+        return _unique(
+            (
+                name,
+                x
+                if x.type is kinds.get(name) and x.type.descriptor.parse
+                else Answer.of(rows.position, (name,), [x]).to_arrow()[0],
+            )
+            for name, x in zip(rows.names, rows._columns, strict=True)
+        )
     if _exports_arrow(rows):
         import pyarrow as pa
 
