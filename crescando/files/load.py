@@ -24,12 +24,12 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from crescando.client.binder.spellings import canonical_column
 from crescando.client.bulk.chunks import CHUNK_BYTES_MAX
 from crescando.client.bulk.load import Load, StagedPart
 from crescando.client.bulk.tickets import LoadOutcome, LoadRuleName
 from crescando.client.data.arrow import arrow_table
 from crescando.client.data.intake import convert_rows
+from crescando.client.data.spellings import canonical_column
 from crescando.client.execution.handles import ControlHandle
 from crescando.client.futures.workers import WorkerPool
 from crescando.client.table import Table

@@ -16,6 +16,7 @@ import crescando
 from crescando import Answer, DataType, Interval, col
 from crescando.cli.output import table_lines
 from crescando.errors import FileError, TypeMismatchError
+from crescando.testing.conformance import check_engine
 from tests.datatypes.values import BEYOND_ARROW, KINDS, NAMES, fill, schema_of, stored, values_of
 
 _NUMBERS = count()
@@ -36,7 +37,7 @@ def empty(store, kinds=KINDS):
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.value)
 def test_values_are_rows_constants_and_parameters(store, kind):
     table, name, values = empty(store, [kind]), NAMES[kind], values_of(kind)
-    postgres = store.session(dialect="postgres")
+    postgres = store.session(table.name, dialect="postgres")
     writes = [
         lambda n, value: table.insert({"id": n, name: value}).result(),
         lambda n, value: table.upsert((n, value)).result(),
@@ -93,10 +94,14 @@ def test_exported_files_load(store, tmp_path, source, format):
     assert stored(copy) == stored(store.table(format)) == stored(store.table(source))
 
 
+def test_the_engines_agree():
+    assert "migration" in check_engine("scan", seeds=[0], all_types=True)
+
+
 def test_feeds_and_transactions(store):
     table, source = empty(store), store.table("extreme")
     expected = repr(source.select(order_by="id").rows())
-    with table.subscribe() as feed, store.session() as session:
+    with table.subscribe() as feed, store.session("writer") as session:
         next(feed)
         session.sql("BEGIN")
         session.sql(f"INSERT INTO {table.name} SELECT * FROM extreme")

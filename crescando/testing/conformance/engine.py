@@ -44,7 +44,9 @@ _CALLS_MAX = 10_000
 """Bounds a pinned read that makes no progress."""
 
 
-def check_engine(engine: Choice, *, seeds: Iterable[int] = range(3), node: str = "s1") -> frozenset[str]:
+def check_engine(
+    engine: Choice, *, seeds: Iterable[int] = range(3), node: str = "s1", all_types: bool = False
+) -> frozenset[str]:
     """Check the required contract and every capability that an engine has; return those capabilities.
 
     Parameters
@@ -55,6 +57,8 @@ def check_engine(engine: Choice, *, seeds: Iterable[int] = range(3), node: str =
         Each seed runs a random workload on a new engine.
     node : str
         The node name for the engine's ``open`` method.
+    all_types : bool
+        Add a column of every type, including times, intervals, wide decimals, addresses and arrays.
 
     Raises
     ------
@@ -69,7 +73,7 @@ def check_engine(engine: Choice, *, seeds: Iterable[int] = range(3), node: str =
     for seed in seeds:
         subject = create_engine(plugin, SERIAL, node)
         offered = capabilities(subject)
-        run = _Lockstep(subject, EngineWorkload(seed))
+        run = _Lockstep(subject, EngineWorkload(seed, all_types))
         required = {"execution": run.execution, "catalog": run.catalog, "key ranges": run.key_ranges}
         optional = {
             "change capture": run.change_capture,

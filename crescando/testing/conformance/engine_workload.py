@@ -9,6 +9,7 @@ from typing import Any
 import numpy as np
 from msgspec.structs import replace
 
+from crescando.datatypes import TYPES
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.values import to_column
 from crescando.engine.statement.load_steps import LoadStep, LoadWork
@@ -29,6 +30,7 @@ from crescando.engine.statement.shape import (
 )
 from crescando.engine.validate import with_name_check
 from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.sql.constant import normalise, to_stored
 from crescando.types import ProcessId, Scope
 
 _INT = DataType.INT64
@@ -44,6 +46,14 @@ _COLUMNS: dict[str, tuple[DataType, Sequence[Any]]] = {
     "day": (DataType.DATE, (None, -1, 20_000)),
     "time": (DataType.TIMESTAMP, (None, -1, 1_700_000_000_000_001)),
 }
+_FURTHER: dict[str, tuple[DataType, Sequence[Any]]] = {
+    f"any {kind.value}": (
+        kind,
+        [to_stored(normalise(x), kind) for x in (None, own.sample, *([[], [None]] if own.element else ()))],
+    )
+    for kind, own in TYPES.items()
+    if own.digits in ((0, 0), (38, 2))
+}
 _KEY, _NUMBER, _STRING, _LARGE = (ColumnRef(n, kind) for n, (kind, _) in enumerate([*_COLUMNS.values()][:4]))
 _SENDERS = (ProcessId("client", "a"), ProcessId("client", "b"))
 
@@ -56,16 +66,17 @@ def select_all(schema: TableSchema) -> Shape:
 
 def _values(column: ColumnDef) -> Sequence[Any]:
     # The first two columns may have swapped names.
-    return _COLUMNS[[*_COLUMNS][column.id] if column.id < 2 else column.name][1]
+    return (_COLUMNS | _FURTHER)[[*_COLUMNS][column.id] if column.id < 2 else column.name][1]
 
 
 class EngineWorkload:
     """Draws operations in ascending log position. Table 1 has a primary key and table 2 has none."""
 
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, all_types: bool = False) -> None:
         self._random = Random(seed)
         self._position = 0
-        columns = tuple(ColumnDef(name, kind, name != "key") for name, (kind, _) in _COLUMNS.items())
+        named = _COLUMNS | _FURTHER if all_types else _COLUMNS
+        columns = tuple(ColumnDef(name, kind, name != "key") for name, (kind, _) in named.items())
         self.schemas = {
             1: TableSchema("keyed", columns, "key", ("key",)).with_ids(1),
             2: TableSchema("keyless", columns, "key").with_ids(2),
