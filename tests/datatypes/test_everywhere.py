@@ -41,7 +41,7 @@ def test_values_are_rows_constants_and_parameters(store, kind):
     writes = [
         lambda n, value: table.insert({"id": n, name: value}).result(),
         lambda n, value: table.upsert((n, value)).result(),
-        lambda n, value: table.update({name: value}, col("id") == n).result(),
+        lambda n, value: table.update(col("id") == n, {name: value}).result(),
         lambda n, value: store.sql(f"UPDATE {table.name} SET {name} = ? WHERE id = ?", (value, n)),
         lambda n, value: postgres.sql(f"UPDATE {table.name} SET {name} = $1 WHERE id = $2", (value, n)),
         lambda n, value: store.sql(
@@ -89,8 +89,8 @@ def test_results_can_be_inserted_and_loaded(store, source, convert):
 def test_exported_files_load(store, tmp_path, source, format):
     path, copy = tmp_path / f"rows.{format}", empty(store)
     crescando.export_file(store, source, path)
-    assert not crescando.load_file(store, copy.name, path).warnings
-    crescando.load_file(store, format, path, types={name: kind.value for kind, name in NAMES.items()})
+    assert not crescando.load_file(store, path, copy.name).warnings
+    crescando.load_file(store, path, format, types={name: kind.value for kind, name in NAMES.items()})
     assert stored(copy) == stored(store.table(format)) == stored(store.table(source))
 
 
@@ -205,5 +205,5 @@ def test_an_invalid_field_is_located(store, tmp_path, kind, field):
     name = NAMES[DataType(kind)]
     (path := tmp_path / "rows.csv").write_text(f"id,{name}\n8,\n9,{field}\n")
     with pytest.raises(FileError) as raised:
-        crescando.load_file(store, "plain", path)
+        crescando.load_file(store, path, "plain")
     assert (raised.value.line, raised.value.column) == (3, name)

@@ -8,7 +8,7 @@ from crescando.datatypes import TYPES
 
 _DECIMALS = ("decimal(9,2)", "decimal(19,4)", "decimal(38,0)", "decimal(38,38)")
 KINDS = [kind for kind in TYPES if not kind.precision or kind.value in _DECIMALS]
-NAMES = {kind: "c_" + kind.name.lower() + "_list" * bool(kind.descriptor.element) for kind in KINDS}
+NAMES = {kind: "c_" + kind.name.lower() for kind in KINDS}
 
 _EDGES = {
     "int64": [-(2**63), 2**63 - 1],
