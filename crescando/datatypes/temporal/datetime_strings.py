@@ -1,4 +1,4 @@
-"""Parses dates, times and timestamps as PostgreSQL does with ``DateStyle = 'ISO, MDY'``, and formats instants."""
+"""Parses dates, times and timestamps as with ``DateStyle = 'ISO, MDY'``, and formats instants."""
 
 from __future__ import annotations
 

@@ -1,9 +1,13 @@
 """Time zones that are defined entirely by a string, so that every replica computes the same local times.
 
 A *definition* is an abbreviation, a POSIX specification such as ``CET-1CEST,M3.5.0,M10.5.0/3``, or the four
-fields ``name;periods;changes;specification``. Each period is ``abbreviation,seconds east of UTC,is daylight``.
-Each change is the hexadecimal number of seconds since the previous one, or since 1970, and a letter from G that
-selects its period. The first period precedes all changes, and the specification follows them.
+fields ``name;periods;changes;specification``:
+
+- A period is ``abbreviation,seconds east of UTC,is daylight``. The first one precedes all changes.
+- A change is the hexadecimal number of seconds since the previous one, or since 1970, and a letter from G
+  that selects its period.
+- The specification applies after the last change.
+
 Definitions are stored in the log and the catalog, so their meaning is permanent.
 """
 
@@ -70,7 +74,7 @@ class Changes(NamedTuple):
 
 
 class Zone:
-    """The offsets of a time zone. `yearly` has the periods that alternate after `history`, and their starts."""
+    """A time zone. `yearly` has the periods that alternate after `history`, and their starts."""
 
     def __init__(
         self, first: Period, history: Sequence[Change] = (), yearly: Sequence[tuple[str, Period]] = ()

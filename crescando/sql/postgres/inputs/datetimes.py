@@ -19,7 +19,7 @@ _HOST = Host(lambda: time_ns() // 1000, zones.named)
 
 
 def parse_stored(string: str, oid: int) -> int:
-    """Parse a ``date``, ``time``, ``timestamp`` or ``timestamptz``. Only the last uses a zone in the string."""
+    """Parse a ``date``, ``time``, ``timestamp`` or ``timestamptz``. Only the last applies a zone."""
     return datetime_strings.parse_datetime(string, oids.TYPES[oid].name, zones.current(), _HOST)
 
 

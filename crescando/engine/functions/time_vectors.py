@@ -1,0 +1,184 @@
+"""Implements the frequent functions of times on whole columns.
+
+A function returns None, for the scalar implementation, unless its unit, pattern and zone are valid constants.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+import numpy as np
+
+from crescando.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN
+from crescando.datatypes.registry import DataError
+from crescando.datatypes.temporal.patterns import ZONES, parts_of
+from crescando.datatypes.temporal.to_char import resolution, timestamp_to_char
+from crescando.datatypes.temporal.units import DAY, MICROS, MONTH_DAYS, POSTGRES_EPOCH, SECOND, unit_named
+from crescando.datatypes.temporal.zones import UTC, Zone, zone_of
+from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.engine.columns.string_heap import StringArray, offsets_of
+from crescando.engine.expressions import datetimes
+from crescando.engine.expressions.local_times import offsets
+from crescando.engine.expressions.values import Value, distinct_codes, errors_where, new_dictionary
+from crescando.engine.functions.vectors import Computed, from_results
+from crescando.engine.statement.functions import TRUNC_UNITS, Cause
+from crescando.schema import DataType
+
+T = TypeVar("T")
+
+_INTERVAL, _TIMESTAMP = DataType("interval"), DataType.TIMESTAMP
+_LAYOUT = np.dtype([("high", ">u2"), ("low", ">i8"), ("months", ">u4"), ("days", ">u4")])
+"""The stored form of `datatypes.intervals`."""
+
+_HALF_32 = 1 << 31
+_LENGTH_MAX = 1 << 60
+"""More microseconds than the calendar has, and few enough that sums of parts do not overflow."""
+
+
+def _constant(value: Value, read: Callable[[Any], T]) -> T | None:
+    data = value.data
+    if not len(data) or (len(data) > 1 and (data != data[0]).any()):
+        return None
+    try:
+        return read(value.get_dictionary().decode(data[:1])[0])
+    except DataError:
+        return None
+
+
+def _zone(value: Value | None) -> Zone | None:
+    return UTC if value is None else _constant(value, zone_of)
+
+
+def _is_outside(data: I64) -> Mask:
+    return (data < TIMESTAMP_MIN) | (data > TIMESTAMP_MAX)
+
+
+def _timestamps(data: I64, has_failed: Mask | None = None) -> Computed:
+    failed = _is_outside(data) if has_failed is None else _is_outside(data) | has_failed
+    return data, errors_where(failed, Cause.DATETIME_OVERFLOW)
+
+
+def _instants(zone: Zone, local: I64) -> I64:
+    return local - offsets(zone, local, is_local=True)
+
+
+def spans(value: Value) -> tuple[I64, I64, I64]:
+    """Return the months, days and microseconds of intervals."""
+    used, index = distinct_codes(value.data, len(dictionary := value.get_dictionary()))
+    heap, starts, lengths = dictionary.slices(used)
+    is_stored, parts = lengths == _LAYOUT.itemsize, np.zeros((3, len(used)), np.int64)
+    records = heap[starts[is_stored, None] + np.arange(_LAYOUT.itemsize)].view(_LAYOUT)[:, 0]
+    months, days = (records[name].astype(np.int64) - _HALF_32 for name in ("months", "days"))
+    # The product can wrap around, but the difference fits.
+    parts[:, is_stored] = months, days, records["low"] - (months * MONTH_DAYS + days) * DAY
+    return parts[0].take(index), parts[1].take(index), parts[2].take(index)
+
+
+def _are_moderate(*parts: Any) -> bool:
+    pairs = zip(parts, (MONTH_DAYS * DAY, DAY, 1), strict=True)
+    return all((np.abs(each.astype(np.float64)) < _LENGTH_MAX // size).all() for each, size in pairs)
+
+
+def intervals(*parts: Any) -> Computed | None:
+    """Pack months, days and microseconds, unless the lengths need more than 64 bits."""
+    if not _are_moderate(*parts):
+        return None
+    months, days, micros = (each.astype(np.int64) for each in parts)
+    length = (months * MONTH_DAYS + days) * DAY + micros
+    records, dictionary = np.empty(len(length), _LAYOUT), new_dictionary(_INTERVAL)
+    records["high"], records["low"] = 0x8000 - (length < 0), length
+    records["months"], records["days"] = months + _HALF_32, days + _HALF_32
+    strings = StringArray(records.view(np.uint8), offsets_of(np.full(len(length), _LAYOUT.itemsize)), True)
+    return dictionary.intern_array(strings), None, dictionary
+
+
+def elapsed(micros: Value) -> Computed | None:
+    """Split microseconds into days and a remainder."""
+    rest = np.fmod(wide := micros.data.astype(np.int64), DAY)
+    return intervals(np.zeros(1), (wide - rest) // DAY, rest)
+
+
+def combined(operate: Callable[..., I64], *values: Value) -> Computed | None:
+    """Add, subtract or negate intervals."""
+    operands = list(map(spans, values))
+    return intervals(*map(operate, *operands)) if all(_are_moderate(*x) for x in operands) else None
+
+
+def to_local(instants: Value, definition: Value) -> Computed | None:
+    """Convert instants to local times."""
+    zone = _zone(definition)
+    return None if zone is None else _timestamps(instants.data + offsets(zone, instants.data))
+
+
+def from_local(local: Value, definition: Value) -> Computed | None:
+    """Convert local times to instants."""
+    zone = _zone(definition)
+    return None if zone is None else _timestamps(_instants(zone, local.data))
+
+
+def from_epoch(seconds: Value) -> Computed:
+    """Convert seconds since 1970, which PostgreSQL rounds relative to the year 2000."""
+    origin = POSTGRES_EPOCH // SECOND
+    bounded = np.clip(np.nan_to_num(seconds.data, nan=1e12), -1e12, 1e12)
+    return _timestamps(np.rint((bounded - origin) * SECOND).astype(np.int64) + POSTGRES_EPOCH)
+
+
+def shifted(start: Value, amount: Value, definition: Value | None = None) -> Computed | None:
+    """Add intervals to timestamps."""
+    months, days, micros = spans(amount)
+    if (zone := _zone(definition)) is None or not _are_moderate(months, days, micros):
+        return None
+    data, failed = start.data, np.zeros(1, np.bool_)
+    for counts in filter(np.any, (months, days)):
+        local = data + offsets(zone, data)
+        moved = local + days * DAY if counts is days else datetimes.add_months(_TIMESTAMP, local, months)[0]
+        failed = failed | (counts != 0) & (_is_outside(local) | _is_outside(moved))
+        data = np.where(counts != 0, _instants(zone, moved), data)
+    return _timestamps(data + micros, failed)
+
+
+def truncated(word: Value, value: Value, definition: Value | None = None) -> Computed | None:
+    """Truncate timestamps in local time."""
+    unit, zone = _constant(word, unit_named), _zone(definition)
+    if zone is None or unit is None or not (unit in MICROS or unit in TRUNC_UNITS):
+        return None
+    local = value.data + (offset := offsets(zone, value.data))
+    if unit in MICROS:
+        return _timestamps(local // MICROS[unit] * MICROS[unit] - offset, _is_outside(local))
+    return _timestamps(_instants(zone, datetimes.truncate(unit, _TIMESTAMP, local)), _is_outside(local))
+
+
+def binned(stride: Value, value: Value, origin: Value) -> Computed | None:
+    """Round timestamps down to multiples of a stride."""
+    months, days, micros = spans(stride)
+    size = days * DAY + micros
+    if months.any() or (size <= 0).any() or not _are_moderate(months, days, micros):
+        return None
+    return _timestamps((value.data - origin.data) // size * size + origin.data)
+
+
+def rounded(value: Value, digits: Value) -> Computed:
+    """Round timestamps to fractional digits of a second."""
+    size, since = 10 ** (6 - np.clip(digits.data.astype(np.int64), 0, 6)), value.data - POSTGRES_EPOCH
+    return _timestamps((np.abs(since) + size // 2) // size * size * np.sign(since) + POSTGRES_EPOCH)
+
+
+def to_char(value: Value, written: Value, definition: Value | None = None) -> Computed | None:
+    """Format each day, hour, minute or second once, according to the smallest field of the pattern."""
+    size, pattern, zone = _constant(written, resolution), _constant(written, str), _zone(definition)
+    if not (size and pattern and zone and len(value.data)) or any(x.key in ZONES for x in parts_of(pattern)):
+        return None
+    data = np.clip(value.data, TIMESTAMP_MIN, TIMESTAMP_MAX)
+    first = int((steps := (data + offsets(zone, data)) // size).min())
+    used, index = distinct_codes(steps - first, int(steps.max()) - first + 1)
+    strings = [timestamp_to_char((first + n) * size, pattern) for n in used.tolist()]
+    return from_results(strings, DataType.STRING).take(index)
+
+
+def dates(*fields: Value) -> Computed:
+    """Make dates of years, months and days."""
+    year, month, day = (np.clip(each.data.astype(np.int64), 0, 10_000) for each in fields)
+    first, following = (datetimes.month_start(year + n // 12, n % 12 + 1) for n in (month - 1, month))
+    is_valid = (year % 10_000 > 0) & (month > 0) & (month <= 12) & (day > 0) & (first + day <= following)
+    return (first + day - 1).astype(np.int32), errors_where(~is_valid, Cause.DATETIME_OVERFLOW)

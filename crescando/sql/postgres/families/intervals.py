@@ -1,0 +1,192 @@
+"""Binds the arithmetic of dates, times and intervals, and the aggregates of intervals.
+
+A stored interval is packed. Where its parts are evident from its expression, as for a literal or a difference
+of timestamps, the binder computes with those integers instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import reduce
+
+from crescando.datatypes.temporal.interval_strings import parse_interval
+from crescando.datatypes.temporal.units import DAY, MONTH_DAYS
+from crescando.errors import PostgresError
+from crescando.sql.postgres import overloads, rules, zones
+from crescando.sql.postgres.families.time_casts import CATEGORIES, TIME, constant_of, session_zone, typed
+from crescando.sql.postgres.literals import unsupported
+from crescando.sql.postgres.types import DATE, FLOAT8, INT4, INT8, INTERVAL, TIMESTAMP, TIMESTAMPTZ, UNKNOWN
+from crescando.sql.postgres.values import Value, common_type, converted, invoked
+from crescando.sql.tree import Node, binary, function, literal
+
+Parts = list[Node | None]
+"""The months, days and microseconds of an interval; None for 0. A NULL interval has a NULL part."""
+
+_SIZES = (MONTH_DAYS * DAY, DAY, 1)
+_LITERAL_MAX = 1 << 58
+"""The microseconds of a part of a literal, about 9,000 years, beyond which integers might overflow."""
+
+_ORDER = ("time", "clock", "interval", "number", "unknown")
+"""The order into which the operands of + and * are put."""
+
+
+def _is_call(node: Node, *names: str) -> bool:
+    return node.key == "function" and node.this in names
+
+
+def _times(node: Node, factor: int) -> Node:
+    if node.key == "literal":
+        return literal(node.value * factor)
+    return node if factor == 1 else binary(node, "*", literal(factor))
+
+
+def _sum(nodes: Parts) -> Node | None:
+    known = list(filter(None, nodes))
+    if known and all(each.key == "literal" for each in known):
+        return literal(sum(each.value for each in known))
+    return reduce(lambda a, b: binary(a, "+", b), known) if known else None
+
+
+def parts(node: Node, *, merges_days: bool) -> Parts | None:
+    """Return the parts of an interval, if they are evident. `merges_days` counts days as microseconds."""
+    if node.key == "cast" and (written := constant_of(node.this)):
+        months, days, micros = span = parse_interval(written)
+        if any(abs(n) * size > _LITERAL_MAX for n, size in zip(span, _SIZES, strict=True)):
+            return None
+        span = (months, 0, days * DAY + micros) if merges_days else span
+        return [literal(n) if n else None for n in span] if any(span) else [None, None, literal(0)]
+    if _is_call(node, "elapsed"):
+        [total], day = node.expressions, literal(DAY)
+        return (
+            [None, None, total] if merges_days else [None, binary(total, "/", day), binary(total, "%", day)]
+        )
+    if _is_call(node, "join_interval") and all(x.equals(literal(0)) for x in node.expressions[:2]):
+        return [None, None, node.expressions[2]]
+    if _is_call(node, "multiply_interval", "divide_interval"):
+        match parts(node.expressions[0], merges_days=False):
+            case [None, None, Node() as time]:
+                product = binary(time, "*" if node.this == "multiply_interval" else "/", node.expressions[1])
+                return [None, None, converted(Value(product, FLOAT8), INT8).node]
+    if not _is_call(node, "negate_interval", "repeat_interval", "add_intervals", "subtract_intervals"):
+        return None
+    if (first := parts(node.expressions[0], merges_days=merges_days)) is None:
+        return None
+    if node.this == "negate_interval":
+        return [x and _times(x, -1) for x in first]
+    if node.this == "repeat_interval":
+        return [x and binary(x, "*", node.expressions[1]) for x in first]
+    second, sign = (
+        parts(node.expressions[1], merges_days=merges_days),
+        1 if node.this == "add_intervals" else -1,
+    )
+    return second and [_sum([x, y and _times(y, sign)]) for x, y in zip(first, second, strict=True)]
+
+
+def _shifted(start: Value, amount: Node) -> Value:
+    kind = start.type.base
+    if kind == TIME:
+        return Value(function("shift_time", start.node, amount), kind)
+    is_zoned = kind == TIMESTAMPTZ and not zones.current().is_utc
+    found = parts(amount, merges_days=not is_zoned)
+    if found is None or (is_zoned and any(found[:2])):
+        zone = [session_zone().node] * (kind == TIMESTAMPTZ)
+        return Value(
+            function("shift_instant" if zone else "shift_timestamp", start.node, amount, *zone), kind
+        )
+    node = typed(start, kind).node
+    for name, count in (("add_months", found[0]), ("add_micros", found[2])):
+        node = function(name, node, count) if count else node
+    return Value(node, kind)
+
+
+def _difference(a: Value, b: Value) -> Value:
+    kind = common_type((a, b), "-").base
+    a, b = typed(a, kind), typed(b, kind)
+    if kind == DATE:
+        return invoked("date_diff", a, b, result=INT4)
+    if kind == TIME:
+        micros = binary(function("since_midnight", a.node), "-", function("since_midnight", b.node))
+        return Value(function("join_interval", literal(0), literal(0), micros), INTERVAL)
+    return Value(function("elapsed", function("micros_between", a.node, b.node)), INTERVAL)
+
+
+@rules.CALLS.on("+", "-", "*")
+def _arithmetic(symbol: str, operands: Sequence[Value], _call: rules.Call) -> Value | None:
+    categories = {each.type.category for each in operands}
+    if len(operands) != 2 or categories.isdisjoint(CATEGORIES) or not categories.issubset(_ORDER):
+        return None
+    a, b = operands if symbol == "-" else sorted(operands, key=lambda x: _ORDER.index(x.type.category))
+    if symbol == "+" and (a.type.base, b.type.base) in ((DATE, UNKNOWN), (TIME, TIME)):
+        raise PostgresError("42725", f"operator is not unique: {a.type} + {b.type}", hint="Add a cast.")
+    match a.type.category, symbol, b.type.category:
+        case "interval", "*", "number" if b.type.is_integer:
+            return invoked("repeat_interval", a, b, result=INTERVAL)
+        case "time", "+" | "-", "number" if a.type == DATE and b.type.is_integer:
+            return Value(
+                function("date_add", a.node, b.node if symbol == "+" else Node("neg", this=b.node)), DATE
+            )
+        case _, "-", _ if categories - {"unknown"} in ({"time"}, {"clock"}):
+            return _difference(a, b)
+        case "time" | "clock", "+" | "-", "clock" | "interval" | "unknown":
+            amount = converted(b, INTERVAL).node
+            amount = amount if symbol == "+" else function("negate_interval", amount)
+            return _shifted(converted(a, TIMESTAMP) if a.type == DATE else a, amount)
+    return overloads.overloaded(symbol, (a, b))
+
+
+@rules.OPERANDS.on("interval")
+def _lengths(values: Sequence[Value]) -> list[Node] | None:
+    # Computed operands come first, so that a literal beside a column can still become a parameter.
+    ordered = sorted(values, key=lambda x: x.bare is not None)
+    if not all(parts(x.node, merges_days=True) for x in ordered):
+        return None
+    found = filter(None, (parts(x.node, merges_days=True) for x in values))
+    return [_sum([months and _times(months, _SIZES[0]), micros]) or literal(0) for months, _, micros in found]
+
+
+@rules.CALLS.on("sum", "avg")
+def _total(name: str, arguments: Sequence[Value], call: rules.Call) -> Value | None:
+    if len(arguments) != 1 or arguments[0].type.category not in ("interval", "clock"):
+        return None
+    value = converted(arguments[0], INTERVAL)
+    count = call("count", [value])
+    if count.args.get("distinct") and (array := overloads.bound("array_agg", [value], call)):
+        total = function("sum_intervals", array.node)
+    else:
+        found = parts(value.node, merges_days=False)
+        # Each part of a sum of intervals is NULL only if its own operand is.
+        if found is None or _has_sum(value.node):
+            found = [function(each, value.node) for each in ("months_of", "days_of", "micros_of")]
+        else:
+            count = call("count", [Value(next(filter(None, found)), INT8)])
+        total = function(
+            "join_interval", *(call("sum", [Value(x, INT8)]) if x else literal(0) for x in found)
+        )
+    return Value(total if name == "sum" else function("divide_interval", total, count), INTERVAL)
+
+
+def _has_sum(node: Node) -> bool:
+    return any(_is_call(each, "add_intervals", "subtract_intervals") for each in node.walk())
+
+
+@rules.CALLS.on("min", "max")
+def _extreme(name: str, arguments: Sequence[Value], call: rules.Call) -> Value | None:
+    if len(arguments) != 1 or not _is_call(node := arguments[0].node, "elapsed"):
+        return None
+    return Value(function("elapsed", call(name, [Value(node.expressions[0], INT8)])), INTERVAL)
+
+
+@rules.CALLS.on("frame offset")
+def _frame_offset(_name: str, arguments: Sequence[Value], _call: rules.Call) -> Value:
+    """Bind the offset of a RANGE frame, given its sort key."""
+    key, offset = arguments
+    if offset.type.category not in ("interval", "unknown") or key.type.category != "time":
+        raise unsupported(f"RANGE with an offset of type {offset.type} for a column of type {key.type}")
+    found = parts(converted(offset, INTERVAL).node, merges_days=True)
+    if found is None or any(x and x.key != "literal" for x in found):
+        raise unsupported("an interval offset of RANGE that is not a literal")
+    if sum(x.value * size for x, size in zip(found, _SIZES, strict=True) if x) < 0:
+        raise PostgresError("22013", "invalid preceding or following size in window function")
+    units = ("MONTH", "DAY", "MICROSECOND")
+    amounts = [function("interval", x, literal(unit)) for x, unit in zip(found, units, strict=True) if x]
+    return Value(reduce(lambda a, b: binary(a, "+", b), amounts), INTERVAL)

@@ -1,0 +1,187 @@
+"""Binds the casts of dates, times and intervals, and the conversions between time zones."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
+
+from msgspec.structs import replace
+
+from crescando.datatypes.temporal import fields
+from crescando.datatypes.temporal.datetime_strings import RELATIVE
+from crescando.datatypes.temporal.interval_strings import format_interval, parse_interval
+from crescando.datatypes.temporal.zones import zone_of
+from crescando.schema import DataType
+from crescando.sql.postgres import rules, zones
+from crescando.sql.postgres.inputs import parser
+from crescando.sql.postgres.inputs.datetimes import with_precision
+from crescando.sql.postgres.routines import ROUTINES
+from crescando.sql.postgres.types import DATE, INTERVAL, TEXT, TIMESTAMP, TIMESTAMPTZ, UNKNOWN, Type
+from crescando.sql.postgres.values import (
+    Inputs,
+    Literal,
+    Value,
+    cast,
+    converted,
+    parameter,
+    resolved,
+    routine,
+    string,
+)
+from crescando.sql.tree import Node, function, literal
+
+TIME = Type("time")
+CATEGORIES = ("time", "clock", "interval")
+
+_RELATIVE = re.compile("|".join(RELATIVE), re.IGNORECASE)
+_ROUNDING = {
+    TIME: "round_time",
+    TIMESTAMP: "round_timestamp",
+    TIMESTAMPTZ: "round_instant",
+    INTERVAL: "round_interval",
+}
+
+ROUTINES.add("time zone by name", "text -> text", zones.resolved)
+
+
+def constant_of(node: Node) -> str | None:
+    """Return a string literal, and make the tree specific to it; return None for any other expression."""
+    found = resolved(node).value if node.key in ("slot", "literal") else None
+    return found if isinstance(found, str) else None
+
+
+def typed(value: Value, kind: Type) -> Value:
+    """Convert a value, and state the type of a parameter, which the store cannot infer from NULL."""
+    value = converted(value, kind)
+    return cast(value.node, kind) if value.node.key == "placeholder" else value
+
+
+def _derived(inputs: Inputs, source: int | str, read: Callable[[str], Any], kind: Type) -> Value:
+    """Return a value that the client reads from a parameter or a string at each execution."""
+    setting = zones.SETTING.get()
+
+    def derive(parameters: list[Any], _session: object) -> Any:
+        given = source if isinstance(source, str) else parameters[source]
+        return None if given is None else zones.within(setting, read, given)
+
+    return cast(parameter(inputs, inputs.derive(derive), kind).node, kind)
+
+
+# Zones
+
+
+@rules.IMPLICIT.on("zone")
+def session_zone() -> Value:
+    """Return the definition of the session's zone."""
+    return Value(literal(zones.definition(zones.SETTING.get())), TEXT)
+
+
+def zone_named(name: Value, resolve: Callable[[str], str] = zones.resolved) -> Node:
+    """Return the definition of the zone that a string or an interval names."""
+    if name.type.category == "interval":
+        return function("fixed_zone", name.node)
+    name = converted(name, TEXT)
+    if (written := constant_of(name.node)) is not None:
+        return literal(resolve(written))
+    if name.parameter:
+        return _derived(*name.parameter, resolve, TEXT).node
+    return name.node if name.is_null else routine("time zone by name", name).node
+
+
+def is_utc(zone: Node) -> bool:
+    """Return whether a definition is known to have no offset."""
+    return zone.key == "literal" and zone_of(zone.value).is_utc
+
+
+def in_zone(value: Value, zone: Node) -> Value:
+    """Convert an instant to its local time, or a local time to its instant."""
+    name, kind = ("to_local", TIMESTAMP) if value.type.base == TIMESTAMPTZ else ("from_local", TIMESTAMPTZ)
+    return cast(value.node, kind) if is_utc(zone) else Value(function(name, value.node, zone), kind)
+
+
+@rules.CALLS.on("timezone")
+def _at_time_zone(_name: str, arguments: Sequence[Value], _call: rules.Call) -> Value | None:
+    match [each.type.category for each in arguments]:
+        case ["string" | "unknown" | "interval", "time" | "unknown"]:
+            zone, value = arguments
+            kind = TIMESTAMP if value.type.base == TIMESTAMP else TIMESTAMPTZ
+            return in_zone(converted(value, kind), zone_named(zone))
+    return None
+
+
+# Casts
+
+
+@rules.CASTS.on(*CATEGORIES)
+def _cast(value: Value, kind: Type) -> Value | None:
+    source = value.type.base
+    if kind.category not in CATEGORIES:
+        if source == TIMESTAMPTZ and kind.category == "string" and not zones.current().is_utc:
+            return converted(Value(function("local_string", value.node, session_zone().node), TEXT), kind)
+        return None
+    if kind.length:
+        return _rounded(converted(value, kind.base), kind)
+    if source == kind:
+        return replace(value, type=kind)
+    if source.category in ("string", "unknown"):
+        return _parsed(value, kind)
+    if (source, kind) == (TIME, INTERVAL):
+        return Value(
+            function("join_interval", literal(0), literal(0), function("since_midnight", value.node)), kind
+        )
+    if kind == TIME and source in (TIMESTAMP, TIMESTAMPTZ, INTERVAL):
+        node = function("micros_of", value.node) if source == INTERVAL else typed(value, TIMESTAMP).node
+        return Value(function("time_of_day", node), kind)
+    if source.category == kind.category and TIMESTAMPTZ in (source, kind) and not zones.current().is_utc:
+        return converted(
+            in_zone(converted(value, TIMESTAMP) if source == DATE else value, session_zone().node), kind
+        )
+    return None
+
+
+def _parsed(value: Value, kind: Type) -> Value | None:
+    """Read a constant in the client, which has the clock and the names of zones."""
+    if value.node.key == "slot":
+        written: Literal = value.node.value[0]
+        # A definition keeps the time at which it was made, as in PostgreSQL.
+        if kind != INTERVAL and _RELATIVE.search(written.text) and not written.inputs.is_stored:
+            return _derived(written.inputs, written.pinned(), parser(kind.oid), kind)
+        if value.type != UNKNOWN:
+            is_now = kind != INTERVAL and written.inputs.is_stored and written.text.lower() == "now"
+            return converted(Value(function("now"), TIMESTAMPTZ) if is_now else string(written), kind)
+    elif value.parameter and value.type != UNKNOWN:
+        return _derived(*value.parameter, parser(kind.oid), kind)
+    return None
+
+
+def _rounded(value: Value, kind: Type) -> Value:
+    if (digits := kind.length - 1) == 6 or value.is_null:
+        return replace(value, type=kind)
+    if value.bare and value.bare.key == "slot":
+        written, render = value.bare.value
+        bare = written.slot(partial(_rounded_literal, kind.data_type, digits, render))
+        return replace(cast(bare, kind), bare=bare)
+    return Value(function(_ROUNDING[kind.base], value.node, literal(digits)), kind)
+
+
+def _rounded_literal(kind: DataType, digits: int, render: Callable[[str], Node], written: str) -> Node:
+    own: Any = kind.descriptor
+    return literal(own.format(with_precision(kind, own.parse(render(written).value), digits)))
+
+
+@rules.CALLS.on("interval fields")
+def _interval_fields(_name: str, arguments: Sequence[Value], _call: rules.Call) -> Value:
+    """Restrict an interval to fields such as ``day to second(2)``."""
+    value, (names, _, digits) = arguments[0], arguments[1].node.value.rstrip(")").partition("(")
+    unit = names.split()[-1].replace("second", "microsecond")
+    if value.literal and value.type == UNKNOWN:
+        span = fields.truncated_interval(unit, parse_interval(value.literal.pinned(), names))
+        result = string(Literal(value.literal.inputs, format_interval(span)))
+    else:
+        result = Value(
+            function("truncate_interval", literal(unit), converted(value, INTERVAL).node), INTERVAL
+        )
+    result = converted(result, INTERVAL._replace(length=min(int(digits or 6), 6) + 1))
+    return replace(result, name=value.name, is_name_weak=value.is_name_weak)
