@@ -3,7 +3,7 @@
 The stored form sorts as PostgreSQL's arrays do. It has an item per element, a zero byte, and the first
 subscript as 4 bytes. An item starts with 1, or with 2 for NULL. A number follows at a fixed width, big-endian
 and offset so that it has no sign. Anything else follows as bytes that end with a zero, in which 0 and 1 are
-written as 1 1 and 1 2. These items have the canonical elements; if the actual ones differ, their items follow.
+written as 1 1 and 1 2. These items have the canonical elements; if the actual ones differ, theirs follow.
 """
 
 from __future__ import annotations
@@ -169,15 +169,6 @@ def _descriptor(element: DataType, layout: Layout) -> Descriptor:
     def writer(convert: Any) -> Any:
         return (lambda array: layout.store(mapped(convert, array))) if convert else layout.store
 
-    def from_python(value: Any) -> bytes:
-        value = value.tolist() if hasattr(value, "tolist") else value
-        if not isinstance(value, list | tuple):
-            raise DataError("42804", f"an array must be a list, not {type(value).__name__}")
-        if len(value) > ELEMENTS_MAX:
-            raise too_many()
-        array = value if isinstance(value, list) else list(value)
-        return layout.store(mapped(partial(elements.from_python, element), array))
-
     to_strings = reader(partial(elements.to_string, element))
     from_strings = writer(partial(elements.from_string, element))
     return Descriptor(
@@ -190,7 +181,6 @@ def _descriptor(element: DataType, layout: Layout) -> Descriptor:
         duckdb="BLOB",
         spark="ArrayType",
         to_python=reader(own.to_python),
-        from_python=from_python,
         parse=lambda string: from_strings(split_array(string)),
         format=lambda stored: join_array(to_strings(stored)),
         unpack=reader(own.unpack),

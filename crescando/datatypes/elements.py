@@ -1,13 +1,11 @@
-"""Converts the elements of arrays from Python values, and from and to strings as PostgreSQL writes them."""
+"""Converts the elements of arrays from and to strings as PostgreSQL writes them."""
 
 from __future__ import annotations
 
 import re
-from datetime import datetime
-from decimal import Decimal
 from typing import Any
 
-from crescando.datatypes.array_literals import SPACE, multidimensional
+from crescando.datatypes.array_literals import SPACE
 from crescando.datatypes.registry import DataError, DataType
 
 BOOLEANS = {
@@ -51,32 +49,6 @@ def from_string(kind: DataType, string: str) -> Any:
         pass
     sqlstate = "22007" if own.postgres[0].category == "time" else "22P02"
     raise DataError(sqlstate, f'invalid input syntax for type {own.postgres[0].title}: "{string:.100}"')
-
-
-def from_python(kind: DataType, value: Any) -> Any:
-    """Return the stored form of a Python value, or raise `DataError`."""
-    own = kind.descriptor
-    if isinstance(value, list) or type(value) is tuple:
-        raise multidimensional()
-    value = value.item() if hasattr(value, "item") else value
-    if isinstance(value, str) and own.parse:
-        return from_string(kind, value)
-    if kind is DataType.STRING and type(value).__name__ == "UUID":
-        return str(value)
-    if kind.is_float and type(value) in (int, float, Decimal):
-        return from_string(kind, str(value))
-    if kind.is_packed or _is_like(value, own.sample):
-        try:
-            return _admitted(kind, own.from_python(value)) if own.from_python else value
-        except (TypeError, AttributeError):
-            pass
-    raise DataError("42804", f"{value!r:.100} is not a valid element of {kind.value}[]")
-
-
-def _is_like(value: Any, sample: Any) -> bool:
-    if isinstance(value, datetime):
-        return isinstance(sample, datetime) and (value.tzinfo is None) == (sample.tzinfo is None)
-    return isinstance(value, type(sample)) and isinstance(value, bool) == isinstance(sample, bool)
 
 
 def _admitted(kind: DataType, stored: Any) -> Any:

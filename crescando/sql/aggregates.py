@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from crescando.schema import DataType
-from crescando.sql.routines import JSON_LIST
 from crescando.sql.tree import Node
 
 _BOOL, _INT, _FLOAT, _STRING = DataType.BOOL, DataType.INT64, DataType.FLOAT64, DataType.STRING
@@ -36,11 +35,13 @@ SIGNATURES = {
     **_each("sum avg min max", None, returns=None),
     **_each("stddev stddev_pop stddev_samp variance var_pop var_samp", _FLOAT, returns=_FLOAT),
     **_each("corr covar_pop covar_samp regr_slope regr_intercept", _FLOAT, _FLOAT, returns=_FLOAT),
+    **_each("regr_avgx regr_avgy regr_r2 regr_sxx regr_sxy regr_syy", _FLOAT, _FLOAT, returns=_FLOAT),
+    **_each("regr_count", _FLOAT, _FLOAT, returns=_INT),
     **_each("percentile_cont", _FLOAT, _FLOAT, returns=_FLOAT, is_ordered_set=True, has_constant=True),
     **_each("percentile_disc", None, _FLOAT, returns=None, is_ordered_set=True, has_constant=True),
     **_each("mode", None, returns=None, is_ordered_set=True),
     **_each("bool_and bool_or every", _BOOL, returns=_BOOL),
-    **_each("bit_and bit_or", _INT, returns=_INT),
+    **_each("bit_and bit_or bit_xor", _INT, returns=_INT),
     **_each("string_agg", _STRING, _STRING, returns=_STRING, n_optional=1, has_constant=True),
     **_each("grouping", *(None,) * 31, returns=_INT, n_optional=30),
     **_each("row_number rank dense_rank", returns=_INT, needs_window=True),
@@ -54,12 +55,15 @@ SIGNATURES = {
     **_each("total median", _FLOAT, returns=_FLOAT, in_postgres=False),
     **_each("quantile_cont", _FLOAT, _FLOAT, returns=_FLOAT, has_constant=True, in_postgres=False),
     **_each("quantile_disc", None, _FLOAT, returns=None, has_constant=True, in_postgres=False),
-    JSON_LIST: Aggregate((None,), _STRING, in_postgres=False),
+    **_each("array_agg first_mode", None, returns=None, in_postgres=False),
 }
 SIGNATURES["group_concat"] = SIGNATURES["string_agg"]._replace(in_postgres=False)
 
 AGGREGATES = frozenset({"count", "sum", "min", "max", "avg"})
 """The aggregates that storage computes. The others need DuckDB."""
+
+ARRAY_OF_ROWS = "array_of_rows"
+"""The function that collects the rows of a subquery in their order, for ``ARRAY(query)``."""
 
 
 def aggregate_of(node: Node) -> Aggregate | None:

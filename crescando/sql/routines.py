@@ -13,9 +13,6 @@ from typing import Any, NamedTuple
 
 from crescando.schema import DataType, TableSchema
 
-JSON_LIST = "JSON list"
-"""The aggregate that collects strings in a JSON array. The parser folds names, so SQL cannot call it."""
-
 
 class SystemSession(ABC):
     """The value of a parameter through which one execution of a statement reads a server's state."""

@@ -14,7 +14,7 @@ _PROBLEMS = {
     '"': "the quoted name is empty or has no closing quote",
     "/*": "the comment has no closing */",
     "`": "the quoted name is empty or has no closing backtick",
-    "[": "arrays and subscripts are not supported; write a list as (a, b)",
+    "[": "subscripts are not supported; write array_get(a, i), or a list as (a, b)",
     **dict.fromkeys("$@:?", "write a parameter as ?, :name or $1"),
     **dict.fromkeys("0123456789", "the number is malformed"),
     **{op: f"the operator {op} is not supported" for op in ("<<", ">>", "->", "^", "#")},

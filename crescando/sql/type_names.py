@@ -62,7 +62,7 @@ def read_declared_type(cursor: TokenCursor) -> tuple[DataType, str]:
 
 def read_array_suffix(cursor: TokenCursor, kind: DataType, declared: str) -> tuple[DataType, str]:
     """Consume any ``[]`` after a type. The declared type of an array is that of its elements, with ``[]``."""
-    if not cursor.accept("[ ]"):
+    if not cursor.accept("[]"):
         return kind, declared
     declared = f"numeric({kind.precision},{kind.scale})" if kind.precision else declared
     return array_type(kind), declared and f"{declared}[]"

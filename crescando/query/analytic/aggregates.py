@@ -11,7 +11,6 @@ from typing import Any
 
 from crescando.query.analytic.terms import FLOAT_DIGITS
 from crescando.schema import DataType
-from crescando.sql.routines import JSON_LIST
 
 Aggregate = Callable[..., str]
 """Returns the SQL of an aggregate, given its name and arguments, with the clauses of the user's call."""
@@ -37,8 +36,6 @@ def corrected(name: str, args: Sequence[str], kind: DataType, is_distinct: bool,
     """Return the SQL of an aggregate whose first argument has the type `kind`."""
     if name == "total":
         return f"coalesce({corrected('sum', args, kind, is_distinct, call)}, 0)"
-    if name == JSON_LIST:
-        return f"to_json(CAST({call('list', *args)} AS VARCHAR[]))"
     if name in _VARIANCES:
         is_undefined = " OR ".join(f"{call(each, *args)} = 0" for each in _VARIANCES[name])
         return f"CASE WHEN {is_undefined} THEN NULL ELSE {call(name, *args)} END"

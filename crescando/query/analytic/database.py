@@ -26,7 +26,7 @@ from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import read_failed
 from crescando.engine.statement.shape import Apply, Column, ColumnRef
 from crescando.errors import CrescandoError, ReadFailedError, StatementError
-from crescando.query.analytic import routines
+from crescando.query.analytic import lists, routines
 from crescando.query.analytic.aggregates import QUOTIENT, quotient
 from crescando.query.analytic.cancellation import Cancellation
 from crescando.query.analytic.compiler import Program
@@ -73,6 +73,7 @@ _MESSAGES = (
         "2201B",
         r"invalid or unsupported regular expression: \1",
     ),
+    (r"Binder Error: (Nested )?UNNEST", "0A000", "a set-returning function is not supported in this place"),
     (r"Binder Error: ((window function calls|[\w ]+ clause cannot contain window) .*)", "42P20", r"\1"),
     (r"Binder Error: ([^']*(GROUP BY|aggregate function calls|contain aggregates).*)", "42803", r"\1"),
     (r"(.*? Error: )?(.*)", None, r"\2"),
@@ -163,6 +164,10 @@ class Database:
         *arguments, result = (
             self.root.sqltype(sql_type(each)) for each in (*callback.arguments, callback.result)
         )
+        if callback.op == lists.TO_LIST:
+            result = self.root.list_type(result)
+        elif callback.op in lists.OPERATORS:
+            arguments = list(map(self.root.list_type, arguments))
         self.root.create_function(
             callback.name, function, arguments, result, type="arrow", null_handling="special"
         )
@@ -226,6 +231,12 @@ def _from_arrow(chunks: Any, kind: DataType) -> Column:
 
 def _evaluate(callback: Callback, arrays: Sequence[Any]) -> Any:
     op, kinds, result = callback
+    if op == lists.TO_LIST:
+        return lists.to_lists(arrays[0], kinds[0], _passed_as(result))
+    if op in lists.OPERATORS:
+        return lists.from_lists(
+            arrays[0], result, lambda x: _from_arrow(x, kinds[0]).to_list(), is_distinct=op != lists.FROM_LIST
+        )
     term = Apply(op, tuple(map(ColumnRef, range(len(kinds)), kinds)), result)
     value = ColumnRows(list(map(_from_arrow, arrays, kinds)), len(arrays[0])).evaluated(term)
     if value.error is not None and value.error.any():

@@ -27,9 +27,11 @@ from crescando.client.expressions.expression import (
 )
 from crescando.client.expressions.interval import UNITS, parts_of, steps_of
 from crescando.client.expressions.parameters import UNBOUND, Value, current_time
+from crescando.datatypes.arrays import array_type
 from crescando.engine.statement.functions import aggregate_type, common_type
 from crescando.engine.statement.shape import Apply, Term
 from crescando.errors import TypeMismatchError, counted
+from crescando.query.analytic import lists
 from crescando.query.analytic.aggregates import corrected
 from crescando.query.analytic.common_types import (
     are_decimals,
@@ -39,7 +41,7 @@ from crescando.query.analytic.common_types import (
 )
 from crescando.query.analytic.pushdown import Pushdown, TableScan
 from crescando.query.analytic.scope import CompiledField, NameScope, Query, find
-from crescando.query.analytic.terms import Bindings, TermWriter, bounded, can_fail, sql_type
+from crescando.query.analytic.terms import Bindings, Callback, TermWriter, bounded, can_fail, sql_type
 from crescando.query.translate import (
     AGGREGATES,
     COMPARISONS,
@@ -47,16 +49,15 @@ from crescando.query.translate import (
     is_constant_query,
 )
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, TableSchema
-from crescando.sql.aggregates import SIGNATURES, aggregate_of
+from crescando.sql.aggregates import ARRAY_OF_ROWS, SIGNATURES, aggregate_of
 from crescando.sql.constant import Constant
-from crescando.sql.routines import JSON_LIST
 from crescando.sql.tree import QUERIES, Node
 
 _BOOL, _INT, _FLOAT, _STRING = DataType.BOOL, DataType.INT64, DataType.FLOAT64, DataType.STRING
 
 _RENAMED = {"every": "bool_and"}
 
-FUNCTIONS = frozenset({*SIGNATURES, "generate_series"}) - AGGREGATES
+FUNCTIONS = frozenset({*SIGNATURES, "generate_series", "unnest"}) - AGGREGATES
 """The functions that need DuckDB."""
 
 _CLAUSES = ("over", "filter", "within")
@@ -189,6 +190,10 @@ class ScalarCompiler(StatementTranslator):
                 return self._leaf(self._call(node))
         if key == "function" and node.this == "generate_series":
             raise self.parsed.unsupported(node, "generate_series() is not supported outside FROM")
+        if key == "function" and node.this in ("unnest", ARRAY_OF_ROWS):
+            if len(node.expressions) != 1:
+                raise self._error(node, f"wrong number of arguments for {node.this}()", "42883")
+            return self._leaf((self._unnest if node.this == "unnest" else self._rows)(node.expressions[0]))
         if key in QUERIES and not is_constant_query(node):
             query = self._subquery(node, 1)
             value = query.fields[0].seen_as(f"({query.sql})")
@@ -206,12 +211,28 @@ class ScalarCompiler(StatementTranslator):
         result = super().expression(node)
         return self._clock(result.op) if isinstance(result, Call) and result.op in CLOCKS else result
 
+    def _unnest(self, node: Node) -> CompiledField:
+        array = self.value(node)
+        if (element := array.type.descriptor.element) is None:
+            raise TypeMismatchError(f"unnest() takes an array, not {array.type.value}")
+        listed = self._context.bindings.call(Callback(lists.TO_LIST, (array.type,), element), [array.sql])
+        return CompiledField("unnest()", f"unnest({listed})", element)
+
+    def _rows(self, node: Node) -> CompiledField:
+        query = self._subquery(node, 1)
+        return self._array(lists.FROM_LIST, f"ARRAY({query.sql})", query.fields[0].type)
+
+    def _array(self, op: str, listed: str, element: DataType) -> CompiledField:
+        """Convert a list of DuckDB to an array."""
+        if element.descriptor.element or element.precision:
+            fix = "; cast it to vardecimal" * bool(element.precision)
+            raise TypeMismatchError(f"an array cannot have elements of type {element.value}{fix}")
+        kind = array_type(element)
+        sql = self._context.bindings.call(Callback(op, (element,), kind), [listed])
+        return CompiledField("array", bounded(sql), kind)
+
     def _routine_call(self, node: Node) -> CompiledField:
-        # A template may take a subquery for its rows, so even a constant one remains a query.
-        arguments = [
-            f"({self._subquery(x, 1).sql})" if x.key == "subquery" else self.value(x).sql
-            for x in node.expressions
-        ]
+        arguments = [self.value(each).sql for each in node.expressions]
         sql = self._context.bindings.routine(node.value, self._context.session(node), arguments)
         return CompiledField(f"{node.value.name}()", sql, node.value.result)
 
@@ -319,7 +340,7 @@ class ScalarCompiler(StatementTranslator):
         """Compile an aggregate or window function with its clauses."""
         name, nodes, clauses = node.this, node.expressions, {k: v for k, v in node.args.items() if v}
         if (entry := aggregate_of(node)) is None:
-            known = ", ".join(sorted(SIGNATURES.keys() - {JSON_LIST}))
+            known = ", ".join(sorted(SIGNATURES))
             raise self._error(node, f"expected an aggregate or window function: {known}")
         if name == "count" and [each.key for each in nodes] == ["star"] and "distinct" not in clauses:
             nodes = ()
@@ -336,7 +357,7 @@ class ScalarCompiler(StatementTranslator):
         nodes = [within.expressions[0].this, *nodes] if within else nodes
         args, kinds, result = self._arguments(node, nodes, guard)
         tail, canonical = "", self._context.bindings.canonical
-        if name == "grouping" or ("distinct" in clauses and name not in ("min", "max")):
+        if name == "grouping" or ("distinct" in clauses and name not in ("min", "max", "array_agg")):
             args = list(map(canonical, args, kinds))
 
         def sort_key(key: Node) -> str:
@@ -352,6 +373,15 @@ class ScalarCompiler(StatementTranslator):
         if "over" in clauses:
             tail += f" OVER ({self._window(clauses['over'])})"
         is_distinct = "distinct" in clauses
+        if name == "array_agg":
+            # DuckDB refuses DISTINCT with other sort keys; the callback then removes the duplicates.
+            keys = [sort_key(x.this) for x in clauses["order"].expressions] if "order" in clauses else args
+            listed = f"list({'DISTINCT ' * (is_distinct and keys == args)}{args[0]}{tail}"
+            return self._array(lists.FROM_DISTINCT if is_distinct else lists.FROM_LIST, listed, kinds[0])
+        if name == "first_mode":  # Unlike mode(), list_mode() always returns the first of tied values.
+            values, compared = (f"list({x}{tail}" for x in (args[0], canonical(args[0], result)))
+            sql = f"({values})[list_position({compared}, list_mode({compared}))]"
+            return CompiledField("mode()", bounded(sql), result)
 
         def call(function: str, *arguments: str) -> str:
             return (

@@ -11,7 +11,7 @@ from crescando.schema import ColumnDef, DataType
 from crescando.sql.dialects import Level
 from crescando.sql.parser.stored import Stored
 from crescando.sql.tree import Node
-from crescando.sql.type_names import read_declared_type, type_name
+from crescando.sql.type_names import read_array_suffix, read_declared_type, type_name
 
 SCHEMAS = ("public", "main")
 """The names of the only schema, in PostgreSQL and in SQLite."""
@@ -168,13 +168,13 @@ class Elements(Stored):
         if self.key(1) == ".":
             raise self.unsupported(f"the type {self.peek().text}.{self.content(self.peek(2))}"[:200])
         if word := self.accept("json", "jsonb"):
-            kind, declared = DataType.STRING, word
+            kind, declared = read_array_suffix(self, DataType.STRING, word)
         else:
             kind, declared = read_declared_type(self)
         if kind.is_integer and self.accept("unsigned"):
             kind, declared = _WIDER.get(kind, kind), f"{type_name(kind).lower()} unsigned"
-        if self.key() in ("[", "array"):
-            raise self.unsupported("an array type", "store the elements in a table of their own")
+        if self.key() in ("[", "[]", "array"):
+            raise self.unsupported("this array type", "write one pair of empty brackets, as in INTEGER[]")
         length = ColumnDef("", kind, declared=declared).string_type.length
         max_length = length if length and self.accept("enforced") else 0
         return Node("column type", start, ColumnDef("", kind, declared=declared, max_length=max_length))

@@ -129,15 +129,18 @@ class Expressions(Cursor, ABC):
                 self.refuse("*")
                 node = Node("field", start, self.identifier(is_label=True).name, this=node)
             else:
-                # A slice is cut to the bounds of its array, so extreme numbers can stand for omitted ones.
-                bounds = [Node("number", -1, "0") if self.key() == ":" else self.expression()]
-                if self.accept(":"):
-                    bounds.append(
-                        Node("number", -1, "2147483647") if self.key() == "]" else self.expression()
-                    )
-                node = Node("subscript", start, this=node, expressions=bounds)
-                self.expect("]")
+                node = Node("subscript", start, this=node, expressions=self.subscript())
         return node
+
+    def subscript(self) -> list[Node]:
+        """Read an index or the bounds of a slice, and the closing bracket."""
+        # A slice is cut to the bounds of its array, so extreme numbers can stand for omitted ones.
+        most = Node("number", -1, "2147483647")
+        bounds = [Node("neg", this=most) if self.key() == ":" else self.expression()]
+        if self.accept(":"):
+            bounds.append(most if self.key() == "]" else self.expression())
+        self.expect("]")
+        return bounds
 
     def _infix(self, left: Node, level: Level, above: Level) -> Node:
         token, key = self.peek(), self.key()
@@ -168,23 +171,29 @@ class Expressions(Cursor, ABC):
             self.expect(")")
         else:
             self.at += 1
-        if self.dialect.levels.get(key, Level.OTHER) <= Level.ORDERING and self._is_quantifier():
-            quantifier = "all" if self.take().text.lower() == "all" else "any"
-            operand = self.subquery() if self.is_query() else self._parenthesized()
-            if self.is_postgres or operand.unnest().key == "subquery":
-                return Node(_KEYS[key], token.start, this=left, expression=Node(quantifier, this=operand))
-            return self._list_membership(left, f"{_KEYS[key]} {quantifier}", operand.unnest(), token.start)
+        is_comparison = self.dialect.levels.get(key, Level.OTHER) <= Level.ORDERING
+        if (is_comparison or self.is_postgres) and self._is_quantifier():
+            other = self._quantifier()
+            if not is_comparison:
+                return Node("operator", token.start, key, this=left, expression=other)
+            if self.is_postgres or other.this.unnest().key == "subquery":
+                return Node(_KEYS[key], token.start, this=left, expression=other)
+            return self._list_membership(left, f"{_KEYS[key]} {other.key}", other.this.unnest(), token.start)
         return Node(
             _KEYS.get(key, "operator"), token.start, key, this=left, expression=self.expression(above)
         )
 
     def _list_membership(self, left: Node, test: str, listed: Node, start: int) -> Node:
-        """Return ``= ANY(?)`` or ``<> ALL(?)`` as IN or NOT IN; the store's dialect has no other arrays."""
+        """Return ``= ANY(?)`` or ``<> ALL(?)`` as IN or NOT IN in the store's dialect."""
         if listed.key != "placeholder" or test not in ("eq any", "neq all"):
             message = "ANY and ALL take a subquery; for a list, write IN (a, b), or = ANY(?) with a parameter"
             raise self.failure(message, start)
         node = Node("in", start, this=left, field=listed)
         return node if test == "eq any" else Node("not", this=node)
+
+    def _quantifier(self) -> Node:
+        quantifier = "all" if self.take().text.lower() == "all" else "any"
+        return Node(quantifier, this=self.subquery() if self.is_query() else self._parenthesized())
 
     def _is_quantifier(self) -> bool:
         return self.key() in ("any", "some", "all") and self.key(1) == "(" and self.dialect.has_queries
@@ -231,6 +240,9 @@ class Expressions(Cursor, ABC):
             self.expect("and") if self.dialect.has_queries else self.accept("and")
             node = Node("between", start, this=left, low=low, high=self.expression(Level.LIKE))
         else:
+            if self._is_quantifier() and self.is_postgres:
+                symbol = "!" * is_negated + "~~" + "*" * (word == "ilike")
+                return Node("operator", start, symbol, this=left, expression=self._quantifier())
             if self._is_quantifier():
                 raise self.unsupported(f"{word.upper()} {self.key().upper()}")
             node = Node(word, start, this=left, expression=self.expression(Level.LIKE))

@@ -88,6 +88,10 @@ class Writes(Queries):
         """Read ``column = value`` or ``(columns) = row``. The targets are ``columns``."""
         is_row = self.key() == "("
         targets = self.enclosed(lambda: self.listed(self._target)) if is_row else [self._target()]
+        if self.is_postgres and not is_row and self.accept("["):
+            bounds = self.subscript()
+            self.expect("=")
+            return Node("element assignment", columns=targets, expressions=[*bounds, self.expression()])
         if not self.accept("=") and (self.is_postgres or not self.accept("==")):
             raise self.error("SET takes a list of column = expression")
         if is_row and not self.is_query() and (self.accept("row") or self.key() == "(" or self.is_postgres):

@@ -1,37 +1,48 @@
-"""Binds the operators and functions of arrays, those that return sets, and those that build or read JSON."""
+"""Builds and converts arrays. `families.arrays` binds their functions.
+
+A constructor remains a list of items, and a parameter a Python list, until `scalar` needs the array itself.
+That lets ``= ANY`` become IN. A vector is stored as its string. Elements of char(n) keep their padding.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
 
 from msgspec.structs import replace
 
+from crescando.datatypes import DataType
+from crescando.datatypes.array_literals import join_array, lower_bound, mapped, multidimensional, split_array
+from crescando.engine.expressions.strings import format_value
+from crescando.engine.functions.registry import NAMES, VARIADIC_MAX
+from crescando.engine.statement.functions import OPERATORS
 from crescando.errors import PostgresError
-from crescando.sql.postgres import rules
-from crescando.sql.postgres.inputs.arrays import multidimensional
+from crescando.sql.aggregates import ARRAY_OF_ROWS
+from crescando.sql.constant import normalise, to_stored
+from crescando.sql.postgres import rules, values
+from crescando.sql.postgres.inputs import parser
 from crescando.sql.postgres.literals import unsupported
-from crescando.sql.postgres.rules import Call
-from crescando.sql.postgres.scope import Query
-from crescando.sql.postgres.types import BPCHAR, INT4, TEXT, UNKNOWN, Type
-from crescando.sql.postgres.values import (
-    Value,
-    as_element,
-    common_type,
-    converted,
-    padded,
-    required,
-    routine,
-    scalar,
-    unified,
+from crescando.sql.postgres.scope import Query, numbered, selected_from
+from crescando.sql.postgres.types import (
+    BOOL,
+    BPCHAR,
+    FLOAT4,
+    FLOAT8,
+    NUMERIC,
+    TEXT,
+    UNKNOWN,
+    VARDECIMAL,
+    Type,
 )
-from crescando.sql.routines import JSON_LIST
-from crescando.sql.tree import Node, function, literal
+from crescando.sql.postgres.values import NULL, Literal, Value, cast, converted, invoked, padded, scalar
+from crescando.sql.tree import BINARY, Node, function, literal
 
-_ONE = Value(literal(1), INT4)
-
-
-def _constant(value: object) -> Value:
-    return Value(literal(value), TEXT)
+_ELEMENT = Node("element")
+_TRUTH = (_ELEMENT, "true"), (Node("not", this=_ELEMENT), "false")
+_OPERATORS = {**BINARY, "div": "div", "dpipe": "concat", "is": "is_null"}
+_FREE_OF_SESSION = ("number", "string", "bool", "bytea", "uuid", "json")
+"""The categories whose literals mean the same in every session."""
 
 
 def is_array(value: Value) -> bool:
@@ -39,149 +50,267 @@ def is_array(value: Value) -> bool:
     return value.type.category == "array"
 
 
-def _element(name: str, arguments: Sequence[Value], kind: Type) -> Value:
-    """Call a routine that returns an element in its text form."""
-    if kind.is_alias or kind.name in ("numeric", "bytea", "bpchar"):
-        return converted(routine(name, *arguments), kind)
-    return routine(name, *arguments, result=kind)
+def typed(value: Value) -> Value:
+    """Return a value whose type the store knows without a context."""
+    value = scalar(value)
+    if value.node.key not in ("placeholder", "null"):
+        return value
+    return cast(value.node, VARDECIMAL if value.type == NUMERIC else value.type)
 
 
-def subscript(array: Value, index: Value) -> Value:
-    """Bind ``array[index]``."""
-    if not is_array(array):
-        raise PostgresError("42804", f"cannot subscript type {array.type} because it is not an array")
-    value = _element("array subscript", (array, required(index, INT4, "a subscript")), array.type.element)
-    return replace(value, name=array.name, is_name_weak=array.is_name_weak)
+def whole(value: Value) -> Value:
+    """Return an array or a vector as a stored array."""
+    return typed(value if value.type.is_array else converted(value, value.type.element.array))
 
 
-def unnested(array: Value) -> Value:
-    """Return the elements of an array as rows. Several in one select list advance together."""
-    value = _element("JSON rows", [routine("array to JSON", array)], array.type.element)
-    return replace(value, name=array.name)
+def element_type(kind: Type) -> Type:
+    """Return the type in which an array stores its elements."""
+    return VARDECIMAL if kind.name == "numeric" else kind.element
 
 
-def of_items(given: Sequence[Value]) -> Value:
-    """Bind ``ARRAY[...]``."""
-    items, kind = unified(given, "ARRAY")
-    if kind.category == "array":
+def element(node: Node, array: Type) -> Value:
+    """Return an element that was read from an array."""
+    if array.name == "bpchar":
+        return Value(function("rtrim", node), array.element, shown=node)
+    return Value(node, element_type(array))
+
+
+def as_element(value: Value) -> Value:
+    """Return a value exactly as an array stores it."""
+    value = scalar(value)
+    if is_array(value):
         raise multidimensional()
-    if kind.is_float:
-        items = [converted(each, kind) for each in items]
-    elif kind == BPCHAR:
-        items = [
-            replace(x, shown=padded(y).node) if y.type.length else x
-            for x, y in zip(items, given, strict=True)
-        ]
-    return Value.of(kind.array, "array", items)
+    kind = element_type(value.type)
+    node = (converted(value, kind) if kind == VARDECIMAL else padded(value)).node
+    if kind == FLOAT4:  # The store would widen a NULL that is cast to it directly.
+        return cast(cast(node, FLOAT8).node, kind)
+    is_exact = node.args["to"].value is kind.data_type if node.key == "cast" else kind.category != "number"
+    return typed(Value(node, kind)) if is_exact else cast(node, kind)
+
+
+def as_element_of(value: Value, array: Type) -> Value:
+    """Like `as_element`, after an assignment to the type of the elements."""
+    kind = array.element if array.length else element_type(array)
+    if kind == BPCHAR:
+        return replace(typed(converted(padded(value), TEXT)), type=kind)
+    return as_element(converted(value, kind))
+
+
+def of_items(items: Sequence[Value]) -> Value:
+    """Bind ``ARRAY[...]``."""
+    if any(map(is_array, items)):
+        raise multidimensional()
+    return _listed(items, values.common_type(items, "ARRAY").array)
+
+
+def _listed(items: Sequence[Value], kind: Type) -> Value:
+    def item(value: Value) -> Value:
+        if kind.element == BPCHAR:
+            return replace(converted(value, BPCHAR), shown=converted(padded(value), TEXT).node)
+        if value.type.name == kind.name and not kind.length:
+            return value
+        return converted(value, kind.element)
+
+    return Value.of(kind, "array", list(map(item, items)))
 
 
 def of_rows(query: Query) -> Value:
     """Bind ``ARRAY(query)``."""
     if len(query.outputs) != 1:
         raise PostgresError("42601", "subquery must return only one column")
-    tree = query.converted(lambda _, value: as_element(value))[0]
-    rows = routine("JSON of rows", Value(Node("subquery", this=tree), TEXT))
-    return replace(routine("array from JSON", rows, result=scalar(query.outputs[0]).type.array), name="array")
+    tree, outputs = query.converted(lambda _, value: as_element(value))
+    if not tree.args.get("from_"):  # The store would take a constant query for a single value.
+        tree = selected_from(tree, numbered(outputs), numbered(outputs))
+    return Value(function(ARRAY_OF_ROWS, Node("subquery", this=tree)), outputs[0].type.array, "array")
 
 
-def ordinals(arrays: Sequence[Value]) -> Value:
-    """Return the array of the positions in the longest of `arrays`."""
-    lengths = [routine("cardinality", each).node for each in arrays]
-    return routine("array series", _ONE, Value(function("greatest", literal(0), *lengths), INT4))
+def with_items(array: Value) -> Value:
+    """Return an array literal as a list of items, and any other array as it is."""
+    if array.bare and array.bare.key == "slot":
+        return _listed(_items_of(array.bare.value[0]), array.type)
+    return array
 
 
-@rules.SETS.on("unnest", "generate_subscripts", "generate_series", "_pg_expandarray")
-def columns(name: str, arguments: Sequence[Value]) -> list[Value] | None:
-    """Bind a function that returns a set, as one array per column. Only some columns have names."""
-    if name == "generate_series":
-        if any(each.type.category not in ("number", "unknown") for each in arguments):
+def _items_of(written: Literal) -> list[Value]:
+    strings = split_array(written.pinned())
+    return [NULL if x is None else values.string(Literal(written.inputs, x)) for x in strings]
+
+
+def for_each(name: str, array: Value, body: Callable[[Value], Value], result: Type = BOOL) -> Value:
+    """Call a function of `engine.functions.elementwise` with the expression that `body` binds."""
+    array, others = whole(array), list[Node]()
+
+    def words(node: Node) -> list[str]:
+        if node is _ELEMENT:
+            return ["$0"]
+        if not any(each is _ELEMENT for each in node.walk()):
+            others.append(node)
+            return [f"${len(others)}"]
+        if node.key == "cast":
+            return [*words(node.this), f"::{node.args['to'].value.value}"]
+        op, operands = _operation(node)
+        if op not in OPERATORS:
+            raise unsupported(f"this operation on the elements of {array.type}", "Use unnest.")
+        return [*(word for each in operands for word in words(each)), f"{op}/{len(operands)}"]
+
+    expression = literal(" ".join(words(body(element(_ELEMENT, array.type)).node)))
+    others += [cast(NULL.node, result).node] * result.is_array
+    return Value(function(name, array.node, expression, *others), result)
+
+
+def _operation(node: Node) -> tuple[str, Sequence[Node]]:
+    """Return the engine's operator for a node, and its operands."""
+    if node.key == "function":
+        return NAMES[node.this].operator if node.this in NAMES else node.this, node.expressions
+    if node.key == "case":
+        branches = [x for each in node.args["ifs"] for x in (each.this, each.args["true"])]
+        return "case", [*branches, node.args.get("default") or NULL.node]
+    operands = (node.this, None if node.key == "is" else node.expression, node.args.get("escape"))
+    return _OPERATORS.get(node.key, node.key), node.expressions or list(filter(None, operands))
+
+
+def transformed(array: Value, body: Callable[[Value], Value], result: Type) -> Value:
+    """Return the array of what `body` makes of each element."""
+    array, node = whole(array), body(element(_ELEMENT, array.type)).node
+    if (node.this if node.key == "cast" else node) is _ELEMENT and array.type.data_type is result.data_type:
+        return Value(array.node, result)
+    return for_each("array_map", array, body, result)
+
+
+def element_key(value: Value, *, is_ordered: bool = False) -> Value:
+    """Return what an element is compared by."""
+    return (
+        Value(value.node, TEXT) if value.type.name == "bpchar" else values.keyed(value, is_ordered=is_ordered)
+    )
+
+
+def has_keys(kind: Type, *, is_ordered: bool = False) -> bool:
+    """Return whether elements are compared by something other than their stored form."""
+    return element_key(element(_ELEMENT, kind), is_ordered=is_ordered).node is not _ELEMENT
+
+
+@rules.KEYS.on("array")
+def keys(array: Value, is_ordered: bool) -> Value | None:
+    """Return the array of the `element_key` of each element, if that is another array."""
+    key = element_key(element(_ELEMENT, array.type), is_ordered=is_ordered)
+    if key.node is _ELEMENT:
+        return whole(array) if is_ordered and not array.type.is_array else None
+    return transformed(array, partial(element_key, is_ordered=is_ordered), key.type.array)
+
+
+def printable(array: Value) -> Value:
+    """Return an array whose elements the store writes as the session does."""
+    needs_session = array.type.element.is_alias or array.type.name == "timestamptz"
+    return whole(converted(array, TEXT.array) if needs_session else array)
+
+
+def explicitly(value: Value, kind: Type) -> Value:
+    """Convert to an array as CAST does, which truncates strings."""
+    if not kind.length or kind.element.category != "string":
+        return converted(value, kind)
+    array = with_items(converted(value, TEXT.array))
+    if array.is_listed and len(array.items) <= VARIADIC_MAX:
+        return Value.of(kind, items=[values.explicitly(each, kind.element) for each in array.items])
+    return transformed(array, lambda each: as_element(values.explicitly(each, kind.element)), kind)
+
+
+@rules.CASTS.on("array")
+def _cast(value: Value, kind: Type) -> Value | None:
+    """Convert from or to an array. `scalar` passes the value's own type."""
+    source = value.type
+    if source == kind:
+        return _built(value) if value.is_listed else _of_parameter(value)
+    if source == UNKNOWN:
+        return _of_literal(value.literal, kind) if value.literal and kind.is_array else None
+    if not {source.category, kind.category} <= {"array", "string"}:
+        return None
+    if kind.category == "string":
+        return converted(
+            cast(printable(value).node, TEXT) if source.is_array else Value(value.node, TEXT), kind
+        )
+    if source.category == "array" and not source.is_array:
+        return converted(invoked("array_of_vector", value, result=TEXT.array), kind)
+    if not kind.is_array:
+        array = converted(value if source.is_array else replace(value, type=kind), kind.element.array)
+        return Value(function("array_to_string", whole(array).node, literal(" "), literal("")), kind)
+    if not source.is_array:
+        return converted(cast(typed(value).node, TEXT.array), kind)
+    if value.is_listed and not (kind.length and value.items):
+        return replace(_listed(value.items, kind), name=value.name)
+    old, new = source.element, kind.element
+    if value.parameter and not (kind.length or new.is_alias or new.enum) and _is_wider(old, new):
+        return replace(value, type=kind)
+    return _converted(whole(value), kind)
+
+
+def _is_wider(old: Type, new: Type) -> bool:
+    """Return whether IN can compare with the values of a parameter without converting them."""
+    return old.category == new.category and (old.is_integer or not new.is_integer)
+
+
+def _converted(array: Value, kind: Type) -> Value:
+    old, new = array.type.element, kind.element
+    if old.is_alias and new.category == "string":
+        return converted(values.routine(f"_{old.name} output", cast(array.node, TEXT)), kind)
+    if new.is_alias and old.category == "string":
+        return values.routine(f"_{new.name} input", cast(array.node, TEXT))
+    if old.category == "string" and new.category in ("number", "bool"):
+        return converted(cast(cast(array.node, TEXT).node, kind.base), kind)
+
+    def convert(value: Value) -> Value:
+        if new.category == "string" and old == BOOL:
+            words = (Node("if", this=x, true=literal(y)) for x, y in _TRUTH)
+            value = Value(Node("case", ifs=list(words), default=cast(NULL.node, TEXT).node), TEXT)
+        if new.category == "string" and new.length:
+            value = Value(function("fit_length", converted(value, TEXT).node, literal(new.length)), TEXT)
+        return as_element_of(value, kind)
+
+    return transformed(array, convert, kind)
+
+
+def _of_literal(written: Literal, kind: Type) -> Value:
+    own = kind.element
+    if own.category in _FREE_OF_SESSION and not (own.length or own.is_alias):
+        slot = written.slot(partial(_read, kind))  # Statements that differ only in it share their plan.
+        return replace(cast(slot, kind), bare=slot)
+    if lower_bound(split_array(written.pinned())) != 1:
+        return converted(_of_literal(written, TEXT.array), kind)
+    return replace(_listed(_items_of(written), kind), name="")
+
+
+def _read(kind: Type, string: str) -> Node:
+    array = split_array(string) if kind.name == "bpchar" else parser(kind.oid)(string)
+    return literal(_string(kind.data_type, array))
+
+
+def _string(kind: DataType, array: list[Any]) -> str:
+    return format_value(to_stored(normalise(array), kind), kind)
+
+
+def _of_parameter(value: Value) -> Value:
+    assert value.parameter is not None
+    inputs, index = value.parameter
+    declared = inputs.parameters.get(index, value.type)
+    kind = TEXT.array if declared.element.is_alias else declared
+
+    def derive(parameters: list[Any], _session: object) -> str | None:
+        if (array := parameters[index]) is None:
             return None
-        bounds, kind = unified([*arguments, Value.of(INT4)], name)
-        is_valid = kind.is_integer and len(arguments) in (2, 3)
-        return [routine("array series", *bounds[:-1], result=kind.array)] if is_valid else None
-    if not arguments or not all(map(is_array, arguments if name == "unnest" else arguments[:1])):
-        return None
-    arrays = [replace(scalar(each), name="") for each in arguments if is_array(each)]
-    if name == "generate_subscripts" and len(arguments) == 2:
-        bounds = [
-            routine(end, arrays[0], converted(arguments[1], INT4)) for end in ("array_lower", "array_upper")
-        ]
-        return [routine("array series", *bounds, result=INT4.array)]
-    if name == "_pg_expandarray" and len(arguments) == 1:
-        return [replace(arrays[0], name="x"), replace(ordinals(arrays), type=INT4.array, name="n")]
-    return arrays if name == "unnest" else None
+        return _string(kind.data_type, array if kind == declared else mapped(str, array))
+
+    array = cast(values.parameter(inputs, inputs.derive(derive), TEXT).node, kind)
+    return converted(array, value.type)
 
 
-def _alike(values: Sequence[Value], are_arrays: Sequence[bool], place: str) -> tuple[list[Value], Type]:
-    """Convert arrays and elements to one type of element, and return the type of such an array."""
-    known = [Value.of(each.type.element) for each in values if each.type != UNKNOWN]
-    kind = common_type(known, place).base
-    pairs = zip(values, are_arrays, strict=True)
-    return [converted(x, kind.array) if y else as_element(converted(x, kind)) for x, y in pairs], kind.array
-
-
-def _require_exact(kind: Type) -> None:
-    """Refuse an array whose elements can be equal although their text forms differ."""
-    if kind.name == "bpchar" or (not kind.element.is_integer and kind.element.category in ("number", "json")):
-        raise unsupported(f"comparison of {kind} values")
-
-
-def compared(values: Sequence[Value], symbol: str) -> list[Value]:
-    """Return strings that compare as the arrays do."""
-    kind = common_type(values, symbol)
-    _require_exact(kind)
-    arrays = [scalar(converted(each, kind)) for each in values]
-    if symbol in ("=", "<>"):
-        return arrays
-    return [
-        routine("array key", x, _constant(kind.element.is_integer and not kind.element.is_alias))
-        for x in arrays
-    ]
-
-
-def operation(a: Value, symbol: str, b: Value) -> Value:
-    """Bind ``||``, ``@>``, ``<@`` or ``&&``, where at least one operand is an array."""
-    if symbol == "||":
-        a, b = (x if is_array(x) or x.type == UNKNOWN else Value.of(x.type.array, items=[x]) for x in (a, b))
-    arrays, kind = _alike((b, a) if symbol == "<@" else (a, b), (True, True), symbol)
-    if symbol == "||":
-        return routine("array_cat", *arrays, result=kind)
-    _require_exact(kind)
-    return routine("operator &&" if symbol == "&&" else "operator @>", *arrays)
-
-
-@rules.CALLS.on("cardinality", "array_length", "array_lower", "array_upper", "array_to_string")
-def _measure(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
-    """Bind a function of an array whose other arguments have fixed types."""
-    counts = {"cardinality": (1,), "array_to_string": (2, 3)}.get(name, (2,))
-    if len(arguments) not in counts or not is_array(arguments[0]):
-        return None
-    kind = TEXT if name == "array_to_string" else INT4
-    return routine(name, arguments[0], *(required(each, kind, name) for each in arguments[1:]))
-
-
-@rules.CALLS.on("array_cat", "array_append", "array_prepend", "array_position", "array_remove")
-def _edit(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
-    """Bind a function of two arrays, or of an array and an element."""
-    are_arrays = (name != "array_prepend", name in ("array_cat", "array_prepend"))
-    if len(arguments) != 2 or any(
-        x.type != UNKNOWN and is_array(x) != y for x, y in zip(arguments, are_arrays, strict=True)
-    ):
-        return None
-    values, kind = _alike(arguments, are_arrays, name)
-    if name in ("array_position", "array_remove"):
-        _require_exact(kind)
-        return routine(name, *values, result=kind if name == "array_remove" else None)
-    arrays = (x if y else routine("array of", x) for x, y in zip(values, are_arrays, strict=True))
-    return routine("array_cat", *arrays, result=kind)
-
-
-rules.AGGREGATES.add("array_agg")
-
-
-@rules.CALLS.on("array_agg")
-def _aggregate(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
-    if len(arguments) != 1:
-        return None
-    rows = Value(call(JSON_LIST, [as_element(arguments[0])]), TEXT)
-    return routine("array from JSON", rows, result=scalar(arguments[0]).type.array)
+def _built(array: Value) -> Value:
+    kind, nodes = array.type, [each.bare or each.node for each in array.items]
+    are_constants = all(x.key == "null" or (x.key == "slot" and x.start < 0) for x in nodes)
+    if are_constants and not (nodes and kind.name in ("bpchar", "bytea", "float4", "float8", "numeric")):
+        constants = [None if x.key == "null" else str(values.rendered(x).value) for x in nodes]
+        return cast(literal(join_array(constants)), kind)
+    nodes, name = [as_element(each).node for each in array.items], "array_of"
+    while name == "array_of" or nodes[1:]:
+        parts = [nodes[n : n + VARIADIC_MAX] for n in range(0, len(nodes), VARIADIC_MAX)]
+        nodes = [function(name, *x) if x[1:] or name == "array_of" else x[0] for x in parts]
+        name = "array_cat"
+    return Value(nodes[0], kind)

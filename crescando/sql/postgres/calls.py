@@ -14,6 +14,7 @@ from crescando.sql.aggregates import SIGNATURES
 from crescando.sql.postgres import arrays, functions, overloads, rules, values
 from crescando.sql.postgres.expressions import Expressions, without_text_cast
 from crescando.sql.postgres.literals import unsupported
+from crescando.sql.postgres.sets import as_value, unnested
 from crescando.sql.postgres.system import Function, needs_server
 from crescando.sql.postgres.types import (
     FLOAT8,
@@ -24,8 +25,7 @@ from crescando.sql.postgres.types import (
     Type,
 )
 from crescando.sql.postgres.values import Value, converted, required, scalar
-from crescando.sql.routines import JSON_LIST
-from crescando.sql.tree import Node, function
+from crescando.sql.tree import Node, binary, function, literal
 
 _OF_SERVER = re.compile(r"pg_.*|current_.*|(?:session_)?user|version|set_config")
 """The usual functions of a `SystemCatalog`, for the error if there is none."""
@@ -45,11 +45,13 @@ class Calls(Expressions, ABC):
         if not functions.is_known(name):
             if self.system and name in self.system.functions:
                 return self._of_system(name, self.system.functions[name], node)
+            if known := next((y for x, y in self.scope.joined_sets if x.equals(node)), None):
+                return known
             if sets := self.sets(node):
-                rows = list(map(arrays.unnested, sets))
+                rows = list(map(unnested, sets))
                 if len(rows) > 1 and not rows[0].name:
                     raise _missing(node)
-                return Value.of(RECORD, name, rows) if rows[1:] else replace(rows[0], name=name)
+                return as_value(name, rows)
             if not self.system and _OF_SERVER.fullmatch(name):
                 raise needs_server(name)
             raise _missing(node)
@@ -87,16 +89,14 @@ class Calls(Expressions, ABC):
         arguments = self.listed(node.expressions)
         pairs = list(zip(arguments, entry.arguments, strict=False))
         if not entry.n_required <= len(arguments) <= len(entry.arguments) or not all(
-            x.type.category in (kind.category, "string", "unknown") or kind in (TEXT, UNKNOWN)
-            for x, kind in pairs
+            x.type.category in (kind.category, "string", "unknown") or kind == TEXT for x, kind in pairs
         ):
             raise functions.missing(name, arguments)
         self.has_effects |= entry.is_volatile
         # In CASE, an error must wait until its branch is taken.
         is_late = self.has_effects or entry.reads_schemas or (nodes and self.n_cases)
         if is_late or any(
-            x.key not in ("string", "literal") or y.is_alias or y == UNKNOWN
-            for x, (_, y) in zip(nodes, pairs, strict=True)
+            x.key not in ("string", "literal") or y.is_alias for x, (_, y) in zip(nodes, pairs, strict=True)
         ):
             bound = [_argument(*pair).node for pair in pairs]
             return Value(
@@ -125,15 +125,21 @@ class Calls(Expressions, ABC):
             clauses["distinct"] = True
         if order := self._order(args.get("order")):
             clauses["order"] = order
+            if "distinct" in args and name == "array_agg":
+                self._require_arguments(args["order"], arguments)
 
         is_built = False
 
         def call(stored: str, converted: Sequence[Value]) -> Node:
             nonlocal is_built
             is_built = True
-            if stored == JSON_LIST and "distinct" in clauses:  # PostgreSQL finds duplicates by sorting.
-                ordered = Node("ordered", this=converted[0].node, desc=False, nulls_first=False)
-                clauses.setdefault("order", Node("order", expressions=[ordered]))
+            if stored == "array_agg" and "distinct" in clauses and not order:
+                # PostgreSQL finds duplicates by sorting.
+                value = (
+                    Value(converted[0].node, TEXT) if arguments[0].type == RECORD else scalar(arguments[0])
+                )
+                key = self.sort_key(value, Node("ordered", desc=False, nulls_first=False))
+                clauses["order"] = Node("order", expressions=[key])
             return Node(
                 "function", node.start, this=stored, expressions=[x.node for x in converted], **clauses
             )
@@ -143,31 +149,57 @@ class Calls(Expressions, ABC):
             raise PostgresError("42809", f"{name} is not an aggregate function")
         return replace(value, name=name, is_name_weak=False, literal=None)
 
+    def _require_arguments(self, order: Node, arguments: Sequence[Value]) -> None:
+        def columns(given: Sequence[Value]) -> set[str]:
+            return {x.name for each in given for x in each.node.walk() if x.key == "column"}
+
+        if columns(self.listed([each.this for each in order.expressions])) - columns(arguments):
+            message = "in an aggregate with DISTINCT, ORDER BY expressions must appear in argument list"
+            raise PostgresError("42P10", message)
+
     def _ordered_set(
         self, name: str, arguments: Sequence[Value], node: Node, clauses: dict[str, Any]
     ) -> Value:
-        if name == "mode":
-            raise unsupported("mode()", "Use GROUP BY with ORDER BY count(*) DESC LIMIT 1.")
         key, *others = node.args["within"].expressions
         if others or "over" in node.args or node.args.get("order") or "distinct" in node.args:
             raise unsupported(f"{name} with several sort keys, OVER, ORDER BY or DISTINCT")
         value = scalar(self.expression(key.this))
-        fractions = [x.bare or converted(x, FLOAT8).bare or converted(x, FLOAT8).node for x in arguments]
+        if len(arguments) != (name != "mode"):
+            raise functions.missing(name, [*arguments, value])
+        if name == "mode":
+            order = Node("order", expressions=[self.sort_key(value, key)])
+            kind = value.type if value.type.name == "bpchar" else value.type.base
+            return Value(function("first_mode", value.node, order=order, **clauses), kind, name)
         value = required(value, FLOAT8, name) if name == "percentile_cont" else value
         within = Node("order", expressions=[self.sort_key(value, key, has_nulls=False)])
-        return Value(function(name, *fractions, within=within, **clauses), value.type.base, name=name)
+        if within.expressions[0].this is not value.node:
+            raise unsupported(f"{name} of type {value.type}")
+
+        def percentile(fraction: Value) -> Value:
+            if fraction.is_null:
+                return converted(values.NULL, value.type.base)
+            given = fraction.bare or converted(fraction, FLOAT8).bare or converted(fraction, FLOAT8).node
+            return Value(function(name, given, within=within, **clauses), value.type.base, name)
+
+        if not arrays.is_array(fractions := arguments[0]):
+            result = percentile(fractions)
+            if not fractions.is_null:
+                return result
+        elif (fractions := arrays.with_items(fractions)).is_listed:
+            result = scalar(Value.of(value.type.array, items=list(map(percentile, fractions.items))))
+        else:
+            raise unsupported(f"{name} of a computed array", "Write ARRAY[...] or a literal.")
+        has_rows = binary(function("count", value.node, **clauses), ">", literal(0))
+        return Value(Node("case", ifs=[Node("if", this=has_rows, true=result.node)]), result.type, name)
 
     def sort_key(self, value: Value, ordered: Node, *, has_nulls: bool = True) -> Node:
         """Return a sort key with its direction and PostgreSQL's place for NULL."""
-        if value.type.enum or value.type.category in rules.KEYS:
-            value = values.keyed(value, is_ordered=True)
-        elif arrays.is_array(value):
-            if value.node.key == "literal":
-                raise unsupported("sorting of a set operation by an array", "Sort it in an outer query.")
-            [value] = arrays.compared([value], "<")
+        key = values.keyed(value, is_ordered=True)
+        if key is not value and value.node.key == "literal" and type(value.node.value) is int:
+            raise unsupported(f"sorting of a set operation by {value.type}", "Sort it in an outer query.")
         # With the store's own place for NULL, the scan sorts by one key instead of two.
         is_first = ordered.args["nulls_first"] if has_nulls else not ordered.args["desc"]
-        return Node("ordered", this=value.node, desc=ordered.args["desc"], nulls_first=is_first)
+        return Node("ordered", this=key.node, desc=ordered.args["desc"], nulls_first=is_first)
 
     def _order(self, node: Node | None) -> Node | None:
         """Bind the ORDER BY of an aggregate or window."""
@@ -204,9 +236,8 @@ class Calls(Expressions, ABC):
 
 
 def _argument(value: Value, kind: Type) -> Value:
-    if kind == UNKNOWN:  # It takes any value in its text form.
-        return scalar(value) if arrays.is_array(value) else values.as_element(value)
-    return scalar(converted(value, kind))
+    value = scalar(converted(value, kind))
+    return values.cast(value.node, TEXT) if kind.data_type.is_packed else value
 
 
 def _positional(call: Node) -> list[Node]:

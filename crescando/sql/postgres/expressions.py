@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -12,6 +13,7 @@ from crescando.schema import TableSchema
 from crescando.sql.postgres import arrays, operators, overloads, rules, values
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.operators import predicate
+from crescando.sql.postgres.quantifiers import quantified
 from crescando.sql.postgres.scope import FIELD, Query, Scope, check_qualifiers, position_of
 from crescando.sql.postgres.system import SystemCatalog
 from crescando.sql.postgres.types import BOOL, BPCHAR, BY_OID, INT8, NUMERIC, RECORD, TEXT, UNKNOWN
@@ -136,9 +138,7 @@ class Expressions(ABC):
                 return _operator(node.value, operand) or operators.prefixed(node.value, operand)
             case "subscript":
                 operands = self.listed((node.this, *node.expressions))
-                value = overloads.bound("[:]" if operands[2:] else "[]", operands) or arrays.subscript(
-                    *operands[:2]
-                )
+                value = subscripted("[:]" if operands[2:] else "[]", operands)
                 return replace(value, name=operands[0].name, is_name_weak=operands[0].is_name_weak)
             case "field":
                 return self._field(node.this.unnest(), node.value)
@@ -173,15 +173,24 @@ class Expressions(ABC):
         symbol = "<>" if node.key == "neq" else node.value or BINARY[node.key]
         left, other = self.expression(node.this), node.expression
         if other.key in ("any", "all"):
-            if other.this.key == "subquery":
+            if other.this.key == "subquery" and symbol in COMPARISON_SYMBOLS:
                 tested, query = self._with_query(left, other.this, symbol)
                 return predicate(binary(tested, symbol, Node(other.key, this=query)))
-            return operators.quantified(left, symbol, self.expression(other.this), is_all=other.key == "all")
+            array = self.expression(
+                Node("array", query=other.this) if other.this.key == "subquery" else other.this
+            )
+            return quantified(
+                left, symbol, array, partial(self._operation, symbol), is_all=other.key == "all"
+            )
+        if symbol in _LIKES and other.key == "function" and (other.this, len(other.expressions)) == _ESCAPED:
+            return self._operation(
+                symbol, left, *self.listed(list(map(without_text_cast, other.expressions)))
+            )
+        return self._operation(symbol, left, self.expression(other))
+
+    def _operation(self, symbol: str, left: Value, right: Value, escape: Value | None = None) -> Value:
         if symbol in _LIKES:
-            is_escaped = other.key == "function" and (other.this, len(other.expressions)) == _ESCAPED
-            operands = self.listed(list(map(without_text_cast, other.expressions)) if is_escaped else [other])
-            return predicate(operators.like(left, _LIKES[symbol], *operands), is_negated=symbol[0] == "!")
-        right = self.expression(other)
+            return predicate(operators.like(left, _LIKES[symbol], right, escape), is_negated=symbol[0] == "!")
         if symbol in COMPARISON_SYMBOLS:
             return operators.compared(left, symbol, right)
         if found := _operator(symbol, left, right):
@@ -258,7 +267,8 @@ class Expressions(ABC):
             value = overloads.bound("interval fields", (value, Value(literal(fields), TEXT))) or value
         is_weak = value.is_name_weak or not value.name
         name = kind.name if is_weak else value.name
-        return replace(values.explicitly(value, kind), name=name, is_name_weak=is_weak, literal=None)
+        convert = arrays.explicitly if kind.is_array else values.explicitly
+        return replace(convert(value, kind), name=name, is_name_weak=is_weak, literal=None)
 
     def _case(self, node: Node) -> Value:
         self.n_cases += 1
@@ -281,6 +291,13 @@ class Expressions(ABC):
         is_weak = other.is_name_weak or not other.name
         value = operators.chosen([other, *results], "CASE", build)
         return replace(value, name="case" if is_weak else other.name, is_name_weak=is_weak)
+
+
+def subscripted(form: str, operands: Sequence[Value]) -> Value:
+    """Bind a subscript (``[]``), a slice (``[:]``), or an assignment to either (``[]=``)."""
+    if (value := overloads.bound(form, operands)) is None:
+        raise PostgresError("42804", f"cannot subscript type {operands[0].type} because it is not an array")
+    return value
 
 
 def _operator(symbol: str, *operands: Value) -> Value | None:

@@ -169,7 +169,7 @@ def _nullif(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
     a, b = operators.comparable(list(map(_no_composite, arguments)), "=")
     if not (a.type.is_float or (a.type.is_integer and b.type.is_integer) or a.type.category != "number"):
         a = converted(a, FLOAT8 if b.type.is_float else NUMERIC if a.type.is_integer else a.type)
-    return Value(call(name, [a, b]), TEXT if a.type.name == "varchar" else a.type, is_wide=a.is_wide)
+    return Value(call(name, [a, b]), TEXT if a.type.base == Type("varchar") else a.type, is_wide=a.is_wide)
 
 
 def _no_composite(value: Value) -> Value:
@@ -202,7 +202,7 @@ def _grouping(name: str, arguments: Sequence[Value], call: Call) -> Value | None
 def _extreme(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
     if len(arguments) != 1 or not (x := scalar(arguments[0])).type.has_extremes:
         return None
-    kind = TEXT if x.type.name == "varchar" else _unsized(x.type)
+    kind = TEXT if x.type.base == Type("varchar") else _unsized(x.type)
     return Value(call(name, [x]), kind, is_wide=x.is_wide)
 
 
@@ -236,7 +236,7 @@ _SPECIAL: dict[str, Callable[[str, Sequence[Value], Call], Value | None]] = {
     **dict.fromkeys(("coalesce", "greatest", "least"), _choice),
     **dict.fromkeys(("min", "max"), _extreme),
     **dict.fromkeys(("lag", "lead", "first_value", "last_value", "nth_value"), _neighbor),
-    **dict.fromkeys(("bit_and", "bit_or"), _bits),
+    **dict.fromkeys(("bit_and", "bit_or", "bit_xor"), _bits),
     "pg_typeof": _type_of,
     "nullif": _nullif,
     "count": _count,

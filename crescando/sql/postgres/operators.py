@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import partial
-from typing import Any
 
 from msgspec.structs import replace
 
 from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX
-from crescando.sql.postgres import arrays, rules
+from crescando.sql.postgres import rules
 from crescando.sql.postgres.literals import digits, unsupported
-from crescando.sql.postgres.scope import select_list
 from crescando.sql.postgres.types import (
     BOOL,
     BPCHAR,
@@ -30,7 +27,6 @@ from crescando.sql.postgres.types import (
     Type,
 )
 from crescando.sql.postgres.values import (
-    NULL,
     Value,
     cast,
     common_type,
@@ -80,8 +76,6 @@ def comparable(values: Sequence[Value], symbol: str) -> list[Value]:
     if kind.enum or kind.category in rules.KEYS:
         is_ordered = symbol not in ("=", "<>")
         return [keyed(scalar(converted(each, kind)), is_ordered=is_ordered) for each in values]
-    if kind.category == "array":
-        return arrays.compared(values, symbol)
     if ignores_spaces(values):
         return [each if each.type.name == "bpchar" else converted(each, BPCHAR) for each in values]
     if kind.category == "string" and kind.name != "name":
@@ -128,47 +122,6 @@ def among(value: Value, items: Sequence[Value]) -> Node:
     return Node("in", this=first, expressions=rest)
 
 
-def quantified(value: Value, symbol: str, array: Value, *, is_all: bool) -> Value:
-    """Bind a comparison with ANY or ALL of an array."""
-    if array.type == UNKNOWN:
-        value = scalar(value)
-        array = converted(
-            array,
-            Type(
-                "text" if value.type.name == "varchar" else value.type.name,
-                is_array=True,
-                enum=value.type.enum,
-            ),
-        )
-    if not arrays.is_array(array):
-        raise PostgresError("42809", "op ANY/ALL (array) requires array on right side")
-    is_membership = symbol == ("<>" if is_all else "=")
-    if array.parameter and is_membership and not array.type.element.is_alias:
-        array.parameter[0].checks.append(partial(_check_array, array.parameter[1]))
-        tested = operands((value, Value(NULL.node, array.type.element.base, bare=NULL.node)), symbol)[0]
-        return predicate(Node("in", this=tested, field=array.node), is_negated=is_all)
-    if not array.is_listed:
-        array = scalar(array)
-        value, element = comparable((value, arrays.unnested(array)), symbol)
-        rows = Node(
-            "subquery", this=Node("select", expressions=select_list([replace(element, name="element")]))
-        )
-        test = binary(value.node, symbol, Node("all" if is_all else "any", this=rows))
-        is_known = Node("not", this=Node("is", this=array.node, expression=NULL.node))
-        return predicate(Node("case", ifs=[Node("if", this=is_known, true=test)]))
-    if not array.items:
-        return predicate(literal(is_all))
-    if is_membership:
-        return predicate(among(value, array.items), is_negated=is_all)
-    tests = [compared(value, symbol, each).node for each in array.items]
-    return predicate(connected("and" if is_all else "or", tests))
-
-
-def _check_array(index: int, parameters: list[Any]) -> None:
-    if parameters[index] is None:
-        parameters[index] = [None]
-
-
 def chosen(choices: Sequence[Value], place: str, build: Callable[[Sequence[Value]], Node]) -> Value:
     """Bind an expression that yields one of its operands, such as CASE."""
     values, kind = unified(choices, place)
@@ -212,8 +165,6 @@ def prefixed(symbol: str, value: Value) -> Value:
 
 def other(a: Value, symbol: str, b: Value) -> Value:
     """Bind an operator that is no comparison, LIKE or arithmetic."""
-    if symbol in ("||", "@>", "<@", "&&") and (arrays.is_array(a) or arrays.is_array(b)):
-        return arrays.operation(a, symbol, b)
     if symbol not in ("||", "&", "|"):
         raise _missing(a, symbol, b)
     return (_concatenated if symbol == "||" else _bitwise)(a, symbol, b)
@@ -222,7 +173,7 @@ def other(a: Value, symbol: str, b: Value) -> Value:
 def _concatenated(a: Value, _symbol: str, b: Value) -> Value:
     kinds = {a.type.category, b.type.category}
     kind = BYTEA if "bytea" in kinds and "string" not in kinds else TEXT
-    if not kinds & {"string", "unknown"} and kinds != {"bytea"}:
+    if "array" in kinds or (not kinds & {"string", "unknown"} and kinds != {"bytea"}):
         raise _missing(a, "||", b)
     return Value(binary(converted(a, kind).node, "||", converted(b, kind).node), kind)
 

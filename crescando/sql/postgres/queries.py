@@ -130,7 +130,14 @@ class Queries(Sources):
         if "from_" in args:
             first, joins = self.sources(args["from_"].this, args.get("joins") or ())
             bound.update(from_=Node("from", this=first), joins=joins)
+        if sets := self.early_sets(node):
+            first = bound.setdefault("from_", Node("from", this=sets[0])).this
+            bound["joins"] = [
+                *bound.get("joins", ()),
+                *(Node("join", this=x) for x in sets if x is not first),
+            ]
         outputs, stars = self.outputs(node.expressions)
+        stars = () if sets else stars
         query = Query(outputs, lambda final: Node("select", expressions=select_list(final, stars), **bound))
         query.scope = self.scope
         if (distinct := args.get("distinct")) and (on := distinct.args["on"]):

@@ -61,7 +61,7 @@ class Reader(TypeParser):
         if node.args.get("is_defined"):
             return Node("column type", node.start, this=node)
         kind: Type = node.value
-        if kind.name not in STORED_AS or (kind.is_array and kind.is_stored_as_string):
+        if kind.name not in STORED_AS:
             raise unsupported(f"a column of type {kind}", position=node.start + 1)
         return column_type_of(kind)
 

@@ -42,6 +42,8 @@ class Scope:
     """What ``*`` selects; each is qualified unless USING merged it."""
     queries: dict[str, list[Value]] = field(default_factory=dict)
     """The output columns of each WITH query."""
+    joined_sets: list[tuple[Node, Value]] = field(default_factory=list)
+    """The calls of set-returning functions that were moved into FROM, with their values."""
     has_null_rows: bool = False
     """Whether an outer join or grouping sets can put NULL into any column."""
     is_qualifying: bool = False

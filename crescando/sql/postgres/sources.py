@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from abc import ABC
 from collections.abc import Sequence
+from itertools import groupby
 
 from msgspec.structs import replace
 
 from crescando.errors import PostgresError
 from crescando.sql import information_schema
-from crescando.sql.postgres import arrays
+from crescando.sql.postgres import functions, rules
 from crescando.sql.postgres.calls import Calls
 from crescando.sql.postgres.scope import (
     Scope,
@@ -18,8 +19,9 @@ from crescando.sql.postgres.scope import (
     position_of,
     select_list,
 )
+from crescando.sql.postgres.sets import as_value, ordinals, unnested
 from crescando.sql.postgres.system import needs_server
-from crescando.sql.postgres.types import APPROXIMATE, INT4, INT8, NUMERIC
+from crescando.sql.postgres.types import INT4, INT8
 from crescando.sql.postgres.values import Value, common_type, converted, scalar, unified
 from crescando.sql.tree import Node, column, function, identifier, literal, table_alias
 
@@ -44,6 +46,40 @@ class Sources(Calls, ABC):
         """Bind an item whose joins are among its own arguments."""
         item, joins = self.sources(first)
         return Node(item.key, item.start, **item.args, joins=joins) if joins else item
+
+    def early_sets(self, select: Node) -> list[Node]:
+        """Return items of FROM for the calls that DuckDB cannot unnest in a select list.
+
+        Those are the set-returning functions in the keys of GROUP BY, and in the arguments of another.
+        """
+        if group := select.args.get("group"):
+            calls = _set_calls([self._grouped(each, select.expressions) for each in group.expressions])
+        else:
+            calls = [x for outer in _set_calls(select.expressions) for x in _set_calls(outer.expressions)]
+            if any(x.key == "function" and functions.is_aggregate(x.this) for y in calls for x in y.walk()):
+                return []
+        items = []
+        for _, level in groupby(sorted(calls, key=_depth), _depth):
+            alias, outputs = f"set {len(self.scope.levels())}.{len(self.scope.joined_sets)}", list[Value]()
+            for call in level:  # Calls of one depth advance together.
+                if any(call.equals(each) for each, _ in self.scope.joined_sets):
+                    continue
+                columns = []
+                for each in map(unnested, self.sets(call) or ()):
+                    outputs.append(replace(each, name=f"{alias}.{len(outputs)}"))
+                    columns.append(Value(column(alias, outputs[-1].name), each.type, each.name))
+                self.scope.joined_sets.append((call, as_value(call.this, columns)))
+            query = Node("subquery", this=Node("select", expressions=select_list(outputs)))
+            items.append(Node("lateral", this=query, alias=table_alias(alias, [])))
+        return items
+
+    def _grouped(self, key: Node, outputs: Sequence[Node]) -> Node:
+        """Return the output that a key of GROUP BY names, or else the key."""
+        if key.key == "number":
+            return next((x for n, x in enumerate(outputs, 1) if str(n) == key.value), key)
+        if key.key != "column" or any(each.name == key.name for each in self.scope.columns):
+            return key
+        return next((x for x in outputs if key.name == (x.alias if x.key == "alias" else x.this)), key)
 
     def _join(self, node: Node, first: int) -> Node:
         args, scope = node.args, self.scope
@@ -122,12 +158,10 @@ class Sources(Calls, ABC):
         if self.system and not call.expressions and f"pg_catalog.{call.this}" in self.system.relations:
             return self._system_relation(f"pg_catalog.{call.this}", node)
         sets = self.sets(call)
-        values = (
-            list(map(arrays.unnested, sets)) if sets else [replace(scalar(self.expression(call)), name="")]
-        )
+        values = list(map(unnested, sets)) if sets else [replace(scalar(self.expression(call)), name="")]
         values = [replace(x, name=x.name or (call.this if values[1:] else name)) for x in values]
         if has_ordinality:
-            position = arrays.unnested(arrays.ordinals(sets)) if sets else Value(literal(1), INT8)
+            position = unnested(ordinals(sets)) if sets else Value(literal(1), INT8)
             values.append(replace(position, name="ordinality"))
         query = Node("subquery", this=Node("select", expressions=select_list(values)))
         return Node("lateral", call.start, this=query), values
@@ -142,13 +176,27 @@ class Sources(Calls, ABC):
         ]
 
 
+def _set_calls(nodes: Sequence[Node]) -> list[Node]:
+    """Return the calls of set-returning functions in expressions, outside their subqueries."""
+    parts = (each for node in nodes for each in node.walk(lambda x: x.key in ("subquery", "exists")))
+    return [each for each in parts if each.key == "function" and each.this in rules.SETS]
+
+
+def _depth(call: Node) -> int:
+    """Return how deeply set-returning functions are nested in a call."""
+    depth, level = 0, [call]
+    while level := list(dict.fromkeys(x for each in level for x in _set_calls(each.expressions))):
+        depth += 1
+    return depth
+
+
 def _merged(name: str, left: list[Value], right: list[Value], side: str) -> Value:
     """Return the column that USING makes of two."""
     pair = [Scope(columns=each, is_qualifying=True).column("", name, 0) for each in (left, right)]
     kind = common_type(pair, "JOIN/USING")
     if pair[0].type.base == pair[1].type.base or kind.category == "string" or kind.is_integer:
         return Value(column("", name), kind, name=name)
-    a, b = (converted(x, NUMERIC if kind == APPROXIMATE else kind) for x in pair)
+    a, b = (converted(x, kind) for x in pair)
     value = (
         Value(function("coalesce", a.node, b.node), kind) if side == "FULL" else b if side == "RIGHT" else a
     )

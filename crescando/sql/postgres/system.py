@@ -1,21 +1,21 @@
 """What a server adds to the dialect: its system relations and functions, as a `SystemCatalog`.
 
-Both read the `SystemSession` that the server passes to `Translated.bind`. An array is represented by its
-text form, such as ``{1,2}``, and a value of an OID alias type such as ``regclass`` by its OID.
+Both read the `SystemSession` that the server passes to `Translated.bind`. An array is represented by a
+list, and a value of an OID alias type such as ``regclass`` by its OID.
 """
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain, repeat
 from typing import Any, NamedTuple, TypeVar
 
+from crescando.datatypes.array_literals import join_array, mapped
 from crescando.errors import PostgresError
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.postgres.inputs import parser
-from crescando.sql.postgres.inputs.arrays import split_array
+from crescando.sql.postgres.literals import cast_node
 from crescando.sql.postgres.types import TEXT, Type
 from crescando.sql.routines import Routine
 from crescando.sql.tree import Node
@@ -26,32 +26,6 @@ SESSION_KEY = -1
 """The key of the parameter whose value is the `SystemSession`."""
 
 _SESSION = Node("placeholder", -1, SESSION_KEY)
-_NEEDS_QUOTES = re.compile(r'[\s"\\{},]|\A(?:null)?\Z', re.IGNORECASE | re.ASCII)
-
-
-class Array(list[Any]):
-    """The elements of an array as strings or None, and its first subscript. `str` returns its text form."""
-
-    def __init__(self, elements: Iterable[Any] = (), first: int = 1) -> None:
-        super().__init__("ft"[x] if isinstance(x, bool) else x if x is None else str(x) for x in elements)
-        self.first = first
-
-    @classmethod
-    def parse(cls, string: str) -> Array:
-        """Read an array, an ``int2vector`` or an ``oidvector``. The subscripts of a vector start at 0."""
-        if string[:1] not in ("{", "["):
-            return cls(string.split(), 0)
-        return cls(split_array(string), 0 if string.startswith("[0:") else 1)
-
-    def __str__(self) -> str:
-        bounds = f"[0:{len(self) - 1}]=" if self and not self.first else ""
-        return f"{bounds}{{{','.join(map(_element, self))}}}"
-
-
-def _element(value: str | None) -> str:
-    if value is None:
-        return "NULL"
-    return '"' + re.sub(r'(["\\])', r"\\\1", value) + '"' if _NEEDS_QUOTES.search(value) else value
 
 
 def needs_server(what: str) -> PostgresError:
@@ -98,23 +72,25 @@ class Function:
         if self.is_strict and None in strings:
             return None
         values = (
-            x if x is None else Array.parse(x) if kind.category == "array" else parser(kind.oid)(x)
+            x if x is None else parser(kind.oid)(x)
             for x, kind in zip(strings, chain(self.arguments, repeat(TEXT)), strict=False)
         )
         result = self.body(session, *values) if self.takes_session else self.body(*values)
-        return str(result) if isinstance(result, Array) else result
+        return join_array(mapped(str, result)) if isinstance(result, list) else result
 
     def node(self, name: str, arguments: Sequence[Node], result: Type, *, is_volatile: bool = False) -> Node:
         """Return a call."""
         body = self.body if isinstance(self.body, str) else self.evaluate
-        routine = Routine(name, result.data_type, body, self.is_volatile or is_volatile)
-        return Node(
+        passed = TEXT if result.data_type.is_packed else result  # DuckDB cannot cast a string to it.
+        routine = Routine(name, passed.data_type, body, self.is_volatile or is_volatile)
+        node = Node(
             "routine",
             -1,
             routine,
             expressions=list(arguments),
             session=_SESSION if self.takes_session else None,
         )
+        return node if passed == result else cast_node(node, result.data_type)
 
 
 class Functions(dict[str, Function]):

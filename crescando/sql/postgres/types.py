@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from crescando.datatypes import POSTGRES, STORED_AS, TYPES
+from crescando.datatypes.arrays import array_type
 from crescando.datatypes.registry import PostgresType
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType
 from crescando.sql.postgres import oids
@@ -83,7 +84,7 @@ class Type(NamedTuple):
     @property
     def array(self) -> Type:
         """The type of an array of these values."""
-        return self.base._replace(is_array=True)
+        return self.base._replace(is_array=True, is_vardecimal=False)
 
     @property
     def is_float(self) -> bool:
@@ -93,15 +94,13 @@ class Type(NamedTuple):
     @property
     def has_extremes(self) -> bool:
         """Whether ``min`` and ``max`` apply."""
-        return self.category in ("number", "string") or self.oid in DESCRIBED
+        return self.category in ("number", "string", "array") or self.oid in DESCRIBED
 
     @property
     def data_type(self) -> DataType:
         """The store's type for these values."""
-        if self.enum:
-            return Type("text", is_array=self.is_array).data_type
         if self.is_array:
-            return DataType.STRING
+            return array_type(self.element.data_type)
         if self.is_vardecimal:
             return STORED_AS["numeric"]
         if self.name == "numeric":
@@ -143,12 +142,18 @@ SPELLINGS = {
     **{alias: name for name, each in POSTGRES.items() for alias in each.aliases.split()},
 }
 OF_STORED = {kind: Type(each.postgres[0].name) for kind, each in TYPES.items()}
+OF_STORED |= {kind: OF_STORED[each.element].array for kind, each in TYPES.items() if each.element}
 
 
 def type_of(column: ColumnDef) -> Type:
     """Return the PostgreSQL type of a stored column."""
     if column.enum:
         return Type("anyenum", is_array=column.type is not DataType.STRING, enum=column.enum)
+    if element := column.type.descriptor.element:
+        declared = column.declared.removesuffix("[]")
+        if declared.startswith("numeric("):
+            element = DataType(declared.replace("numeric", "decimal"))
+        return type_of(ColumnDef("", element, declared=declared))._replace(is_array=True, is_vardecimal=False)
     if column.declared == "numeric":  # A view's column that has no precision.
         return NUMERIC if column.type.is_decimal else VARDECIMAL
     if column.type is VARDECIMAL.data_type:

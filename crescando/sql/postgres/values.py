@@ -18,10 +18,9 @@ from crescando.schema import DIGITS_MAX
 from crescando.sql.constant import Numeral
 from crescando.sql.postgres import literals, rules
 from crescando.sql.postgres.inputs import DESCRIBED
-from crescando.sql.postgres.inputs.arrays import multidimensional, split_array
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.routines import ROUTINES
-from crescando.sql.postgres.system import Array, type_named
+from crescando.sql.postgres.system import type_named
 from crescando.sql.postgres.types import (
     BOOL,
     FLOAT4,
@@ -240,36 +239,16 @@ def keyed(value: Value, *, is_ordered: bool) -> Value:
 
 def padded(value: Value) -> Value:
     """Restore the trailing spaces of a char(n), which the store omits."""
-    if value.type.name == "bpchar" and value.type.length:
+    if value.type.name == "bpchar" and value.type.length and not value.type.is_array:
         return Value(function("rpad", value.node, constant(value.type.length)), TEXT)
     return Value(value.shown, TEXT) if value.shown else value
 
 
-def as_element(value: Value) -> Value:
-    """Return a value in a form that DuckDB casts to its text form in an array."""
-    value = scalar(value)
-    if value.type.category == "array":
-        raise multidimensional()
-    if value.type == BOOL:
-        return Value(function("left", converted(value, TEXT).node, constant(1)), TEXT)
-    is_spelled = value.type.is_alias or value.type.is_float or value.type.name in ("timestamptz", "bytea")
-    return converted(value, TEXT) if is_spelled else range_checked(padded(value))
-
-
-def _array_text(index: int, parameters: list[Any], _session: object) -> str | None:
-    return None if parameters[index] is None else str(Array(parameters[index]))
-
-
 def scalar(value: Value) -> Value:
     """Return a value that can be selected or passed on: of a known type, and no row."""
-    if value.is_listed:
-        return replace(routine("array of", *map(as_element, value.items), result=value.type), name=value.name)
-    if value.type.is_array and value.parameter:  # Its value is a list, which only IN takes.
-        if value.type.name == "bytea":
-            raise unsupported("an array of bytea in this place")
-        inputs, index = value.parameter
-        string = parameter(inputs, inputs.derive(partial(_array_text, index)), TEXT)
-        return replace(cast(string.node, value.type), name=value.name)
+    if value.is_listed or (value.type.is_array and value.parameter):
+        array: Value = rules.CASTS.apply("array", value, value.type)
+        return replace(array, name=value.name)
     if value.type.category == "record":
         raise unsupported(f"a value of type {value.type} in this place")
     return replace(converted(value, TEXT), name=value.name) if value.type == UNKNOWN else value
@@ -279,7 +258,7 @@ def named(value: Value) -> Value:
     """Like `scalar`, but replace an OID alias, which only the server could print, by its name."""
     value = scalar(value)
     if value.type.is_array and value.type.element.is_alias:
-        return replace(value, type=TEXT.array)
+        return converted(value, TEXT.array)
     return converted(value, TEXT) if value.type.is_alias else value
 
 
@@ -333,11 +312,6 @@ def _typed(value: Value, kind: Type) -> Value:
         if kind.category == "record":
             raise unsupported(f"NULL of type {kind}")
         return replace(cast(NULL.node, kind), bare=NULL.node)
-    if kind.is_array:
-        items = [
-            NULL if x is None else string(Literal(literal.inputs, x)) for x in split_array(literal.pinned())
-        ]
-        return converted(Value.of(UNKNOWN._replace(is_array=True), items=items), kind)
     if kind.category == "record":
         raise unsupported("input of a row")
     if kind.name == "oid" and value.type != UNKNOWN:
@@ -364,8 +338,6 @@ def converted(value: Value, kind: Type) -> Value:
         return _typed(value, kind)
     if source == kind:
         return value
-    if kind.is_array and source.category in ("array", "string"):
-        return _array(value, kind)
     if source.name != kind.name and (entry := _casts().get((_cast_name(source), _cast_name(kind)))):
         return converted(applied(*entry, [value]), kind)
     pair = source.category, kind.category
@@ -374,8 +346,6 @@ def converted(value: Value, kind: Type) -> Value:
     if kind.category == "string" and source.category != "record":
         if source.name == "bytea":
             raise unsupported("conversion of bytea to a string")
-        if source.category == "array":
-            return converted(Value(scalar(value).node, TEXT), kind)
         if source.is_alias or source.is_float:
             return converted(routine(f"{source.name} output", value), kind)
         if source == BOOL:
@@ -406,7 +376,7 @@ def converted(value: Value, kind: Type) -> Value:
         return cast(function("trim", value.node), kind)
     if pair == ("time", "time") or (source, kind) == (BOOL, INT4):
         return cast(value.node, kind)
-    if "string" in pair or pair == ("array", "array"):
+    if "string" in pair:
         raise unsupported(f"a cast from {source} to {kind}")
     raise PostgresError("42846", f"cannot cast type {source} to {kind}")
 
@@ -418,23 +388,6 @@ def _cast_name(kind: Type) -> str:
 @cache
 def _casts() -> dict[tuple[str, str], tuple[Function, Overload]]:
     return {(x.arguments[0], x.result): (entry, x) for x, entry in OVERLOADS.get("cast", ())}
-
-
-def _array(value: Value, kind: Type) -> Value:
-    """Convert an array, a vector or a string to an array."""
-    if value.is_listed:
-        return replace(value, type=kind, items=[converted(each, kind.element) for each in value.items])
-    if value.type.category == "string":
-        value = routine("array input", value)
-    old, new = value.type.element, kind.element
-    if value.parameter and old.category == new.category and not new.is_alias:
-        return replace(value, type=kind)
-    is_wider = old.is_integer and new.is_integer and RANKS[old.name] <= RANKS[new.name]
-    if kind.length or (old.is_integer and new.is_integer and old.is_alias != new.is_alias):
-        raise unsupported(f"a cast from {value.type} to {kind}")
-    if value.type.is_array and (is_wider or old.category == new.category == "string"):
-        return replace(scalar(value), type=kind)
-    return routine("array cast", value, Value(constant(new.oid), INT8), result=kind)
 
 
 def _document(kind: Type, index: int, parameters: list[Any], _session: object) -> Any:
@@ -479,14 +432,15 @@ def assigned(value: Value, kind: Type, column: str) -> Value:
     """Convert a value for storage in a column."""
     source = value.type
     is_other_enum = kind.enum and source.enum != kind.enum
-    is_related = (
-        kind.category in (source.category, "string") or (_cast_name(source), _cast_name(kind)) in _ASSIGNABLE
-    )
+    old, new = (source.element, kind.element) if source.is_array and kind.is_array else (source, kind)
+    is_related = new.category in (old.category, "string") or (_cast_name(old), _cast_name(new)) in _ASSIGNABLE
     if source != UNKNOWN and (is_other_enum or not is_related):
         message = f'column "{column}" is of type {kind} but expression is of type {source}'
         raise PostgresError("42804", message, hint="Rewrite or cast the expression.")
     if value.parameter and source == UNKNOWN:
         value = converted(value, kind.base)
+    if kind.is_array:
+        return scalar(converted(value, kind))
     if kind.length and kind.name in WITH_PRECISION:
         return converted(value, kind)
     # The store checks the range of integers and rounds constants itself.

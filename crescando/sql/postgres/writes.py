@@ -7,12 +7,15 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Any
 
+from msgspec.structs import replace
+
 from crescando.constraints import Unique
 from crescando.errors import PostgresError
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.lexer import number
 from crescando.sql.lexicon import POSTGRES_ROW, STRING
 from crescando.sql.postgres import literals
+from crescando.sql.postgres.expressions import subscripted
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.queries import Queries
 from crescando.sql.postgres.reader import Reader
@@ -171,7 +174,21 @@ class Binder(Queries):
             _check_distinct(sources, [])
 
     def _assignments(self, node: Node, schema: TableSchema) -> list[Node]:
-        return [bound for each in node.expressions for bound in self._assignment(each, schema)]
+        bound, changed = [], dict[str, Value]()
+        for each in node.expressions:
+            if each.key == "assignment":
+                bound += self._assignment(each, schema)
+                continue
+            name = _column(schema, each.columns[0].name).name
+            old = changed.get(name) or self.scope.column(
+                next(iter(self.scope.tables)), name, position_of(each)
+            )
+            changed[name] = subscripted("[]=", [replace(old, name=name), *self.listed(each.expressions)])
+        for name, value in changed.items():
+            new = assigned(value, type_of(_column(schema, name)), name).node
+            target = Node("column", this=identifier(name))
+            bound.append(Node("assignment", columns=[target], expression=new, is_row=False))
+        return bound
 
     def _assignment(self, node: Node, schema: TableSchema) -> list[Node]:
         columns, source = [_column(schema, each.name) for each in node.columns], node.expression

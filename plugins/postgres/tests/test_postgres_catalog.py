@@ -21,7 +21,6 @@ from psycopg.types import TypeInfo
 import crescando
 from benchmarks.peers.databases import postgres_server
 from crescando.constraints import quoted
-from crescando.sql.postgres.system import Array
 from tests.scale import full_only
 
 SCHEMA = (
@@ -326,12 +325,6 @@ def test_definitions_use_postgresqls_type_names():
         'CAST("a b" AS timestamp without time zone) < CAST(c AS timestamp with time zone) '
         """AND 'AS int32) "c"' <> '\\x0a'::bytea IS true"""
     )
-
-
-def test_an_array_survives_its_text_form():
-    elements = ["a", "b c", 'd,"', None, "NULL", "", "\\", "{}"]
-    assert str(Array(elements)) == r'{a,"b c","d,\"",NULL,"NULL","","\\","{}"}'
-    assert Array.parse(str(Array(elements))) == elements
 
 
 @needs_psql

@@ -8,11 +8,13 @@ from functools import partial
 from typing import Any
 
 from crescando.datatypes import TYPES
+from crescando.datatypes.array_literals import ELEMENTS_MAX, mapped, split_array
+from crescando.datatypes.elements import BOOLEANS as BOOLEANS
 from crescando.engine.expressions.python_values import python_value
 from crescando.engine.expressions.strings import format_value
 from crescando.errors import PostgresError
 from crescando.sql.postgres import oids
-from crescando.sql.postgres.inputs import arrays, datetimes, numbers, strings
+from crescando.sql.postgres.inputs import datetimes, numbers, strings
 from crescando.sql.postgres.inputs.invalid import SPACE, bad_syntax, quoted
 
 _INTEGER = re.compile(r"\s*+([+-]?)(?=\d)0*+(\d*+)\s*+", re.ASCII)
@@ -21,11 +23,6 @@ PLAIN = (0, oids.UNKNOWN, oids.TEXT, oids.VARCHAR, oids.NAME)
 VECTORS = {oids.INT2VECTOR: oids.INT2, oids.OIDVECTOR: oids.OID}
 DESCRIBED = {each.postgres[0].oid: kind for kind, each in TYPES.items() if each.parse and not each.element}
 """The types whose descriptor supplies their input and output, unless PostgreSQL has functions of its own."""
-
-BOOLEANS = {
-    **dict.fromkeys(("t", "tr", "tru", "true", "y", "ye", "yes", "on", "1"), True),
-    **dict.fromkeys(("f", "fa", "fal", "fals", "false", "n", "no", "of", "off", "0"), False),
-}
 
 
 def parser(oid: int) -> Callable[[str], Any]:
@@ -67,12 +64,11 @@ def _integer_parser(oid: int) -> Callable[[str], int | str]:
 
 
 def _parse_array(element: int, string: str) -> list[Any]:
-    parse = parser(element)
-    return [None if each is None else parse(each) for each in arrays.split_array(string)]
+    return mapped(parser(element), split_array(string))
 
 
 def _parse_vector(element: int, string: str) -> list[Any]:
-    return list(map(parser(element), string.split(maxsplit=arrays.ELEMENTS_MAX)))
+    return list(map(parser(element), string.split(maxsplit=ELEMENTS_MAX)))
 
 
 def _parse_described(oid: int, string: str) -> Any:

@@ -9,7 +9,7 @@ from typing import Any
 
 import crescando
 from crescando.sql.postgres import oids
-from crescando.sql.postgres.system import Array, Functions
+from crescando.sql.postgres.system import Functions
 from crescando_postgres.advisory import AdvisoryLocks, Request
 from crescando_postgres.catalog import builtin
 from crescando_postgres.catalog.builtin import NAMESPACES
@@ -61,15 +61,15 @@ _constant(
 
 FUNCTIONS.add("current_user, session_user, current_role, user", "-> name", lambda session: session.user)
 FUNCTIONS.add("pg_backend_pid", "-> int4", lambda session: session.pid)
-FUNCTIONS.add("current_schemas", "bool -> _name", lambda _, every: Array(["pg_catalog"] * every + ["public"]))
+FUNCTIONS.add("current_schemas", "bool -> _name", lambda _, every: ["pg_catalog"] * every + ["public"])
 FUNCTIONS.add("pg_encoding_to_char", "int4 -> name", lambda _, code: "UTF8" if code == 6 else "")
 FUNCTIONS.add("pg_char_to_encoding", "text -> int4", lambda _, x: 6 if x.upper() in ("UTF8", "UTF-8") else -1)
 FUNCTIONS.add("clock_timestamp", "-> timestamptz", lambda _: datetime.now(UTC))
-FUNCTIONS.add("pg_partition_ancestors.relid", "regclass -> _regclass", lambda *_: Array())
+FUNCTIONS.add("pg_partition_ancestors.relid", "regclass -> _regclass", lambda *_: [])
 
 
-def _option_parts(part: int, _: Session, options: Array) -> Array:
-    return Array((each or "").partition("=")[part] for each in options)
+def _option_parts(part: int, _: Session, options: list[str | None]) -> list[str]:
+    return [(each or "").partition("=")[part] for each in options]
 
 
 FUNCTIONS.add("pg_options_to_table.option_name", "_text -> _text", partial(_option_parts, 0))

@@ -14,7 +14,6 @@ from crescando.engine.functions.formatting import quote_ident
 from crescando.schema import TableSchema
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
-from crescando.sql.postgres.system import Array
 from crescando.sql.postgres.zones import catalog_rows
 from crescando.sql.routines import SystemSession
 from crescando_postgres.advisory import AdvisoryLocks
@@ -90,7 +89,7 @@ class Session(SystemSession):
         values, kind = [row[name] for row in self._rows(own.name)], own.columns[name]
         if kind.endswith("vector"):
             return [x if x is None else " ".join(map(str, x)) for x in values]
-        return [x if x is None else str(Array(x)) for x in values] if kind[0] == "_" else values
+        return values
 
     def _rows(self, relation: str) -> list[Row]:
         defaults = RELATIONS[relation].defaults

@@ -1,0 +1,112 @@
+"""The functions that evaluate an expression for each element of an array: casts, ANY and ALL.
+
+The expression is a string of words in postfix order, such as ``$0 trim/1 ::int32 $1 </2``. ``$0`` is the
+element, ``$1`` the first further argument, ``name/n`` an operator with n arguments, and ``::type`` a cast.
+Views and checks store it, so the notation is permanent.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from functools import lru_cache, partial
+from typing import Any
+
+from crescando.datatypes import STORED_AS
+from crescando.datatypes.array_literals import lower_bound, mapped, starting_at
+from crescando.datatypes.arrays import BYTES_MAX
+from crescando.datatypes.registry import DataError
+from crescando.engine.functions.arrays import stored_elements
+from crescando.engine.functions.registry import Function, register, takes
+from crescando.engine.statement.functions import CAST, Cause, Types, result_type, type_error
+from crescando.engine.statement.shape import Apply, ColumnRef, Term
+from crescando.errors import TypeMismatchError
+from crescando.schema import DataType
+
+_WORDS_MAX = 100
+
+
+def _term(expression: str, types: Types) -> Term:
+    stack: list[Term] = []
+    for word in expression.split(" ", _WORDS_MAX):
+        if word[0] == "$" and word[1:].isdigit():
+            stack.append(ColumnRef(int(word[1:]), types[int(word[1:])]))
+            continue
+        target = DataType(word[2:]) if word.startswith("::") else None
+        op, count = (CAST, "1") if target else word.split("/")
+        arguments = tuple(reversed([stack.pop() for _ in range(int(count))]))
+        stack.append(Apply(op, arguments, result_type(op, [each.type for each in arguments], target)))
+        if op in ("in", "array_map", "array_any", "array_all"):  # Nested loops would have no time limit.
+            raise ValueError
+    [term] = stack
+    return term
+
+
+@lru_cache(maxsize=256)
+def _compiled(expression: str, types: tuple[DataType, ...], result: DataType) -> Callable[[Any], Any]:
+    from crescando.engine.scalar.terms import compile_term
+
+    try:
+        term = _term(expression, types)
+        if term.type is not result:
+            term = Apply(CAST, (term,), result_type(CAST, [term.type], result))
+    except (ValueError, IndexError, TypeMismatchError):
+        raise DataError("0A000", "invalid expression for the elements of an array") from None
+    return compile_term(term, {n: n for n in range(len(types))}, ())
+
+
+def _results(types: Types, values: Sequence[Any], result: DataType) -> Iterator[Any]:
+    """Evaluate for each element. The values are the array, the expression and its further arguments."""
+    array, expression, *others = values
+    evaluate = _compiled(expression or "", (types[0].descriptor.element, *types[2:]), result)
+    packs = (kind.descriptor.pack for kind in types[2:])
+    stored = [pack(x) if pack and x is not None else x for pack, x in zip(packs, others, strict=True)]
+    return (evaluate((each, *stored)) for each in stored_elements(types[0], array))
+
+
+def _map(types: Types, *values: Any) -> list[Any] | Cause | None:
+    if values[0] is None:
+        return None
+    kind, results, size = types[-1].descriptor.element, [], 0
+    assert kind is not None
+    for each in _results(types, values, kind):
+        if type(each) is Cause:
+            return each
+        if kind.is_textual and (size := size + len(each or "")) > BYTES_MAX:
+            return Cause.TOO_LARGE
+        results.append(each)
+    array = starting_at(lower_bound(values[0]), results)
+    return mapped(kind.descriptor.unpack, array) if kind.descriptor.unpack else array
+
+
+def _quantified(decisive: bool, types: Types, *values: Any) -> Any:
+    if values[0] is None:
+        return None
+    result: bool | None = not decisive
+    for each in _results(types, values, DataType.BOOL):
+        if each is None:
+            result = None
+        elif type(each) is Cause or each == decisive:
+            return each
+    return result
+
+
+def _typing(op: str, types: Types) -> DataType:
+    if not types[0].descriptor.element or types[1] is not DataType.STRING:
+        raise type_error(op, types, "an array and an expression")
+    if op == "array_map" and not types[-1].descriptor.element:
+        raise type_error(op, types, "an array of the result type as its last argument")
+    return types[-1] if op == "array_map" else DataType.BOOL
+
+
+def _function(operator: str, description: str, result: str, body: Callable[..., Any]) -> Function:
+    signatures = takes(STORED_AS["_text"], DataType.STRING, returns=STORED_AS[result])
+    flags: dict[str, Any] = dict.fromkeys(("is_generic", "is_variadic", "accepts_null"), True)
+    return Function(operator, "", description, signatures, body, typing=_typing, constant_types=(), **flags)
+
+
+register(
+    "arrays",
+    _function("array_map", "The results, as an array of the type of the last argument.", "_text", _map),
+    _function("array_any", "Whether some element passes a test.", "bool", partial(_quantified, True)),
+    _function("array_all", "Whether all elements pass a test.", "bool", partial(_quantified, False)),
+)

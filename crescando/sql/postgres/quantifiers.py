@@ -1,0 +1,84 @@
+"""Binds ``value operator ANY (array)`` and ALL."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from msgspec.structs import replace
+
+from crescando.errors import PostgresError
+from crescando.sql.postgres import arrays, operators
+from crescando.sql.postgres.operators import predicate
+from crescando.sql.postgres.scope import select_list
+from crescando.sql.postgres.sets import unnested
+from crescando.sql.postgres.types import BOOL, TEXT, UNKNOWN, VARDECIMAL
+from crescando.sql.postgres.values import NULL, Value, converted, invoked, scalar
+from crescando.sql.tree import COMPARISON_SYMBOLS, Node, binary, connected, literal
+
+
+def quantified(
+    value: Value, symbol: str, array: Value, operation: Callable[[Value, Value], Value], *, is_all: bool
+) -> Value:
+    """Bind the test. `operation` binds the operator for two values."""
+
+    def test(left: Value, right: Value) -> Value:
+        if (result := operation(left, right)).type != BOOL:
+            raise PostgresError("42809", "op ANY/ALL (array) requires operator to yield boolean")
+        return result
+
+    if array.type == UNKNOWN:
+        value = scalar(value)
+        array = converted(array, (TEXT if value.type.name == "varchar" else value.type).array)
+    if not arrays.is_array(array):
+        raise PostgresError("42809", "op ANY/ALL (array) requires array on right side")
+    array, kind = arrays.with_items(array), array.type.element
+    is_membership = symbol == ("<>" if is_all else "=")
+    if array.is_listed:
+        if not array.items:
+            return predicate(literal(is_all))
+        if is_membership:
+            return predicate(operators.among(value, array.items), is_negated=is_all)
+        return predicate(connected("and" if is_all else "or", [test(value, x).node for x in array.items]))
+    if array.parameter and is_membership and not kind.is_alias and kind.category != "json":
+        array.parameter[0].checks.append(partial(_check_array, array.parameter[1]))
+        tested = operators.operands((value, Value(NULL.node, kind, bare=NULL.node)), symbol)[0]
+        return predicate(Node("in", this=tested, field=array.node), is_negated=is_all)
+    array = arrays.whole(array)
+    if symbol in COMPARISON_SYMBOLS and any(each.key == "subquery" for each in array.node.walk()):
+        return _with_rows(value, symbol, array, "all" if is_all else "any")
+    if value.type == UNKNOWN:
+        value = converted(value, TEXT if kind.name == "varchar" else arrays.element_type(kind).base)
+    # The expression for an element is typed without a context, so a literal must keep its cast.
+    value = replace(arrays.typed(value), bare=None, literal=None, parameter=None)
+    tested_each = arrays.for_each("array_all" if is_all else "array_any", array, partial(test, value))
+    if is_membership and (found := _membership(value, array)):
+        return predicate(found.node, is_negated=is_all)
+    return tested_each
+
+
+def _membership(value: Value, array: Value) -> Value | None:
+    """Look a value up in the set of elements, if that needs no conversion of them."""
+    kind = arrays.element_type(array.type)
+    if arrays.has_keys(array.type) or "bpchar" in (kind.name, value.type.name):
+        return None
+    if kind == VARDECIMAL and not value.type.is_float:
+        value = converted(value, kind)
+    if value.type.data_type is not kind.data_type and not (value.type.is_integer and kind.is_integer):
+        return None
+    return invoked("array_has", array, arrays.as_element(value), result=BOOL)
+
+
+def _with_rows(value: Value, symbol: str, array: Value, quantifier: str) -> Value:
+    """Compare with the elements as rows, so that DuckDB does not pass a long array once per row."""
+    value, element = operators.comparable((value, unnested(array)), symbol)
+    rows = Node("subquery", this=Node("select", expressions=select_list([replace(element, name="element")])))
+    test = binary(value.node, symbol, Node(quantifier, this=rows))
+    is_known = Node("not", this=Node("is", this=array.node, expression=NULL.node))
+    return predicate(Node("case", ifs=[Node("if", this=is_known, true=test)]))
+
+
+def _check_array(index: int, parameters: list[Any]) -> None:
+    if parameters[index] is None:
+        parameters[index] = [None]
