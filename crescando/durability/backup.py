@@ -27,11 +27,10 @@ from msgspec.structs import replace
 
 from crescando.client.alteration import alter_table
 from crescando.client.bulk.pin import Pinned, pin_all
-from crescando.client.data.arrow import arrow_table
 from crescando.client.execution.handles import ControlHandle
 from crescando.constraints import Constraint, ForeignKey
 from crescando.durability.catalog import schemas_of, settled, table_of
-from crescando.durability.checkpoint import CheckpointWriter, columns_of, read_chunks, read_manifest
+from crescando.durability.checkpoint import CheckpointWriter, read_chunks, read_manifest
 from crescando.durability.directory import MARKER, locked, read_marker
 from crescando.durability.disk import LocalDisk
 from crescando.durability.format import VERSION, Counter, Manifest, Marker, State
@@ -137,10 +136,9 @@ def _write_checkpoint(store: Session, pinned: Pinned, state: State, disk: LocalD
 
 
 def _pinned_chunks(store: Session, pinned: Pinned, schema: TableSchema) -> Iterator[TransferChunk]:
-    types = tuple(column.type.value for column in schema.columns)
     for part in pinned.parts(schema.name):
         for page in filter(len, store.read_pinned(pinned.ticket, part)):
-            columns = columns_of(page.to_arrow(), types)
+            columns = page._columns
             # A restore computes the ring positions again.
             yield TransferChunk(schema.id, schema.version, np.zeros(len(page), np.uint64), tuple(columns))
 
@@ -315,7 +313,7 @@ def _load(
     with store.begin_load(schema.name, job=job, lease_s=_LEASE_S) as load:
         with store.stage(load.ticket, 0, 0) as part:
             for columns in rows:
-                _retry_if_full(partial(part.write, arrow_table(schema.column_names, columns)))
+                _retry_if_full(partial(part.write, dict(zip(schema.column_names, columns, strict=True))))
             receipt = _retry_if_full(part.finish)
         # The counters of the `saved` columns are restored as they were, even if a restart left them behind.
         load.commit([replace(receipt, supplied=tuple(x for x in receipt.supplied if x[0] not in saved))])

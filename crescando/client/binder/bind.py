@@ -305,7 +305,7 @@ class Binder:
             case Literal():
                 return _Untyped(expression.value, expression)
             case Placeholder():
-                return _Untyped(self._scalar(expression), expression)
+                return _Untyped(self._values.get(expression.key, UNBOUND), expression)
             case InList():
                 return self._membership(expression)
             case Aliased():
@@ -321,12 +321,6 @@ class Binder:
         self._now = self._now or current_time()
         now = _Untyped(self._now, NOW)
         return now.converted(_date_of) if name == "current_date" else now
-
-    def _scalar(self, placeholder: Placeholder) -> Constant | Unbound:
-        value = self._values.get(placeholder.key, UNBOUND)
-        if isinstance(value, tuple):
-            raise TypeMismatchError(f"{placeholder!r} is bound to a list, which only IN and isin() take")
-        return value
 
     def _membership(self, expression: InList) -> Term:
         source = expression.values
@@ -477,7 +471,8 @@ class Binder:
             bound = self._bind(expression.args[0])
         if isinstance(bound, _Untyped):
             if bound.value is None or target.is_packed:
-                return self._as_parameter(bound, target)
+                given = self._as_parameter(bound, target)
+                return _cast(given, target) if target.is_packed and given.type is not target else given
             if target.is_decimal or (isinstance(bound.value, Numeral) and not target.is_float):
                 bound = bound.converted(partial(cast_operand, target))
             elif isinstance(bound.value, str) and not target.is_number:
