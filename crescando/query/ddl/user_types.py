@@ -6,7 +6,6 @@ if the type has got another user meanwhile, and it is then prepared again.
 
 from __future__ import annotations
 
-import re
 import zlib
 from collections.abc import Callable
 from dataclasses import replace as with_fields
@@ -26,8 +25,7 @@ from crescando.constraints import Check
 from crescando.errors import PostgresError, RefusedError
 from crescando.query.ddl.alter import without_column
 from crescando.query.running import StatementRun, verified
-from crescando.schema import ColumnDef, DataType, TableSchema, dependent_views, sources_of
-from crescando.sql.lexicon import STRING
+from crescando.schema import ColumnDef, TableSchema, dependent_views, sources_of
 from crescando.sql.printer import quoted, quoted_name
 from crescando.sql.tree import Parsed, identifier
 from crescando.user_types import OIDS, TYPE_ENTRY, VALUE, Domain, EnumType, enums_in
@@ -130,20 +128,10 @@ def _following(table: TableSchema, old: EnumType | Domain, new: EnumType | Domai
 def _respelled(old: EnumType, new: EnumType, sql: str) -> str:
     """Return stored SQL for the new definition of an enum. Its constants are arguments of ``enum_value``."""
     before, after = (f", {quoted(each.argument)})" for each in (old, new))
-    if before not in sql or len(old.labels) != len(new.labels):
-        return sql.replace(before, after)
-    labels = dict(zip(old.labels, new.labels, strict=True))
-
-    def renamed(found: re.Match[str]) -> str:
-        string = found[3][1:-1].replace("''", "'")
-        if not found[2]:
-            return found[1] + quoted(labels.get(string, string))
-        array: Any = DataType("string[]").descriptor
-        items = [labels.get(each, each) for each in array.unpack(array.parse(string))]
-        return found[1] + quoted(array.format(array.pack(items)))
-
-    constant = rf"(enum_value\((CAST\()?)({STRING})(?=(?(2) AS \w+\[]\)){re.escape(before)})"
-    return re.sub(constant, renamed, sql).replace(before, after)
+    if len(old.labels) == len(new.labels):
+        for label, renamed in zip(old.labels, new.labels, strict=True):
+            sql = sql.replace(f"enum_value({quoted(label)}{before}", f"enum_value({quoted(renamed)}{after}")
+    return sql.replace(before, after)
 
 
 def _with_expressions(table: TableSchema, change: Callable[[str], str]) -> TableSchema:

@@ -25,8 +25,15 @@ def _label(enum: EnumType, string: str) -> Node:
 
 
 def _check_parameter(enum: EnumType, index: int, parameters: list[Any]) -> None:
-    if parameters[index] is not None:
-        _label(enum, parameters[index])
+    for each in parameters[index] if isinstance(parameters[index], list) else [parameters[index]]:
+        if each is not None:
+            _label(enum, each)
+
+
+@rules.CASTS.on("enum", "array")
+def _of_parameter(value: Value, kind: Type) -> None:
+    if kind.enum and value.type == UNKNOWN and value.parameter:
+        value.parameter[0].checks.append(partial(_check_parameter, kind.enum, value.parameter[1]))
 
 
 @rules.CASTS.on("enum")
@@ -40,8 +47,6 @@ def _cast(value: Value, kind: Type) -> Value | None:
         label = Value(value.literal.slot(partial(_label, enum)), kind)
         # The call marks a constant that must follow RENAME VALUE.
         return _call("enum_value", enum, label, result=kind) if value.literal.inputs.is_stored else label
-    if source == UNKNOWN and value.parameter:
-        value.parameter[0].checks.append(partial(_check_parameter, enum, value.parameter[1]))
     return None
 
 
