@@ -4,21 +4,41 @@
 from __future__ import annotations
 
 import datetime as dt
+import re
 from collections.abc import Callable
 from decimal import Decimal
-from typing import Any
+from typing import Any, cast
 
-from sqlalchemy import types
+from msgspec.structs import replace
+from sqlalchemy import exc, types
+from sqlalchemy.dialects import postgresql
 from sqlalchemy.sql.compiler import GenericTypeCompiler
+from sqlalchemy.sql.type_api import to_instance
 
+from crescando.datatypes.intervals import Interval, span_of
 from crescando.schema import ColumnDef, DataType
-from crescando.sql.type_names import type_name
+from crescando.sql.constant import normalise, to_stored
+from crescando.sql.dialects import CRESCANDO
+from crescando.sql.parser.cursor import Cursor
+from crescando.sql.type_names import read_type, type_name
 
 
 class TINYINT(types.Integer):
     """An 8-bit integer."""
 
     __visit_name__ = "TINYINT"
+
+
+class VARDECIMAL(types.Numeric[Decimal]):
+    """A decimal without a fixed precision or scale."""
+
+    __visit_name__ = "VARDECIMAL"
+
+
+class NativeTime(types.Time):
+    """The store's ``time``. SQLAlchemy's own ``Time`` is a string, as existing tables require."""
+
+    __visit_name__ = "native_time"
 
 
 class TypeCompiler(GenericTypeCompiler):
@@ -34,8 +54,17 @@ class TypeCompiler(GenericTypeCompiler):
         return "TEXT"
 
     def visit_TINYINT(self, type_: Any, **kw: Any) -> str:  # noqa: N802
-        return "TINYINT"
+        return str(type_.__visit_name__)
 
+    def visit_native_time(self, type_: Any, **kw: Any) -> str:
+        return "TIME"
+
+    def visit_ARRAY(self, type_: Any, **kw: Any) -> str:  # noqa: N802
+        if (type_.dimensions or 1) > 1:
+            raise exc.CompileError("an array has only one dimension in crescando; omit dimensions")
+        return f"{self.process(type_.item_type, **kw)}[]"
+
+    visit_VARDECIMAL = visit_INTERVAL = visit_INET = visit_CIDR = visit_TINYINT  # noqa: N815
     visit_DATETIME = visit_TIMESTAMP = visit_datetime  # noqa: N815
     visit_FLOAT = visit_float  # noqa: N815
     visit_TIME = visit_JSON = visit_time  # noqa: N815
@@ -54,7 +83,7 @@ class _Time(types.Time):
         return lambda value: f"'{self.bind_processor(dialect)(value)}'"
 
     def result_processor(self, dialect: Any, coltype: object) -> Any:
-        return _unless_null(dt.time.fromisoformat)
+        return lambda value: dt.time.fromisoformat(value) if isinstance(value, str) else value
 
 
 class _Date(types.Date):
@@ -73,9 +102,25 @@ class _Numeric(types.Numeric[Any]):
         return _unless_null((lambda value: Decimal(str(value))) if self.asdecimal else float)
 
 
+class _Interval(postgresql.INTERVAL):
+    def literal_processor(self, dialect: Any) -> Any:
+        return lambda value: f"CAST('{Interval.of(*span_of(value))}' AS INTERVAL)"
+
+
+class _Array(postgresql.ARRAY[Any]):
+    def literal_processor(self, dialect: Any) -> Any:
+        name = dialect.type_compiler_instance.process(self)
+        kind, bind = read_type(Cursor.of(name, CRESCANDO)), self.bind_processor(dialect) or list
+        quote, own = types.String().literal_processor(dialect), cast(Any, kind.descriptor)
+        return lambda value: f"CAST({quote(own.format(to_stored(normalise(bind(value)), kind)))} AS {name})"
+
+
 IMPLEMENTATIONS: dict[Any, Any] = {
     types.Date: _Date,
     types.Time: _Time,
+    NativeTime: NativeTime,
+    postgresql.INTERVAL: _Interval,
+    types.ARRAY: _Array,
     types.LargeBinary: _Binary,
     types.Numeric: _Numeric,
     types.Float: types.Float,  # A subclass of Numeric before SQLAlchemy 2.1.
@@ -89,15 +134,29 @@ _STRINGS: dict[str, type[types.String]] = {
     "clob": types.CLOB,
 }
 
+OWN_TYPES = {"TINYINT": TINYINT, "VARDECIMAL": VARDECIMAL, "TIME": NativeTime}
+"""The types that SQLAlchemy lacks, by their name in SQL."""
+
 
 def reflected(column: ColumnDef) -> types.TypeEngine[Any]:
     """Return the SQLAlchemy type of a column."""
     kind = column.type
+    if element := kind.descriptor.element:
+        declared = column.declared.removesuffix("[]")
+        if declared.startswith("numeric("):
+            return postgresql.ARRAY(types.NUMERIC(*map(int, re.findall(r"\d+", declared))))  # type: ignore[call-overload]
+        return postgresql.ARRAY(reflected(replace(column, type=element, declared=declared)))
+    if column.enum:
+        return types.Enum(*column.enum.labels, name=column.enum.name)
     if kind is DataType.STRING:
         name, length = column.string_type
         return _STRINGS.get(column.declared.partition("(")[0], _STRINGS.get(name, types.TEXT))(length or None)
-    if kind.is_decimal:
+    if kind.precision:
         return types.NUMERIC(kind.precision, kind.scale)
     if kind.is_timestamp:
         return types.TIMESTAMP(timezone=kind is DataType.TIMESTAMP)
-    return TINYINT() if kind is DataType.INT8 else getattr(types, type_name(kind), types.NullType)()
+    name = type_name(kind)
+    found: Any = (
+        OWN_TYPES.get(name) or getattr(types, name, None) or getattr(postgresql, name, types.NullType)
+    )
+    return to_instance(found)

@@ -5,9 +5,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from sqlalchemy import Double, bindparam, cast, exc
+from sqlalchemy import ARRAY, Double, bindparam, cast, exc, func
 from sqlalchemy.dialects.sqlite.base import SQLiteCompiler
-from sqlalchemy.sql import compiler
+from sqlalchemy.sql import compiler, elements, operators
 
 from crescando.dbapi.ddl import is_generated_key
 from crescando.dbapi.intervals import IntervalCompiler
@@ -15,6 +15,8 @@ from crescando.sql.parser import quote_name
 
 OMITTED = object()
 """A key that ``executemany`` omits. For None, SQLAlchemy would add a RETURNING clause, which costs time."""
+
+_ARRAY_OPERATORS = {"@>": "array_contains", "<@": "array_contains", "&&": "array_overlaps", "||": "array_cat"}
 
 
 class Preparer(compiler.IdentifierPreparer):
@@ -123,6 +125,31 @@ class StatementCompiler(IntervalCompiler):
 
     def visit_sysdate_func(self, fn: Any, **kw: Any) -> str:
         return "now()"
+
+    def visit_getitem_binary(self, binary: Any, operator: Any, **kw: Any) -> str:
+        if isinstance(index := binary.right, elements.Slice):
+            return self.process(func.array_slice(binary.left, index.start, index.stop), **kw)
+        return self.process(func.array_get(binary.left, index), **kw)
+
+    def visit_array(self, array: Any, **kw: Any) -> str:
+        return self.process(cast(func.array_of(*array.clauses) if array.clauses else [], array.type), **kw)
+
+    def visit_binary(self, binary: Any, *args: Any, **kw: Any) -> Any:
+        left, right = binary.left, binary.right
+        symbol = (
+            getattr(binary.operator, "opstring", None) or compiler.OPERATORS.get(binary.operator, "").strip()
+        )
+        if (
+            getattr(right, "operator", None) is operators.any_op
+            and isinstance(right.element.type, ARRAY)
+            and symbol == "="
+        ):
+            return self.process(func.array_has(right.element, cast(left, right.element.type.item_type)), **kw)
+        if symbol in _ARRAY_OPERATORS and isinstance(left.type, ARRAY):
+            operands = left, cast(right, left.type)
+            call = getattr(func, _ARRAY_OPERATORS[symbol])
+            return self.process(call(*(operands[::-1] if symbol == "<@" else operands)), **kw)
+        return super().visit_binary(binary, *args, **kw)
 
     def visit_json_getitem_op_binary(self, binary: Any, operator: Any, **kw: Any) -> str:
         raise exc.CompileError(

@@ -1,4 +1,4 @@
-"""SQLAlchemy's interval arithmetic, on a store that has no interval type.
+"""Arithmetic on SQLAlchemy's generic ``Interval``. Only ``postgresql.INTERVAL`` is the store's own type.
 
 SQLAlchemy stores an ``Interval`` as the timestamp ``1970-01-01 + interval``. Every expression that yields an
 interval is rendered in that representation too. Parameters, comparisons, sorting and results therefore need
@@ -14,6 +14,7 @@ from functools import reduce
 from typing import Any
 
 from sqlalchemy import BindParameter, Date, DateTime, Double, Interval, ScalarSelect, exc, type_coerce
+from sqlalchemy.dialects.postgresql import INTERVAL
 from sqlalchemy.sql import compiler, elements, functions, operators
 from sqlalchemy.types import TypeDecorator, TypeEngine
 
@@ -159,7 +160,7 @@ class IntervalCompiler(compiler.SQLCompiler):
         return self._aggregate(super().visit_over, over, **kw)
 
     def render_literal_value(self, value: Any, type_: Any) -> Any:
-        if isinstance(value, timedelta):
+        if isinstance(value, timedelta) and not isinstance(type_, INTERVAL):
             return _from_micros(str(value // timedelta(microseconds=1)))
         return super().render_literal_value(value, type_)
 

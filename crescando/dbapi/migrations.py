@@ -6,9 +6,11 @@ from __future__ import annotations
 import re
 from typing import Any
 
+from alembic.autogenerate import render
 from alembic.ddl import base
 from alembic.ddl.impl import ComparisonResult, DefaultImpl
 from sqlalchemy import Identity, TextClause, exc, schema
+from sqlalchemy.dialects import postgresql
 from sqlalchemy.ext.compiler import compiles
 from sqlalchemy.sql.type_api import to_instance
 
@@ -111,10 +113,13 @@ class CrescandoImpl(DefaultImpl):
         return bool(index.unique), [re.sub(ignored, "", each) for each in keys]
 
     def render_type(self, type_obj: Any, autogen_context: Any) -> Any:
-        if not isinstance(type_obj, column_types.TINYINT):
+        if isinstance(type_obj, postgresql.ARRAY):  # Alembic would omit the module of the element type.
+            autogen_context.imports.add("from sqlalchemy.dialects import postgresql")
+            return f"postgresql.ARRAY({render._repr_type(type_obj.item_type, autogen_context)})"
+        if type(type_obj) not in column_types.OWN_TYPES.values():
             return False
-        autogen_context.imports.add(f"from {column_types.__name__} import TINYINT")
-        return "TINYINT()"
+        autogen_context.imports.add(f"from {column_types.__name__} import {type(type_obj).__name__}")
+        return repr(type_obj)
 
 
 class _ColumnType(base.AlterColumn):

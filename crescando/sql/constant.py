@@ -34,7 +34,19 @@ from crescando.engine.statement.shape import Scalar
 from crescando.errors import PostgresError, TypeMismatchError
 from crescando.schema import DIGITS_MAX, DataType
 
-Constant = None | bool | int | float | decimal.Decimal | str | bytes | dt.date | dt.datetime | tuple[Any, ...]
+Constant = (
+    None
+    | bool
+    | int
+    | float
+    | decimal.Decimal
+    | str
+    | bytes
+    | dt.date
+    | dt.time
+    | dt.timedelta
+    | tuple[Any, ...]
+)
 """A literal or bound parameter after `normalise`, unless its class is in `BY_CLASS`. A tuple is an array."""
 
 INPUT_DIGITS_MAX = 2 * vardecimal.PLACES_MAX

@@ -1,4 +1,4 @@
-"""Intervals. They have no column type and exist only as amounts added to dates and timestamps."""
+"""INTERVAL expressions, as units with amounts. Added to a date or timestamp, they need no interval value."""
 
 from __future__ import annotations
 
