@@ -81,9 +81,13 @@ def _matches(kind: DataType, array: _Array, element: Any) -> list[bool]:
     return [each == wanted for each in _keys(kind, array)]
 
 
-def _check_size(count: int | Decimal) -> None:
+def _check_size(count: int) -> None:
     if count > ELEMENTS_MAX:
         raise too_many()
+
+
+def _total(*sizes: Any) -> Any:
+    return sum(sizes)
 
 
 # Construction
@@ -95,7 +99,7 @@ def _of(_: Types, *items: Any) -> _Array:
     return list(items)
 
 
-@_polymorphic("array_cat", "array array -> array", is_variadic=True, accepts_null=True)
+@_polymorphic("array_cat", "array array -> array", is_variadic=True, size=_total, accepts_null=True)
 def _concatenated(_: Types, *arrays: _Array | None) -> _Array | None:
     """The elements of all arrays that are not NULL."""
     if filled := [each for each in arrays if each]:
@@ -116,18 +120,22 @@ def _prepended(_: Types, element: Any, array: _Array | None) -> _Array:
     return starting_at(lower_bound(array), [element, *array]) if array else [element]
 
 
-@_polymorphic("array_fill", "element _int4 _int4 -> array", accepts_null=True)
-def _filled(_: Types, element: Any, counts: _Array | None, lowers: _Array | None) -> _Array | Cause:
-    """An array of copies of a value."""
-    if counts is None or lowers is None or None in counts + lowers:
+@define("arrays", "array_dimension", "_: _int4 -> int4", accepts_null=True)
+def _dimension(dimensions: _Array | None) -> int:
+    """The only element of a list of lengths or bounds, or 0 if it is empty."""
+    if dimensions is None or None in dimensions:
         return Cause.NULL_ARGUMENT
-    if len(counts) > 1:
-        return Cause.UNSUPPORTED
-    if counts and len(lowers) != 1:
-        return Cause.INVALID_SUBSCRIPT
-    if not 0 <= sum(counts) <= ELEMENTS_MAX:
+    return Cause.UNSUPPORTED if dimensions[1:] else sum(dimensions)
+
+
+@_polymorphic("array_fill", "element int4 int4 -> array", accepts_null=True, size=lambda x, n, _: n * (x + 9))
+def _filled(_: Types, element: Any, count: int | None, lower: int | None) -> _Array | Cause:
+    """An array of copies of a value."""
+    if count is None or lower is None:
+        return Cause.NULL_ARGUMENT
+    if not 0 <= count <= ELEMENTS_MAX:
         raise too_many()
-    return starting_at(sum(lowers), [element] * sum(counts))
+    return starting_at(lower, [element] * count)
 
 
 @define(
@@ -144,7 +152,9 @@ def _series(first: int, last: int, step: int = 1) -> _Array | Cause:
     return list(range(first, last + (1 if step > 0 else -1), step))
 
 
-@define("arrays", "array_decimal_series", "_: numeric numeric numeric? -> _numeric")
+@define(
+    "arrays", "array_decimal_series", "_: numeric numeric numeric? -> _numeric", size=lambda *_: ELEMENTS_MAX
+)
 def _decimal_series(first: Decimal, last: Decimal, step: Decimal = Decimal(1)) -> _Array | Cause:
     """The numerics of `generate_series`."""
     if not step or any(each.is_nan() for each in (first, last, step)):

@@ -136,7 +136,8 @@ def _fill(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
     if not (bounds := _fixed([*arguments[1:2], *lowers], [INT4.array] * 2)):
         return None
     element = as_element(arguments[0])
-    return invoked(name, element, *bounds, result=element.type.array)
+    count, lower = (invoked("array_dimension", each, result=INT4) for each in bounds)
+    return invoked(name, element, count, lower, result=element.type.array)
 
 
 rules.AGGREGATES.add("array_agg")
