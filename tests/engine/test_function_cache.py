@@ -9,8 +9,10 @@ import pytest
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.dictionary_view import DictionaryView
 from crescando.engine.expressions.values import Value, to_column
+from crescando.engine.expressions.work import WORK
 from crescando.engine.functions import FUNCTIONS, cache
-from crescando.engine.functions.vectors import map_distinct
+from crescando.engine.functions.json_signatures import containing
+from crescando.engine.functions.vectors import from_results, map_distinct
 from crescando.engine.scan import pacing
 from crescando.engine.scan.match import operands, query_sets
 from crescando.schema import DataType
@@ -99,3 +101,30 @@ def test_a_cancellation_waits_for_few_calls(reversing, monkeypatch):
     bench.engine.execute([read], lambda: {(CLIENT, read.number)} if len(calls) > 500 else ())
 
     assert 500 < len(calls) <= 700
+
+
+def test_signatures_decide_containment_as_single_tests_do():
+    values = [
+        "1",
+        "1.00",
+        "-0",
+        "0",
+        '"a"',
+        r'"\u0061"',
+        "true",
+        "null",
+        "[]",
+        '[1, "a"]',
+        '[{"a": 1e0}]',
+        "{",
+    ]
+    objects = [f'{{"a": {x}{more}}}' for x in values for more in ("", ', "b": 1', ', "a": 0')]
+    documents = [*values, *objects, str([*range(300)]), *(f'{{"a": {n}, "c": {n}}}' for n in range(200))]
+    column, test = from_results(documents, STRING), FUNCTIONS["jsonb_contains"].on_values([STRING] * 2)
+    for pattern in values + objects:
+        if found := containing(column, from_results([pattern], STRING)):
+            assert [y or x for x, y in zip(*found, strict=True)] == [test(x, pattern) for x in documents]
+
+    before = WORK.calls
+    assert containing(column, from_results(['{"a": 77}'], STRING))[0].sum() == 1
+    assert WORK.calls - before < 20
