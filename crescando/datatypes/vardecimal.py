@@ -8,7 +8,7 @@ All have one stored form, of big-endian fields:
 - 2 bytes: the scale.
 
 A negative number has the complement of all but the scale. Most values have one group, so NumPy can convert
-whole columns (`engine.expressions.wide`).
+whole columns (`engine.expressions.unpacked`).
 """
 
 from __future__ import annotations
@@ -143,9 +143,9 @@ def _pack_unrounded(precision: int, scale: int, value: Any) -> bytes:
 def _decimal(precision: int, scale: int) -> Descriptor:
     return Descriptor(
         f"decimal({precision},{scale})", bytes, "int32", Decimal((0, (1,), -scale)), [NUMERIC],
-        arrow=lambda pa: pa.decimal128(precision, scale), duckdb="BLOB", spark="DecimalType",
-        spellings="decimal numeric dec", family="wide decimal", digits=(precision, scale),
-        to_python=unpack, from_python=partial(_pack_unrounded, precision, scale),
+        arrow=lambda pa: pa.decimal128(precision, scale), duckdb=f"DECIMAL({precision},{scale})",
+        spark="DecimalType", spellings="decimal numeric dec", family="wide decimal",
+        digits=(precision, scale), to_python=unpack, from_python=partial(_pack_unrounded, precision, scale),
         parse=lambda string: _pack_sized(precision, scale, parse(string)), format=_format,
         unpack=unpack, pack=partial(_pack_sized, precision, scale),
     )

@@ -254,6 +254,8 @@ class Select(TableScope):
         if args[0].key == "star" and name != "count":
             raise self._error(node, "only count(*) takes *; pass a column")
         term = Literal(1) if args[0].key == "star" else self.expression(args[0])
+        if name in ("sum", "avg") and isinstance(term, Call) and term.op == "widen" and len(term.args) == 1:
+            name, term = f"wide_{name}", term.args[0]
         if (condition := self.clause(node, "filter")) is not None:
             term = call("case", condition, term, None)
         if has_aggregate(term):
@@ -705,4 +707,12 @@ def _of_one_row(aggregate: AggregateCall, where: Expr) -> Expr:
     value = call("case", where, 1 if aggregate.term is None else aggregate.term, None)
     if aggregate.function.startswith("count"):
         return call("case", value.is_null(), 0, 1)
-    return value / 1 if aggregate.function == "avg" else value + 0 if aggregate.function == "sum" else value
+    if aggregate.function.startswith("wide"):
+        value = call("widen", value)
+    return (
+        value / 1
+        if aggregate.function.endswith("avg")
+        else value + 0
+        if aggregate.function == "sum"
+        else value
+    )

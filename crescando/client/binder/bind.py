@@ -22,6 +22,7 @@ from fractions import Fraction
 from functools import partial
 from typing import Any
 
+from crescando.client.binder import wide
 from crescando.client.data.coercion import coerced
 from crescando.client.data.lengths import fitted_value
 from crescando.client.data.spellings import canonical_constant, canonical_term
@@ -44,6 +45,7 @@ from crescando.client.expressions.parameters import (
     NOW,
     UNBOUND,
     Convert,
+    Rebind,
     Slot,
     Unbound,
     Value,
@@ -55,7 +57,9 @@ from crescando.client.expressions.parameters import (
     type_constant,
     type_list,
 )
+from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.engine.columns.scaled import UNITS_MAX
+from crescando.engine.functions import FUNCTIONS
 from crescando.engine.statement.functions import (
     OPERATORS,
     TEMPORAL,
@@ -178,11 +182,14 @@ class Binder:
                 return _apply("enum_value", bound, self._typed(Literal(column.enum.argument), None))
             limit = column.max_length
             return _apply("fit_length", bound, self._typed(Literal(limit), None)) if limit else bound
-        if kind.is_exact and self._is_rounded(bound, kind.scale):
+        if (kind is VARDECIMAL and bound.type.is_numeric) or (kind.is_float and bound.type.is_wide_decimal):
+            return _cast(bound, kind)
+        is_exact = kind.is_exact or kind.is_wide_decimal
+        if is_exact and self._is_rounded(bound, kind.scale):
             return _cast(bound, literal_type(kind))
         if kind.is_timestamp and (bound.type is DataType.DATE or self._is_from_clock(bound)):
             return _cast(bound, kind)
-        rounded = f"round(..., {kind.scale}) or " if kind.is_exact and bound.type.is_number else ""
+        rounded = f"round(..., {kind.scale}) or " if is_exact and bound.type.is_numeric else ""
         raise TypeMismatchError(
             f"column {column.name!r} is {kind.value} and cannot take {expression!r}, which is "
             f"{bound.type.value}; convert it with {rounded}.cast({kind.value!r})"
@@ -190,11 +197,11 @@ class Binder:
 
     def _is_rounded(self, term: Term, scale: int) -> bool:
         """Check that a term's values have at most `scale` fractional digits, whatever its type."""
-        if term.type.is_exact and term.type.scale <= scale:
+        if (term.type.is_integer or term.type.precision) and term.type.scale <= scale:
             return True
         if not isinstance(term, Apply):
             return False
-        op, args = term.op, term.args
+        op, args = term.op.removeprefix("numeric_"), term.args
         if op in ("round", "trunc", "floor", "ceil") and len(args) == 1:
             return True
         if op in ("round", "trunc") and isinstance(args[1], Parameter):
@@ -333,6 +340,8 @@ class Binder:
                 self.is_reusable &= not _has_placeholder(source)
                 first = next((value for value in listed if value is not None), None)
                 bound = self._as_parameter(bound, None if first is None else type_constant(first, None)[0])
+            if bound.type.is_wide_decimal and not _holds_all(bound.type, listed):
+                bound = _cast(bound, VARDECIMAL)
             term = self._canonical(bound)
             if term.type is DataType.DATE and (
                 timestamps := [x for x in listed if isinstance(x, dt.datetime)]
@@ -367,6 +376,8 @@ class Binder:
         if op == "+" and (parts := parts_of(args[0])):
             return self._add_interval(args[1], parts, 1)
         bound = [self._bind(arg) for arg in args]
+        if (op == "widen" or any(map(_is_wide, bound))) and (found := self._wide_call(op, bound)) is not None:
+            return found
         if op in ("+", "-") and (shifted := self._date_arithmetic(op, bound)) is not None:
             return shifted
         if op in ("+", "-", "*") and (rational := self._rational(op, bound)) is not None:
@@ -387,6 +398,70 @@ class Binder:
                 "use micros_between() or date_diff() for a number"
             )
         return _apply(op, *terms)
+
+    def _wide_call(self, op: str, bound: list[Term | _Untyped]) -> Term | None:
+        """Bind a call with a wide decimal argument; None if it needs no conversions."""
+        if op == "case" or op in _CHOICES:
+            places = [n for n in range(len(bound)) if op != "case" or n % 2 or n == len(bound) - 1]
+            values = {n: self._wide_operand(bound[n]) for n in places}
+            kind = common_type([each.type for each in values.values()])
+            typed = {n: _converted(each, kind or each.type) for n, each in values.items()}
+            return _apply(op, *(typed.get(n) or self._as_term(x, DataType.BOOL) for n, x in enumerate(bound)))
+        if op == "nullif" and len(bound) == 2:
+            first = self._wide_operand(bound[0])
+            is_equal = self._wide_comparison("=", _cast(first, first.type), bound[1])
+            return _apply("case", is_equal, self._typed(Literal(None), first.type), first)
+        takes_floats = op in FUNCTIONS and FUNCTIONS[op].takes_floats
+        if not (takes_floats or op in _ARITHMETIC or op in wide.FUNCTIONS or op == "widen"):
+            return None
+        terms = list(map(self._wide_operand, bound))
+        if takes_floats or any(each.type.is_float for each in terms):
+            return _apply(op, *(_cast(x, DataType.FLOAT64) if x.type.is_wide_decimal else x for x in terms))
+        if op == "widen" and len(terms) == 1 and terms[0].type.is_wide_decimal:
+            return terms[0]
+        term = _apply(wide.FUNCTIONS.get(op, op), *terms)
+        if (narrow := wide.without_widening(term)) is not None:
+            if wide.fits(narrow, self.slots, uses_values=False):
+                return narrow
+            # Only a narrow constant lets a condition on a narrow column use indexes.
+            if wide.is_constant(narrow) and wide.fits(narrow, self.slots, uses_values=True):
+                self.is_reusable = False
+                return narrow
+        return _converted(term, terms[0].type) if op == "abs" else term
+
+    def _wide_operand(self, bound: Term | _Untyped) -> Term:
+        """Type a constant by its own digits."""
+        if not isinstance(bound, _Untyped):
+            return bound
+        exact = bound.converted(wide.exact_constant) if isinstance(bound.value, float) else bound
+        is_long = (type(value := exact.value) is int and _is_long(value)) or value != value
+        self.is_reusable &= not (is_long and _has_placeholder(bound.source))
+        return self._as_parameter(exact, VARDECIMAL if is_long else None)
+
+    def _wide_comparison(self, op: str, left: Term, right: Term | _Untyped) -> Term:
+        """Bind a comparison with a wide decimal, in the form that keys, joins and indexes can best use."""
+        is_equality = op in ("=", "<>")
+        if isinstance(right, _Untyped) and left.type.is_wide_decimal:
+            right = right.converted(wide.exact_constant)
+            is_stored = isinstance(left, ColumnRef) and (is_equality or left.type.precision)
+            with suppress(Rebind):
+                if is_stored or isinstance(right.value, str):
+                    constant = self._as_parameter(
+                        right.converted(partial(wide.fitting_constant, left.type)), left.type
+                    )
+                    return _apply(op, self._canonical(left), self._canonical(constant))
+                key = self._as_parameter(right.converted(wide.key_constant), DataType.INT64)
+                return _apply(op, _apply("numeric_key", left), key)
+            self.is_reusable &= not _has_placeholder(right.source)
+        sides = left, self._wide_operand(right)
+        if not all(each.type.is_numeric for each in sides):
+            return _apply(op, *sides)
+        if any(each.type.is_float for each in sides):
+            return _apply(op, *(_converted(each, DataType.FLOAT64) for each in sides))
+        if is_equality:
+            kind = wide.equality_type(left.type, sides[1].type)
+            return _apply(op, *(self._canonical(_converted(each, kind)) for each in sides))
+        return _apply(op, _apply("numeric_compare", *sides), self._typed(Literal(0), None))
 
     def _as_string(self, bound: Term | _Untyped) -> Term | _Untyped:
         """Convert an operand of ``||`` that is neither a string nor bytes."""
@@ -470,6 +545,8 @@ class Binder:
         with self._decimal_context(expression.args[0], target):
             bound = self._bind(expression.args[0])
         if isinstance(bound, _Untyped):
+            if target.is_wide_decimal:
+                bound = bound.converted(partial(wide.cast_constant, target))
             if bound.value is None or target.is_packed:
                 given = self._as_parameter(bound, target)
                 return _cast(given, target) if target.is_packed and given.type is not target else given
@@ -477,6 +554,8 @@ class Binder:
                 bound = bound.converted(partial(cast_operand, target))
             elif isinstance(bound.value, str) and not target.is_number:
                 bound = bound.converted(partial(_cast_string, target))
+        elif target.is_decimal and bound.type.scale <= target.scale:
+            bound = wide.without_widening(bound) or bound  # A result that overflows would not fit either.
         return _cast(self._as_term(bound, target if _is_unbound(bound) else None), target)
 
     def _arguments(self, op: str, bound: Sequence[Term | _Untyped]) -> tuple[Term, ...]:
@@ -574,6 +653,8 @@ class Binder:
         if isinstance(left, _Untyped):
             known = [] if _has_type(left) else self._known_types([right])
             left = self._as_parameter(left, known[0] if known else None)
+        if left.type.is_wide_decimal or (not isinstance(right, _Untyped) and right.type.is_wide_decimal):
+            return self._wide_comparison(op, left, right)
         if isinstance(right, _Untyped):
             if (
                 left.type is DataType.BOOL
@@ -647,6 +728,29 @@ def _apply(op: str, *args: Term) -> Term:
 
 def _cast(term: Term, target: DataType) -> Term:
     return Apply("cast", (term,), result_type("cast", (term.type,), target))
+
+
+def _converted(term: Term, target: DataType) -> Term:
+    return term if term.type is target else _cast(term, target)
+
+
+def _is_long(value: int | Decimal) -> bool:
+    return _is_out_of_range(value, VARDECIMAL)
+
+
+def _is_wide(bound: Term | _Untyped) -> bool:
+    if isinstance(bound, _Untyped):
+        return isinstance(bound.value, Decimal) and _is_long(bound.value)
+    return bound.type.is_wide_decimal
+
+
+def _holds_all(kind: DataType, values: Sequence[Constant]) -> bool:
+    try:
+        for each in values:
+            wide.fitting_constant(kind, wide.exact_constant(each))
+    except Rebind:
+        return False
+    return True
 
 
 def _comparable(*terms: Term) -> tuple[Term, ...]:

@@ -14,10 +14,12 @@ from typing import Any
 
 import numpy as np
 
+from crescando.datatypes.vardecimal import pack
 from crescando.engine.base import Partials
 from crescando.engine.expressions.aggregate import accumulator_of
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.values import normalise_zero, to_column
+from crescando.engine.expressions.wide_scalars import decimal_of
 from crescando.engine.statement.shape import Column, Shape, Term
 from crescando.protocol.requests import GroupBlock, GroupsPage, ReadOutcome, SinglePageRead
 from crescando.protocol.result_block import TupleBlock
@@ -89,11 +91,14 @@ class LocalGroups(GroupBlock):
             results.append([function(each) if each or function is len else None for each in inputs])
             if function is sum and max(map(abs, filter(None, results[-1])), default=0) >= 10**DIGITS_MAX:
                 return None
+            if aggregate.function == "wide_sum":
+                kind = aggregate.term.type
+                results[-1] = [None if x is None else pack(decimal_of(x, kind)) for x in results[-1]]
             index += 1
         return list(map(add, groups, zip(*results, strict=True)))
 
 
-_AGGREGATES: dict[str, Any] = {"count": len, "sum": sum, "min": min, "max": max}
+_AGGREGATES: dict[str, Any] = {"count": len, "sum": sum, "wide_sum": sum, "min": min, "max": max}
 
 
 def _partials_of(shape: Shape, rows: list[Values]) -> Partials:

@@ -49,7 +49,7 @@ def compared(kind: DataType, value: Constant) -> Constant:
     """Return what a constant means when it is compared with a term of type `kind`."""
     if type(value) is int:
         return bool(value) if kind is DataType.BOOL and value in (0, 1) else value
-    if isinstance(value, float) and kind.is_decimal and math.isfinite(value):
+    if isinstance(value, float) and (kind.is_decimal or kind.is_wide_decimal) and math.isfinite(value):
         return as_written(value)
     if isinstance(value, Decimal) and kind.is_float and math.isfinite(float(value)):
         return float(value)

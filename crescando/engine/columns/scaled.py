@@ -52,7 +52,7 @@ def floor_units(floats: NDArray[Any], scale: int) -> tuple[I64, Mask, Mask, Mask
     tiny = (np.abs(bounded) < _TINY) & (bounded != 0.0)
     bounded = np.where(tiny, np.copysign(_TINY, bounded), bounded)
     product = bounded * factor
-    error = _product_error(bounded, factor, product)
+    error = product_error(bounded, factor, product)
     # The exact product is `whole + more + rest + error`, where the last two sum to less than 1 in magnitude.
     whole, carry = np.rint(product), np.rint(error)
     rest, error = product - whole, error - carry
@@ -60,7 +60,7 @@ def floor_units(floats: NDArray[Any], scale: int) -> tuple[I64, Mask, Mask, Mask
     return units, rest != -error, too_low, too_high
 
 
-def _product_error(left: F64, right: float, product: F64) -> F64:
+def product_error(left: F64, right: F64 | float, product: F64) -> F64:
     """Return ``left * right - product`` exactly (Dekker 1971)."""
     high = left * _SPLITTER
     high = high - (high - left)

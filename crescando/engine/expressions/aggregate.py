@@ -7,26 +7,32 @@ Python object represents a row or a group. NULLs are ignored.
 Sums are exact big integers in base 2**32: an entry adds ``digit * 2**(32 * limb)`` to its group. Integers and
 decimals are summed in their stored units, and floats in units of ``2**-FLOAT_SCALE``. Only `finish` checks
 integer and decimal sums for overflow, and rounds float sums, once, so that they equal ``math.fsum``.
+Wide decimals are summed in base 10**9 instead, in units of ``10**-wide_sums.POINT``.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from decimal import Decimal
 from typing import Any
 
 import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.datatypes.vardecimal import UNROUNDED, VARDECIMAL
 from crescando.engine import kernels
+from crescando.engine.columns import limbs as decimal_limbs
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.scaled import UNITS_MAX
 from crescando.engine.columns.sort_keys import I64
+from crescando.engine.expressions import wide, wide_sums
 from crescando.engine.expressions.decimals import format_decimal
 from crescando.engine.expressions.distinct import equality_keys, extreme_rows, factorise
+from crescando.engine.expressions.unpacked import PLACES_MAX, Unpacked, unpacked
 from crescando.engine.expressions.values import Value, concatenate, from_column, normalise_zero, to_column
 from crescando.engine.kernels.reducing import FLOAT_LIMBS, float_digits, float_totals
-from crescando.engine.statement.functions import aggregate_type
+from crescando.engine.statement.functions import SUMS, aggregate_type
 from crescando.engine.statement.shape import Aggregate, Column
 from crescando.errors import ReadFailedError
 from crescando.schema import DataType
@@ -41,6 +47,9 @@ FLOAT_SCALE = 1_074 + 53
 
 _COUNT, _NAN, _POS_INF, _NEG_INF = 252, 253, 254, 255
 """Reserved limb numbers, whose entries count the values, NaNs, +inf and -inf."""
+
+_SCALE = 251
+"""The first reserved limb number. It holds the largest scale of vardecimals, and merges by maximum."""
 
 _CARRY_MIN = 1 << 40
 """Digits of this magnitude are carried, so that a million of them can still be added in int64."""
@@ -163,10 +172,12 @@ class Accumulator:
         `value` is the aggregate's argument, which must have no errors, or None for count(*).
         """
         if value is not None and value.valid is not None:
-            groups, value = (
-                groups[value.valid],
-                Value(value.type, value.data[value.valid], dictionary=value.dictionary),
-            )
+            kept, groups = value.valid, groups[value.valid]
+            if isinstance(value, Unpacked):
+                value = value.take(kept)
+                value.valid = None
+            else:
+                value = Value(value.type, value.data[kept], dictionary=value.dictionary)
         if len(groups) == 0:
             return
         if self.keeps_values:
@@ -179,6 +190,8 @@ class Accumulator:
                     chunk = slice(start, start + _ROWS_EXACT)
                     if value.type.is_float:
                         self._add_floats(groups[chunk], n_groups, value.data[chunk].astype(np.float64), first)
+                    elif value.type.is_wide_decimal:
+                        self._add_wide(groups[chunk], n_groups, value.slice(start, chunk.stop), first)
                     else:
                         self._add_integers(groups[chunk], n_groups, value.data[chunk].astype(np.int64), first)
         if self._n_pending > max(_PENDING_MIN, 2 * self._n_reduced):
@@ -208,6 +221,16 @@ class Accumulator:
         """Add ``sums * 2**(32 * limb)`` units to the groups."""
         self._emit(sums & _MASK, limb, 0)
         self._emit(sums >> _LIMB, limb + 1, 0)
+
+    def add_decimal_digits(self, sums: I64, place: int, first: int = 0) -> None:
+        """Add each group's sum of the digits at a place of wide decimals."""
+        lowest, shift = divmod(place, decimal_limbs.DIGITS)
+        for limb, digits in enumerate(decimal_limbs.spread(decimal_limbs.shifted([sums], shift)), lowest):
+            self._emit(digits, limb, first)
+
+    def add_scales(self, scales: I64) -> None:
+        """Raise each group's scale to at least the given one."""
+        self._emit(scales, _SCALE, 0)
 
     def add_float_totals(self, sums: I64, first: int = 0) -> None:
         """Add the result of `float_totals`, whose group 0 has the number `first` here."""
@@ -304,6 +327,19 @@ class Accumulator:
         self._emit(np.bincount(groups, numbers & np.int64(_MASK), n_groups), 0, first)
         self._emit(np.bincount(groups, numbers >> np.int64(_LIMB), n_groups), 1, first)
 
+    def _add_wide(self, groups: I64, n_groups: int, value: Value, first: int) -> None:
+        if numbers := unpacked(value):
+            places, scales = iter(wide_sums.digits_of(numbers).items()), numbers.row_scales
+        else:
+            places, scales, is_nan = wide_sums.irregular_digits(value)
+            self._emit(np.bincount(groups[is_nan], minlength=n_groups), _NAN, first)
+        for place, digits in places:
+            self.add_decimal_digits(np.bincount(groups, digits, n_groups).astype(np.int64), place, first)
+        if value.type is VARDECIMAL:
+            largest = np.zeros(n_groups, scales.dtype)
+            np.maximum.at(largest, groups, np.broadcast_to(scales, len(groups)))
+            self._emit(largest, _SCALE, first)
+
     def _add_floats(self, groups: I64, n_groups: int, numbers: NDArray[np.float64], first: int) -> None:
         """Add each finite float as three digits, and count the others."""
         finite = np.isfinite(numbers)
@@ -358,8 +394,8 @@ class Accumulator:
             large = (limbs < _COUNT) & ((digits >= _CARRY_MIN) | (digits <= -_CARRY_MIN))
             if large.any():
                 at = large.nonzero()[0]
-                carried = digits[at] >> np.int64(_LIMB)
-                digits[at] &= np.int64(_MASK)
+                base = decimal_limbs.BASE if self._kind.is_wide_decimal else 1 << _LIMB
+                carried, digits[at] = np.divmod(digits[at], base)
                 groups, limbs, digits = _sum_digits(
                     np.append(groups, groups[at]),
                     np.append(limbs, limbs[at] + np.uint8(1)),
@@ -377,7 +413,9 @@ def _sum_digits(groups: I64, limbs: Limbs, digits: I64) -> tuple[I64, Limbs, I64
         order = np.argsort(cells, kind="stable")
         cells, digits = cells[order], digits[order]
         starts = np.append(True, cells[1:] != cells[:-1]).nonzero()[0]
-        cells, digits = cells[starts], np.add.reduceat(digits, starts)
+        cells, sums = cells[starts], np.add.reduceat(digits, starts)
+        is_scale = cells.astype(np.uint8) == _SCALE
+        digits = np.where(is_scale, np.maximum.reduceat(digits, starts), sums) if is_scale.any() else sums
     kept = digits.nonzero()[0]
     if len(kept) < len(digits):
         cells, digits = cells[kept], digits[kept]
@@ -431,6 +469,9 @@ def finish(states: States, n_groups: int) -> Column:
     count = _counter(states, _COUNT, n_groups)
     if states.function == "count":
         return Column(kind, count)
+    if kind.is_wide_decimal:
+        found = _many_wide_results(states, n_groups, kind)
+        return to_column(found) if found else _wide_results(states, count, kind)
     valid = count > 0
     if not states.type.is_float and (sums := _small_totals(states, n_groups)) is not None:
         if states.function == "sum":
@@ -446,12 +487,70 @@ def finish(states: States, n_groups: int) -> Column:
         if states.function == "sum":
             return Column(kind, _check_sums(integer_sums, kind), None if valid.all() else valid)
         numbers = None
-    if states.function == "avg":
+    if states.function.endswith("avg"):
         divisors = [n * 10**states.type.scale for n in np.maximum(count, 1).tolist()]
         totals = integer_sums if numbers is None else numbers.tolist()
         numbers = np.array([total / n for total, n in zip(totals, divisors, strict=True)], np.float64)
     assert numbers is not None
     return Column(kind, numbers, None if valid.all() else valid)
+
+
+def finish_value(states: States, n_groups: int) -> Value:
+    """Like `finish`, for further evaluation."""
+    kind = aggregate_type(states.function, states.type)
+    found = (
+        _many_wide_results(states, n_groups, kind)
+        if kind.is_wide_decimal and states.function in SUMS
+        else None
+    )
+    return found or from_column(finish(states, n_groups))
+
+
+def _many_wide_results(states: States, n_groups: int, kind: DataType) -> Value | None:
+    """Finish wide sums or means with NumPy; return None if they are few or irregular."""
+    if n_groups <= _FEW_GROUPS:
+        return None
+    if states.type.is_wide_decimal:
+        used, point = states.limb[states.limb < _SCALE], wide_sums.POINT // decimal_limbs.DIGITS
+        low, high = int(used.min(initial=point)), int(used.max(initial=point))
+        if (high - low) * decimal_limbs.DIGITS > 2 * PLACES_MAX or (states.limb == _NAN).any():
+            return None
+        scales = None if states.type.precision else _counter(states, _SCALE, n_groups)
+        scale = states.type.scale if scales is None else int(scales.max())
+        units = decimal_limbs.carried([_counter(states, n, n_groups) for n in range(low, high + 1)])
+        units = decimal_limbs.shifted(units, scale - (point - low) * decimal_limbs.DIGITS)
+        totals = Unpacked(kind, units, scale, scales)
+    elif (sums := _small_totals(states, n_groups)) is not None:
+        totals = Unpacked(kind, [sums], states.type.scale)
+    else:
+        return None
+    count = _counter(states, _COUNT, n_groups)
+    if states.function.endswith("avg"):
+        found = wide.applied("div", kind, [totals, Value(DataType.INT64, np.maximum(count, 1))])
+    else:
+        found = wide.applied("cast", kind, [totals])
+    if found is None or found.error is not None:
+        return None
+    found.valid = None if count.all() else count > 0
+    return found
+
+
+def _wide_results(states: States, count: I64, kind: DataType) -> Column:
+    totals, scales = [Decimal(0)] * len(count), [states.type.scale] * len(count)
+    for group, limb, digit in zip(
+        states.group.tolist(), states.limb.tolist(), states.digit.tolist(), strict=True
+    ):
+        if limb == _SCALE:
+            scales[group] = digit
+        elif limb == _NAN:
+            totals[group] = Decimal("NaN")
+        elif limb < _SCALE:
+            if states.type.is_wide_decimal:
+                term = UNROUNDED.scaleb(digit, decimal_limbs.DIGITS * limb - wide_sums.POINT)
+            else:
+                term = UNROUNDED.scaleb(digit << _LIMB * limb, -states.type.scale)
+            totals[group] = UNROUNDED.add(totals[group], term)
+    return wide_sums.finished(kind, totals, scales, count, is_mean=states.function.endswith("avg"))
 
 
 def _counter(states: States, limb: int, n_groups: int) -> I64:

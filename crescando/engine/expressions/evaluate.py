@@ -15,6 +15,7 @@ A failure such as division by zero is a per-row value, so results do not depend 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -24,7 +25,7 @@ from crescando.engine.columns.dictionary import Dictionary, unify_equality, unif
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, Mask, equal_to, less_than
 from crescando.engine.expressions import datetimes as dates
-from crescando.engine.expressions import decimals, predicates, string_cost, wide_scalars
+from crescando.engine.expressions import decimals, predicates, string_cost, wide, wide_scalars
 from crescando.engine.expressions.arithmetic import BINARY, UNARY
 from crescando.engine.expressions.casts import convert
 from crescando.engine.expressions.frame import Frame
@@ -32,6 +33,7 @@ from crescando.engine.expressions.fused import ROWS_MIN
 from crescando.engine.expressions.in_list import is_member
 from crescando.engine.expressions.row_hash import hash_rows
 from crescando.engine.expressions.strings import format_value, parse_string
+from crescando.engine.expressions.unpacked import Unpacked, unpacked
 from crescando.engine.expressions.values import (
     Errors,
     Value,
@@ -43,7 +45,7 @@ from crescando.engine.expressions.values import (
     recode,
 )
 from crescando.engine.functions import FUNCTIONS
-from crescando.engine.functions.vectors import map_distinct, on_columns
+from crescando.engine.functions.vectors import cached, map_distinct, on_columns
 from crescando.engine.statement.functions import LOOKUP, Cause
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.schema import DataType
@@ -134,6 +136,9 @@ def _result(
 
 def compare(op: str, left: Value, right: Value) -> Mask:
     """Return ``left op right``; the result is arbitrary on NULL and ERROR rows."""
+    is_unpacked = left.type.precision and Unpacked in (type(left), type(right))
+    if is_unpacked and (signs := wide.applied("numeric_compare", DataType.INT64, [left, right])):
+        left, right = signs, Value(signs.type, np.zeros(1, np.int64))
     a, b = left.data, right.data
     if left.type.is_textual:
         unify = unify_equality if op in ("=", "<>") else unify_order
@@ -246,6 +251,9 @@ def _junction(terms: tuple[Term, ...], frame: Frame, *, dominant: bool) -> Value
 
 def _binary(term: Apply, values: list[Value]) -> Value:
     left, right = values
+    if term.type.is_wide_decimal:
+        scalar = partial(wide_scalars.binary, term.op, (left.type, right.type), term.type)
+        return _wide(term, values) or _by_value(term, values, scalar)
     if left.type.is_integer and right.type.is_integer:
         data, error = BINARY[term.op](left.data, right.data, False)
     elif left.type.is_exact and right.type.is_exact:
@@ -257,10 +265,29 @@ def _binary(term: Apply, values: list[Value]) -> Value:
 
 
 def _negate(term: Apply, values: list[Value]) -> Value:
+    if term.type.is_wide_decimal:
+        return _wide(term, values) or _by_value(term, values, wide_scalars.negate)
     return _result(term.type, values, *UNARY[term.op](values[0].data))
 
 
+def _wide(term: Apply, values: list[Value]) -> Value | None:
+    if (found := wide.applied(term.op, term.type, values)) is not None:
+        masks = _result(term.type, values, np.zeros(0), found.error)
+        found.valid, found.error = masks.valid, masks.error
+    return found
+
+
+def _by_value(term: Apply, values: list[Value], scalar: Callable[..., Any]) -> Value:
+    return _mapped(
+        values, cached(term.op, lambda each: map_distinct(scalar, each, term.type), values, term.type)
+    )
+
+
 def _function(term: Apply, values: list[Value]) -> Value:
+    # The canonical form of stored values comes from the cache, with a dictionary that groups can reuse.
+    is_wide = term.op in wide.OPERATORS and (term.op != "canonical" or isinstance(values[0], Unpacked))
+    if is_wide and (computed := _wide(term, values)):
+        return computed
     function = FUNCTIONS[term.op]
     found = on_columns(function, values, term.type)
     if function.accepts_null:
@@ -280,13 +307,11 @@ def _cast(term: Apply, values: list[Value]) -> Value:
     if value.type is target:
         return value
     if value.type is DataType.STRING:
-        return _mapped(values, map_distinct(lambda x: parse_string(x, target), values, target))
+        return _by_value(term, values, lambda x: parse_string(x, target))
     if target is DataType.STRING:
-        return _mapped(values, map_distinct(lambda x: format_value(x, value.type), values, target))
+        return _by_value(term, values, lambda x: format_value(x, value.type))
     if value.type.is_wide_decimal or target.is_wide_decimal:
-        return _mapped(
-            values, map_distinct(lambda x: wide_scalars.cast(value.type, target, x), values, target)
-        )
+        return _wide(term, values) or _by_value(term, values, partial(wide_scalars.cast, value.type, target))
     if target.is_timestamp and value.type.is_timestamp:
         return _result(target, values, value.data)
     if target.is_timestamp:
@@ -326,12 +351,23 @@ def _extreme(term: Apply, frame: Frame) -> Value:
         better = value.known()
         if index:
             best = merger.value()
-            better = better & (~best.known() | compare(op, value, best))
+            better = better & (~best.known() | _precedes(op, value, best))
         merger.select(better, value)
     found = merger.value()
     # As for other operators, an argument's error precedes that of a conversion.
     found.error = error if before is None or error is None else np.where(before != 0, before, error)
     return found
+
+
+def _precedes(op: str, value: Value, best: Value) -> Mask:
+    """Compare without regard to spelling, so that the first of equal values remains."""
+    values = [value, best]
+    if value.type.is_wide_decimal:
+        signs = _function(Apply("numeric_compare", (), DataType.INT64), values)
+        values = [signs, Value(signs.type, np.zeros(1, np.int64))]
+    elif value.type.descriptor.canonical:
+        values = [_function(Apply("canonical", (), value.type), [each]) for each in values]
+    return compare(op, *values)
 
 
 def _nullif(term: Apply, values: list[Value]) -> Value:
@@ -374,13 +410,24 @@ class _BranchMerger:
         self._dictionary: Dictionary | None = None
         self._is_private = False  # Whether `_dictionary` was created here and so may grow.
         self._data: NDArray[Any] = np.zeros(1, np.int64 if kind.is_textual else PHYSICAL[kind])
+        self._unpacked = Unpacked(kind, [self._data], kind.scale) if kind.is_wide_decimal else None
+        """Replaces `_data` until a branch has an irregular value."""
         self._valid: Mask = np.zeros(1, np.bool_)
         self._error: Errors = np.zeros(1, np.uint8)
 
     def select(self, mask: Mask, value: Value) -> None:
         """Overwrite the masked rows with a branch's value."""
-        value = self._recoded(value) if self._kind.is_textual else convert(value, self._kind)
-        self._data = np.where(mask, value.data, self._data)
+        if self._unpacked and (numbers := unpacked(value)):
+            self._unpacked = wide.chosen(mask, numbers, self._unpacked)
+        else:
+            if self._unpacked:
+                self._data, self._dictionary, self._unpacked = (
+                    self._unpacked.data,
+                    self._unpacked.dictionary,
+                    None,
+                )
+            value = self._recoded(value) if self._kind.is_textual else convert(value, self._kind)
+            self._data = np.where(mask, value.data, self._data)
         self._valid = np.where(mask, True if value.valid is None else value.valid, self._valid)
         error = 0 if value.error is None else value.error
         self._error = np.where(mask, error, self._error).astype(np.uint8, copy=False)
@@ -401,6 +448,8 @@ class _BranchMerger:
         shape = np.broadcast_shapes(self._data.shape, self._valid.shape, self._error.shape)
         valid = None if self._valid.all() else self._valid
         error = self._error if self._error.any() else None
+        if numbers := self._unpacked:
+            return Unpacked(self._kind, numbers.units, numbers.scale, numbers.scales, valid, error)
         return Value(self._kind, broadcast_array(self._data, shape), valid, error, self._dictionary)
 
 

@@ -12,11 +12,17 @@ import numpy as np
 from crescando.datatypes.registry import DataError
 from crescando.datatypes.vardecimal import PLACES_MAX, UNROUNDED, fitted, pack, rescaled, scale_of, unpack
 from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.statement.functions import Cause
+from crescando.engine.statement.functions import Cause, Types
 from crescando.schema import DataType
 
 QUOTIENT_DIGITS = 16
 """The minimum number of significant digits of a quotient."""
+
+KEY_SCALE, KEY_MAX = 6, 10**17
+"""``numeric_key`` is twice a number's units at this scale, plus 1 if it has more digits, within this bound.
+
+Conditions on keys share the scan's indexes for integers.
+"""
 
 
 def decimal_of(stored: Any, kind: DataType) -> Decimal:
@@ -83,15 +89,15 @@ _BINARY: dict[str, Callable[[Decimal, Decimal], Decimal]] = {
 }
 
 
-def binary(op: str, left: bytes, right: bytes) -> bytes | Cause:
+def binary(op: str, kinds: Types, target: DataType, *stored: Any) -> Any:
     """Apply an arithmetic operator to stored values."""
-    a, b = unpack(left), unpack(right)
+    a, b = map(decimal_of, stored, kinds)
     if a.is_nan() or b.is_nan():
-        return max(left, right)
+        return pack(Decimal("NaN"))
     if not b and op not in ("+", "-", "*"):
         return Cause.DIVISION_BY_ZERO
     try:
-        return pack(_BINARY[op](a, b))
+        return (target.descriptor.pack or pack)(_BINARY[op](a, b))
     except DataError:
         return Cause.OVERFLOW
 

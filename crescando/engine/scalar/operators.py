@@ -124,6 +124,8 @@ def operator_for(term: Apply) -> Operator:
         return FUNCTIONS[op].on_values(kinds)
     if op in _BY_ORDER:
         return _comparison(op, kinds)
+    if term.type.is_wide_decimal and (op in _BINARY or op == "neg"):
+        return wide_scalars.negate if op == "neg" else partial(wide_scalars.binary, op, kinds, term.type)
     if op in _BINARY and any(kind.is_decimal for kind in kinds):
         return _on_decimals(op, kinds, term.type)
     if op in _BINARY:
@@ -247,11 +249,13 @@ def _on_decimals(op: str, kinds: list[DataType], target: DataType) -> Operator:
 
 
 def _extreme(choose: Operator, kinds: list[DataType], target: DataType) -> Operator:
+    key: Any = target.descriptor.canonical or cmp_to_key(compare)
+
     def extreme(*values: Any) -> Any:
         pairs = zip(values, kinds, strict=True)
         known = [to_common_type(value, kind, target) for value, kind in pairs if value is not None]
         causes = [value for value in known if type(value) is Cause]
-        return min(causes) if causes else choose(known, key=cmp_to_key(compare), default=None)
+        return min(causes) if causes else choose(known, key=key, default=None)
 
     return extreme
 

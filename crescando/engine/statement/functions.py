@@ -12,6 +12,8 @@ from dataclasses import dataclass
 from enum import IntEnum
 
 from crescando.datatypes.datetimes import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN  # noqa: F401
+from crescando.datatypes.registry import PRECISION_MAX
+from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.errors import PostgresError, TypeMismatchError
 from crescando.schema import DIGITS_MAX, DataType
 
@@ -203,7 +205,7 @@ def common_type(types: Types) -> DataType | None:
     first = types[0]
     if all(kind is first for kind in types):
         return first
-    if not all(kind.is_number for kind in types):
+    if not all(kind.is_numeric for kind in types):
         return None
     return _widest(types)
 
@@ -214,7 +216,33 @@ def _widest(types: Types) -> DataType:
         return DataType.FLOAT64
     if all(kind.is_integer for kind in types):
         return DataType.INT64
-    return DataType.decimal(DIGITS_MAX, max(kind.scale for kind in types))
+    scale = max(kind.scale for kind in types)
+    if any(kind.is_wide_decimal for kind in types):
+        return _wide(scale, types)
+    return DataType.decimal(DIGITS_MAX, scale)
+
+
+def _wide(scale: int, types: Types) -> DataType:
+    """Return the type of a wide result. A large scale would leave too few of 38 digits before the point."""
+    return VARDECIMAL if VARDECIMAL in types or scale > DIGITS_MAX else DataType.decimal(PRECISION_MAX, scale)
+
+
+def widened_type(kind: DataType) -> DataType:
+    """Return the result type of ``widen``."""
+    return kind if kind.is_wide_decimal else VARDECIMAL if kind.is_float else _wide(kind.scale, ())
+
+
+def whole_digits(kind: DataType) -> int:
+    """Return the maximum number of digits before the point of an integer or a sized decimal."""
+    return _INTEGER_DIGITS.get(kind) or kind.precision - kind.scale
+
+
+_INTEGER_DIGITS = {DataType.INT8: 3, DataType.INT16: 5, DataType.INT32: 10, DataType.INT64: 19}
+
+
+def _branch_type(types: Types) -> DataType | None:
+    """Like `common_type`, except that engines leave the conversion of wide decimals to casts."""
+    return None if len(set(types)) > 1 and any(x.is_wide_decimal for x in types) else common_type(types)
 
 
 def _type_names(types: Types) -> str:
@@ -245,16 +273,16 @@ def _logical(op: str, types: Types) -> DataType:
 
 
 def _arithmetic(op: str, types: Types) -> DataType:
-    if not all(kind.is_number for kind in types):
+    if not (all(x.is_number for x in types) or all(x.is_exact or x.is_wide_decimal for x in types)):
         raise type_error(op, types, "numbers")
     return _widest(types)
 
 
 def _product(op: str, types: Types) -> DataType:
     found = _arithmetic(op, types)
-    if not found.is_decimal:
-        return found
     scale = types[0].scale + types[1].scale
+    if not found.is_decimal:
+        return _wide(scale, types) if found.is_wide_decimal else found
     if scale > DIGITS_MAX:
         raise TypeMismatchError(
             f"the product of {_type_names(types)} has {scale} digits after the point, "
@@ -266,17 +294,22 @@ def _product(op: str, types: Types) -> DataType:
 def _division(op: str, types: Types) -> DataType:
     found = _arithmetic(op, types)
     # A quotient of decimals has no natural scale.
-    return DataType.FLOAT64 if found.is_decimal else found
+    return DataType.FLOAT64 if found.is_decimal else VARDECIMAL if found.is_wide_decimal else found
 
 
 def _floor_division(op: str, types: Types) -> DataType:
     found = _arithmetic(op, types)
+    if found.is_wide_decimal:
+        return _wide(0, types)
     return DataType.decimal(DIGITS_MAX) if found.is_decimal else found
 
 
 def _true_division(op: str, types: Types) -> DataType:
-    _arithmetic(op, types)
-    return DataType.FLOAT64
+    return VARDECIMAL if _arithmetic(op, types).is_wide_decimal else DataType.FLOAT64
+
+
+def _negation(op: str, types: Types) -> DataType:
+    return types[0] if types[0].is_wide_decimal else unary_number(op, types)
 
 
 def unary_number(op: str, types: Types) -> DataType:
@@ -287,7 +320,7 @@ def unary_number(op: str, types: Types) -> DataType:
 
 
 def _coalesce(op: str, types: Types) -> DataType:
-    found = common_type(types)
+    found = _branch_type(types)
     if found is None:
         raise type_error(op, types, "arguments of one type")
     return found
@@ -303,7 +336,7 @@ def _case(op: str, types: Types) -> DataType:
         raise TypeMismatchError("'case' takes pairs of condition and value, then the value of ELSE")
     if any(kind is not DataType.BOOL for kind in types[:-1:2]):
         raise type_error(op, types, "predicates as conditions")
-    found = common_type([*types[1::2], types[-1]])
+    found = _branch_type([*types[1::2], types[-1]])
     if found is None:
         raise type_error(op, types, "values of one type")
     return found
@@ -325,7 +358,7 @@ OPERATORS: dict[str, Operator] = {
         ("div", 2, 2, _division),
         ("floordiv", 2, 2, _floor_division),
         ("truediv", 2, 2, _true_division),
-        ("neg", 1, 1, unary_number),
+        ("neg", 1, 1, _negation),
         ("coalesce greatest least", 1, ARGUMENTS_MAX, _coalesce),
         ("row_hash", 1, ARGUMENTS_MAX, _row_hash),
         ("nullif", 2, 2, _nullif),
@@ -335,7 +368,10 @@ OPERATORS: dict[str, Operator] = {
 }
 """The allow-list by name. ``cast`` is not in it, because its result type is an input."""
 
-AGGREGATES = frozenset({"count", "sum", "min", "max", "avg", "count_distinct"})
+SUMS = frozenset({"sum", "avg", "wide_sum", "wide_avg"})
+"""``wide_sum(x)`` is ``sum(widen(x))``, but reads a column in its stored form."""
+
+AGGREGATES = SUMS | {"count", "min", "max", "count_distinct"}
 
 CAST = "cast"
 
@@ -388,6 +424,8 @@ def aggregate_type(function: str, term: DataType | None) -> DataType:
         return DataType.INT64
     if function in ("min", "max"):
         return term
-    if not term.is_number:
+    if not term.is_numeric:
         raise TypeMismatchError(f"{function!r} takes numbers, not {term.value}")
-    return DataType.FLOAT64 if function == "avg" else _widest((term,))
+    if term.is_wide_decimal or (function.startswith("wide") and term.is_exact):
+        return VARDECIMAL if function.endswith("avg") else _wide(term.scale, (term,))
+    return DataType.FLOAT64 if function.endswith("avg") else _widest((term,))

@@ -9,11 +9,16 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from crescando.query.analytic.terms import FLOAT_DIGITS
-from crescando.schema import DataType
+from crescando.datatypes.registry import PRECISION_MAX
+from crescando.datatypes.vardecimal import VARDECIMAL
+from crescando.engine.statement.functions import aggregate_type
+from crescando.query.analytic.terms import FLOAT_DIGITS, Bindings, Callback
+from crescando.schema import DIGITS_MAX, DataType
 
 Aggregate = Callable[..., str]
 """Returns the SQL of an aggregate, given its name and arguments, with the clauses of the user's call."""
+
+_INT, _STRING = DataType.INT64, DataType.STRING
 
 QUOTIENT = "exact quotient"
 """The name of `quotient` in DuckDB."""
@@ -46,6 +51,38 @@ def corrected(name: str, args: Sequence[str], kind: DataType, is_distinct: bool,
     if name in ("sum", "avg") and kind.is_float and not is_distinct:
         return _float_sum(name, f"CAST({args[0]} AS DOUBLE)", call)
     return call(name, *args)
+
+
+def wide_sum(
+    name: str, x: str, kind: DataType, is_distinct: bool, call: Aggregate, bindings: Bindings
+) -> str:
+    """Return the SQL of ``sum`` or ``avg`` of wide decimals. With DISTINCT, `x` still has its spelling."""
+    result, counted = aggregate_type("sum", kind), bindings.canonical(x, kind) if is_distinct else x
+    if result is not VARDECIMAL:
+        total = f"CAST({call('sum', x)} AS {result.descriptor.duckdb})"
+    elif not is_distinct and x in bindings.splits and (split := bindings.splits[x]()):
+        kinds, counted = (DataType.decimal(PRECISION_MAX, split.scale), _INT), split.number
+        parts = call("sum", split.number), call("max", split.own_scale)
+        total = bindings.call(Callback("numeric_round", kinds, result), parts)
+    else:
+        total = _sum_of_parts(x, kind, is_distinct, call, bindings)
+    if name == "sum":
+        return total
+    return bindings.call(Callback("div", (result, _INT), VARDECIMAL), [total, call("count", counted)])
+
+
+def _sum_of_parts(x: str, kind: DataType, is_distinct: bool, call: Aggregate, bindings: Bindings) -> str:
+    """Sum groups of digits as integers. Longer numbers, and all distinct ones, are listed in a string."""
+    string, sums, scale = bindings.call(Callback("cast", (kind,), _STRING), [x]), "''", "0"
+    if not is_distinct:
+        part = Callback("numeric_part", (kind, _INT), _INT)
+        *groups, own_scale = (bindings.call(part, [x, str(n)]) for n in range(4))
+        listed = ", ".join(f"{call('sum', each)} || 'e-{DIGITS_MAX * n}'" for n, each in enumerate(groups))
+        string = f"CASE WHEN {own_scale} IS NULL THEN {string} END"
+        sums, scale = f"concat_ws(' ', {listed})", f"coalesce({call('max', own_scale)}, 0)"
+    numbers = call("string_agg", string, "' '")
+    total = Callback("numeric_total", (_STRING, DataType.BOOL, _STRING, _INT), VARDECIMAL)
+    return bindings.call(total, [f"coalesce({numbers}, '')", str(is_distinct), sums, scale])
 
 
 def _exact_mean(total: str, count: str, scale: int) -> str:

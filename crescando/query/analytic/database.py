@@ -21,6 +21,7 @@ from crescando.client.data.arrow import arrow_table, column_from_arrow
 from crescando.client.data.column_rows import ColumnRows
 from crescando.client.data.columns import null_column
 from crescando.client.futures.promise import fork_safe_lock
+from crescando.engine.expressions.decimal128 import from_decimal128, to_decimal128
 from crescando.engine.expressions.values import to_column
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import read_failed
@@ -32,7 +33,7 @@ from crescando.query.analytic.cancellation import Cancellation
 from crescando.query.analytic.compiler import Program
 from crescando.query.analytic.extracts import KeptPages, Pages
 from crescando.query.analytic.terms import Callback, sql_type
-from crescando.schema import ColumnDef, DataType
+from crescando.schema import DIGITS_MAX, ColumnDef, DataType
 from crescando.types import Position
 
 _CONFIG: dict[str, Any] = {
@@ -214,7 +215,13 @@ def _table_of(names: Sequence[str], pages: Pages) -> Any:
 
 
 def _to_arrow(names: Sequence[str], columns: Sequence[Column]) -> Any:
-    return arrow_table(names, [Column(_passed_as(c.type), c.values, c.valid, c.dictionary) for c in columns])
+    import pyarrow as pa
+
+    table = arrow_table(names, [Column(_passed_as(c.type), c.values, c.valid, c.dictionary) for c in columns])
+    for n, each in enumerate(columns):
+        if each.type.precision > DIGITS_MAX:
+            table = table.set_column(n, names[n], to_decimal128(pa, each))
+    return table
 
 
 def _passed_as(kind: DataType) -> DataType:
@@ -225,6 +232,10 @@ def _passed_as(kind: DataType) -> DataType:
 
 
 def _from_arrow(chunks: Any, kind: DataType) -> Column:
+    if kind.precision > DIGITS_MAX:
+        if (found := from_decimal128(chunks.combine_chunks(), kind)) is None:
+            raise ReadFailedError(f"overflow: a result does not fit {kind.value}", sqlstate="22003")
+        return found
     column = column_from_arrow(chunks.combine_chunks(), ColumnDef("result", _passed_as(kind)))
     return Column(kind, column.values, column.valid, column.dictionary)
 

@@ -9,17 +9,19 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from typing import Any, NamedTuple
 
+from crescando.datatypes.vardecimal import VARDECIMAL, scale_of, unpack
 from crescando.engine.expressions.python_values import python_value
 from crescando.engine.functions import FUNCTIONS
 from crescando.engine.statement.functions import TEMPORAL
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.errors import StatementError
 from crescando.query.analytic.routines import NAMES, RoutineCall
-from crescando.schema import DataType
+from crescando.schema import DIGITS_MAX, DataType
 from crescando.sql.routines import Routine
 from crescando.sql.tree import COMPARISON_SYMBOLS
 
@@ -56,6 +58,14 @@ class Callback(NamedTuple):
         return " ".join([self.op, *(kind.value for kind in (*self.arguments, self.result))])
 
 
+class Split(NamedTuple):
+    """The SQL of a vardecimal as a number with `scale`, and of its own scale. Both are NULL if it is."""
+
+    number: str
+    own_scale: str
+    scale: int
+
+
 def sql_type(kind: DataType) -> str:
     """Return DuckDB's name for a type."""
     return kind.descriptor.duckdb
@@ -84,6 +94,10 @@ def can_fail(term: Term) -> bool:
     return not is_safe or any(map(can_fail, term.args))
 
 
+def _holds(kind: DataType, other: DataType) -> bool:
+    return kind.scale >= other.scale and kind.precision - kind.scale >= other.precision - other.scale
+
+
 def _is_constant(term: Term) -> bool:
     return all(map(_is_constant, term.args)) if isinstance(term, Apply) else isinstance(term, Parameter)
 
@@ -97,6 +111,8 @@ class Bindings:
         self.routines: dict[Routine, RoutineCall] = {}
         self.grouped: dict[str, str] = {}
         """What replaces an expression outside aggregates, if rows are grouped by its canonical form."""
+        self.splits: dict[str, Callable[[], Split | None]] = {}
+        """For the SQL of a vardecimal, what may compute it without callbacks."""
         self._names: dict[tuple[DataType, str], str] = {}
         self._zeros: dict[DataType, str] = {}
         """The name of the first zero of each float type."""
@@ -117,11 +133,15 @@ class Bindings:
         """Widen a value, if the types differ."""
         if sql_type(source) == sql_type(target):
             return sql
+        if VARDECIMAL in (source, target):
+            return self.call(Callback("cast", (source,), target), [sql])
         native = f"CAST({sql} AS {sql_type(target)})"
-        if not (source.is_decimal and target.is_float and source.precision > FLOAT_DIGITS):
+        if not (target.is_float and source.precision > FLOAT_DIGITS):
             return native
         # DuckDB rounds a longer decimal twice.
         exact = self.call(Callback("cast", (source,), target), [sql])
+        if source.scale > DIGITS_MAX:
+            return exact
         return f"CASE WHEN abs({native}) < 1e{FLOAT_DIGITS - source.scale} THEN {native} ELSE {exact} END"
 
     def call(self, callback: Callback, arguments: Iterable[str]) -> str:
@@ -154,6 +174,8 @@ class Bindings:
 
 
 def _bound(kind: DataType, stored: Any) -> Any:
+    if stored is not None and kind.precision:
+        return f"{python_value(kind, stored):f}"
     if stored is None or kind.is_textual or kind.is_integer or kind is DataType.BOOL:
         return stored
     # As a string, because DuckDB's Python binding gives NaN and the extreme dates special meanings.
@@ -176,8 +198,46 @@ class TermWriter:
             sql = self._bindings.constant(term.type, self._stored[term.index])
         else:
             sql = bounded(self._equivalent(term) or self._callback(term))
+            if term.type is VARDECIMAL and term.op in ("case", "coalesce"):
+                self._bindings.splits[sql] = partial(self._split, term)
         sql = self._bindings.grouped.get(sql, sql)
         return self._bindings.converted(sql, term.type, target or term.type)
+
+    def _split(self, term: Term) -> Split | None:
+        """Split a choice among sized decimals and constants, which is the usual argument of a sum."""
+        if isinstance(term, Parameter) and term.type is VARDECIMAL:
+            if (stored := self._stored[term.index]) is None:
+                return Split("NULL", "NULL", 0)
+            value = unpack(stored)
+            is_short = value.is_finite() and len(f"{value:f}") <= DIGITS_MAX
+            return Split(f"'{value:f}'", str(scale_of(value)), scale_of(value)) if is_short else None
+        if term.type.is_exact or (
+            term.type.precision and isinstance(term, Apply) and term.op in ("+", "-", "*")
+        ):
+            sql = self.write(term)
+            return Split(sql, f"CASE WHEN {sql} IS NOT NULL THEN {term.type.scale} END", term.type.scale)
+        if (
+            not isinstance(term, Apply)
+            or term.type is not VARDECIMAL
+            or term.op not in ("cast", "case", "coalesce")
+        ):
+            return None
+        branches = (*term.args[1::2], term.args[-1]) if term.op == "case" else term.args
+        parts = list(filter(None, map(self._split, branches)))
+        if len(parts) < len(branches):
+            return None
+        scale = max(each.scale for each in parts)
+
+        def chosen(values: list[str]) -> str:
+            if term.op != "case":
+                return f"coalesce({', '.join(values)})"
+            pairs = zip(term.args[:-1:2], values, strict=False)
+            return (
+                f"CASE {' '.join(f'WHEN {self.write(p)} THEN {x}' for p, x in pairs)} ELSE {values[-1]} END"
+            )
+
+        numbers = [f"CAST({each.number} AS DECIMAL(38,{scale}))" for each in parts]
+        return Split(chosen(numbers), chosen([each.own_scale for each in parts]), scale)
 
     def _callback(self, term: Apply) -> str:
         callback = Callback(term.op, tuple(arg.type for arg in term.args), term.type)
@@ -194,6 +254,8 @@ class TermWriter:
             return self._junction(term)
         if op == "in":
             return self._membership(term)
+        if op in ("greatest", "least", "neg") and kind.descriptor.canonical:
+            return None
         if op in ("coalesce", "greatest", "least", "neg"):
             listed = ", ".join(self.write(arg, kind) for arg in args)
             return f"(- {listed})" if op == "neg" else f"{op}({listed})"
@@ -205,9 +267,9 @@ class TermWriter:
             is_equal = self.write(Apply("=", args, DataType.BOOL))
             return f"CASE WHEN {is_equal} THEN NULL ELSE {self.write(args[0])} END"
         source = args[0].type
-        if op == "cast":
+        if op in ("cast", "widen"):
             is_native = source is kind or source.is_integer or (source in TEMPORAL and kind in TEMPORAL)
-            is_widened = source.is_decimal and kind is DataType.FLOAT64
+            is_widened = source.precision and (kind is DataType.FLOAT64 or _holds(kind, source))
             return self.write(args[0], kind) if is_native or is_widened else None
         template = FUNCTIONS[op].duckdb if op in FUNCTIONS else _EQUIVALENTS.get(op)
         if callable(template):
@@ -219,7 +281,9 @@ class TermWriter:
 
     def _arithmetic(self, term: Apply) -> str | None:
         op, args, kind = term.op, term.args, term.type
-        if kind.is_decimal and op != "%":
+        if kind.is_wide_decimal and (op == "%" or kind is VARDECIMAL):
+            return None
+        if kind.precision and op != "%":
             left, right = (f"CAST({self.write(arg)} AS DECIMAL(38,{arg.type.scale}))" for arg in args)
             return f"CAST({left} {op} {right} AS {sql_type(kind)})"
         if not kind.is_integer and all(arg.type.is_exact for arg in args):

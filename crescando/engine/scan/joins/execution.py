@@ -15,8 +15,8 @@ from typing import Protocol, TypeVar
 
 import numpy as np
 
-from crescando.engine.expressions.aggregate import finish
-from crescando.engine.expressions.values import Value, concatenate, empty, from_column
+from crescando.engine.expressions.aggregate import finish_value
+from crescando.engine.expressions.values import Value, concatenate, empty
 from crescando.engine.join_plan import JoinPlan, Types, columns_in, indexes_in
 from crescando.engine.kernels.base import U64
 from crescando.engine.parallel import Workers
@@ -231,7 +231,7 @@ class JoinPass:
         for accumulator in accumulators:
             yield
             try:
-                values.append(from_column(finish(accumulator.states(), len(owners))))
+                values.append(finish_value(accumulator.states(), len(owners)))
             except ReadFailedError as error:
                 raise PassFailed(str(error)) from None
         set_of = np.array([variants.get(n, 0) for n in range(64)], np.uint64)

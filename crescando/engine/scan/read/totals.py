@@ -20,11 +20,14 @@ from crescando.engine.columns.sort_keys import I64, key_floats, order_keys
 from crescando.engine.expressions.aggregate import FLOAT_SCALE, Accumulator, accumulator_of
 from crescando.engine.expressions.arithmetic import magnitude
 from crescando.engine.expressions.grouping import Grouping
+from crescando.engine.expressions.unpacked import unpacked
 from crescando.engine.expressions.values import Value, concatenate, normalise_zero
+from crescando.engine.expressions.wide_sums import digits_of
 from crescando.engine.kernels.joining import ADD, ALL_ROWS, MINIMUM, merge_at
 from crescando.engine.kernels.query_sets import NARROW_SUM_MAX, NO_MINIMUM, reduce_lanes, reduce_rows
 from crescando.engine.scan.match.bitmaps import Bitmaps
 from crescando.engine.scan.read.numbering import Numbering
+from crescando.engine.statement.functions import SUMS
 from crescando.engine.statement.shape import Aggregate
 
 SLOTS_MAX = 1 << 19
@@ -42,6 +45,8 @@ Numbers = NDArray[Any]
 
 Field = tuple[int, int]
 """An aggregate's index, and `_NULLS`, `_MINIMUM` or a 32-bit *limb* of its sum; ``(0, _ROWS)`` counts rows.
+
+A sum of wide decimals has the places of `wide_sums` as limbs, and the complement of its scale as `_MINIMUM`.
 """
 
 ROW_COUNT: Field = 0, _ROWS
@@ -96,7 +101,7 @@ class SlotTotals:
 
     def _add_others(self, slots: I64, others: dict[int, Value]) -> None:
         for index, value in others.items():
-            if self._aggregates[index].function in ("sum", "avg"):
+            if self._aggregates[index].function in SUMS:
                 self._accumulators[index].add(slots, self._n_slots, value)
                 # The accumulator has counted these rows itself.
                 self._field((index, _NULLS))[:] += np.bincount(slots, minlength=self._n_slots)
@@ -124,9 +129,13 @@ class SlotTotals:
             accumulator.add(groups, self._n_slots, Value(kind, data))
             return
         accumulator.add_totals(counts, None)
+        is_wide = aggregate.term is not None and aggregate.term.type.is_wide_decimal
+        add = accumulator.add_decimal_digits if is_wide else accumulator.add_digits
+        if (index, _MINIMUM) in self._fields:
+            accumulator.add_scales(np.maximum(~self._field((index, _MINIMUM)), 0))
         for owner, limb in list(self._fields):
             if owner == index and limb >= 0:
-                accumulator.add_digits(self._field((owner, limb)), limb)
+                add(self._field((owner, limb)), limb)
 
 
 class Totals(SlotTotals):
@@ -163,7 +172,7 @@ class Totals(SlotTotals):
     ) -> bool:
         """Add the matches in a block, given the values of all its rows; return False if pairs are cheaper."""
         fields, others = self._split(values, splits_floats=True)
-        if any(self._aggregates[index].function in ("sum", "avg") for index in others):
+        if any(self._aggregates[index].function in SUMS for index in others):
             return False
         if not keys and not others:
             slots = self._slots(found.operations, keys, values)
@@ -193,7 +202,10 @@ class Totals(SlotTotals):
 
     def _slots(self, operations: I64, keys: Sequence[Value], values: Sequence[Value | None]) -> I64:
         # Computed strings come with a new dictionary each time, and codes of two cannot be compared.
-        dictionaries: list[object] = [each.dictionary for each in (*keys, *values) if each is not None]
+        kept = (
+            x for x, accumulator in zip(values, self._accumulators, strict=True) if accumulator.keeps_values
+        )
+        dictionaries: list[object] = [each.dictionary for each in (*keys, *kept) if each is not None]
         if (
             dictionaries != self._dictionaries
             or self._n_slots + sum(x.size for x in self._distinct.values()) // 8 > SLOTS_MAX
@@ -235,9 +247,11 @@ def _runs(slots: I64) -> I64 | None:
 
 def _fields(function: str, value: Value, splits_floats: bool) -> dict[int, Numbers] | None:
     """Return the fields of an aggregate's argument, or None if it cannot be expressed by a few."""
+    if function in SUMS and value.type.is_wide_decimal:
+        return _wide_fields(value)
     if function == "count_distinct" or (value.type.is_textual and function != "count"):
         return None
-    if function in ("sum", "avg") and value.type.is_float and not splits_floats:
+    if function in SUMS and value.type.is_float and not splits_floats:
         return None
     valid = None if value.valid is None or value.valid.all() else value.valid
     fields: dict[int, Numbers] = {} if valid is None else {_NULLS: (~valid).view(np.int8)}
@@ -263,6 +277,19 @@ def _fields(function: str, value: Value, splits_floats: bool) -> dict[int, Numbe
             {0: numbers} if _magnitude(numbers) < 1 << 32 else {0: numbers & 0xFFFF_FFFF, 1: numbers >> 32}
         )
     return fields
+
+
+def _wide_fields(value: Value) -> dict[int, Numbers] | None:
+    if (numbers := unpacked(value)) is None:
+        return None
+    fields: dict[int, Numbers] = digits_of(numbers)
+    if not value.type.precision:
+        fields[_MINIMUM] = np.broadcast_to(~numbers.row_scales, numbers.n_rows)
+    if value.valid is None or value.valid.all():
+        return fields
+    return {place: each * value.valid for place, each in fields.items()} | {
+        _NULLS: (~value.valid).view(np.int8)
+    }
 
 
 def _float_limbs(rest: NDArray[np.float64]) -> Iterator[tuple[int, I64]]:

@@ -24,6 +24,7 @@ from crescando.engine.expressions.grouping import Grouping
 from crescando.engine.expressions.values import Value, both_valid
 from crescando.engine.kernels import reducing
 from crescando.engine.scan.read.rowset import AllRows, TopRows
+from crescando.engine.statement.functions import SUMS
 from crescando.engine.statement.shape import Aggregate, ColumnRef, Shape
 from crescando.engine.storage.segment import Block
 from crescando.schema import DataType
@@ -225,7 +226,7 @@ class _Cells:
         self._reduced: dict[tuple[int, object], tuple[I64, I64]] = {}
         plain = [(each.function, each.term.column) for each in aggregates if isinstance(each.term, ColumnRef)]
         self._columns = {column: _encoded(block, column) for column in dict.fromkeys(c for _, c in plain)}
-        summed = [column for function, column in plain if function in ("count", "sum", "avg")]
+        summed = [column for function, column in plain if function == "count" or function in SUMS]
         if summed:  # That pass counts the rows too.
             counts = self._reduce(summed[0], reducing.totals)[0]
             counts = counts[::2] + counts[1::2]
@@ -259,9 +260,9 @@ class _Cells:
             return found
         column, slots = aggregate.term.column, 2 * self.used
         encoded = self._columns[column]
-        is_sum, n_slots = function in ("sum", "avg"), 2 * self._n_cells + 2
+        is_sum, n_slots = function in SUMS, 2 * self._n_cells + 2
         fits = encoded.is_narrow and encoded.scale == 1 and abs(encoded.base) * len(self._cells) < 1 << 62
-        if function == "count" or (is_sum and fits):
+        if function == "count" or (is_sum and fits and encoded.dictionary is None):
             counts, sums = (each[slots] for each in self._reduce(column, reducing.totals))
             found.add_totals(counts, None if function == "count" else sums + counts * encoded.base)
         elif is_sum and encoded.scale == -1:

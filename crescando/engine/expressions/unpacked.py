@@ -1,0 +1,208 @@
+"""`Unpacked`, a vector of wide decimals as scaled integers, and its conversions from and to the stored form.
+
+Operators and sums pass such vectors on, so an intermediate result is never packed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from decimal import Decimal
+from typing import Any
+from weakref import WeakKeyDictionary
+
+import numpy as np
+from numpy.typing import NDArray
+
+from crescando.datatypes.vardecimal import POSITIVE, UNROUNDED, VARDECIMAL, ZERO, pack, scale_of, unpack
+from crescando.engine.columns import limbs
+from crescando.engine.columns.dictionary import Dictionary, Lineage
+from crescando.engine.columns.limbs import BASE, Limbs
+from crescando.engine.columns.scaled import I64, POWERS, Mask
+from crescando.engine.columns.string_heap import StringArray, offsets_of
+from crescando.engine.expressions.values import Errors, Value, broadcast_array, interned
+from crescando.schema import DIGITS_MAX, DataType
+
+PLACES_MAX = 54
+"""A value with more digits on either side of the point is *irregular*, as is NaN. It is not unpacked."""
+
+_FEW_ROWS = 16
+"""Up to this many values are packed faster by Python."""
+
+_SHORT_BYTES = 12
+"""The size of a stored value with one group of digits."""
+
+_CACHED_ROWS_MIN = 1_024
+
+_DECODED: WeakKeyDictionary[Lineage, Unpacked] = WeakKeyDictionary()
+"""The first entries of each dictionary, with NULL for the irregular ones. A race decodes some twice."""
+
+
+class Unpacked(Value):
+    """The numbers ``units * 10**-scale``. `data` and `dictionary` are computed on first use.
+
+    `scales` has each row's own scale, which is at most `scale`, or is None if all have that one.
+    """
+
+    __slots__ = ("n_rows", "scale", "scales", "units")
+
+    def __init__(
+        self,
+        kind: DataType,
+        units: Limbs,
+        scale: int,
+        scales: NDArray[Any] | None = None,
+        valid: Mask | None = None,
+        error: Errors | None = None,
+    ) -> None:
+        self.type, self.scale, self.valid, self.error = kind, scale, valid, error
+        shape = np.broadcast(*units, scales).shape
+        (self.n_rows,) = shape
+        self.units = [broadcast_array(each, shape) for each in units]
+        self.scales = None if scales is None else broadcast_array(scales, shape)
+
+    def __getattr__(self, name: str) -> Any:
+        if name not in ("data", "dictionary"):
+            raise AttributeError(name)
+        self.dictionary, self.data = interned(_packed(self), VARDECIMAL)
+        return getattr(self, name)
+
+    @property
+    def row_scales(self) -> NDArray[Any]:
+        """`scales`, or `scale` as a constant."""
+        return np.full(1, self.scale, np.int16) if self.scales is None else self.scales
+
+    def at_scale(self, scale: int) -> Limbs:
+        """Return the units of another scale, rounded down."""
+        return limbs.shifted(self.units, scale - self.scale)
+
+    def _mapped(self, change: Callable[[NDArray[Any]], NDArray[Any]]) -> Unpacked:
+        others = (None if each is None else change(each) for each in (self.scales, self.valid, self.error))
+        return Unpacked(self.type, list(map(change, self.units)), self.scale, *others)
+
+    def take(self, rows: NDArray[Any]) -> Unpacked:
+        return self._mapped(lambda each: each[rows])
+
+    def slice(self, start: int, stop: int) -> Unpacked:
+        return self._mapped(lambda each: each[start:stop])
+
+    def broadcast(self, n: int) -> Unpacked:
+        if self.n_rows == n and all(each is None or len(each) == n for each in (self.valid, self.error)):
+            return self
+        return self._mapped(lambda each: broadcast_array(each, (n,)))
+
+    def known(self) -> Mask:
+        return Value(self.type, self.units[0], self.valid, self.error).known()
+
+
+def unpacked(value: Value) -> Unpacked | None:
+    """Return integers or decimals of any type as scaled integers; None if one of them is irregular."""
+    if isinstance(value, Unpacked):
+        return value if len(value.units) <= 2 * limbs.FACTOR_LIMBS_MAX and value.scale <= PLACES_MAX else None
+    kind, codes = value.type, value.data
+    if not kind.is_wide_decimal:
+        return Unpacked(
+            kind, [codes.astype(np.int64, copy=False)], kind.scale, None, value.valid, value.error
+        )
+    dictionary = value.get_dictionary()
+    if len(codes) == 1 and (stored := dictionary.string(int(codes[0]), _SHORT_BYTES)):
+        assert isinstance(stored, bytes)
+        number = unpack(stored)
+        if number.is_finite() and max(number.adjusted(), 0) + (scale := scale_of(number)) < DIGITS_MAX:
+            units = np.full(1, int(number.scaleb(scale, UNROUNDED)))
+            return Unpacked(kind, [units], scale, None, value.valid, value.error)
+    if len(codes) < min(_CACHED_ROWS_MIN, len(dictionary)):
+        found = decoded(*dictionary.slices(codes))
+    else:
+        found = _entries(dictionary).take(codes.astype(np.intp, copy=False))
+    if found.valid is not None and (~found.valid & value.known()).any():
+        return None
+    return Unpacked(kind, found.units, found.scale, found.scales, value.valid, value.error)
+
+
+def _entries(dictionary: Dictionary) -> Unpacked:
+    old = _DECODED.get(dictionary.lineage)
+    if old is not None and old.n_rows >= len(dictionary):
+        return old
+    new = decoded(*dictionary.slices(np.arange(old.n_rows if old else 0, len(dictionary))))
+    found = _DECODED[dictionary.lineage] = _joined(old, new) if old else new
+    return found
+
+
+def _joined(a: Unpacked, b: Unpacked) -> Unpacked:
+    def both(x: Any, y: Any) -> NDArray[Any]:
+        return np.concatenate([np.broadcast_to(x, a.n_rows), np.broadcast_to(y, b.n_rows)])
+
+    scale = max(a.scale, b.scale)
+    x, y = a.at_scale(scale), b.at_scale(scale)
+    units = [both(x[n] if n < len(x) else 0, y[n] if n < len(y) else 0) for n in range(max(len(x), len(y)))]
+    is_uniform = a.scale == b.scale and a.scales is b.scales
+    scales = None if is_uniform else both(a.row_scales, b.row_scales)
+    valid = None if a.valid is b.valid else both(a.known(), b.known())
+    return Unpacked(a.type, limbs.carried(units), scale, scales, valid)
+
+
+def _words(heap: NDArray[np.uint8], starts: I64, dtype: str) -> I64:
+    """Read an unaligned integer at each offset. One beyond the heap is arbitrary."""
+    last = len(heap) - np.dtype(dtype).itemsize
+    if last < 0:
+        return np.zeros(len(starts), np.int64)
+    words: NDArray[Any] = np.ndarray(last + 1, dtype, heap, strides=(1,))
+    return words[np.clip(starts, 0, last)].astype(np.int64)
+
+
+def decoded(heap: NDArray[np.uint8], starts: I64, lengths: I64) -> Unpacked:
+    """Read stored values. An empty one becomes 0, and an irregular one NULL."""
+    heads = np.where(lengths, _words(heap, starts, ">u2"), ZERO)
+    signs = (heads - ZERO) >> 63
+    positions = np.where(heads == ZERO, 0, ((heads ^ signs) & 0xFFFF) - POSITIVE)
+    scales = np.where(lengths, _words(heap, starts + lengths - 2, ">u2"), 0)
+    is_regular = (np.abs(positions) <= PLACES_MAX) & (scales <= PLACES_MAX) & (lengths <= PLACES_MAX)
+    n_groups, scale = (lengths >> 3) * is_regular, int((scales * is_regular).max(initial=0))
+    groups = [
+        np.where(n < n_groups, (_words(heap, starts + 2 + 8 * n, ">i8") ^ signs) >> 1, 0)
+        for n in range(int(n_groups.max(initial=1)))
+    ]
+    places = positions * is_regular + (scale - DIGITS_MAX * len(groups))
+    if len(groups) == 1 and places.max(initial=0) <= 0:
+        units = [groups[0] // POWERS.take(-places, mode="clip")]
+    else:
+        units = limbs.shifted_rows([x for each in groups[::-1] for x in (each % BASE, each // BASE)], places)
+    scales = np.where(n_groups, scales, scale).astype(np.int16)
+    return Unpacked(
+        VARDECIMAL,
+        limbs.negated(units, signs < 0),
+        scale,
+        None if (scales == scale).all() else scales,
+        None if is_regular.all() else is_regular,
+    )
+
+
+def _packed(value: Unpacked) -> StringArray:
+    n_rows, scales = value.n_rows, np.broadcast_to(value.row_scales, value.n_rows)
+    if n_rows <= _FEW_ROWS:
+        pairs = zip(limbs.integers(value.units).tolist(), scales.tolist(), strict=True)
+        return StringArray.of(
+            pack(Decimal(x // 10 ** (value.scale - n)).scaleb(-n, UNROUNDED)) for x, n in pairs
+        )
+    units, is_negative = limbs.absolute(value.units)
+    n_digits, first = limbs.leading(units)
+    groups, n_groups = [first], -(-int(n_digits.max()) // DIGITS_MAX)
+    if n_groups > 1:
+        aligned = limbs.shifted_rows(units, DIGITS_MAX * n_groups - n_digits)
+        groups = [high * BASE + low for low, high in zip(aligned[::2], aligned[1::2], strict=True)][::-1]
+    signs = -is_negative.astype(np.int64)
+    rows = np.empty(n_rows, [("head", ">u2"), ("groups", ">i8", (len(groups),)), ("scale", ">u2")])
+    rows["head"], rows["scale"] = (
+        np.where(n_digits, n_digits + (POSITIVE - value.scale), ZERO) ^ signs,
+        scales,
+    )
+    has_more, lengths = np.zeros(n_rows, np.bool_), np.full(n_rows, _SHORT_BYTES)
+    for n in reversed(range(len(groups))):
+        rows["groups"][:, n] = (2 * groups[n] + has_more) ^ signs
+        lengths += 8 * has_more
+        has_more |= groups[n] != 0
+    heap = rows.view(np.uint8)
+    if lengths.min() < rows.itemsize:
+        is_kept = np.arange(2, rows.itemsize + 2) % rows.itemsize < lengths[:, None]
+        heap = heap[is_kept.ravel()]
+    return StringArray(heap, offsets_of(lengths), True)

@@ -1,0 +1,206 @@
+"""Vectorised casts, arithmetic and functions of wide decimals, with the results of `wide_scalars`.
+
+Each returns None for values that it cannot handle, and the evaluator then computes them one by one. The
+evaluator also applies the NULLs and errors of the arguments.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from decimal import ROUND_CEILING, ROUND_DOWN, ROUND_FLOOR, ROUND_HALF_UP
+from functools import partial
+
+import numpy as np
+
+from crescando.datatypes.vardecimal import VARDECIMAL
+from crescando.engine.columns import limbs
+from crescando.engine.columns.limbs import Limbs
+from crescando.engine.columns.scaled import I64, POWERS, Mask, product_error, to_floats
+from crescando.engine.expressions.casts import convert
+from crescando.engine.expressions.unpacked import PLACES_MAX, Unpacked, unpacked
+from crescando.engine.expressions.values import Value, errors_where, merge_errors
+from crescando.engine.expressions.wide_scalars import KEY_MAX, KEY_SCALE, QUOTIENT_DIGITS
+from crescando.engine.statement.functions import Cause
+from crescando.schema import DIGITS_MAX, DataType
+
+_ALL: Mask = np.ones(1, np.bool_)
+_ZERO: Limbs = [np.zeros(1, np.int64)]
+
+_EXACT_POWER_MAX = 22
+_FLOAT_POWERS = np.array([float(f"1e{n}") for n in range(-_EXACT_POWER_MAX, _EXACT_POWER_MAX + 1)])
+
+
+def applied(op: str, kind: DataType, values: list[Value]) -> Value | None:
+    """Compute one of `OPERATORS` with the result type `kind`."""
+    operands = [_from_floats(each) if each.type.is_float else unpacked(each) for each in values]
+    found = OPERATORS[op](kind, *operands) if all(operands) else None
+    if isinstance(found, Unpacked) and kind.precision:
+        units, cause = found.at_scale(kind.scale), Cause.OUT_OF_RANGE if op == "cast" else Cause.OVERFLOW
+        # The limbs alone usually show that the numbers are short enough, which saves a pass.
+        if len(units) == 1 or limbs.DIGITS * len(units) < kind.precision:
+            return Unpacked(kind, units, kind.scale, error=found.error)
+        error = merge_errors(found.error, errors_where(limbs.exceeds(units, kind.precision), cause))
+        return Unpacked(kind, units, kind.scale, error=error)
+    return found
+
+
+def _from_floats(value: Value) -> Unpacked | None:
+    floats = np.where(value.known(), value.data, np.float64(0))
+    n_digits = 6 if value.type is DataType.FLOAT32 else 15
+    sizes = np.abs(floats)
+    scales = np.where(sizes, n_digits + _EXACT_POWER_MAX - _FLOAT_POWERS.searchsorted(sizes, "right"), 0)
+    if ((scales < 0) | (scales > _EXACT_POWER_MAX)).any():
+        return None
+    factors = _FLOAT_POWERS[scales + _EXACT_POWER_MAX]
+    products = sizes * factors
+    # The rounding error of the product matters only at an apparent tie.
+    nudges = np.sign(product_error(sizes, factors, products)) * (products - np.floor(products) == 0.5)
+    digits = np.rint(products + nudges / 4).astype(np.int64)
+    own = np.maximum(scales - limbs.trailing_zeros([digits], n_digits), 0)
+    scale = int(own.max(initial=0))
+    return Unpacked(
+        VARDECIMAL, limbs.negated(limbs.shifted_rows([digits], scale - scales), floats < 0), scale, own
+    )
+
+
+def _rounded(x: Unpacked, scale: int, rounding: str) -> Limbs:
+    if scale >= x.scale or rounding == ROUND_FLOOR:
+        return x.at_scale(scale)
+    flips = _ALL if rounding == ROUND_CEILING else x.units[-1] < 0
+    tenths = limbs.shifted(limbs.negated(x.units, flips), scale + 1 - x.scale)
+    tenths = limbs.add(tenths, [np.full(1, 5)]) if rounding == ROUND_HALF_UP else tenths
+    return limbs.negated(limbs.shifted(tenths, -1), flips)
+
+
+def _cast(kind: DataType, x: Unpacked) -> Value | None:
+    if kind is VARDECIMAL:
+        return Unpacked(kind, x.units, x.scale, x.scales)
+    if kind.is_float:
+        if len(x.units) == 1 and x.scale <= DIGITS_MAX:
+            return convert(Value(DataType.FLOAT64, to_floats(x.units[0], x.scale)), kind)
+        floats = (limbs.integers(x.units) / 10**x.scale).astype(np.float64)
+        return Value(kind, floats) if kind is DataType.FLOAT64 else None
+    units = _rounded(x, kind.scale, ROUND_DOWN if kind.is_integer else ROUND_HALF_UP)
+    if kind.is_wide_decimal:
+        return Unpacked(kind, units, kind.scale)
+    if len(units := limbs.carried(units)) > 1:
+        return None
+    found = convert(
+        Value(DataType.INT64, units[0]), kind if kind.is_integer else DataType.decimal(kind.precision)
+    )
+    return Value(kind, found.data, None, found.error)
+
+
+def _at_common_scale(kind: DataType, units: Limbs, x: Unpacked, y: Unpacked) -> Unpacked:
+    scales = None if x.scales is None and y.scales is None else np.maximum(x.row_scales, y.row_scales)
+    return Unpacked(kind, units, max(x.scale, y.scale), scales)
+
+
+def _aligned(x: Unpacked, y: Unpacked) -> tuple[Limbs, Limbs]:
+    return x.at_scale(scale := max(x.scale, y.scale)), y.at_scale(scale)
+
+
+def _add(operation: np.ufunc, kind: DataType, x: Unpacked, y: Unpacked) -> Unpacked:
+    return _at_common_scale(kind, limbs.add(*_aligned(x, y), operation), x, y)
+
+
+def _multiply(kind: DataType, x: Unpacked, y: Unpacked) -> Value | None:
+    if min(len(x.units), len(y.units)) > limbs.FACTOR_LIMBS_MAX:
+        return None
+    scales = None if x.scales is None and y.scales is None else x.row_scales + y.row_scales
+    return Unpacked(kind, limbs.multiply(x.units, y.units), x.scale + y.scale, scales)
+
+
+def _remainder(kind: DataType, x: Unpacked, y: Unpacked) -> Value | None:
+    a, b = _aligned(x, y)
+    if len(a) > 1 or len(b) > 1:
+        return None
+    found = _at_common_scale(kind, [np.fmod(a[0], np.where(b[0], np.abs(b[0]), 1))], x, y)
+    found.error = errors_where(b[0] == 0, Cause.DIVISION_BY_ZERO)
+    return found
+
+
+def _leading(units: Limbs, scale: int) -> tuple[I64, I64]:
+    n_digits, head = limbs.leading(units)
+    exponents = np.where(n_digits, n_digits - (1 + scale), 0)
+    return exponents >> 2, head // POWERS[17 - (exponents & 3)]
+
+
+def _divide(kind: DataType, x: Unpacked, y: Unpacked) -> Value | None:
+    (a, a_sign), (b, b_sign) = limbs.absolute(x.units), limbs.absolute(limbs.carried(y.units))
+    if len(b) > 1 or limbs.exceeds(b, DIGITS_MAX).any():
+        return None
+    (m, p), (n, q) = _leading(a, x.scale), _leading(b, y.scale)
+    scales = np.maximum(QUOTIENT_DIGITS - 4 * (m - n - (p <= q)), np.maximum(x.row_scales, y.row_scales))
+    scale = int(scales.max(initial=0)) + 1
+    truncated = limbs.divide(limbs.shifted(a, scale - x.scale + y.scale), np.maximum(b[0], 1))
+    units = limbs.negated(limbs.rounded_rows(truncated, scale - scales), a_sign != b_sign)
+    return Unpacked(kind, units, scale, scales, None, errors_where(b[0] == 0, Cause.DIVISION_BY_ZERO))
+
+
+def _constant(x: Unpacked) -> int | None:
+    numbers = x.units[0]
+    return int(numbers[0]) if len(numbers) and (numbers == numbers[0]).all() else None
+
+
+def _round(rounding: str, kind: DataType, x: Unpacked, places: Unpacked | None = None) -> Value | None:
+    n = 0 if places is None else _constant(places)
+    if n is None or abs(n) > PLACES_MAX:
+        return None
+    return Unpacked(kind, limbs.shifted(_rounded(x, n, rounding), max(-n, 0)), max(n, 0))
+
+
+def _canonical(kind: DataType, x: Unpacked) -> Value:
+    return Unpacked(kind, x.units, x.scale, x.scale - limbs.trailing_zeros(x.units, x.scale))
+
+
+def _key(kind: DataType, x: Unpacked) -> Value:
+    keys = limbs.add(_rounded(x, KEY_SCALE, ROUND_FLOOR), _rounded(x, KEY_SCALE, ROUND_CEILING))
+    if len(keys) > 1:
+        keys = limbs.chosen(limbs.exceeds(keys, DIGITS_MAX - 1), [limbs.sign(keys) * KEY_MAX], keys)
+    return Value(kind, np.clip(keys[0], -KEY_MAX, KEY_MAX))
+
+
+def _part(kind: DataType, x: Unpacked, index: Unpacked) -> Value | None:
+    n = _constant(index)
+    if (
+        n not in (0, 1, 2, 3)
+        or x.scale > 2 * DIGITS_MAX
+        or limbs.exceeds(x.units, x.scale + DIGITS_MAX).any()
+    ):
+        return None
+    if n == 3:
+        return Value(kind, np.broadcast_to(x.row_scales, x.n_rows).astype(np.int64))
+    sizes, is_negative = limbs.absolute(x.units)
+    low, high = (limbs.spread(limbs.shifted(sizes, DIGITS_MAX * n - x.scale)) + _ZERO)[:2]
+    return Value(kind, (high * limbs.BASE + low) * np.where(is_negative, -1, 1))
+
+
+def chosen(where: Mask, x: Unpacked, y: Unpacked) -> Unpacked:
+    """Like ``np.where``, without NULLs and errors."""
+    scales = None if x.type.precision else np.where(where, x.row_scales, y.row_scales)
+    return Unpacked(x.type, limbs.chosen(where, *_aligned(x, y)), max(x.scale, y.scale), scales)
+
+
+OPERATORS: dict[str, Callable[..., Value | None]] = {
+    "cast": _cast,
+    "widen": _cast,
+    "+": partial(_add, np.add),
+    "-": partial(_add, np.subtract),
+    "*": _multiply,
+    "%": _remainder,
+    "div": _divide,
+    "truediv": _divide,
+    "floordiv": lambda *_: None,
+    "neg": lambda kind, x: Unpacked(kind, limbs.negated(x.units, _ALL), x.scale, x.scales),
+    "canonical": _canonical,
+    "numeric_abs": lambda kind, x: Unpacked(kind, limbs.absolute(x.units)[0], x.scale, x.scales),
+    "numeric_sign": lambda kind, x: Unpacked(kind, [limbs.sign(x.units)], 0),
+    "numeric_round": partial(_round, ROUND_HALF_UP),
+    "numeric_trunc": partial(_round, ROUND_DOWN),
+    "numeric_floor": partial(_round, ROUND_FLOOR),
+    "numeric_ceil": partial(_round, ROUND_CEILING),
+    "numeric_compare": lambda kind, x, y: Value(kind, limbs.sign(limbs.add(*_aligned(x, y), np.subtract))),
+    "numeric_key": _key,
+    "numeric_part": _part,
+}
