@@ -340,8 +340,6 @@ class Binder:
                 self.is_reusable &= not _has_placeholder(source)
                 first = next((value for value in listed if value is not None), None)
                 bound = self._as_parameter(bound, None if first is None else type_constant(first, None)[0])
-            if bound.type.is_wide_decimal and not _holds_all(bound.type, listed):
-                bound = _cast(bound, VARDECIMAL)
             term = self._canonical(bound)
             if term.type is DataType.DATE and (
                 timestamps := [x for x in listed if isinstance(x, dt.datetime)]
@@ -742,15 +740,6 @@ def _is_wide(bound: Term | _Untyped) -> bool:
     if isinstance(bound, _Untyped):
         return isinstance(bound.value, Decimal) and _is_long(bound.value)
     return bound.type.is_wide_decimal
-
-
-def _holds_all(kind: DataType, values: Sequence[Constant]) -> bool:
-    try:
-        for each in values:
-            wide.fitting_constant(kind, wide.exact_constant(each))
-    except Rebind:
-        return False
-    return True
 
 
 def _comparable(*terms: Term) -> tuple[Term, ...]:

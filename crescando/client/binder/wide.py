@@ -12,7 +12,7 @@ from decimal import Decimal
 
 from crescando.client.expressions.parameters import Rebind, Slot
 from crescando.datatypes.registry import PRECISION_MAX
-from crescando.datatypes.vardecimal import UNROUNDED, VARDECIMAL, fitted
+from crescando.datatypes.vardecimal import UNROUNDED, VARDECIMAL, fitted, parse
 from crescando.engine.expressions.wide_scalars import KEY_MAX, KEY_SCALE, decimal_of
 from crescando.engine.statement.functions import result_type, whole_digits
 from crescando.engine.statement.shape import Apply, Parameter, Term
@@ -32,6 +32,8 @@ def cast_constant(target: DataType, value: Constant) -> Constant:
     """Round a number as the engine's cast does."""
     if isinstance(value, float):
         value = value.exact if isinstance(value, Numeral) else decimal_of(value, DataType.FLOAT64)
+    elif isinstance(value, str) or type(value) is int:
+        value = parse(value) if isinstance(value, str) else Decimal(value)
     if target.precision and isinstance(value, Decimal):
         return fitted(value, target.precision, target.scale)
     return value

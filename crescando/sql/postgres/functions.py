@@ -9,9 +9,8 @@ from msgspec.structs import replace
 
 from crescando.engine.functions import OVERLOADS
 from crescando.errors import PostgresError
-from crescando.schema import DIGITS_MAX
 from crescando.sql.aggregates import SIGNATURES
-from crescando.sql.postgres import families, operators, overloads, rules  # noqa: F401
+from crescando.sql.postgres import families, numerics, operators, overloads, rules  # noqa: F401
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.rules import Call
 from crescando.sql.postgres.types import (
@@ -24,7 +23,6 @@ from crescando.sql.postgres.types import (
     RECORD,
     TEXT,
     UNKNOWN,
-    VARDECIMAL,
     Type,
 )
 from crescando.sql.postgres.values import (
@@ -33,7 +31,6 @@ from crescando.sql.postgres.values import (
     converted,
     round_even,
     scalar,
-    tolerant,
     unified,
 )
 from crescando.sql.tree import Node, binary, function, literal
@@ -47,7 +44,7 @@ _AGGREGATES = {name: each for name, each in SIGNATURES.items() if each.in_postgr
 _PLAIN: dict[str, tuple[Sequence[Type], Type]] = {"ntile": ((INT4,), INT4)}
 """The signatures of functions that mean the same in the store, unless their registry has PostgreSQL's."""
 
-_MEANS = ("avg", "stddev", "stddev_pop", "stddev_samp", "variance", "var_pop", "var_samp")
+_SUMS = ("sum", "avg", *numerics.VARIANCES)
 
 
 def _joined(*parts: Node) -> Node:
@@ -112,40 +109,26 @@ def _numeric(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
     kind = x.type.base
     if name == "abs":
         return Value(call(name, [x]), kind, is_wide=x.is_wide)
-    if name in _MEANS:
-        is_nearest = name == "avg" and (kind == NUMERIC or kind.is_integer)
-        return Value(call(name, [x]), FLOAT8 if kind.is_float else VARDECIMAL, is_nearest=is_nearest)
-    if name == "sum":
-        total = call(name, [x])
-        if kind == INT8:
-            return replace(cast(total, NUMERIC), bare=total, is_total=True)
-        return cast(total, kind) if kind == FLOAT4 else Value(total, INT8 if kind.is_integer else kind)
-    if name == "sqrt":
-        return Value(call(name, [x]), VARDECIMAL if kind.name == "numeric" else FLOAT8)
-    if kind.name != "numeric":
-        x = converted(x, FLOAT8)
-        return Value(round_even(x) if name == "round" else call(name, [x]), FLOAT8)
-    if name != "sign":
-        x = Value(tolerant(x, 0, {"floor": "+", "ceil": "-"}.get(name, "")), kind)
-    return cast(call(name, [x]), NUMERIC)
+    if name in _SUMS:
+        if not kind.is_float:
+            return numerics.aggregated(name, x, call)
+        return (
+            cast(call(name, [x]), kind) if (name, kind) == ("sum", FLOAT4) else Value(call(name, [x]), FLOAT8)
+        )
+    if kind.name == "numeric" and name != "sqrt":
+        return numerics.rounded(name, x)
+    x = converted(x, FLOAT8)
+    return Value(round_even(x) if name == "round" else call(name, [x]), FLOAT8)
 
 
 def _rounded(name: str, x: Value, places: Value) -> Value | None:
-    # The store keeps a view's means and quotients as floats, so a float column may stand for a numeric.
+    # A view of version 0.2.0 has floats for means and quotients, so a float column may stand for a numeric.
     if x.type == UNKNOWN or x.type.is_integer or (x.type == FLOAT8 and any(x.origin)):
         x = converted(x, NUMERIC)
     places = converted(places, INT4) if places.type == UNKNOWN else places
     if x.type.name != "numeric" or not places.type.is_integer:
         return None
-    n = places.constant()
-    if n is not None and n > DIGITS_MAX:
-        return Value(function(name, x.node, places.node), x.type.base)
-    node = function(name, tolerant(x, places.node if n is None else max(n, -DIGITS_MAX)), places.node)
-    if n is None:
-        return Value(node, x.type.base)
-    kind = Type("numeric", DIGITS_MAX, max(n, 0))
-    scaled = converted(x, kind) if name == "round" and n >= 0 else cast(node, kind)
-    return replace(scaled, type=NUMERIC)
+    return numerics.rounded(name, x, places)
 
 
 def _operator(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
@@ -187,10 +170,15 @@ def _row_key(row: Value) -> Value:
     """Encode a row as a string that is never NULL, and equal only for rows that are not distinct."""
     parts = []
     for each in map(scalar, row.items):
-        if each.type.is_float or each.type.is_vardecimal or each.type.category in ("bytea", "json"):
+        if each.type.is_float or each.type.category in ("bytea", "json"):
             hint = "Count the rows of a subquery with SELECT DISTINCT."
-            raise unsupported("counting rows that contain a float, quotient, bytea or JSON value", hint)
-        escaped = function("replace", converted(each, TEXT).node, literal(","), literal(",,"))
+            raise unsupported("counting rows that contain a float, bytea or JSON value", hint)
+        key = (
+            Value(function("canonical", each.node), each.type)
+            if each.type.data_type.descriptor.canonical
+            else each
+        )
+        escaped = function("replace", converted(key, TEXT).node, literal(","), literal(",,"))
         parts.append(function("coalesce", _joined(escaped, literal(",+")), literal(",-")))
     return Value(_joined(*parts), TEXT)
 
@@ -231,7 +219,7 @@ def _type_of(_name: str, arguments: Sequence[Value], _call: Call) -> Value | Non
 
 
 _SPECIAL: dict[str, Callable[[str, Sequence[Value], Call], Value | None]] = {
-    **dict.fromkeys(("abs", "floor", "ceil", "round", "trunc", "sign", "sqrt", "sum", *_MEANS), _numeric),
+    **dict.fromkeys(("abs", "floor", "ceil", "round", "trunc", "sign", "sqrt", *_SUMS), _numeric),
     **dict.fromkeys(("mod", "power"), _operator),
     **dict.fromkeys(("coalesce", "greatest", "least"), _choice),
     **dict.fromkeys(("min", "max"), _extreme),

@@ -8,6 +8,7 @@ from datetime import UTC
 from decimal import Decimal
 from typing import Any
 
+from crescando.datatypes import vardecimal
 from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX, DataType
 from crescando.sql.constant import Numeral
@@ -15,11 +16,12 @@ from crescando.sql.lexicon import STRING
 from crescando.sql.postgres import oids, zones
 from crescando.sql.postgres.inputs import parser
 from crescando.sql.postgres.inputs.invalid import out_of_range
-from crescando.sql.postgres.inputs.numbers import fit_numeric, parse_numeric, with_scale
+from crescando.sql.postgres.inputs.numbers import parse_numeric
 from crescando.sql.postgres.types import NUMERIC, Type
 from crescando.sql.tree import Node, literal
 
-_WRITTEN_MAX = 1_100
+_FLOAT_DIGITS_MAX = 300
+"""A longer number travels as a string, because the store's literals must be finite as floats."""
 
 
 def unsupported(what: str, hint: str = "", position: int = 0) -> PostgresError:
@@ -39,42 +41,31 @@ def cast_node(node: Node, kind: DataType) -> Node:
     return Node("cast", this=node, to=Node("type", -1, kind))
 
 
-def _decimal(text: str) -> Decimal:
-    if not (value := parse_numeric(text)).is_finite():
-        raise unsupported(f"the numeric value {text.strip()}")
-    return value
-
-
 def rounded(kind: Type, text: str) -> Node:
     """Convert a number literal to an integer type."""
-    value, (low, high) = with_scale(_decimal(text), 0), oids.INTEGER_RANGES[kind.oid]
+    value, (low, high) = vardecimal.rescaled(parse_numeric(text), 0), oids.INTEGER_RANGES[kind.oid]
     if not low <= value <= high:
         raise out_of_range(kind.oid)
     return literal(int(value))
 
 
-def digits(kind: Type, text: str) -> str:
-    """Return a number without an exponent, rounded to the scale of a numeric type."""
-    value, typmod = _decimal(text), oids.numeric_typmod(min(kind.length, DIGITS_MAX), kind.scale)
-    return f"{fit_numeric(value, typmod) if kind.length else value:f}"
-
-
 def _numeric(kind: Type, text: str) -> Node:
-    value = Decimal(written := digits(kind, text))
-    if len(written) > _WRITTEN_MAX:
-        raise unsupported(f"a number with more than {_WRITTEN_MAX:,} digits")
-    return literal(Numeral(value) if "." in written else int(value))
+    value = parse_numeric(text)
+    value = vardecimal.fitted(value, kind.length, kind.scale) if kind.length else value
+    vardecimal.pack(value)  # Checks the limits.
+    if value.is_nan() or value.adjusted() >= _FLOAT_DIGITS_MAX:
+        return cast_node(literal(f"{value:f}"), vardecimal.VARDECIMAL)
+    return literal(Numeral(value) if vardecimal.scale_of(value) else int(value))
 
 
 def exact(text: str) -> Node:
     """Return a number as a decimal of its own scale; the store reads a bare ``0.1`` as a float."""
-    text = digits(NUMERIC, text)
-    whole, _, fraction = text.lstrip("-0").partition(".")
-    if len(whole) + len(fraction) > DIGITS_MAX:
-        hint = "Shorten it, or cast it to double precision."
-        raise unsupported(f"the numeric value {text:.60}, which has more than {DIGITS_MAX} digits,", hint)
+    if (node := _numeric(NUMERIC, text)).key == "cast":
+        return node
+    whole, _, fraction = f"{parse_numeric(text):f}".lstrip("-0").partition(".")
+    n_digits = len(whole) + len(fraction) or 1
     return cast_node(
-        _numeric(NUMERIC, text), DataType.decimal(len(whole) + len(fraction) or 1, len(fraction))
+        node, DataType.decimal(n_digits, len(fraction)) if n_digits <= DIGITS_MAX else vardecimal.VARDECIMAL
     )
 
 
@@ -104,11 +95,6 @@ def checked(kind: Type, text: str) -> str:
     return str(_decoded(kind, text))
 
 
-def checked_node(kind: Type, text: str) -> Node:
-    """Like `checked`, but return a string literal."""
-    return literal(checked(kind, text))
-
-
 _READERS: dict[str, Callable[[Type, str], Node]] = {
     **dict.fromkeys(
         ("int2", "int4", "int8", "oid", "bool", "bytea", "char"),
@@ -126,7 +112,7 @@ _READERS: dict[str, Callable[[Type, str], Node]] = {
 
 def reader(kind: Type) -> Callable[[Type, str], Node]:
     """Return the function that turns the input of a scalar type into a literal of the store."""
-    return _READERS.get(kind.name, checked_node)
+    return _READERS.get(kind.name, lambda kind, text: literal(checked(kind, text)))
 
 
 def plain_pattern(kind: Type) -> str:

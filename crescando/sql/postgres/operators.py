@@ -7,24 +7,20 @@ from collections.abc import Callable, Sequence
 from msgspec.structs import replace
 
 from crescando.errors import PostgresError
-from crescando.schema import DIGITS_MAX
-from crescando.sql.postgres import rules
-from crescando.sql.postgres.literals import digits, unsupported
+from crescando.sql.postgres import numerics, rules
+from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.types import (
     BOOL,
     BPCHAR,
     BYTEA,
     FLOAT4,
     FLOAT8,
-    INT2,
-    INT4,
     INT8,
     NUMERIC,
     RECORD,
     TEXT,
     UNKNOWN,
     VARDECIMAL,
-    Type,
 )
 from crescando.sql.postgres.values import (
     Value,
@@ -38,8 +34,6 @@ from crescando.sql.postgres.values import (
     unified,
 )
 from crescando.sql.tree import Node, binary, connected, function, literal
-
-_ONE = Value(literal(1), INT4)
 
 
 def _missing(a: Value, symbol: str, b: Value) -> PostgresError:
@@ -80,6 +74,8 @@ def comparable(values: Sequence[Value], symbol: str) -> list[Value]:
         return [each if each.type.name == "bpchar" else converted(each, BPCHAR) for each in values]
     if kind.category == "string" and kind.name != "name":
         kind = TEXT
+    if kind.is_float:  # The store would read a float parameter as a decimal.
+        values = [converted(x, FLOAT8) if x.type.is_vardecimal else x for x in values]
     kind = NUMERIC if kind == VARDECIMAL else kind
     is_time = kind.category == "time"
     return [converted(each, kind) if each.type == UNKNOWN or is_time else each for each in values]
@@ -196,66 +192,17 @@ def arithmetic(a: Value, symbol: str, b: Value) -> Value:
         raise _missing(a, symbol, b)
     kind = common_type((a, b), symbol).base
     if symbol == "^":
-        kind = VARDECIMAL if kind.name == "numeric" else FLOAT8
-        return Value(function("power", converted(a, FLOAT8).node, converted(b, FLOAT8).node), kind)
+        return Value(function("power", converted(a, FLOAT8).node, converted(b, FLOAT8).node), FLOAT8)
     a, b = (converted(x, NUMERIC if kind == VARDECIMAL else kind) if x.type == UNKNOWN else x for x in (a, b))
     if kind.is_float:
         if symbol == "%":
             raise _missing(a, symbol, b)
         kind = FLOAT4 if a.type == b.type == FLOAT4 else FLOAT8
-        a, b = (converted(x, FLOAT8) if x.literal or x.parameter else x for x in (a, b))
-    elif kind == VARDECIMAL and (parts := _one_quotient(a, symbol, b)):
-        return _divided(*parts)
-    elif kind == NUMERIC and symbol == "/":
-        return _divided(a, b)
+        a, b = (converted(x, kind) for x in (a, b))
+    elif kind.name == "numeric":
+        return numerics.arithmetic(a, symbol, b)
     node = binary(a.node, symbol, b.node)
     if kind == FLOAT4:
         return cast(node, kind)
     is_wide = kind.is_integer and kind != INT8 and (symbol in "+-*" or a.is_wide or b.is_wide)
     return Value(node, kind, is_wide=is_wide)
-
-
-def _divided(a: Value, b: Value) -> Value:
-    return Value(binary(a.node, "/", b.node), VARDECIMAL, is_nearest=True, quotient=(a, b))
-
-
-def _one_quotient(a: Value, symbol: str, b: Value) -> tuple[Value, Value] | None:
-    """Return an exact dividend and divisor for arithmetic on quotients, so that it is rounded only once."""
-    if symbol == "%" or (symbol == "/" and b.quotient):  # Inverting b would hide its division by zero.
-        return None
-    if any(x.type.is_vardecimal and not x.quotient for x in (a, b)):
-        return None
-    (p, q), (r, s) = a.quotient or (a, _ONE), b.quotient or (b, _ONE)
-    if symbol == "/":
-        r, s = s, r
-    dividend = _exact(p, "*", r) if symbol in "*/" else _exact(_exact(p, "*", s), symbol, _exact(r, "*", q))
-    divisor = _exact(q, "*", s)
-    if dividend is None or divisor is None:
-        return None
-    return dividend, divisor
-
-
-def _exact(a: Value | None, symbol: str, b: Value | None) -> Value | None:
-    """Add, subtract or multiply, unless the types of the operands allow an overflow."""
-    if a is None or b is None:
-        return None
-    if a is _ONE or b is _ONE:
-        return b if a is _ONE else a
-    if not (x := _digits(a)) or not (y := _digits(b)):
-        return None
-    whole, scale = (x[0] + y[0], x[1] + y[1]) if symbol == "*" else (max(x[0], y[0]) + 1, max(x[1], y[1]))
-    if whole + scale > DIGITS_MAX:
-        return None
-    # Two integers would make the division an integer division.
-    first = converted(a, NUMERIC) if a.type.is_integer and b.type.is_integer else a
-    return Value(binary(first.node, symbol, b.node), Type("numeric", whole + scale, scale))
-
-
-def _digits(value: Value) -> tuple[int, int] | None:
-    """Return the maximum number of digits before and after the point, if it is known."""
-    if value.literal:
-        whole, _, fraction = digits(NUMERIC, value.literal.pinned()).partition(".")
-        return len(whole), len(fraction)
-    if value.type.length:
-        return value.type.length - value.type.scale, value.type.scale
-    return None if value.is_wide else {INT2: (5, 0), INT4: (10, 0)}.get(value.type)

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from crescando.datatypes import POSTGRES, STORED_AS, TYPES
 from crescando.datatypes.arrays import array_type
-from crescando.datatypes.registry import PostgresType
+from crescando.datatypes.registry import PRECISION_MAX, PostgresType
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.fields import Field
@@ -36,7 +36,7 @@ WITH_PRECISION = ("time", "timestamp", "timestamptz", "interval")
 class Type(NamedTuple):
     """A type. `length` is the maximum length of a string or the precision of a numeric, or else 0.
 
-    A numeric without a precision is stored as a vardecimal if `is_vardecimal`, and otherwise as any decimal.
+    A numeric without a precision is stored as a vardecimal if `is_vardecimal`, or else as any exact type.
     """
 
     name: str
@@ -101,10 +101,10 @@ class Type(NamedTuple):
         """The store's type for these values."""
         if self.is_array:
             return array_type(self.element.data_type)
-        if self.is_vardecimal:
+        if self.is_vardecimal or (self.name == "numeric" and self.length > PRECISION_MAX):
             return STORED_AS["numeric"]
         if self.name == "numeric":
-            return DataType.decimal(min(self.length or DIGITS_MAX, DIGITS_MAX), self.scale)
+            return DataType.decimal(self.length or DIGITS_MAX, self.scale)
         return DataType.INT64 if self.name in _OIDS else STORED_AS.get(self.name, DataType.STRING)
 
     @property
@@ -155,7 +155,7 @@ def type_of(column: ColumnDef) -> Type:
             element = DataType(declared.replace("numeric", "decimal"))
         return type_of(ColumnDef("", element, declared=declared))._replace(is_array=True, is_vardecimal=False)
     if column.declared == "numeric":  # A view's column that has no precision.
-        return NUMERIC if column.type.is_decimal else VARDECIMAL
+        return NUMERIC
     if column.type is VARDECIMAL.data_type:
         return VARDECIMAL
     if column.type.precision:

@@ -12,6 +12,7 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
+from crescando.datatypes.registry import PRECISION_MAX
 from crescando.engine.functions.registry import IMPLICIT, OVERLOADS, Function, Overload
 from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX
@@ -130,10 +131,6 @@ class Value(Struct, eq=False):
     """Whether the store computes it in 64 bits although its type has fewer."""
     is_total: bool = False
     """Whether it is a sum of bigints: a numeric, which `bare` computes more cheaply as an integer."""
-    is_nearest: bool = False
-    """Whether it is an approximate numeric that was rounded only once."""
-    quotient: tuple[Value, Value] | None = None
-    """The dividend and divisor, if both are exact."""
     is_required: bool = False
     """Whether it is a NOT NULL column."""
     origin: tuple[int, int] = (0, 0)
@@ -275,28 +272,6 @@ def round_even(value: Value) -> Node:
     return Node("case", ifs=[Node("if", this=is_tie, true=even)], default=function("round", x))
 
 
-def tolerant(value: Value, places: int | Node = 0, direction: str = "") -> Node:
-    """Move a float past its likely error, so that the error cannot decide a rounding to `places`.
-
-    `direction` is "+" or "-"; by default it is away from zero.
-    """
-    x, is_inexact = value.node, value.type.is_vardecimal or (value.type == FLOAT8 and not value.parameter)
-    # With variable places, the store rounds the binary value, in which even the nearest float misses a tie.
-    if not is_inexact or (value.is_nearest and isinstance(places, int)):
-        return x
-    # The lower limit covers cancellation, as in (a / b - 1) * 100; the upper one protects large values.
-    low, high = (
-        constant(float(f"1e{-places - n}"))
-        if isinstance(places, int)
-        else function("power", constant(10), binary(Node("neg", this=places), "-", constant(n)))
-        for n in (11, 3)
-    )
-    margin = function(
-        "least", function("greatest", binary(function("abs", x), "*", constant(2e-15)), low), high
-    )
-    return binary(x, direction or "+", margin if direction else binary(function("sign", x), "*", margin))
-
-
 def _typed(value: Value, kind: Type) -> Value:
     """Assign a type to NULL, a literal or a parameter."""
     if kind.is_alias and not value.is_null:
@@ -318,9 +293,7 @@ def _typed(value: Value, kind: Type) -> Value:
         return replace(_typed(value, INT8), type=kind)
     read = literals.rounded if kind.is_integer and value.type != UNKNOWN else literals.reader(kind)
     bare = literal.slot(partial(read, kind))
-    if kind == VARDECIMAL:
-        return cast(literal.slot(partial(literals.checked_node, kind)), kind)
-    if kind.name == "numeric" and not kind.length:
+    if kind == NUMERIC:
         return Value(literal.slot(literals.exact), NUMERIC, bare=bare)
     if kind.oid in DESCRIBED or (kind.category == "number" and not kind.is_integer):
         return replace(cast(bare, kind), bare=None if kind == FLOAT4 else bare)
@@ -341,6 +314,8 @@ def converted(value: Value, kind: Type) -> Value:
     if source.name != kind.name and (entry := _casts().get((_cast_name(source), _cast_name(kind)))):
         return converted(applied(*entry, [value]), kind)
     pair = source.category, kind.category
+    if pair == ("string", "number") and kind.name == "numeric":
+        return _numeric(value, kind)
     if pair == ("number", "number"):
         return _number(value, kind)
     if kind.category == "string" and source.category != "record":
@@ -371,7 +346,7 @@ def converted(value: Value, kind: Type) -> Value:
         and f"{kind.name} input" in ROUTINES
         and not kind.length
     ):
-        return routine(f"{kind.name} input", value, result=VARDECIMAL if kind.name == "numeric" else kind)
+        return routine(f"{kind.name} input", value, result=kind)
     if source.category == "string" and (kind.category == "number" or kind.oid in DESCRIBED):
         return cast(function("trim", value.node), kind)
     if pair == ("time", "time") or (source, kind) == (BOOL, INT4):
@@ -399,23 +374,37 @@ def _number(value: Value, kind: Type) -> Value:
     source = value.type
     if kind.is_integer:
         if not source.is_integer:
-            return cast(round_even(value) if source.is_float else function("round", tolerant(value)), kind)
+            return cast(
+                round_even(value)
+                if source.is_float
+                else function("numeric_round" if source.length == DIGITS_MAX else "round", value.node),
+                kind,
+            )
         if RANKS[source.name] < RANKS[kind.name] and not value.is_wide:
             return replace(value, type=kind, is_wide=False)
-    elif kind == NUMERIC and source.name == "numeric":
-        return replace(value, type=source.base)
-    elif kind == NUMERIC and source.is_float:
-        return (
-            routine("float4 digits", value, result=VARDECIMAL)
-            if source == FLOAT4
-            else replace(value, type=VARDECIMAL)
-        )
-    elif kind.length and kind.scale < DIGITS_MAX and (source.is_float or source.is_vardecimal):
-        # The store's cast rounds the binary value, which turns 2.675 into 2.67; trunc uses the printed one.
-        finer = Type("numeric", DIGITS_MAX, kind.scale + 1)
-        cut = function("trunc", tolerant(value, kind.scale), constant(finer.scale))
-        return cast(cast(cut, finer).node, kind)
+    elif kind.name == "numeric":
+        return _numeric(value, kind)
     return cast(value.node, kind)
+
+
+def _numeric(value: Value, kind: Type) -> Value:
+    """Convert a number or a string to a numeric."""
+    source = value.type
+    if kind == NUMERIC and source.name == "numeric":
+        return replace(value, type=source.base)
+    if kind == NUMERIC and source.is_integer:
+        return Value(function("widen", value.node) if source == INT8 else cast(value.node, kind).node, kind)
+    if source.is_float and value.node.key == "placeholder":
+        value = cast(value.node, source)
+    if not kind.length:
+        return cast(value.node, VARDECIMAL)
+    if kind.length > PRECISION_MAX:
+        sizes = constant(kind.length), constant(kind.scale)
+        return Value(function("numeric_fit", converted(value, VARDECIMAL).node, *sizes), kind)
+    # The store's direct cast would round the binary value of a float, which turns 2.675 into 2.67.
+    return cast(
+        (value if source.is_integer or source.name == "numeric" else cast(value.node, VARDECIMAL)).node, kind
+    )
 
 
 def explicitly(value: Value, kind: Type) -> Value:
@@ -438,7 +427,7 @@ def assigned(value: Value, kind: Type, column: str) -> Value:
         message = f'column "{column}" is of type {kind} but expression is of type {source}'
         raise PostgresError("42804", message, hint="Rewrite or cast the expression.")
     if value.parameter and source == UNKNOWN:
-        value = converted(value, kind.base)
+        value = converted(value, NUMERIC if kind == VARDECIMAL else kind.base)
     if kind.is_array:
         return scalar(converted(value, kind))
     if kind.length and kind.name in WITH_PRECISION:
@@ -446,7 +435,8 @@ def assigned(value: Value, kind: Type, column: str) -> Value:
     # The store checks the range of integers and rounds constants itself.
     if value.literal and kind == FLOAT4:
         return converted(value, FLOAT8)
-    if (value.type.is_integer and kind.is_integer) or (value.parameter and value.type == kind.base):
+    is_same = value.type == (NUMERIC if kind == VARDECIMAL else kind.base)
+    if (value.type.is_integer and kind.is_integer) or (value.parameter and is_same):
         return value
     return converted(value, kind)
 
@@ -464,21 +454,28 @@ def common_type(values: Sequence[Value], place: str) -> Type:
     for kind in kinds:
         if kind.category != kinds[0].category:
             raise PostgresError("42804", f"{place} types {kinds[0]} and {kind} cannot be matched")
-    if len(kinds) == len(values) and len(set(kinds)) == 1:
+    if len(kinds) == len(values) and len(set(kinds)) == 1 and kinds[0] != NUMERIC:
         return kinds[0]
     if kinds[0].category == "array" and len(set(kinds)) > 1:
         return common_type([Value.of(each.element) for each in kinds], place).array
     if kinds[0].category in ("string", "array"):
         return kinds[0].base
     widest = max(kinds, key=lambda kind: RANKS[kind.name]).base
-    return VARDECIMAL if widest == NUMERIC and VARDECIMAL in kinds else widest
+    if widest != NUMERIC:
+        return widest
+    # Each value keeps its scale, so a decimal holds them only if they are known to have the same.
+    known = [each.type for each in values if each.type != UNKNOWN or not each.is_null]
+    has_one_scale = len(known) < 2 or all(
+        0 < x.length <= DIGITS_MAX and x.scale == known[0].scale for x in known
+    )
+    return NUMERIC if has_one_scale and VARDECIMAL not in kinds else VARDECIMAL
 
 
 def widened(value: Value, kind: Type) -> Value:
     """Convert a value to a common type, except for a number that the store widens itself."""
-    if value.type.category == "number" and kind != FLOAT4 and value.type.is_integer == kind.is_integer:
+    if (value.type.is_integer and kind.is_integer) or (value.type, kind) == (FLOAT4, FLOAT8):
         return value
-    return scalar(converted(value, NUMERIC if kind == VARDECIMAL else kind))
+    return scalar(converted(value, kind))
 
 
 def unified(values: Sequence[Value], place: str) -> tuple[list[Value], Type]:

@@ -81,21 +81,3 @@ def with_scale(value: Decimal, scale: int) -> Decimal:
     """Round half away from zero to `scale` fractional digits. A numeric has no negative zero."""
     rounded = value.quantize(Decimal((0, (1,), -scale)), context=EXACT)
     return rounded or rounded.copy_abs()
-
-
-def fit_numeric(value: Decimal, typmod: int) -> Decimal:
-    """Round to the scale of a type modifier and check its precision."""
-    precision, scale = oids.numeric_digits(typmod)
-    if value.is_nan():
-        return value
-    if value.is_finite():
-        value = with_scale(value, scale)
-        if not value or value.adjusted() < precision - scale:
-            return value
-    bound = f"10^{precision - scale}" if precision > scale else "1"
-    raise PostgresError(
-        "22003",
-        "numeric field overflow",
-        detail=f"A field with precision {precision}, scale {scale} must round to an absolute value "
-        f"less than {bound}.",
-    )
