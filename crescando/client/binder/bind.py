@@ -19,10 +19,11 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from decimal import Decimal
 from fractions import Fraction
-from functools import partial
+from functools import partial, reduce
 from typing import Any
 
 from crescando.client.binder import wide
+from crescando.client.binder.intervals import INTERVAL_TYPE, interval_arithmetic, interval_of
 from crescando.client.data.coercion import coerced
 from crescando.client.data.lengths import fitted_value
 from crescando.client.data.spellings import canonical_constant, canonical_term
@@ -368,12 +369,17 @@ class Binder:
         if op == "cast":
             return self._cast(expression)
         if op.startswith(INTERVAL):
-            raise TypeMismatchError("an interval can only be added to or subtracted from a date or timestamp")
+            return self._interval(parts_of(expression))
         if op in ("+", "-", "date_add") and (parts := parts_of(args[1])):
             return self._add_interval(args[0], parts, -1 if op == "-" else 1)
         if op == "+" and (parts := parts_of(args[0])):
             return self._add_interval(args[1], parts, 1)
         bound = [self._bind(arg) for arg in args]
+        if op in _ARITHMETIC and any(map(_is_interval, bound)):
+            peer_type = DataType.TIMESTAMP if op in ("+", "-") else DataType.FLOAT64
+            operands = [self._as_term(x, None if _is_naive(x) or _is_date(x) else peer_type) for x in bound]
+            self.has_guessed |= any(map(_is_unbound, bound))
+            return interval_arithmetic(op, operands)
         if (op == "widen" or any(map(_is_wide, bound))) and (found := self._wide_call(op, bound)) is not None:
             return found
         if op in ("+", "-") and (shifted := self._date_arithmetic(op, bound)) is not None:
@@ -506,15 +512,24 @@ class Binder:
             term = _apply("*", term, bottom)
         return _apply("truediv", _apply(op, top, term) if is_swapped else _apply(op, term, top), bottom)
 
+    def _interval(self, parts: Sequence[tuple[str, Expr]]) -> Term:
+        """Bind an INTERVAL expression as a value."""
+        terms = []
+        for unit, amount in parts:
+            if isinstance(count := self._bind(amount), _Untyped):
+                terms.append(self._as_term(count.converted(partial(interval_of, unit)), INTERVAL_TYPE))
+            else:
+                one = self._typed(Literal(interval_of(unit, 1)), None)
+                terms.append(interval_arithmetic("*", (one, count)))
+        return reduce(lambda *pair: interval_arithmetic("+", pair), terms)
+
     def _add_interval(self, moment: Expr, parts: Sequence[tuple[str, Expr]], sign: int) -> Term:
         """Add an interval. Months are summed and added first, so that the day is clamped only once."""
         bound = self._bind(moment)
         self.has_guessed |= _is_unbound(bound)
         term = self._as_term(bound, None if _is_date(bound) or _is_naive(bound) else DataType.TIMESTAMP)
         if term.type not in TEMPORAL:
-            raise TypeMismatchError(
-                f"an interval can only be added to a date or timestamp, not to {term.type.value}"
-            )
+            return interval_arithmetic("+" if sign > 0 else "-", (term, self._interval(parts)))
         totals: dict[str, Term] = {}
         for unit, amount in parts:
             op, factor = UNITS[unit]
@@ -806,6 +821,12 @@ def _has_type(constant: _Untyped) -> bool:
 
 def _is_unbound(bound: Term | _Untyped) -> bool:
     return isinstance(bound, _Untyped) and isinstance(bound.value, Unbound)
+
+
+def _is_interval(bound: Term | _Untyped) -> bool:
+    if isinstance(bound, _Untyped):
+        return isinstance(bound.value, dt.timedelta)
+    return bound.type is INTERVAL_TYPE
 
 
 def _is_date(bound: Term | _Untyped) -> bool:

@@ -44,6 +44,8 @@ class Scope:
     """The output columns of each WITH query."""
     joined_sets: list[tuple[Node, Value]] = field(default_factory=list)
     """The calls of set-returning functions that were moved into FROM, with their values."""
+    functions: set[str] = field(default_factory=set)
+    """The aliases of functions with one column, which stand for its value."""
     has_null_rows: bool = False
     """Whether an outer join or grouping sets can put NULL into any column."""
     is_qualifying: bool = False
@@ -102,6 +104,8 @@ class Scope:
         """Return all columns of a table as one value."""
         owner = self.owner(alias, position)
         owner.n_references += 1
+        if alias in owner.functions:
+            return replace(owner.tables[alias][0], name=alias)
         return Value.of(RECORD, items=owner.tables[alias])
 
     def with_query(self, name: str) -> list[Value] | None:

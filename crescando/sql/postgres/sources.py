@@ -116,6 +116,8 @@ class Sources(Calls, ABC):
         elif inner.this.key == "function":
             name = node.alias or inner.this.this
             item, columns = self._function(inner, name)
+            if len(columns) == 1:
+                self.scope.functions.add(name)
         else:
             name, (item, columns) = inner.name, self._relation(inner)
         alias = node.alias or name
