@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from crescando.engine.expressions.values import from_column, to_column
-from crescando.engine.functions.vectors import map_distinct
+from crescando.engine.functions.equality import canonical_values
 from crescando.engine.statement.shape import Apply, Column, Term
 from crescando.schema import DataType
 from crescando.sql.constant import Constant, to_stored
@@ -28,6 +28,6 @@ def canonical_constant(kind: DataType, value: Constant) -> Constant:
 
 def canonical_column(column: Column) -> Column:
     """Return the canonical form of each value."""
-    if not (canonical := column.type.descriptor.canonical):
+    if not column.type.descriptor.canonical:
         return column
-    return to_column(map_distinct(canonical, [from_column(column)], column.type))
+    return to_column(canonical_values(from_column(column)))

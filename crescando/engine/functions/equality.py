@@ -5,10 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 from crescando.datatypes import TYPES
+from crescando.engine.expressions import wide
 from crescando.engine.expressions.values import Value
 from crescando.engine.functions.registry import Function, Signature, register
-from crescando.engine.functions.vectors import Computed, map_distinct
+from crescando.engine.functions.vectors import map_distinct
 from crescando.engine.statement.functions import Types
+
+_FEW = 64
 
 
 def _canonical(types: Types, value: Any) -> Any:
@@ -16,10 +19,19 @@ def _canonical(types: Types, value: Any) -> Any:
     return own.unpack(own.canonical(own.pack(value))) if own.canonical else value
 
 
-def _canonical_column(value: Value) -> Computed:
-    if canonical := value.type.descriptor.canonical:
-        return map_distinct(canonical, [value], value.type)
-    return value
+def canonical_values(value: Value) -> Value:
+    """Return the canonical form of each value."""
+    kind = value.type
+    if not (canonical := kind.descriptor.canonical):
+        return value
+    if (
+        kind.is_wide_decimal
+        and len(value.data) > _FEW
+        and (found := wide.applied("canonical", kind, [value]))
+    ):
+        found.valid = value.valid
+        return found
+    return map_distinct(canonical, [value], kind)
 
 
 # fmt: off
@@ -28,7 +40,7 @@ register(
     Function(
         "canonical", "", "The one spelling of all values that equal this one.",
         [Signature((kind,), kind) for kind in TYPES], _canonical, is_generic=True, can_fail=False,
-        typing=lambda _, types: types[0], constant_types=(), vector=_canonical_column,
+        typing=lambda _, types: types[0], constant_types=(), vector=canonical_values,
     ),
 )
 # fmt: on

@@ -32,7 +32,7 @@ from crescando.engine.statement.functions import aggregate_type, common_type
 from crescando.engine.statement.shape import Apply, Term
 from crescando.errors import TypeMismatchError, counted
 from crescando.query.analytic import lists
-from crescando.query.analytic.aggregates import corrected
+from crescando.query.analytic.aggregates import corrected, wide_sum
 from crescando.query.analytic.common_types import (
     are_decimals,
     literal_scale,
@@ -357,7 +357,10 @@ class ScalarCompiler(StatementTranslator):
         nodes = [within.expressions[0].this, *nodes] if within else nodes
         args, kinds, result = self._arguments(node, nodes, guard)
         tail, canonical = "", self._context.bindings.canonical
-        if name == "grouping" or ("distinct" in clauses and name not in ("min", "max", "array_agg")):
+        is_wide_sum = name in ("sum", "avg") and kinds[0].is_wide_decimal
+        if name == "grouping" or (
+            "distinct" in clauses and not is_wide_sum and name not in ("min", "max", "array_agg")
+        ):
             args = list(map(canonical, args, kinds))
 
         def sort_key(key: Node) -> str:
@@ -388,7 +391,12 @@ class ScalarCompiler(StatementTranslator):
                 f"{_RENAMED.get(function, function)}({'DISTINCT ' * is_distinct}{', '.join(arguments)}{tail}"
             )
 
-        sql = corrected(name, args[1:] if within else args, kinds[0] if kinds else result, is_distinct, call)
+        if is_wide_sum:
+            sql = wide_sum(name, args[0], kinds[0], is_distinct, call, self._context.bindings)
+        else:
+            sql = corrected(
+                name, args[1:] if within else args, kinds[0] if kinds else result, is_distinct, call
+            )
         return CompiledField(f"{name}()", bounded(f"CAST({sql} AS {sql_type(result)})"), result)
 
     def _guarded(self, expression: Expr, guard: str) -> CompiledField:
@@ -454,6 +462,9 @@ class ScalarCompiler(StatementTranslator):
         if spec.value != "range" or len(order.expressions) != 1 or not has_offset:
             return None
         key = self.value(order.expressions[0].this).exact()
+        if key.type.is_wide_decimal:
+            kind = DataType.decimal(38, DIGITS_MAX)
+            return key._replace(sql=self._context.bindings.converted(key.sql, key.type, kind), type=kind)
         return key if key.type.is_exact else None
 
     def _frame(self, spec: Node, is_decimal: bool) -> str:

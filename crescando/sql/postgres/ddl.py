@@ -109,7 +109,12 @@ def _bind_copy(node: Node, binder: Binder) -> None:
     columns = []
     for each in renamed(outputs, [each.name for each in node.expressions]):
         columns.append(Node("add column", this=identifier(each.name)))
-        if each.type.is_stored_as_string or each.type.enum or declared_of(each.type):
+        if (
+            each.type.is_stored_as_string
+            or each.type.enum
+            or each.type.name == "numeric"
+            or declared_of(each.type)
+        ):
             columns[-1].args["to"] = kind = column_type_of(each.type)
             if each.type in unenforced:
                 kind.value = replace(kind.value, max_length=0)

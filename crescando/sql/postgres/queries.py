@@ -237,7 +237,7 @@ class Queries(Sources):
         outputs = query.outputs
         if not (index := self._output_position(node, query, "ORDER BY")):
             value = scalar(self.expression(node))
-            if query.is_distinct and (value.is_wide or value.is_total):
+            if query.is_distinct and value.is_wide:
                 # The output has a cast, so the store would not recognize the expression.
                 key = resolved(value.node)
                 index = next((n for n, x in enumerate(outputs, 1) if key.equals(resolved(x.node))), 0)
@@ -250,7 +250,7 @@ class Queries(Sources):
                 # The store reads the name of an output as that output, even after its conversion.
                 names = {each.name for each in node.walk() if each.key == "column"}
                 query.keys.update(n for n, x in enumerate(outputs) if x.name in names)
-                return replace(value, node=value.bare) if value.is_total and value.bare else _key(value)
+                return _key(value)
         if (outputs[index - 1].type.category == "array" or _has_key(outputs[index - 1])) and query.scope:
             return scalar(outputs[index - 1])  # It sorts by a key that is computed from it.
         return replace(outputs[index - 1], node=literal(index))

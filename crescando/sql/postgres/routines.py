@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from decimal import Decimal
 from functools import partial
 from typing import Any
 
 from crescando.datatypes.array_literals import mapped
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.floats import float4_text, float8_text
-from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.system import Functions
 
 ROUTINES = Functions()
@@ -37,11 +35,3 @@ for _kind in (oids.TYPES[each].name for each in oids.ALIASES):
 _add("bool input", "bool -> bool", lambda value: value)
 _add("float4 output", "float4 -> text", float4_text)
 _add("float8 output", "float8 -> text", float8_text)
-_add("float4 digits", "float4 -> float8", "{:.6g}".format)
-
-
-@_define("numeric input", "numeric -> float8")
-def _numeric(value: Decimal) -> float:
-    if Decimal(repr(float(value))) != value:
-        raise unsupported(f"a cast of the string {value!s:.60} to numeric", "Give a precision and scale.")
-    return float(value)

@@ -249,14 +249,7 @@ def _returned(query: Query) -> tuple[Node, list[Value]]:
         raise unsupported("a value of type record in this place", "Select its fields.")
     if any(each.type.element.is_alias for each in query.outputs):
         return query.converted(lambda _, value: named(value))
-    outputs = [
-        replace(x, node=x.bare)
-        if x.is_total and x.bare
-        else replace(x, node=x.shown)
-        if x.shown and is_plain
-        else scalar(x)
-        for x in query.outputs
-    ]
+    outputs = [replace(x, node=x.shown) if x.shown and is_plain else scalar(x) for x in query.outputs]
     return query.build(outputs), outputs
 
 

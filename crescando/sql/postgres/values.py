@@ -129,8 +129,6 @@ class Value(Struct, eq=False):
     """The elements of a row or array."""
     is_wide: bool = False
     """Whether the store computes it in 64 bits although its type has fewer."""
-    is_total: bool = False
-    """Whether it is a sum of bigints: a numeric, which `bare` computes more cheaply as an integer."""
     is_required: bool = False
     """Whether it is a NOT NULL column."""
     origin: tuple[int, int] = (0, 0)

@@ -1,7 +1,6 @@
 """Compares the server with PostgreSQL: equal values, names and types, or a refusal."""
 
 import gzip
-import math
 import os
 import re
 from contextlib import closing
@@ -72,11 +71,8 @@ def _outcome(connection, statement, parameters=None):
 
 
 def _is_equal(a, b):
-    """Quotients and means have the digits of a float; all other values must be equal."""
     if isinstance(a, list | tuple) and isinstance(b, list | tuple):
         return len(a) == len(b) and all(map(_is_equal, a, b))
-    if isinstance(a, Decimal) and isinstance(b, Decimal) and len(b.as_tuple().digits) > 15:
-        return math.isclose(a, b, rel_tol=1e-15)
     return type(a) is type(b) and (a == b or repr(a) == repr(b) == "nan")
 
 
