@@ -39,7 +39,7 @@ def _target(tree: Any, path: Path) -> tuple[Any, Any, bool]:
     return None, None, False
 
 
-@define("json", "jsonb_concat", "|| jsonb_concat: jsonb jsonb -> jsonb", size=lambda a, b: a + b)
+@define("json", "jsonb_concat", "||: jsonb jsonb -> jsonb", size=lambda a, b: a + b)
 def _concat(first: str, second: str) -> str:
     """Merges two objects, or concatenates other values as arrays."""
     a, b = json.tree_of(first), json.tree_of(second)
@@ -63,7 +63,7 @@ def _delete(document: str, key: str | Path | int) -> str:
     return json.written({each: tree[each] for each in kept} if type(tree) is dict else kept)
 
 
-@define("json", "jsonb_delete_path", "#- jsonb_delete_path: jsonb _text -> jsonb")
+@define("json", "jsonb_delete_path", "#-: jsonb _text -> jsonb")
 def _delete_path(document: str, path: Path) -> str:
     """Removes the value at a path."""
     tree = _container(document)

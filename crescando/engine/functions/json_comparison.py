@@ -10,6 +10,7 @@ from typing import Any
 
 from crescando.datatypes import json
 from crescando.datatypes.registry import DataError
+from crescando.engine.functions.json_signatures import containing
 from crescando.engine.functions.registry import define
 
 COMPARISONS_MAX = 1_000_000
@@ -51,7 +52,7 @@ def _key(tree: Any) -> bytes:
     return b"\1" if tree is None else b"\7" if tree else b"\6"
 
 
-@define("json", "jsonb_contains", "@> jsonb_contains: jsonb jsonb -> bool")
+@define("json", "jsonb_contains", "@>: jsonb jsonb -> bool", vector=containing)
 def _contains(document: str, pattern: str) -> bool:
     """Whether the first document contains the second."""
     tree = json.tree_of(document)
@@ -99,7 +100,7 @@ def _includes(tree: Any, part: Any, budget: Iterator[int]) -> bool:
     return True
 
 
-@define("json", "jsonb_contained", "<@ jsonb_contained: jsonb jsonb -> bool")
+@define("json", "jsonb_contained", "<@: jsonb jsonb -> bool", vector=lambda a, b: containing(b, a))
 def _contained(pattern: str, document: str) -> bool:
     """Whether the second document contains the first."""
     return _contains(document, pattern)

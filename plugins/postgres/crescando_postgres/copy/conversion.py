@@ -20,10 +20,11 @@ from crescando.sql.parser.copy import Copy
 from crescando.sql.postgres import zones
 from crescando.sql.postgres.inputs import BOOLEANS
 from crescando.sql.postgres.inputs.invalid import quoted
-from crescando_postgres.copy.fitting import field_reader, is_written_as_string
+from crescando_postgres.copy.fitting import field_reader
 from crescando_postgres.copy.splitting import Block
 from crescando_postgres.errors import PgError
 from crescando_postgres.types import field_of, oids
+from crescando_postgres.types.stored import fits_arrow
 from crescando_postgres.types.vectors import content
 
 _CHARACTERS = (oids.TEXT, oids.VARCHAR, oids.BPCHAR)
@@ -78,7 +79,7 @@ class _Column:
     def __init__(self, copy: Copy, column: ColumnDef, force_not_null: bool, force_null: bool) -> None:
         self._copy, self._column, self._field = copy, column, field_of(column)
         self._force_not_null, self._force_null = force_not_null, force_null
-        kind = pa.string() if is_written_as_string(column.type) else column.type.descriptor.arrow(pa)
+        kind = column.type.descriptor.arrow(pa) if fits_arrow(column.type) else pa.string()
         self._type = {pa.string(): pa.large_string(), pa.binary(): pa.large_binary()}.get(kind, kind)
 
     def convert(self, fields: Sequence[bytes | None] | pa.Array) -> pa.Array:

@@ -15,23 +15,18 @@ from crescando.sql.postgres.inputs.datetimes import with_precision
 from crescando.sql.postgres.types import WITH_PRECISION, Type, type_of
 from crescando_postgres.errors import PgError
 from crescando_postgres.types.decoding import decoder
-from crescando_postgres.types.stored import stays_stored
+from crescando_postgres.types.stored import fits_arrow
 
 Step = Callable[[Any], Any]
 
 
-def is_written_as_string(kind: DataType) -> bool:
-    """Return whether the store receives values in their text form, because Arrow's type can lose some."""
-    return kind.is_packed or stays_stored(kind)
-
-
 def field_reader(column: ColumnDef, is_binary: bool) -> Step:
-    """Return the function that converts a field other than NULL to a value for Arrow."""
+    """Return the function that converts a field other than NULL to a value for Arrow, or else to a string."""
     declared, kind = type_of(column), column.type
     read: Step = decoder(declared.oid, is_binary)
     if fit := _fitter(declared.element, kind.descriptor.element or kind):
         read = _then(read, partial(mapped, fit) if declared.is_array else fit)
-    return _then(read, partial(_string, kind.descriptor)) if is_written_as_string(kind) else read
+    return read if fits_arrow(kind) else _then(read, partial(_string, kind.descriptor))
 
 
 def _then(first: Step, second: Step) -> Step:

@@ -21,6 +21,7 @@ from crescando import (
     WriteHandle,
     errors,
 )
+from crescando.schema import DIGITS_MAX
 from crescando.sql.parser.copy import Copy
 from crescando.sql.postgres import zones
 from crescando_postgres.copy.conversion import Converter
@@ -269,7 +270,10 @@ class CopyIn:
 
 
 def _stored_bytes(rows: pa.Table) -> int:
-    """Estimate the size of rows in the store, where string offsets and decimals take half the space."""
+    """Estimate the size of rows in the store, where string offsets and narrow decimals take half as much."""
     halved = {pa.large_string(): 4, pa.large_binary(): 4}
-    saved = sum(8 if pa.types.is_decimal(kind) else halved.get(kind, 0) for kind in rows.schema.types)
+    saved = sum(
+        8 * (x.precision <= DIGITS_MAX) if pa.types.is_decimal(x) else halved.get(x, 0)
+        for x in rows.schema.types
+    )
     return int(rows.nbytes) - saved * len(rows)

@@ -19,6 +19,11 @@ def stays_stored(kind: DataType) -> bool:
     )
 
 
+def fits_arrow(kind: DataType) -> bool:
+    """Return whether the type's equivalent in Arrow is known to hold every value exactly."""
+    return bool(kind.precision) or not (kind.is_packed or stays_stored(kind))
+
+
 @cache
 def reader(kind: DataType) -> Callable[[Any], Any] | None:
     """Return the function that converts a stored value for the encoders, if they need one."""

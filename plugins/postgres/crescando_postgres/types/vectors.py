@@ -16,7 +16,7 @@ from crescando.sql.postgres.fields import Field
 from crescando.sql.postgres.inputs.invalid import out_of_range
 from crescando.sql.postgres.instants import localized
 from crescando_postgres.types.encoding import encoder
-from crescando_postgres.types.stored import reader, stays_stored
+from crescando_postgres.types.stored import fits_arrow, reader
 
 BYTES = pa.large_binary()
 
@@ -34,7 +34,7 @@ def encode_values(values: Iterable[Any], field: Field, is_binary: bool, zone: st
 
 def encode_column(column: Answer, field: Field, is_binary: bool, zone: str) -> pa.Array:
     """Encode an answer with one column; return an array of `BYTES`."""
-    if (kind := column.types[0]).is_packed or stays_stored(kind):
+    if not fits_arrow(kind := column.types[0]):
         distinct = pa.array([row[0] for row in column.stored_rows()]).dictionary_encode()
         values, read = distinct.dictionary.drop_null().to_pylist(), reader(kind)
         return encode_values(map(read, values) if read else values, field, is_binary, zone).take(

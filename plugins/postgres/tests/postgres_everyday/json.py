@@ -120,6 +120,7 @@ SELECT a.id, b.id FROM <> a, <> b WHERE a.<jsonb> @> b.<jsonb> ORDER BY 1, 2
 <jsonb> ? <text>
 <jsonb> ?| <path>
 <jsonb> ?& <path>
+jsonb_exists(<tree>, <text>) OR jsonb_exists_any(<tree>, <path>) OR jsonb_exists_all(<tree>, <path>)
 <jsonb> || <jsonb>
 <jsonb> || '{"a": 2}'
 <jsonb> || <text>
