@@ -150,6 +150,10 @@ def _nullif(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
     if len(arguments) != 2:
         return None
     a, b = operators.comparable(list(map(_no_composite, arguments)), "=")
+    if a.type.category in rules.KEYS:  # The result is the value, not its key.
+        value = converted(arguments[0], a.type)
+        branch = Node("if", this=binary(a.node, "=", b.node), true=literal(None))
+        return Value(Node("case", ifs=[branch], default=value.node), a.type)
     if not (a.type.is_float or (a.type.is_integer and b.type.is_integer) or a.type.category != "number"):
         a = converted(a, FLOAT8 if b.type.is_float else NUMERIC if a.type.is_integer else a.type)
     return Value(call(name, [a, b]), TEXT if a.type.base == Type("varchar") else a.type, is_wide=a.is_wide)

@@ -4,11 +4,12 @@ SAMPLES = {
     "numeric": ["1", "1.0", "1.00", "-2.5", "-2.50", "0", "0.000", "10", "1e1", "9.99"],
     "interval": ["1 day", "24 hours", "1 mon", "30 days", "-1 day 48 hours", "0", "1 hour"],
     "numeric[]": ["{1,2}", "{1.0,2}", "{1.00,1}", "{1,NULL}", "{1.0,NULL}", "{}"],
+    "plain=jsonb": ["1", '{"a": 2.50}', '{"a":2.50}', "[]", '"1"'],
     "jsonb": ["1", "1.0", '{"a": 2}', '{"a": 2.00}', "[]", '"1"'],
     "price=numeric": ["1.50", "2.000", "3"],
 }
 
-_FOR_EACH_TYPE = """
+_COMPARISONS = """
 <T> = <T>
 <T> < <T>
 <T> >= <T>
@@ -19,6 +20,8 @@ nullif(<T>, <T>)
 SELECT id FROM <> WHERE <T> = <T!> ORDER BY id
 SELECT id FROM <> WHERE <T> <= <T!> ORDER BY id
 SELECT id, <T#1> FROM <> ORDER BY 2 DESC, id LIMIT 25
+"""
+_GROUPS = """
 SELECT count(*), min(id) FROM <> GROUP BY <T#1> ORDER BY <T#1>, 2
 SELECT <T#1> = <T!>, sum(count(*)) OVER (ORDER BY <T#1>) FROM <> GROUP BY <T#1> ORDER BY 2
 SELECT <T#1> IS NULL, grouping(<T#1>), count(*) FROM <> GROUP BY ROLLUP (<T#1>) ORDER BY 1, 2, 3
@@ -38,7 +41,10 @@ SELECT count(*) FROM (SELECT <T> FROM <> WHERE id < 9 INTERSECT SELECT <T> FROM 
 DELETE FROM <> WHERE <T> = <T!> RETURNING id
 """
 
-FORMS = "".join(_FOR_EACH_TYPE.replace("<T", f"<{each}") for each in list(SAMPLES)[:-1])
+_TYPES = "numeric", "interval", "numeric[]"
+FORMS = "".join(_COMPARISONS.replace("<T", f"<{each}") for each in (*_TYPES, "jsonb"))
+# A documented difference: groups distinguish jsonb values by the trailing zeros of their numbers.
+FORMS += "".join(_GROUPS.replace("<T", f"<{each}") for each in (*_TYPES, "plain"))
 FORMS += """
 SELECT <price#1>, count(*) FROM <> GROUP BY 1 ORDER BY 1
 SELECT <price#1> * 2, rank() OVER (ORDER BY <price#1>) FROM <> GROUP BY <price#1> ORDER BY 1
