@@ -65,6 +65,7 @@ from crescando.query.running import (
 from crescando.query.writes import WritePlan
 from crescando.schema import DataType, TableSchema
 from crescando.sql.bound import Bound, Source, parsed_from
+from crescando.sql.clock import carried
 from crescando.sql.parser.control import Control, parse_control
 from crescando.sql.tree import DEFINITIONS, Parsed
 from crescando.transactions.dispatcher import TransactionDispatcher
@@ -628,7 +629,7 @@ class Executor:
         plan: SqlPlan,
         planned_for: PlannedFor | None,
     ) -> Any:
-        read = partial(self._read, dispatcher, text, params, planned_for)
+        read = carried(partial(self._read, dispatcher, text, params, planned_for))
         return self._joins.submit(dispatcher, plan, params, read) if isinstance(plan, SharedJoin) else read()
 
     def _read(
@@ -664,7 +665,7 @@ class Executor:
             block_all(commits, None)
             return action(run)
 
-        pool.submit(future, work if commits else partial(action, run))
+        pool.submit(future, carried(work if commits else partial(action, run)))
         return handle
 
 

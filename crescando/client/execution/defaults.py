@@ -25,6 +25,8 @@ from crescando.client.expressions.expression import (
     InList,
     Literal,
     Placeholder,
+    call,
+    with_children,
 )
 from crescando.client.expressions.parameters import NOW, current_time
 from crescando.client.expressions.parser import parse_where
@@ -34,6 +36,7 @@ from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.shape import Column
 from crescando.errors import CrescandoError, NotSupportedError, SpecError, StatementError, TypeMismatchError
 from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.sql.clock import CLOCK
 from crescando.sql.constant import INTEGER_RANGE
 
 _ONE_ROW = (Column(DataType.BOOL, np.ones(1, np.bool_)),)
@@ -72,7 +75,7 @@ def default_expression(column: ColumnDef) -> Expr:
     """Return the expression that ``SET column = DEFAULT`` assigns."""
     if column.identity is not None:
         raise NotSupportedError(f"identity column {column.name!r} cannot be set to DEFAULT; insert a new row")
-    return _parsed(column.default, column.type)[0]
+    return _parsed(column.default, column.type, CLOCK.get().zone)[0]
 
 
 def default_column(column: ColumnDef, n: int, now: dt.datetime | None = None) -> Column:
@@ -123,24 +126,56 @@ def supplied_error(schema: TableSchema, column: ColumnDef) -> StatementError:
 
 
 def _default(column: ColumnDef, now: dt.datetime) -> Column:
-    expression, constant = _parsed(column.default, column.type)
+    expression, constant = _parsed(column.default, column.type, CLOCK.get().zone)
     return _evaluated(expression, column.type, now) if constant is None else constant
 
 
 @lru_cache(maxsize=4096)
-def _parsed(default: str, kind: DataType) -> tuple[Expr, Column | None]:
+def _parsed(default: str, kind: DataType, zone: str) -> tuple[Expr, Column | None]:
     """Return a default as an expression of type `kind` and, unless it depends on the time, its value."""
     if _NOW.fullmatch(default):
         # SQLite schemas keep times in strings, in UTC and to the second.
         default = "left(CAST(now() AS text), 19)" if kind is DataType.STRING else "now()"
     expression = parse_where(default or "NULL")
     if _reads_clock(expression):
-        return expression.cast(kind), None
+        return _at_local_time(expression, kind, zone).cast(kind), None
     try:
         value = _evaluated(expression, kind, None)
     except TypeMismatchError:
         value = _evaluated(expression.cast(kind), kind, None)
     return Literal(python_values(value)[0]), value
+
+
+def _at_local_time(default: Expr, kind: DataType, zone: str) -> Expr:
+    """Apply the writer's zone to a default that is just the clock, and to CURRENT_DATE in any other."""
+    definition = Literal("UTC")
+    if zone:
+        from crescando.sql.postgres import zones
+
+        definition = Literal(zones.definition(zone))
+    local = call("to_local", call("current_timestamp"), definition)
+
+    def localized(part: Expr) -> Expr:
+        return (
+            local.cast(DataType.DATE)
+            if _clock_name(part) == "current_date"
+            else with_children(part, localized)
+        )
+
+    match _clock_name(default), kind.value:
+        case "current_timestamp", "time":
+            return call("time_of_day", local)
+        case "current_timestamp", "date" | "timestamp_ntz" if zone:
+            return local
+        case "current_date", "timestamp" if zone:
+            return call("from_local", local.trunc("day"), definition)
+    return localized(default) if zone else default
+
+
+def _clock_name(expression: Expr) -> str:
+    if isinstance(expression, Identifier):
+        return expression.name.lower()
+    return expression.op if isinstance(expression, Call) else ""
 
 
 def _reads_clock(expression: Expr) -> bool:

@@ -35,6 +35,7 @@ from crescando.query.analytic.database import database
 from crescando.query.analytic.extracts import ExtractFetch, system_columns
 from crescando.query.analytic.shared_extracts import SharedExtracts
 from crescando.query.running import PlannedFor, verified
+from crescando.sql.clock import carried
 from crescando.sql.information_schema import is_system_table
 from crescando.sql.tree import Node, Parsed
 from crescando.types import Position
@@ -61,7 +62,7 @@ class _QueryThreads:
                 ReadCancelledError("the query was cancelled, because the program is ending")
             )
         else:
-            WorkerPool(1, "crescando-query", is_daemon=True).submit(outcome, function)
+            WorkerPool(1, "crescando-query", is_daemon=True).submit(outcome, carried(function))
         return outcome
 
     def _stop(self) -> None:

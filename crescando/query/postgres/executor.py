@@ -30,10 +30,12 @@ from crescando.query.describe import ParameterTypes, given_types
 from crescando.query.description import Description
 from crescando.query.dialects import VisibleSchemas
 from crescando.query.executor import CACHED_LENGTH_MAX, Executor, UnbatchableError
+from crescando.query.postgres.clocks import Clocks, SetZone
 from crescando.query.postgres.parameters import Parameters
 from crescando.query.postgres.results import presented
-from crescando.query.running import PlannedFor, StatementHandle, StatementRun, verified
+from crescando.query.running import COMPLETED, PlannedFor, StatementHandle, StatementRun, verified
 from crescando.sql.bound import Source
+from crescando.sql.clock import Clock, carried
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.parser.control import Control, parse_control
@@ -49,15 +51,15 @@ _COMMANDS = frozenset(
 )
 
 
-def command_of(text: str) -> Control | str | None:
-    """Return parsed transaction control, or a setting for the store; None for a statement to translate."""
+def command_of(text: str) -> Control | SetZone | str | None:
+    """Return a parsed command, or a setting for the store; None for a statement to translate."""
     if not isinstance(text, str):
         raise StatementError(f"a statement must be a str, not {type(text).__name__}")
     first = next(scan(text, POSTGRES), None)
     if first is None or first.kind != "word" or first.value not in _COMMANDS:
         return None
     # Leading comments are dropped, because the store's do not nest.
-    return parse_control(text, POSTGRES) or text[first.start :]
+    return parse_control(text, POSTGRES) or SetZone.parse(text) or text[first.start :]
 
 
 class _Bound(NamedTuple):
@@ -73,6 +75,7 @@ class _Dialect:
 
     def __init__(self) -> None:
         self._translator, self._visible = Translator(), VisibleSchemas()
+        self.clocks = Clocks()
 
     def translate(self, text: str, oids: Sequence[int], catalog: Catalog) -> Translated:
         return self._translator.translate(text, self._visible.of(catalog), oids)
@@ -94,22 +97,30 @@ class PostgresExecutor:
         shared = executor.dispatcher.root.shared
         self._dialect: _Dialect = shared.get("postgres") or shared.setdefault("postgres", _Dialect())
 
+    @property
+    def _clock(self) -> Clock:
+        return self._dialect.clocks.of(self._executor.dispatcher)
+
     def run(self, text: str, params: Params, timeout_s: float | None, is_atomic: bool | None = None) -> Any:
         """Execute a statement; see `Session.sql`."""
         if isinstance(command := command_of(text), Control):
             return self._executor.run_control(command, params, timeout_s)
+        if isinstance(command, SetZone):
+            return self._dialect.clocks.apply(self._executor.dispatcher, command)
         if command is not None:
             return self._executor.run(command, params, timeout_s)
         run = self._executor.new_run(timeout_s, is_atomic=True)
         perform = partial(self._perform, run, text, Parameters.of(params))
-        return self._executor.blocking(run, partial(self._translating, run, perform))
+        return self._clock.run(self._executor.blocking, run, partial(self._translating, run, perform))
 
     def run_many(self, text: str, params_list: Iterable[Params], timeout_s: float | None) -> int:
         """Execute a write for each set of parameters, atomically; see `Session.sql_many`."""
         command_of(text)
         sets = list(map(Parameters.of, params_list))
-        return self._executor.in_transaction(
-            timeout_s, lambda run: self._translating(run, partial(self._write_many, run, text, sets))
+        return self._clock.run(
+            self._executor.in_transaction,
+            timeout_s,
+            lambda run: self._translating(run, partial(self._write_many, run, text, sets)),
         )
 
     def submit(self, text: str, params: Params, planned_for: PlannedFor | None = None) -> Any:
@@ -117,9 +128,15 @@ class PostgresExecutor:
         executor = self._executor
         if isinstance(command := command_of(text), Control):
             return executor.submit_control(command, params)
+        if isinstance(command, SetZone):
+            self._dialect.clocks.apply(executor.dispatcher, command)
+            return StatementHandle(StatementRun(executor.dispatcher, 0.0), COMPLETED)
         if command is not None:
             return executor.submit(command, params)
-        dispatcher, parameters = executor.dispatcher, Parameters.of(params)
+        return self._clock.run(self._submit, text, Parameters.of(params), planned_for)
+
+    def _submit(self, text: str, parameters: Parameters, planned_for: PlannedFor | None) -> Any:
+        executor, dispatcher = self._executor, self._executor.dispatcher
 
         def complete(run: StatementRun, catalog: Catalog) -> Any:
             return self._perform(run, text, parameters, verified(catalog, planned_for))
@@ -135,7 +152,9 @@ class PostgresExecutor:
         def follow(bound: _Bound, started: Any) -> Any:
             if not isinstance(started, _Handle):
                 return presented(started, bound.translated.outputs)
-            handle = _TranslatedHandle(dispatcher, started, bound.translated, partial(enqueue, complete))
+            handle = _TranslatedHandle(
+                dispatcher, started, bound.translated, carried(partial(enqueue, complete))
+            )
             return handle.driven() if bound.translated.is_write else handle
 
         if dispatcher.home is not dispatcher:
@@ -193,6 +212,8 @@ class PostgresExecutor:
 
     def _perform(self, run: StatementRun, text: str, parameters: Parameters, catalog: Catalog) -> Any:
         translated, source, values = self._dialect.bind(text, parameters, catalog)
+        if translated.needs_refresh and translated.kind == "query":
+            verified(run.catalog(), translated.used)
         run.planned_for = translated.used
         return presented(self._executor.perform(run, source, values), translated.outputs)
 

@@ -21,6 +21,7 @@ from crescando.sql.postgres.scope import FIELD, Query
 from crescando.sql.postgres.system import SESSION_KEY, SystemCatalog, needs_server
 from crescando.sql.postgres.templates import Template
 from crescando.sql.postgres.types import TEXT
+from crescando.sql.postgres.user_types import names_unread_type
 from crescando.sql.postgres.values import Derivation, Value, named, scalar
 from crescando.sql.postgres.writes import Binder
 from crescando.sql.routines import SystemSession
@@ -68,6 +69,8 @@ class Translated:
     """The table that it writes or creates."""
     reads_session: bool = False
     """Whether the tree has system relations or functions."""
+    needs_refresh: bool = False
+    """Whether the schemas must be fetched first, because running it would not reveal a change."""
     is_write: bool = field(init=False)
     """Whether the statement can change the store."""
     is_direct: bool = field(init=False)
@@ -214,6 +217,7 @@ class Statement:
             is_locking,
             body.this.name if body.this and (body.key in _WRITES or self.kind == "ddl") else "",
             SESSION_KEY in template.keys,
+            self.kind == "ddl" or (self.kind == "query" and names_unread_type(binder.used)),
         )
         return translated, None if self.kind == "ddl" else template
 

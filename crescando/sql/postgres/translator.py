@@ -11,6 +11,7 @@ from typing import NamedTuple, TypeVar
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
 from crescando.sql.bound import Bound, parsed_from
+from crescando.sql.clock import CLOCK
 from crescando.sql.lexer import TEMPLATE_LENGTH_MAX
 from crescando.sql.lexicon import NUMERAL, STRING
 from crescando.sql.postgres.literals import number_type
@@ -53,29 +54,30 @@ class Translator:
     ) -> Translated:
         """Translate one statement, or raise `PostgresError`.
 
-        `parameter_oids` are the types that the client declared, where 0 means none.
+        `parameter_oids` are the types that the client declared, where 0 means none. The result holds
+        for the zone of the current `Clock`.
         """
-        oids = tuple(parameter_oids)
+        oids, zone = tuple(parameter_oids), CLOCK.get().zone
         if len(text) <= CACHED_LENGTH_MAX:
-            found = self._exact.get((text, oids))
+            found = self._exact.get((text, oids, zone))
             if found and found.is_current(schemas):
                 return found
         fragments = _LITERAL.split(text) if len(text) <= TEMPLATE_LENGTH_MAX else [text]
         sources = fragments[1::2]
-        shape = (oids, *fragments[::2], *map(_class_of, sources)) if sources else None
+        shape = (oids, zone, *fragments[::2], *map(_class_of, sources)) if sources else None
         if (pinned := self._pinned.get(shape)) is not None:
             shared = self._shared.get((shape, pinned, *[sources[n] for n in pinned]))
             if shared and shared.translated.is_current(schemas) and (lifted := _lifted(shared, sources)):
-                build = partial(_parsed, text, schemas, oids)
+                build = partial(CLOCK.get().run, _parsed, text, schemas, oids)
                 return shared.translated.with_source(Bound(text, (shared.lifted, text), build, lifted))
         if "\0" in text:
             raise PostgresError("22021", 'invalid byte sequence for encoding "UTF8": 0x00')
         statement = Statement(text)
         translated, template = statement.bound(schemas, oids, self._system)
-        if template and shape and template.liftable:
+        if template and shape and template.liftable and not translated.needs_refresh:
             self._share(translated, template, statement.reader.tokens, shape, fragments)
         if translated.kind != "ddl" and len(text) <= CACHED_LENGTH_MAX:
-            _keep(self._exact, (text, oids), translated)
+            _keep(self._exact, (text, oids, zone), translated)
         return translated
 
     def _share(

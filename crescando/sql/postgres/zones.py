@@ -1,4 +1,4 @@
-"""Resolves the names of time zones with the package tzdata, and holds the zone that applies to a statement.
+"""Resolves the names of time zones with the package tzdata.
 
 A *setting* is the canonical value of ``TimeZone``, or an empty string for UTC. Only clients resolve names;
 storage nodes receive definitions (see `datatypes.temporal.zones`).
@@ -10,7 +10,6 @@ import re
 import struct
 from collections.abc import Callable
 from contextlib import suppress
-from contextvars import ContextVar
 from functools import cache, lru_cache
 from importlib.resources import files
 from time import time_ns
@@ -29,27 +28,21 @@ from crescando.datatypes.temporal.zones import (
     unknown_zone,
     zone_of,
 )
+from crescando.sql.clock import CLOCK, Clock
 
 T = TypeVar("T")
-
-SETTING: ContextVar[str] = ContextVar("time zone", default="")
-"""The setting for the binder and the input functions. Only `within` changes it."""
 
 _HEADER = struct.Struct(">20x6l")
 
 
 def within(setting: str, function: Callable[..., T], *arguments: Any) -> T:
     """Call a function that binds a statement or parses values, in a session's zone."""
-    token = SETTING.set(setting)
-    try:
-        return function(*arguments)
-    finally:
-        SETTING.reset(token)
+    return Clock(CLOCK.get().start_s, setting).run(function, *arguments)
 
 
 def current() -> Zone:
-    """Return the zone of `SETTING`."""
-    return of_setting(SETTING.get())
+    """Return the zone of the current statement."""
+    return of_setting(CLOCK.get().zone)
 
 
 @cache
@@ -115,6 +108,11 @@ def checked(value: str) -> str | None:
             months, days, micros = parse_interval(found[1], found[2].strip().lower())
             return None if months or days else _fixed(micros)
     return _canonical(value)
+
+
+def setting_of(value: str) -> str:
+    """Return the setting for a `checked` value."""
+    return "" if value in ("UTC", "Etc/UTC") else value
 
 
 def _fixed(offset: int) -> str | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from datetime import UTC, datetime
 
 from crescando.datatypes.temporal import fields
 from crescando.datatypes.temporal.units import HOUR, MICROS, MINUTE, SECOND
@@ -37,7 +38,7 @@ from crescando.sql.postgres.types import (
     UNKNOWN,
     Type,
 )
-from crescando.sql.postgres.values import Value, cast, converted, invoked
+from crescando.sql.postgres.values import Inputs, Value, cast, converted, invoked
 from crescando.sql.tree import Node, binary, function, literal
 
 _CLOCKS = {
@@ -75,6 +76,27 @@ def _clock(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
         return _now(_CLOCKS[name])
     digits = arguments[0].constant() if name in ("current_timestamp", "localtimestamp", "localtime") else None
     return None if digits is None else _now(_CLOCKS[name]._replace(length=min(digits, 6) + 1))
+
+
+def clock_default(node: Node, kind: Type) -> Node | None:
+    """Bind a default that is just the clock. The writer converts it to its zone and the column's precision."""
+    node = node.unnest()
+    if node.key == "cast" and node.args["to"].value in (kind, kind.base):
+        node = node.this.unnest()
+    own = _CLOCKS.get(node.this) if node.key == "function" else None
+    if not own or kind.category not in ("time", "clock"):
+        return None
+    if own == DATE:
+        return function("current_date") if kind.category == "time" and not node.expressions else None
+    has_precision = [each.value for each in node.expressions] in ([], ["6"], [str(kind.length - 1)])
+    return function("now") if has_precision and (own != TIME or kind.base == TIME) else None
+
+
+def statement_time(inputs: Inputs) -> Value:
+    """Bind ``statement_timestamp()``. The catalog can store only the time of the transaction."""
+    if inputs.is_stored:
+        return _now(TIMESTAMPTZ)
+    return cast(Node("placeholder", -1, inputs.derive(lambda *_: datetime.now(UTC))), TIMESTAMPTZ)
 
 
 @rules.CALLS.on("date", "timestamptz")

@@ -14,6 +14,7 @@ from crescando.datatypes.temporal.datetime_strings import RELATIVE
 from crescando.datatypes.temporal.interval_strings import format_interval, parse_interval
 from crescando.datatypes.temporal.zones import zone_of
 from crescando.schema import DataType
+from crescando.sql.clock import CLOCK
 from crescando.sql.postgres import rules, zones
 from crescando.sql.postgres.inputs import parser
 from crescando.sql.postgres.inputs.datetimes import with_precision
@@ -60,11 +61,10 @@ def typed(value: Value, kind: Type) -> Value:
 
 def _derived(inputs: Inputs, source: int | str, read: Callable[[str], Any], kind: Type) -> Value:
     """Return a value that the client reads from a parameter or a string at each execution."""
-    setting = zones.SETTING.get()
 
     def derive(parameters: list[Any], _session: object) -> Any:
         given = source if isinstance(source, str) else parameters[source]
-        return None if given is None else zones.within(setting, read, given)
+        return None if given is None else read(given)
 
     return cast(parameter(inputs, inputs.derive(derive), kind).node, kind)
 
@@ -75,7 +75,7 @@ def _derived(inputs: Inputs, source: int | str, read: Callable[[str], Any], kind
 @rules.IMPLICIT.on("zone")
 def session_zone() -> Value:
     """Return the definition of the session's zone."""
-    return Value(literal(zones.definition(zones.SETTING.get())), TEXT)
+    return Value(literal(zones.definition(CLOCK.get().zone)), TEXT)
 
 
 def zone_named(name: Value, resolve: Callable[[str], str] = zones.resolved) -> Node:

@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-from time import time_ns
 from typing import Any
 
 from crescando.datatypes import STORED_AS, intervals
+from crescando.datatypes.datetimes import microseconds
 from crescando.datatypes.temporal import datetime_strings
-from crescando.datatypes.temporal.datetime_strings import RANGE_HINT, Host
+from crescando.datatypes.temporal.datetime_strings import Host
 from crescando.datatypes.temporal.units import out_of_range, rounded, rounded_timestamp
 from crescando.engine.expressions.python_values import python_value
 from crescando.schema import DataType
+from crescando.sql.clock import current_time
 from crescando.sql.postgres import oids, zones
 
-__all__ = ["RANGE_HINT", "parse_datetime", "parse_stored", "with_precision"]
-
-_HOST = Host(lambda: time_ns() // 1000, zones.named)
+_HOST = Host(lambda: microseconds(current_time()), zones.named)
 
 
 def parse_stored(string: str, oid: int) -> int:

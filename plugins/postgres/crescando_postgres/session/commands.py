@@ -150,7 +150,7 @@ def _set(cursor: Cursor, verb: str) -> Command:
     while cursor.accept(","):
         values.append(_value(cursor))
     if is_interval:
-        cursor.accept("hour to minute", "hour")
+        values[0] = f"interval '{values[0]}' {cursor.accept('hour to minute', 'hour')}"
     return Set("SET", ((name, ", ".join(values)),), local)
 
 

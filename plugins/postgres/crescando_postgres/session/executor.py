@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 from math import inf
-from time import monotonic
+from time import monotonic, time
 from typing import Any, cast
 
 import crescando
@@ -59,8 +59,8 @@ class Executor:
         self._locking, self._runner = store.locking, store.sql_runner()
         self.locks = AdvisoryLocks(store, self._warn)
         self.interrupts = Interrupts()
-        self.planner = Planner(store, shared, self.interrupts)
         self.settings = Settings(user, is_read_only, self._warn, store.locking)
+        self.planner = Planner(store, shared, self.interrupts, self.settings)
         self.transaction = Transaction(
             store, self.settings, is_read_only, self._warn, self.interrupts, self.locks
         )
@@ -145,6 +145,8 @@ class Executor:
         if transaction.is_read_only and translated.is_write:
             transaction.check_writable(translated.tag)
         transaction.has_queried = True
+        if not (is_last or self.settings.clock.start_s):
+            self.settings.fix_time(time())
         if transaction.is_read_only and translated.is_locking:
             transaction.check_writable("SELECT FOR UPDATE")
         if (
@@ -153,7 +155,7 @@ class Executor:
             and self.needs_transaction(plan)
         ):
             transaction.open()
-        if translated.kind == "ddl" or translated.reads_session or translated.derived:
+        if translated.needs_refresh or translated.reads_session or translated.derived:
             return self._complete(plan, parameters, replan, None)
         interrupts.is_changing = translated.is_write and not transaction.is_open
         try:
@@ -174,7 +176,7 @@ class Executor:
         `started` is the handle or the error of the first attempt, if that has been made.
         """
         translated = plan.translated
-        if translated.kind == "ddl" and await self.planner.refresh() is not plan.schemas:
+        if translated.needs_refresh and await self.planner.refresh() is not plan.schemas:
             plan, parameters = await self._renewed(plan, parameters, replan)
         # The store may find out about another server's DDL only while it runs the statement.
         for _ in range(ATTEMPTS_MAX):
@@ -222,11 +224,13 @@ class Executor:
     def _submit(self, plan: Plan, parameters: tuple[Any, ...], session: catalog.Session | None) -> Any:
         """Return the store's result of a statement, or a handle for it. That of DDL is always a handle."""
         translated = plan.translated
-        source = translated.source
+        source, clock = translated.source, self.settings.clock
+        if clock.zone != plan.zone:  # A portal keeps its zone, and sessions share the store's plan.
+            clock = clock._replace(zone=plan.zone)
         values: Any = parameters[: len(translated.parameter_oids)]
         if not translated.is_direct:
-            source, values = translated.source_for(parameters), translated.bind(values, session)
-        return self._runner.run_or_submit(source, values, translated.used)
+            source, values = translated.source_for(parameters), clock.run(translated.bind, values, session)
+        return clock.run(self._runner.run_or_submit, source, values, translated.used)
 
     async def _change_schema(self, plan: Plan, parameters: tuple[Any, ...]) -> Result:
         translated, transaction = plan.translated, self.transaction
@@ -239,7 +243,9 @@ class Executor:
             if not transaction.is_open:
                 raise
             await transaction.commit_early(translated.tag)
-            values = translated.bind(parameters[: translated.n_parameters], self._session(plan))
+            values = self.settings.clock.run(
+                translated.bind, parameters[: translated.n_parameters], self._session(plan)
+            )
             # The public signature has only strings, but the executor also takes a bound statement.
             await self.interrupts.wait(self._store.sql_nowait(cast("str", translated.source), values))
         # With IF EXISTS or IF NOT EXISTS, DDL can succeed without changing anything.
@@ -345,6 +351,7 @@ class Executor:
         if command.modes:
             transaction.set_modes(command.modes)
         transaction.is_explicit = True
+        self.settings.fix_time(self.settings.clock.start_s or time())
         return Result("START TRANSACTION" if tag == "START" else "BEGIN")
 
     async def _end(self, command: Control) -> Result:
@@ -359,6 +366,7 @@ class Executor:
         await self.end_transaction(is_commit)
         if command.chains:
             transaction.is_explicit = True
+            self.settings.fix_time(time())
             transaction.set_modes(modes.items())
         return Result(tag)
 
@@ -422,7 +430,7 @@ class Executor:
     async def statement(self, name: str) -> Plan:
         """Return a prepared statement's plan for the current schemas."""
         plan = self.statements.get(name)
-        if plan.schemas is not self._store.schemas() and plan.command is None:
+        if not self.planner.is_current(plan) and plan.command is None:
             plan = self.statements.items[name] = await self.planner.renew(plan)
         return plan
 

@@ -18,6 +18,7 @@ from crescando_postgres.errors import PgError, within
 from crescando_postgres.session.commands import Declare, parse_command
 from crescando_postgres.session.interrupts import Interrupts
 from crescando_postgres.session.scripts import check_script
+from crescando_postgres.session.settings import Settings
 from crescando_postgres.session.statements import Plan, Schemas
 from crescando_postgres.types import oids
 
@@ -39,14 +40,17 @@ class Shared:
 
     def __init__(self) -> None:
         self.translator, self.snapshots = Translator(CATALOG), Snapshots()
-        self.prepared: OrderedDict[tuple[str, tuple[int, ...]], Plan] = OrderedDict()
+        self.prepared: OrderedDict[tuple[str, tuple[int, ...], str], Plan] = OrderedDict()
 
 
 class Planner:
     """Builds the plans of one session."""
 
-    def __init__(self, store: crescando.Session, shared: Shared, interrupts: Interrupts) -> None:
+    def __init__(
+        self, store: crescando.Session, shared: Shared, interrupts: Interrupts, settings: Settings
+    ) -> None:
         self._store, self._shared, self._interrupts = store, shared, interrupts
+        self._settings = settings
 
     def translate_now(self, text: str) -> Plan | None:
         """Like `translate` without parameters; return None if the statement is long or has an error."""
@@ -70,7 +74,9 @@ class Planner:
 
     async def check_syntax(self, source: str, statements: list[Piece]) -> None:
         """Raise the first syntax error of a query string, before any of its statements runs."""
-        check = partial(check_script, statements, self._shared.translator, self._store.schemas())
+        check = partial(
+            self._settings.clock.run, check_script, statements, self._shared.translator, self._store.schemas()
+        )
         check() if len(source) <= SHORT_LENGTH else await self._interrupts.run(asyncio.to_thread(check))
 
     async def refresh(self) -> Schemas:
@@ -79,14 +85,21 @@ class Planner:
         return await self._interrupts.run(self._store.schemas_nowait())
 
     def _translate(self, text: str, declared: tuple[int, ...], schemas: Schemas) -> Plan:
+        return self._settings.clock.run(self._plan, text, declared, schemas)
+
+    def _plan(self, text: str, declared: tuple[int, ...], schemas: Schemas) -> Plan:
         translated = self._shared.translator.translate(text, schemas, declared)
         if translated.kind != "other":
             return Plan(text, schemas, translated, None)
         return Plan(text, schemas, translated, (_cached_command if len(text) <= 100 else parse_command)(text))
 
+    def is_current(self, plan: Plan) -> bool:
+        """Return whether a plan was made for the known schemas and the session's zone."""
+        return plan.schemas is self._store.schemas() and plan.zone == self._settings.zone
+
     def prepared(self, text: str, declared: tuple[int, ...]) -> Plan | None:
         """Return the result of `prepare` if it is cached."""
-        plan = self._shared.prepared.get((text, declared))
+        plan = self._shared.prepared.get((text, declared, self._settings.zone))
         return plan if plan is not None and plan.schemas is self._store.schemas() else None
 
     async def prepare(self, text: str, declared: tuple[int, ...]) -> Plan:
@@ -104,7 +117,7 @@ class Planner:
                 known = (await self.prepare(plan.command.text, given)).parameter_oids
         plan.parameter_oids, plan.is_prepared = tuple(oid or oids.TEXT for oid in known), True
         if len(text) + len(declared) <= SHORT_LENGTH and plan.translated.kind != "ddl":
-            cache[text, declared] = plan
+            cache[text, declared, plan.zone] = plan
             if len(cache) > CACHED_PLANS:
                 cache.popitem(last=False)
         return plan

@@ -214,9 +214,11 @@ class Session:
         if indexes := result.indexes:
             portal.position = len(indexes)
             if portal.plan.command is None and not portal.formats[1:]:  # Then it is a whole answer.
-                write(data_rows(result.rows, result.fields, portal.formats))  # type: ignore[arg-type]
+                write(data_rows(result.rows, result.fields, portal.formats, zone=self._settings.zone))  # type: ignore[arg-type]
             else:
-                write(_data_rows(result.rows, indexes, result.fields, portal.formats))
+                write(
+                    _data_rows(result.rows, indexes, result.fields, portal.formats, zone=self._settings.zone)
+                )
         self._interrupts.end_statement()
         write(messages.command_complete(f"{tag} {portal.position}" if result.is_counted else tag))
 
@@ -225,7 +227,7 @@ class Session:
         plan = self._executor.statements.items.get(bind.statement)
         if plan is None or bind.portal or self._transaction.is_failed:
             return None
-        if type(plan.command) is not Control and plan.schemas is not self._store.schemas():
+        if type(plan.command) is not Control and not self._executor.planner.is_current(plan):
             return None
         try:
             return self._bind(bind, plan, size)
@@ -236,7 +238,7 @@ class Session:
         plan = self._executor.statements.get(bind.statement)
         if self._transaction.is_failed:
             self._executor.check_not_failed(plan.text)
-        if plan.schemas is not self._store.schemas():
+        if not self._executor.planner.is_current(plan):
             plan = await self._statement(bind.statement)
         try:
             self._bind(bind, plan, size)
@@ -368,7 +370,11 @@ class Session:
     def _write_rows(self, result: Result, indexes: range, formats: tuple[int, ...]) -> range:
         """Write the first slice, which is usually the only one, and return the remaining indexes."""
         if indexes:
-            self._output.write(_data_rows(result.rows, indexes[:FIRST_SLICE_ROWS], result.fields, formats))
+            self._output.write(
+                _data_rows(
+                    result.rows, indexes[:FIRST_SLICE_ROWS], result.fields, formats, zone=self._settings.zone
+                )
+            )
         return indexes[FIRST_SLICE_ROWS:]
 
     async def _stream_rows(self, result: Result, indexes: range, formats: tuple[int, ...]) -> None:
@@ -378,7 +384,11 @@ class Session:
             if len(self._output.buffer) >= CHUNK_BYTES:
                 await self._output.drain()
             self._interrupts.check()
-            self._output.write(data := _data_rows(result.rows, indexes[:step], result.fields, formats))
+            self._output.write(
+                data := _data_rows(
+                    result.rows, indexes[:step], result.fields, formats, zone=self._settings.zone
+                )
+            )
             indexes, n_bytes = indexes[step:], len(data)
 
     # The extended protocol
@@ -426,7 +436,11 @@ class Session:
 
     def _bind(self, bind: messages.Bind, plan: Plan, size: int) -> Portal:
         name, statement, _, _, result_formats = bind
-        parameters = _parameters(bind, plan) if bind.parameters or plan.parameter_oids else ()
+        parameters = (
+            self._settings.clock.run(_parameters, bind, plan)
+            if bind.parameters or plan.parameter_oids
+            else ()
+        )
         if result_formats[1:] and (fields := self._executor.fields(plan)):
             messages.expand_formats(result_formats, len(fields))
         portal = Portal(plan, parameters, result_formats, size + len(plan.text))
@@ -451,7 +465,7 @@ class Session:
         plan = await self._executor.planner.prepare(portal.plan.text, declared)
         if statements.get("") is portal.plan:
             statements[""] = plan
-        portal.plan, portal.parameters = plan, _parameters(bind, plan)
+        portal.plan, portal.parameters = plan, self._settings.clock.run(_parameters, bind, plan)
         return plan, portal.parameters
 
     async def _describe(self, target: int, name: str) -> None:
@@ -551,13 +565,13 @@ class Session:
         if not copy.is_in:
             with within(text, copy.query):
                 return await self._copy_out(copy, is_last)
-        self._copy = CopyIn(self._store, copy, may_join=self._is_extended)
+        self._copy = CopyIn(self._store, copy, may_join=self._is_extended, zone=self._settings.zone)
         await self._interrupts.run(self._copy.start())
         self._output.write(messages.copy_in_response(self._copy.n_columns, copy.is_binary))
         return ""
 
     async def _copy_out(self, copy: Copy, is_last: bool) -> str:
-        source, output = CopyOut(self._store, copy), self._output
+        source, output = CopyOut(self._store, copy, zone=self._settings.zone), self._output
         try:
             if copy.query:
                 result = await self._executor.query(copy.query, is_last)
@@ -632,13 +646,13 @@ def _parameters(bind: messages.Bind, plan: Plan) -> tuple[Any, ...]:
     return tuple([None if x is None else decode(x) for decode, x in zip(decoders, values, strict=True)])
 
 
-def _data_rows(rows: Rows, indexes: range, fields: Fields, formats: tuple[int, ...]) -> bytes:
+def _data_rows(rows: Rows, indexes: range, fields: Fields, formats: tuple[int, ...], zone: str) -> bytes:
     start, stop = (indexes.start, indexes.stop) if indexes.step > 0 else (indexes[-1], indexes[0] + 1)
     if formats[1:]:
         messages.expand_formats(formats, len(fields))  # The fields may have changed since Bind.
     if not isinstance(rows, crescando.Answer):
-        return data_rows_of(rows[start:stop][:: indexes.step], fields, formats)
-    return data_rows(rows, fields, formats, start, stop, is_reversed=indexes.step < 0)
+        return data_rows_of(rows[start:stop][:: indexes.step], fields, formats, zone=zone)
+    return data_rows(rows, fields, formats, start, stop, is_reversed=indexes.step < 0, zone=zone)
 
 
 def _split(text: str) -> list[Piece]:

@@ -7,7 +7,9 @@ from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 import crescando
+from crescando.sql.clock import Clock
 from crescando.sql.parser.control import LEVELS
+from crescando.sql.postgres import zones
 from crescando_postgres.errors import PgError
 
 SERVER_VERSION, SERVER_VERSION_NUMBER = "15.0", "150000"
@@ -26,7 +28,6 @@ _Check = Callable[[str], str | None]
 
 _UNITS_MS = {"d": 86_400_000, "h": 3_600_000, "min": 60_000, "s": 1000, "ms": 1, "us": 0.001}
 _DURATION = re.compile(r"\s*([0-9]{1,12}(?:\.[0-9]{0,12})?)\s*(d|h|min|s|ms|us)?\s*")
-_UTC = re.compile(r"(etc/)?(utc|uct|gmt|z|zulu|universal|greenwich)?([+-]?00?(:?00){0,2})?", re.IGNORECASE)
 _CUSTOM_NAME = re.compile(r"[^\W\d][\w$]*(\.[^\W\d][\w$]*)+")
 
 
@@ -74,10 +75,6 @@ def _search_path(value: str) -> str | None:
     # pg_dump sets an empty path, and then qualifies every name.
     is_known = _items(value) <= {"public", "$user", "pg_catalog", "pg_temp", ""}
     return re.sub(r'"?\$user"?', '"$user"', value) if is_known else None
-
-
-def _time_zone(value: str) -> str | None:
-    return "UTC" if value and _UTC.fullmatch(value) else None
 
 
 class _Setting(NamedTuple):
@@ -158,7 +155,7 @@ _SETTINGS = {
         _Setting("session_authorization", "", None),
         _Setting("session_replication_role", "origin", _one_of("origin", "local"), "origin"),
         _Setting("standard_conforming_strings", "on", _always("on"), "on"),
-        _Setting("TimeZone", "UTC", _time_zone, "UTC"),
+        _Setting("TimeZone", "UTC", zones.checked),
         _Setting("transform_null_equals", "off", _always("off"), "off"),
     )
 }
@@ -202,7 +199,7 @@ class Settings:
     def __init__(
         self, user: str, is_read_only: bool, warn: Callable[[PgError], None], locking: crescando.LockSettings
     ) -> None:
-        self._locking = locking
+        self._locking, self.clock = locking, Clock()
         self.user, self._is_read_only_login, self._warn = user, is_read_only, warn
         self._initial: Mapping[str, str] = {
             "session_authorization": user,
@@ -217,9 +214,9 @@ class Settings:
         """Apply the parameters of a StartupMessage, to which RESET then returns."""
         given = [(name, value) for name, value in parameters.items() if name not in _NOT_SETTINGS]
         for name, value in (*_options(parameters.get("options", "")), *given):
-            if name.lower() == "timezone" and not _time_zone(value):
+            if name.lower() == "timezone" and not zones.checked(value):
                 # JDBC always sends the zone of its machine, and must be able to connect.
-                message = f'time zone "{value:.100}" is not supported; the session uses UTC'
+                message = f'time zone "{value:.100}" is not recognized; the session uses UTC'
                 self._warn(PgError("01000", message, severity="WARNING"))
             else:
                 self.set(name, value)
@@ -232,9 +229,15 @@ class Settings:
             (_milliseconds(self.get(name)) or 0) / 1000
             for name in ("statement_timeout", "lock_timeout", LOCK_IDLE_TIMEOUT)
         )
+        self.zone = zones.setting_of(self.get("timezone"))
+        self.clock = self.clock._replace(zone=self.zone)
         self.default_isolation = self.get("default_transaction_isolation")
         self.default_deferrable = self.get("default_transaction_deferrable")
         self.default_read_only = self.get("default_transaction_read_only") == "on"
+
+    def fix_time(self, start_s: float) -> None:
+        """Set the start of the transaction; with 0, each statement reads the actual time."""
+        self.clock = Clock(start_s, self.zone)
 
     def end_transaction(self, is_commit: bool) -> None:
         """Keep or undo the changes of the transaction."""

@@ -8,6 +8,7 @@ from typing import Any, Generic, Protocol, TypeVar
 import msgspec
 
 import crescando
+from crescando.sql.clock import CLOCK
 from crescando.sql.postgres.statements import Translated
 from crescando_postgres.errors import PgError
 from crescando_postgres.messages import Bind
@@ -26,17 +27,26 @@ Rows = crescando.Answer | Sequence[Sequence[Any]]
 
 
 class Plan:
-    """A statement translated for one version of the schemas. Sessions share prepared plans.
+    """A statement translated for one version of the schemas and one zone. Sessions share prepared plans.
 
     The client relies on the types of a plan that `is_prepared`.
     """
 
-    __slots__ = ("command", "fields", "is_prepared", "parameter_oids", "schemas", "text", "translated")
+    __slots__ = (
+        "command",
+        "fields",
+        "is_prepared",
+        "parameter_oids",
+        "schemas",
+        "text",
+        "translated",
+        "zone",
+    )
 
     def __init__(self, text: str, schemas: Schemas, translated: Translated, command: Command | None) -> None:
         self.text, self.schemas, self.translated, self.command = text, schemas, translated, command
         self.parameter_oids, self.fields = translated.parameter_oids, translated.outputs
-        self.is_prepared = False
+        self.is_prepared, self.zone = False, CLOCK.get().zone
 
     @property
     def size(self) -> int:

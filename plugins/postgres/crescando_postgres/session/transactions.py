@@ -73,6 +73,8 @@ class Transaction:
         settings = self._settings
         if settings.state is not settings.committed:
             settings.end_transaction(is_commit)
+        if settings.clock.start_s:
+            settings.fix_time(0.0)
         self.is_explicit = self.is_failed = self.has_queried = False
         del self._irreversible[:]
         self.isolation, self._deferrable = settings.default_isolation, settings.default_deferrable

@@ -1,0 +1,46 @@
+"""The time and the zone that a statement sees while it is planned and started."""
+
+from __future__ import annotations
+
+import datetime as dt
+from collections.abc import Callable
+from contextvars import ContextVar
+from functools import partial
+from typing import Any, NamedTuple, TypeVar
+
+from crescando.sql.constant import AssumedUtc
+
+T = TypeVar("T")
+
+
+class Clock(NamedTuple):
+    """The start of the transaction, or 0 for the actual time, and the session's `postgres.zones` setting.
+
+    Only PostgreSQL's dialect sets a clock. Its translations, and so its plans, are cached per zone.
+    """
+
+    start_s: float = 0.0
+    zone: str = ""
+
+    def run(self, function: Callable[..., T], *arguments: Any) -> T:
+        """Call a function with this clock."""
+        token = CLOCK.set(self)
+        try:
+            return function(*arguments)
+        finally:
+            CLOCK.reset(token)
+
+
+ACTUAL = Clock()
+CLOCK = ContextVar("clock", default=ACTUAL)
+
+
+def carried(function: Callable[[], T]) -> Callable[[], T]:
+    """Make a function keep the current clock when it runs later, or in another thread."""
+    return partial(CLOCK.get().run, function)
+
+
+def current_time() -> dt.datetime:
+    """Return the value of ``now()``."""
+    start_s = CLOCK.get().start_s
+    return AssumedUtc.fromtimestamp(start_s, dt.UTC) if start_s else AssumedUtc.now(dt.UTC)
