@@ -7,13 +7,13 @@ from decimal import Decimal
 from functools import partial
 from typing import Any
 
-from crescando import ColumnDef, DataType
+from crescando import ColumnDef, DataType, errors
 from crescando.datatypes.array_literals import mapped
 from crescando.datatypes.vardecimal import fitted
 from crescando.sql.constant import to_stored
 from crescando.sql.postgres.inputs.datetimes import with_precision
 from crescando.sql.postgres.types import WITH_PRECISION, Type, type_of
-from crescando_postgres.errors import PgError
+from crescando_postgres.errors import PgError, from_exception
 from crescando_postgres.types.decoding import decoder
 from crescando_postgres.types.stored import fits_arrow
 
@@ -26,15 +26,19 @@ def field_reader(column: ColumnDef, is_binary: bool) -> Step:
     read: Step = decoder(declared.oid, is_binary)
     if fit := _fitter(declared.element, kind.descriptor.element or kind):
         read = _then(read, partial(mapped, fit) if declared.is_array else fit)
-    return read if fits_arrow(kind) else _then(read, partial(_string, kind.descriptor))
+    return read if fits_arrow(kind) else _then(read, partial(_string, kind))
 
 
 def _then(first: Step, second: Step) -> Step:
     return lambda value: second(first(value))
 
 
-def _string(own: Any, value: Any) -> Any:
-    return value if type(value) is str else own.format(own.from_python(value))
+def _string(kind: DataType, value: Any) -> Any:
+    own: Any = kind.descriptor
+    try:
+        return value if type(value) is str else own.format(to_stored(value, kind))
+    except errors.TypeMismatchError as error:
+        raise from_exception(error) from None
 
 
 def _fitter(declared: Type, kind: DataType) -> Step | None:
