@@ -32,6 +32,12 @@ def sqlstate(action):
     return caught.value.sqlstate
 
 
+def load(store, rows):
+    with store.begin_load("t") as job, store.stage(job.ticket, 0) as part:
+        part.write(rows)
+        job.commit([part.finish()])
+
+
 @pytest.fixture
 def store():
     with crescando.open() as opened:
@@ -42,24 +48,24 @@ def store():
 def test_every_kind_of_write_checks_the_labels(store):
     t = store.table("t")
     writes = [
-        lambda x: t.insert({"id": 3, "m": x}),
-        lambda x: t.insert([(4, x, None, None), (5, None, None, None)]),
-        lambda x: t.upsert({"id": 3, "m": x}),
-        lambda x: t.load(pa.table({"id": [7], "m": [x]})),
-        lambda x: t.update({"m": x}, where=col("id") == 3),
+        lambda x: t.insert({"id": 3, "m": x}).result(),
+        lambda x: t.insert([(4, x, None, None), (5, None, None, None)]).result(),
+        lambda x: t.upsert({"id": 3, "m": x}).result(),
+        lambda x: load(store, pa.table({"id": [7], "m": [x]})),
+        lambda x: t.update(col("id") == 3, {"m": x}).result(),
         lambda x: store.sql("INSERT INTO t (id, m) VALUES (8, ?)", [x]),
         lambda x: store.sql("INSERT INTO t (id, m) SELECT 9, ?", [x]),
         lambda x: store.sql("INSERT INTO t (id) VALUES (3) ON CONFLICT (id) DO UPDATE SET m = lower(?)", [x]),
         lambda x: store.sql("UPDATE t SET m = u.x FROM (SELECT 3 AS id, ? AS x) u WHERE u.id = t.id", [x]),
         lambda x: store.sql_many("UPDATE t SET m = ? WHERE id = ?", [("ok", 3), (x, 4)]),
-        lambda x: t.insert([(6, None, None, [x, None])]),
+        lambda x: t.insert([(6, None, None, [x, None])]).result(),
         lambda x: store.sql("UPDATE t SET ms = ? WHERE id = 3", [[x]]),
     ]
     for number, write in enumerate(writes):
         assert sqlstate(partial(write, "no")) == "22P02", number
         write("ok")
         assert sqlstate(partial(write, "no")) == "22P02", number  # Now with a cached plan.
-    assert sqlstate(lambda: t.update({"m": col("s")}, where=col("id") < 3)) == "22P02"
+    assert sqlstate(lambda: t.update(col("id") < 3, {"m": col("s")}).result()) == "22P02"
     assert list(store.sql("SELECT m FROM t WHERE id < 3 ORDER BY id")) == [("ok",), ("sad",)]
     with pytest.raises(CrescandoError, match="enum mood: \"no\", in column 'm' of table 't'"):
         writes[0]("no")
@@ -69,22 +75,22 @@ def test_every_kind_of_write_checks_the_labels(store):
 def test_a_session_with_an_old_definition_follows_changes(store):
     with store.session("other") as other:
         t, d = other.table("t"), other.table("d")
-        d.insert({"id": 1})
+        d.insert({"id": 1}).result()
         sql(store, "ALTER TYPE mood ADD VALUE 'no'")
-        t.update({"m": col("s")}, where=col("id") < 3)
+        t.update(col("id") < 3, {"m": col("s")}).result()
         sql(store, "ALTER TYPE mood ADD VALUE 'new'")
-        t.insert({"id": 3, "m": "new"})
+        t.insert({"id": 3, "m": "new"}).result()
         sql(store, "ALTER TYPE mood RENAME VALUE 'new' TO 'newer'")
-        assert sqlstate(lambda: t.insert({"id": 4, "m": "new"})) == "22P02"
+        assert sqlstate(lambda: t.insert({"id": 4, "m": "new"}).result()) == "22P02"
         sql(store, "ALTER DOMAIN score ADD CHECK (VALUE < 9)")
-        assert sqlstate(lambda: d.insert({"id": 2, "n": 9})) == "23514"
+        assert sqlstate(lambda: d.insert({"id": 2, "n": 9}).result()) == "23514"
 
 
 def test_types_survive_a_restart_and_a_restore(tmp_path):
     def check(store):
         assert (store.tables(), store.views()) == (("d", "t"), ("v",))
         assert len(store.sql("SELECT * FROM information_schema.tables")) == 3
-        assert sqlstate(lambda: store.table("d").insert({"id": 1, "n": 0})) == "23514"
+        assert sqlstate(lambda: store.table("d").insert({"id": 1, "n": 0}).result()) == "23514"
         sql(store, "ALTER TYPE mood RENAME VALUE 'sad' TO 'low'", "ALTER DOMAIN score SET DEFAULT 2")
         assert list(sql(store, "INSERT INTO d VALUES (1) RETURNING n")) == [(2,)]
         assert list(sql(store, "SELECT min(m), (SELECT id FROM v) FROM t")) == [("low", 1)]

@@ -34,7 +34,7 @@ FORMS = """
 length(<rating>)
 concat(<rating>, 1)
 to_jsonb(<rating>)
-SELECT pg_typeof(<rating!>), pg_typeof(<rating[]!>)
+SELECT pg_typeof(<rating!>)::text, pg_typeof(<rating[]!>)::text
 coalesce(<rating>, 'G')
 nullif(<rating>, 'G')
 CASE <rating> WHEN 'G' THEN <rating> ELSE 'R' END
