@@ -61,11 +61,11 @@ class _KeyColumn(NamedTuple):
 def _comparable(tested: LeftOperand, kind: DataType, values: list[Any]) -> tuple[_KeyColumn, list[Any]]:
     """Compare an exact number with a float as float64, as a query does."""
     term, own = tested
-    if own.is_exact and kind.is_float:
+    if own.is_numeric and not own.is_float and kind.is_float:
         return _KeyColumn(term.cast(DataType.FLOAT64), None), values
-    if own.is_float and kind.is_exact:
+    if own.is_float and (kind.is_exact or kind.is_wide_decimal):
         return _KeyColumn(term, None), [x if x is None else float(x) for x in values]
-    has_key = (own.is_exact and kind.is_exact) or (own is kind and not own.is_float)
+    has_key = (own.is_exact and kind.is_exact) or (own is kind and not own.is_float and not own.is_packed)
     return _KeyColumn(term, own if has_key and own is not DataType.BYTES else None), values
 
 

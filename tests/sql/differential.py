@@ -180,7 +180,7 @@ def _is_identical(a, b):
 
 
 def _is_close(a, b):
-    """Allow for PostgreSQL's other numeric types; only a float may differ, and only by rounding."""
+    """Compare across dialects: the default one has floats where PostgreSQL has numeric quotients."""
     if not (_is_number(a) and _is_number(b)):
         return _is_identical(a, b)
     return math.isclose(a, b, rel_tol=1e-14) if float in (type(a), type(b)) else a == b
@@ -199,7 +199,7 @@ class Report:
 
 
 def compare(paths, servers, seeds, log=lambda line: None):
-    """Run one statement per seed. The paths must agree exactly, and the servers up to their numeric types."""
+    """Run one statement per seed. The paths must agree exactly, and so must the servers."""
     report, loaded = Report(), None
     for seed in seeds:
         if seed // STATEMENTS_PER_LOAD != loaded:
@@ -211,14 +211,20 @@ def compare(paths, servers, seeds, log=lambda line: None):
         statement = generator.statement(seed)
         first = _outcome(paths[0], statement)
         report.counts.update(statements=1, writes=bool(statement.preview), with_rows=int(first != []))
-        for target in (*paths[1:], *(servers if statement.is_portable else ())):
+        referee = paths[0]
+        for target in (*paths[1:], *(servers if statement.is_exact else ())):
             if isinstance(target, Duck) and not statement.preview and " OVER " in statement.sql:
                 continue  # The direct path was DuckDB already.
+            name, expected, other = referee.name, first, _outcome(target, statement)
+            is_other_dialect = isinstance(target, Server) and not isinstance(referee, Server)
+            if is_other_dialect:
+                referee, first = target, other
+                if not statement.is_portable:
+                    continue
             report.counts[target.name] += 1
-            other = _outcome(target, statement)
-            if not _agree(first, other, _is_identical if target in paths else _is_close):
+            if not _agree(expected, other, _is_close if is_other_dialect else _is_identical):
                 report.differences.append(
-                    f"seed {seed}: {statement.sql}\n  {paths[0].name}: {first!r}\n  {target.name}: {other!r}"
+                    f"seed {seed}: {statement.sql}\n  {name}: {expected!r}\n  {target.name}: {other!r}"
                 )
                 log(report.differences[-1])
                 break

@@ -48,7 +48,9 @@ _VALUES = {
 class Statement:
     sql: str
     is_portable: bool
-    """Whether PostgreSQL must return the same result."""
+    """Whether PostgreSQL must return the result of the default dialect, whose quotients are floats."""
+    is_exact: bool
+    """Whether the result is independent of the order in which floats are summed."""
     preview: str = ""
     """For a write, which always changes `t`, the query that returns what its RETURNING must."""
 
@@ -86,7 +88,7 @@ class _Generator:
 
     def __init__(self, rng):
         self.rng = rng
-        self.is_portable = True
+        self.is_portable = self.is_exact = True
         self.n_subqueries = 0
         """How many more the statement may have."""
         self.may_correlate = True
@@ -276,7 +278,7 @@ class _Generator:
 
         def against_aggregate():
             function = self.one("avg", "avg", "min", "max", "sum")
-            self.is_portable &= name != "x" or function in ("min", "max")
+            self.is_exact &= name != "x" or function in ("min", "max")
             return f"{self.column(scope, name)} {op} (SELECT {function}({alias}.{name}) {source})"
 
         def computed():
@@ -312,8 +314,9 @@ class _Generator:
             divisor = self.column(scope, "in")
             argument, guard = f"{self.column(scope, 'in')} / {divisor}", f"{divisor} <> 0"
         elif self.rng.random() < 0.03:
-            argument = self.one(lambda: self.column(scope, "x"), lambda: self.quotient(scope, 1))
-            self.is_portable = False
+            is_float = self.one(True, False)
+            argument = self.column(scope, "x") if is_float else self.quotient(scope, 1)
+            self.is_portable, self.is_exact = False, self.is_exact and not is_float
         elif not is_window and self.rng.random() < 0.1:
             argument = f"DISTINCT {argument}"
         elif function == "count":
@@ -465,4 +468,4 @@ class _Generator:
         kinds = [self.plain, self.grouped, self.windowed, self.nested, self.derived]
         made = self.rng.choices([*kinds, self.write, self.joined_write], [30, 22, 10, 14, 8, 11, 5])[0]()
         sql, preview = (made, "") if isinstance(made, str) else made
-        return Statement(sql, self.is_portable, preview)
+        return Statement(sql, self.is_portable and self.is_exact, self.is_exact, preview)

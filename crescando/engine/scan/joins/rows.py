@@ -19,6 +19,7 @@ from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.evaluate import evaluate
 from crescando.engine.expressions.frame import Frame, GatherSource
 from crescando.engine.expressions.fused import Evaluator
+from crescando.engine.expressions.unpacked import Unpacked
 from crescando.engine.expressions.values import Errors, Value
 from crescando.engine.kernels.base import U64
 from crescando.engine.kernels.joining import ALL_ROWS, OR, list_pairs, merge_at
@@ -89,9 +90,9 @@ class HeldRows:
     def nulls(self) -> HeldRows:
         """Return one row of NULLs in the same columns."""
         columns = {
-            column: Value(
-                each.type, np.zeros(1, each.data.dtype), np.zeros(1, np.bool_), None, each.dictionary
-            )
+            column: Unpacked(each.type, [np.zeros(1, np.int64)], each.scale, None, np.zeros(1, np.bool_))
+            if isinstance(each, Unpacked)
+            else Value(each.type, np.zeros(1, each.data.dtype), np.zeros(1, np.bool_), None, each.dictionary)
             for column, each in self.columns.items()
         }
         return HeldRows(columns, self.sets[:1], 1)

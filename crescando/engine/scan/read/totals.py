@@ -284,7 +284,7 @@ def _wide_fields(value: Value) -> dict[int, Numbers] | None:
         return None
     fields: dict[int, Numbers] = digits_of(numbers)
     if not value.type.precision:
-        fields[_MINIMUM] = np.broadcast_to(~numbers.row_scales, numbers.n_rows)
+        fields[_MINIMUM] = ~np.broadcast_to(numbers.row_scales, numbers.n_rows)
     if value.valid is None or value.valid.all():
         return fields
     return {place: each * value.valid for place, each in fields.items()} | {
