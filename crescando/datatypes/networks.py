@@ -40,7 +40,7 @@ class Address(NamedTuple):
         if self.number >> 32 == 0xFFFF or 1 << 16 <= self.number < 1 << 32:
             return "::" + "ffff:" * (self.number >> 47) + Address(32, 32, self.number & 0xFFFFFFFF).host
         groups = [f"{self.number >> shift & 0xFFFF:x}" for shift in range(112, -1, -16)]
-        start, stop = longest_zeros(groups)
+        start, stop = _longest_zeros(groups)
         return (
             ":".join(groups) if stop - start < 2 else f"{':'.join(groups[:start])}::{':'.join(groups[stop:])}"
         )
@@ -54,7 +54,7 @@ class Address(NamedTuple):
         return self.host if self.prefix == self.width else self.with_prefix
 
 
-def longest_zeros(groups: list[str]) -> tuple[int, int]:
+def _longest_zeros(groups: list[str]) -> tuple[int, int]:
     """Return the bounds of the first of the longest runs of zero groups."""
     runs = re.finditer("0+", "".join(each[0] for each in groups))
     return max((each.span() for each in runs), key=lambda span: span[1] - span[0], default=(0, 0))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import operator
 from collections.abc import Callable
 from decimal import ROUND_HALF_UP, Context, Decimal
 from fractions import Fraction
@@ -12,7 +13,7 @@ import numpy as np
 
 from crescando.engine.expressions import arithmetic, decimals
 from crescando.engine.expressions.power import power
-from crescando.engine.functions.registry import Function, register, takes
+from crescando.engine.functions.registry import Function, Overload, register, takes
 from crescando.engine.functions.stored import checked, exact_number, half_away, is_nan
 from crescando.engine.statement.functions import Cause, Types, type_error, unary_number
 from crescando.schema import DIGITS_MAX, DataType
@@ -93,6 +94,14 @@ def _rounding(on_decimals: Callable[..., Any], on_others: Callable[..., Any]) ->
 
 
 # fmt: off
+def _bitwise(name: str, apply: Callable[[Any, Any], Any], duckdb: str, *overloads: Overload) -> Function:
+    return Function(
+        f"bit{name}", "i, n", f"Bitwise {name.upper()}.", _OF_INTEGERS, apply, overloads=overloads,
+        can_fail=False, vector=lambda i, n: (apply(i.data.astype(np.int64, copy=False), n.data), None),
+        duckdb=duckdb.replace("{}", "CAST({} AS BIGINT)"),
+    )
+
+
 register(
     "numbers",
     Function(
@@ -140,7 +149,8 @@ register(
         takes(FLOAT, FLOAT, returns=FLOAT), _power,
         names=("power", "pow"), expects="numbers", vector=lambda x, y: power(x.data, y.data),
     ),
-    Function("bitand", "i, n", "Bitwise AND.", _OF_INTEGERS, lambda i, n: i & n, can_fail=False),
-    Function("bitor", "i, n", "Bitwise OR.", _OF_INTEGERS, lambda i, n: i | n, can_fail=False),
+    _bitwise("and", operator.and_, "({} & {})"),
+    _bitwise("or", operator.or_, "({} | {})"),
+    _bitwise("xor", operator.xor, "xor({}, {})", *(Overload("#", (x, x), x) for x in ("int2", "int4", "int8"))),
 )
 # fmt: on

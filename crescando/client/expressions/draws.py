@@ -1,0 +1,32 @@
+"""``random()`` and ``gen_random_uuid()``, which draw a new value for each row.
+
+A call becomes a hash of the row's identity and of seeds. Like the time, the seeds are parameters that the
+client fills at each execution, so all replicas and every replay compute the same values.
+Queries draw in DuckDB instead, because the rows of joins and groups have no such identity.
+"""
+
+from __future__ import annotations
+
+import os
+
+from crescando.client.expressions.expression import Call, Expr
+from crescando.sql.tree import Node
+
+DRAWS = {"random": ("fraction_of_hash", 1), "gen_random_uuid": ("uuid_of_hashes", 2)}
+"""The operator that computes each function, and its number of hashes."""
+
+
+def new_seed(_now: object = None) -> int:
+    """Return an unpredictable int64. As the conversion of a slot, it replaces the time."""
+    return int.from_bytes(os.urandom(8), signed=True)
+
+
+def is_draw(node: Node) -> bool:
+    """Return whether a node calls one of `DRAWS`."""
+    return node.key == "function" and node.this in DRAWS
+
+
+def has_draws(expression: Expr) -> bool:
+    """Return whether an expression contains one of `DRAWS`."""
+    is_call = isinstance(expression, Call) and expression.op in DRAWS
+    return is_call or any(map(has_draws, expression.children()))
