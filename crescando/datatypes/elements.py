@@ -6,6 +6,7 @@ import re
 from typing import Any
 
 from crescando.datatypes.array_literals import SPACE
+from crescando.datatypes.floats import float4_text, float8_text, parse_float
 from crescando.datatypes.registry import DataError, DataType
 
 BOOLEANS = {
@@ -19,8 +20,6 @@ def to_string(kind: DataType, stored: Any) -> str:
     if kind.descriptor.format:
         return kind.descriptor.format(stored)
     if kind.is_float:
-        from crescando.sql.postgres.floats import float4_text, float8_text
-
         return float4_text(stored) if kind is DataType.FLOAT32 else float8_text(stored)
     if kind is DataType.BYTES:
         return f"\\x{stored.hex()}"
@@ -32,7 +31,9 @@ def from_string(kind: DataType, string: str) -> Any:
     if kind is DataType.STRING:
         return string
     own, stripped = kind.descriptor, string.strip(SPACE)
-    if kind.is_float or kind is DataType.BYTES:
+    if kind.is_float:
+        return parse_float(string, is_real=kind is DataType.FLOAT32)
+    if kind is DataType.BYTES:
         from crescando.sql.postgres.inputs import parser
 
         return parser(own.postgres[0].oid)(string)

@@ -209,7 +209,9 @@ def _has_simple_output(shape: Shape) -> bool:
     ):
         return False
     return all(
-        term.op in ("+", "-") and n_nodes(term) <= 3 for term in terms_of(shape) if isinstance(term, Apply)
+        term.op in ("+", "-", "float8pl", "float8mi") and n_nodes(term) <= 3
+        for term in terms_of(shape)
+        if isinstance(term, Apply)
     )
 
 

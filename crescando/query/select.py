@@ -28,6 +28,7 @@ from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ReadHandle, StepsHandle
 from crescando.client.execution.local_rows import LocalGroups, Values, sorted_rows
 from crescando.client.execution.merge import Finish, Resent, count_row_answer, merged_groups, rows_answer
+from crescando.client.expressions.draws import is_draw
 from crescando.client.expressions.expression import (
     Call,
     ColumnName,
@@ -89,7 +90,9 @@ _MERGEABLE = ("select", "subquery", "with", "tablealias")
 
 def plan_query(context: PlanContext, node: Node) -> SqlPlan:
     """Plan a query. Only its syntax and that of its views select the path."""
-    kinds = {each.key for each in node.walk() if each is not node and is_analytic(each)}
+    found = [each for each in node.walk() if each is not node and is_analytic(each)]
+    is_one_row = not any(map(node.args.get, ("from_", "where"))) and all(map(is_draw, found))
+    kinds = set() if is_one_row else {each.key for each in found}
     if node.key != "select" or not kinds.issubset(_MERGEABLE):
         return AnalyticPlan(context, node)
     if not (kinds or node.args.get("from_")):
@@ -111,7 +114,7 @@ def is_analytic(node: Node) -> bool:
             return bool(
                 node.args.get("within") or (node.args.get("distinct") and node.this in ("sum", "avg"))
             )
-        return node.this in analytic.FUNCTIONS
+        return node.this in analytic.FUNCTIONS or is_draw(node)
     if node.key == "distinct":
         return bool(node.args.get("on"))
     return node.key in _ANALYTIC or (node.key == "tablealias" and bool(node.columns))

@@ -187,6 +187,8 @@ def normalise(value: object) -> Constant:
         return dt.date(value.year, value.month, value.day)
     if isinstance(value, uuid.UUID):
         return UuidString(value)
+    if type(value).__module__ == "ipaddress":
+        return str(value)
     if type(value) in BY_CLASS:
         return value  # type: ignore[return-value]
     if value.__class__.__name__ in ("NAType", "NaTType", "MaskedConstant"):

@@ -100,7 +100,12 @@ def _expression(node: Node) -> str:
             return f"CAST({printed(node.this)} AS {_TYPE_NAMES.get(kind, kind.value)})"
         case "case":
             branches = (f"WHEN {printed(x.this)} THEN {printed(x.args['true'])}" for x in args["ifs"])
-            return _words("CASE", *branches, _optional(node, "default", "ELSE"), "END")
+            return _words(
+                _optional(node, "this", "CASE") or "CASE",
+                *branches,
+                _optional(node, "default", "ELSE"),
+                "END",
+            )
         case "alias":
             return f"{printed(node.this)} AS {printed(args['alias'])}"
         case "tablealias":

@@ -16,9 +16,9 @@ from crescando.client.bulk.load import Load, StagedPart
 from crescando.client.bulk.pin import Pinned
 from crescando.client.bulk.tickets import LoadTicket, make_begin
 from crescando.client.data.answer import Answer
-from crescando.client.data.columns import take
 from crescando.client.data.lengths import fitted_column
 from crescando.client.expressions.expression import Expr, col
+from crescando.client.expressions.parameters import current_time
 from crescando.constraints import Identity
 from crescando.engine.statement.shape import Column
 from crescando.errors import ConstraintError, LoadConflictError, ReadFailedError, ValueTooLongError
@@ -86,7 +86,7 @@ def _converted(
     new, using = alteration.table.with_references(()), alteration.using
     sources: dict[str, Expr] = {}
     identities: dict[str, Identity] = {}
-    defaults: dict[str, Column] = {}
+    defaults: dict[str, ColumnDef] = {}
     for column in new.columns:
         if column.name in using:
             sources[column.name] = expression_of(using[column.name], 0, old.column_names).cast(column.type)
@@ -96,11 +96,11 @@ def _converted(
         elif (filler := alteration.filler(column)).identity is not None:
             identities[column.name] = filler.identity
         else:
-            defaults[column.name] = default_column(replace(filler, nullable=True), 1)
-    n_before = 0
+            defaults[column.name] = replace(filler, nullable=True)
+    n_before, now = 0, current_time()
     for page in _pages(change, pinned, old, sources):
         n, values = len(page[0]), dict(zip(sources, page, strict=False))
-        values |= {name: take(value, np.zeros(n, np.int64)) for name, value in defaults.items()}
+        values |= {name: default_column(column, n, now) for name, column in defaults.items()}
         for name, identity in identities.items():
             numbers = identity.start + identity.step * np.arange(n_before, n_before + n)
             values[name] = Column(DataType.INT64, numbers)

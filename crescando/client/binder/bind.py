@@ -27,6 +27,7 @@ from crescando.client.binder.intervals import INTERVAL_TYPE, interval_arithmetic
 from crescando.client.data.coercion import coerced
 from crescando.client.data.lengths import fitted_value
 from crescando.client.data.spellings import canonical_constant, canonical_term
+from crescando.client.expressions.draws import DRAWS, new_seed
 from crescando.client.expressions.exact import SCALE_MAX, cast_operand, compared, operand, ratio_part
 from crescando.client.expressions.expression import (
     CLOCKS,
@@ -111,10 +112,15 @@ class Binder:
     """Binds the expressions of one statement, and collects their parameters in `slots`.
 
     A placeholder that is missing from `values` is `UNBOUND`. Errors are subclasses of `StatementError`.
+    `row_key` has the columns that distinguish rows for `DRAWS`; a single row needs none.
     """
 
-    def __init__(self, schema: TableSchema, values: Mapping[int | str, Value]) -> None:
+    def __init__(
+        self, schema: TableSchema, values: Mapping[int | str, Value], row_key: Sequence[ColumnDef] = ()
+    ) -> None:
         self._schema = schema
+        self._row_key = row_key
+        self._draws: list[tuple[Call, Term]] = []
         self._values = values
         self._names = schema.column_names
         self._now: Any = values.get(NOW.key)
@@ -137,6 +143,7 @@ class Binder:
 
     def projection(self, expression: Expr) -> Term:
         """Bind an output column or an aggregate's argument."""
+        self._draws.clear()
         return self._typed(expression, None)
 
     def key(self, expression: Expr) -> Term:
@@ -163,6 +170,7 @@ class Binder:
 
     def assignment(self, column: ColumnDef, expression: Expr) -> Term:
         """Bind the right side of ``SET column = …``."""
+        self._draws.clear()  # Columns with the same default share its expression.
         term = self._assigned(column, expression)
         if not column.is_canonical:
             return term
@@ -325,6 +333,17 @@ class Binder:
                     raise _with_location(error, expression) from error
         raise PredicateError(f"{expression!r} is not a supported expression")
 
+    def _draw(self, expression: Call) -> Term:
+        """Bind a random value. The subject of CASE occurs in every condition, but is drawn once."""
+        for known, term in self._draws:
+            if known is expression:
+                return term
+        (op, n_hashes), key = DRAWS[expression.op], [ColumnRef(x.id, x.type) for x in self._row_key]
+        seeds = [self._parameter(DataType.INT64, NOW, new_seed(), convert=new_seed) for _ in range(n_hashes)]
+        term = _apply(op, *(_apply("row_hash", seed, *key) for seed in seeds))
+        self._draws.append((expression, term))
+        return term
+
     def _clock(self, name: str) -> _Untyped:
         self._now = self._now or current_time()
         now = _Untyped(self._now, NOW)
@@ -360,6 +379,8 @@ class Binder:
 
     def _call(self, expression: Call) -> Term | _Untyped:
         op, args = expression.op, expression.args
+        if op in DRAWS:
+            return self._draw(expression)
         if op in CLOCKS:
             return self._clock(op)
         if op in _MIRRORED:

@@ -18,6 +18,7 @@ from typing import Any
 import numpy as np
 
 from crescando.client.data.lengths import fitted_value
+from crescando.client.expressions.draws import new_seed
 from crescando.client.expressions.parameters import NOW, Rebind, Slot, current_time, fill_slot
 from crescando.datatypes import TYPES
 from crescando.datatypes.datetimes import microseconds
@@ -106,6 +107,8 @@ def _converter(slot: Slot, value_type: type) -> Callable[[Any], Any] | None:
     """Return the function that converts a value for a slot, or None if it needs no conversion."""
     if slot.is_fixed:
         return lambda _: slot.stored
+    if slot.convert is new_seed:
+        return new_seed
     if value_type is str and slot.target is not None and slot.target.type is DataType.STRING:
         limit = slot.target.max_length
         if getattr(slot.convert, "func", None) is fitted_value:

@@ -182,7 +182,7 @@ class _ConstantReplacer:
 
     def replace(self, expression: Expr) -> Expr:
         match expression:
-            case Call():
+            case Call() if expression.args:
                 args = tuple(self.replace(arg) for arg in expression.args)
                 return Call(expression.op, args, expression.target)
             case Literal():

@@ -130,7 +130,8 @@ class BoundPlan:
 
 def bind_template(template: Template, schema: TableSchema, values: Mapping[int | str, Value]) -> BoundPlan:
     """Bind a template to a schema for the types of `values`, or raise `StatementError`."""
-    return _bind(Binder(schema, values), template, schema)
+    row_key = tuple(map(schema.column, schema.primary_key)) or schema.columns
+    return _bind(Binder(schema, values, row_key), template, schema)
 
 
 def check_template(template: Template, schema: TableSchema) -> None:

@@ -13,6 +13,10 @@ from crescando.engine.expressions.frame import Frame
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.values import Value, from_column
 from crescando.engine.statement.shape import Column, Term
+from crescando.schema import ColumnDef, DataType
+
+ROW_NUMBER = ColumnDef("row number", DataType.INT64, False, -100)
+"""A further column of every `ColumnRows`."""
 
 
 class ColumnRows:
@@ -25,6 +29,8 @@ class ColumnRows:
 
     def column(self, column_id: int) -> Value:
         """Return the values of a column."""
+        if column_id == ROW_NUMBER.id:
+            return Value(DataType.INT64, np.arange(self.n_rows))
         if column_id not in self._values:
             self._values[column_id] = from_column(self.columns[column_id])
         return self._values[column_id]

@@ -17,7 +17,7 @@ from typing import Any
 import numpy as np
 
 from crescando.client.binder.bind import Binder
-from crescando.client.data.column_rows import ColumnRows
+from crescando.client.data.column_rows import ROW_NUMBER, ColumnRows
 from crescando.client.data.columns import take
 from crescando.client.expressions.expression import ColumnName, Expr, Ordering
 from crescando.client.expressions.parameters import NOW, Rebind, Slot, fill
@@ -149,7 +149,7 @@ class Clauses:
 
 
 def _binder(columns: Sequence[ColumnDef], values: Mapping[int | str, Any]) -> Binder:
-    return Binder(TableSchema("answer", tuple(columns), columns[0].name), values)
+    return Binder(TableSchema("answer", tuple(columns), columns[0].name), values, (ROW_NUMBER,))
 
 
 def bind_outputs(
@@ -210,7 +210,7 @@ class RowEvaluator(ColumnRows):
     def scalar(self, expression: Expr) -> Any:
         """Return the Python value of an expression without columns."""
         term, parameters = self._term(expression, is_predicate=False)
-        value = compile_term(term, {}, parameters)(())
+        value = compile_term(term, {ROW_NUMBER.id: 0}, parameters)((0,))
         if type(value) is Cause:
             raise read_failed(value.message, f", in {self._clause}")
         return python_value(term.type, value)

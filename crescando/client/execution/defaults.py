@@ -16,6 +16,7 @@ from crescando.client.data.sources import is_generated
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.claims import furthest_in
 from crescando.client.execution.clauses import RowEvaluator
+from crescando.client.expressions.draws import has_draws
 from crescando.client.expressions.expression import (
     CLOCKS,
     Call,
@@ -38,8 +39,6 @@ from crescando.errors import CrescandoError, NotSupportedError, SpecError, State
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.sql.clock import CLOCK
 from crescando.sql.constant import INTEGER_RANGE
-
-_ONE_ROW = (Column(DataType.BOOL, np.ones(1, np.bool_)),)
 
 _NOW = re.compile(r"(?i)[\s(]*(?:current_timestamp|now\s*\(|datetime\s*\(\s*'now')[\s)]*")
 
@@ -79,9 +78,13 @@ def default_expression(column: ColumnDef) -> Expr:
 
 
 def default_column(column: ColumnDef, n: int, now: dt.datetime | None = None) -> Column:
-    """Return `n` copies of a column's default at the time `now`, or NULLs, which must then be allowed."""
-    one = _default(column, now or current_time())
-    return take(one, np.zeros(n, np.int64)) if one.valid is None else null_column(column, n)
+    """Return a column's default for `n` rows at the time `now`. If that is NULL, the column must allow it."""
+    values = _default(column, now or current_time(), n)
+    return (
+        check_nullable(values, column)
+        if values.valid is None or values.valid.any()
+        else null_column(column, n)
+    )
 
 
 def with_defaults(
@@ -97,8 +100,8 @@ def with_defaults(
     for column in schema.columns:
         name = column.name
         if name in omitted and name in given and column.identity is None:
-            both = concatenate([given[name], _default(column, now)])
-            given[name] = check_nullable(take(both, np.where(omitted[name], n, np.arange(n))), column)
+            both = concatenate([given[name], _default(column, now, n)])
+            given[name] = check_nullable(take(both, np.arange(n) + n * omitted[name]), column)
         elif name not in given and is_generated(column) and (name in schema.key_columns or not keys_only):
             given[name] = placeholders(column, n) if column.identity else default_column(column, n, now)
             omitted[name] = np.ones(n, np.bool_)
@@ -125,19 +128,22 @@ def supplied_error(schema: TableSchema, column: ColumnDef) -> StatementError:
     )
 
 
-def _default(column: ColumnDef, now: dt.datetime) -> Column:
+def _default(column: ColumnDef, now: dt.datetime, n: int = 1) -> Column:
     expression, constant = _parsed(column.default, column.type, CLOCK.get().zone)
-    return _evaluated(expression, column.type, now) if constant is None else constant
+    if n and constant is None and has_draws(expression):
+        return _evaluated(expression, column.type, now, n)
+    one = _evaluated(expression, column.type, now) if constant is None else constant
+    return take(one, np.zeros(n, np.int64))
 
 
 @lru_cache(maxsize=4096)
 def _parsed(default: str, kind: DataType, zone: str) -> tuple[Expr, Column | None]:
-    """Return a default as an expression of type `kind` and, unless it depends on the time, its value."""
+    """Return a default as an expression of type `kind` and, if it is constant, its value."""
     if _NOW.fullmatch(default):
         # SQLite schemas keep times in strings, in UTC and to the second.
         default = "left(CAST(now() AS text), 19)" if kind is DataType.STRING else "now()"
     expression = parse_where(default or "NULL")
-    if _reads_clock(expression):
+    if _reads_clock(expression) or has_draws(expression):
         return _at_local_time(expression, kind, zone).cast(kind), None
     try:
         value = _evaluated(expression, kind, None)
@@ -190,10 +196,11 @@ def _reads_clock(expression: Expr) -> bool:
     )
 
 
-def _evaluated(expression: Expr, kind: DataType, now: dt.datetime | None) -> Column:
+def _evaluated(expression: Expr, kind: DataType, now: dt.datetime | None, n: int = 1) -> Column:
     if isinstance(expression, Literal):
         return column_from_list([coerced(expression.value, kind)], ColumnDef("default", kind))
-    computed = RowEvaluator([""], _ONE_ROW, "DEFAULT", {NOW.key: now}).compute(expression)
+    rows = (Column(DataType.BOOL, np.ones(n, np.bool_)),)
+    computed = RowEvaluator([""], rows, "DEFAULT", {NOW.key: now}).compute(expression)
     return coerced_column(computed, ColumnDef("default", kind))
 
 

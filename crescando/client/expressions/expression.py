@@ -491,8 +491,8 @@ def _parenthesized(expression: Expr) -> str:
 
 
 def with_children(expression: Expr, convert: Callable[[Expr], Expr]) -> Expr:
-    """Return an expression with its direct operands converted."""
-    if isinstance(expression, Call):
+    """Return an expression with its direct operands converted. A leaf keeps its identity."""
+    if isinstance(expression, Call) and expression.args:
         return Call(expression.op, tuple(map(convert, expression.args)), expression.target)
     if isinstance(expression, InList):
         return InList(convert(expression.term), expression.values)

@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any
 
 from crescando.client.expressions import functions as f
+from crescando.client.expressions.draws import DRAWS
 from crescando.client.expressions.exact import fold
 from crescando.client.expressions.expression import (
     Call,
@@ -87,6 +88,7 @@ _FUNCTIONS: dict[str, tuple[int, int, Callable[..., Expr]]] = {
     "date_trunc": (2, 2, lambda unit, x: x.trunc(_string(unit, "the unit"))),
     "date_part": (2, 2, lambda unit, x: x.extract(_string(unit, "the field"))),
     "interval": (1, 2, _interval),
+    **{name: (0, 0, partial(call, name)) for name in DRAWS},
     "now": (0, 0, partial(call, "current_timestamp")),
     "current_timestamp": (0, 0, partial(call, "current_timestamp")),
     "current_date": (0, 0, partial(call, "current_date")),

@@ -37,7 +37,8 @@ def canonical_check(sql: str, schema: TableSchema) -> str:
     binder.predicate(expression)
     if placeholders([expression]) or any(slot.source is NOW for slot in binder.slots):
         raise SpecError(
-            f"CHECK ({sql}) cannot use a parameter or the current time; use only the row's values"
+            f"CHECK ({sql}) cannot use a random value, a parameter or the current time; "
+            "use only the row's values"
         )
     n_references = len(references(expression))
     used = {each.name for each in references(expression) if isinstance(each, Identifier)}

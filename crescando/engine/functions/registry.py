@@ -151,7 +151,9 @@ class Function:
         body = partial(self.scalar, types) if self.is_generic else self.scalar
         wanted = self.signature(types).arguments if self.takes_floats else [None] * len(types)
         readers = [
-            partial(_as_float, kind) if to is DataType.FLOAT64 else kind.descriptor.unpack
+            partial(_as_float, kind)
+            if to is DataType.FLOAT64 and not kind.is_float
+            else kind.descriptor.unpack
             for kind, to in zip(types, wanted, strict=True)
         ]
         pack, converts = OPERATORS[self.operator].typing(self.operator, types).descriptor.pack, any(readers)
@@ -169,6 +171,8 @@ class Function:
 def _accepts(wanted: DataType, kind: DataType) -> bool:
     if wanted is DataType.FLOAT64:
         return kind.is_number
+    if wanted is DataType.FLOAT32:  # Constants, such as NULL, are float64.
+        return kind.is_float
     return kind is wanted or (wanted.is_integer and kind.is_integer)
 
 

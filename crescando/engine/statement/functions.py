@@ -61,6 +61,8 @@ class Cause(IntEnum):
     INVALID_JSON = 35
     WRONG_JSON_TYPE = 36
     DEEP_JSON = 37
+    FLOAT_RANGE = 38
+    OUTSIDE_DOMAIN = 39
 
     @property
     def message(self) -> str:
@@ -122,6 +124,8 @@ _CAUSES = {
         "the JSON value has the wrong type for this operation; test it with jsonb_typeof",
     ),
     Cause.DEEP_JSON: ("54001", "a JSON value can have at most 128 levels of nesting"),
+    Cause.FLOAT_RANGE: ("22003", "floating-point overflow or underflow"),
+    Cause.OUTSIDE_DOMAIN: ("22003", "input is out of range for the function"),
 }
 _BY_SQLSTATE = {cause.sqlstate: cause for cause in reversed(Cause) if cause is not Cause.NAN_KEY}
 BY_MESSAGE = {cause.message: cause for cause in Cause}

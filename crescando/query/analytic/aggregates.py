@@ -1,7 +1,8 @@
 """Writes the SQL of aggregates for `scalars`, correcting those in which DuckDB's result differs.
 
 Sums and means are rounded as in the storage engine, and corr or regr of a constant is NULL. Float sums
-with DISTINCT, or with a value outside `_FLOAT_RANGE`, use DuckDB's own, which depends on the row order.
+that are DISTINCT or random (`is_native`), or have a value outside `_FLOAT_RANGE`, use DuckDB's own, which
+depends on the row order.
 """
 
 from __future__ import annotations
@@ -37,10 +38,10 @@ _VARIANCES = {
 """The sums of squares that each function divides by."""
 
 
-def corrected(name: str, args: Sequence[str], kind: DataType, is_distinct: bool, call: Aggregate) -> str:
+def corrected(name: str, args: Sequence[str], kind: DataType, is_native: bool, call: Aggregate) -> str:
     """Return the SQL of an aggregate whose first argument has the type `kind`."""
     if name == "total":
-        return f"coalesce({corrected('sum', args, kind, is_distinct, call)}, 0)"
+        return f"coalesce({corrected('sum', args, kind, is_native, call)}, 0)"
     if name in _VARIANCES:
         is_undefined = " OR ".join(f"{call(each, *args)} = 0" for each in _VARIANCES[name])
         return f"CASE WHEN {is_undefined} THEN NULL ELSE {call(name, *args)} END"
@@ -48,7 +49,7 @@ def corrected(name: str, args: Sequence[str], kind: DataType, is_distinct: bool,
         return f"({call(name, *args)} + 0 * {call('max', *args)})"
     if name == "avg" and kind.is_exact:
         return _exact_mean(call("sum", *args), call("count", *args), kind.scale)
-    if name in ("sum", "avg") and kind.is_float and not is_distinct:
+    if name in ("sum", "avg") and kind.is_float and not is_native:
         return _float_sum(name, f"CAST({args[0]} AS DOUBLE)", call)
     return call(name, *args)
 

@@ -56,6 +56,7 @@ _STOP_S = 2.0
 
 _CALLBACK_ERROR = re.compile(r"[\w ]+ Error: Python exception [\w ]+: ReadFailedError: (.*) in (\S+)")
 _MESSAGES = (
+    (f"Invalid Input Error: ({Cause.FLOAT_RANGE.message})", "22003", r"\1"),
     (r"(?i)[\w ]+ Error: division by zero", "22012", "division by zero"),
     (r"Conversion Error: (Could not convert string.*?)( when casting from source.*)?$", "22P02", r"\1"),
     (r"(Out of Range|Conversion) Error: (.*?)( when casting from source.*)?$", "22003", r"overflow: \2"),

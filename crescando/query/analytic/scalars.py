@@ -13,6 +13,7 @@ from itertools import compress
 from typing import Any, cast
 
 from crescando.client.binder.bind import Binder
+from crescando.client.expressions.draws import is_draw
 from crescando.client.expressions.exact import SCALE_MAX, compared
 from crescando.client.expressions.expression import (
     CLOCKS,
@@ -39,6 +40,7 @@ from crescando.query.analytic.common_types import (
     shared_type,
     typed_constant,
 )
+from crescando.query.analytic.draws import Draws, is_random
 from crescando.query.analytic.pushdown import Pushdown, TableScan
 from crescando.query.analytic.scope import CompiledField, NameScope, Query, find
 from crescando.query.analytic.terms import Bindings, Callback, TermWriter, bounded, can_fail, sql_type
@@ -72,6 +74,7 @@ class CompileContext:
     pushdown: Pushdown
     query: Callable[[Node, NameScope], Query]
     bindings: Bindings = field(default_factory=Bindings)
+    draws: Draws = field(default_factory=Draws)
     now: datetime = field(default_factory=current_time)
     on_expression: Callable[[Expr, Mapping[str, CompiledField], DataType | None], None] | None = None
     """Receives each expression before it is typed, with its columns and the type that is expected of it."""
@@ -209,6 +212,8 @@ class ScalarCompiler(StatementTranslator):
             operator = f"{COMPARISONS[key]} {node.expression.key.upper()}"
             return self._quantified(node.this, operator, node.expression.this)
         result = super().expression(node)
+        if is_draw(node):
+            return self._leaf(self._context.draws.field(node.this, self._context.bindings))
         return self._clock(result.op) if isinstance(result, Call) and result.op in CLOCKS else result
 
     def _unnest(self, node: Node) -> CompiledField:
@@ -292,7 +297,9 @@ class ScalarCompiler(StatementTranslator):
         if isinstance(expression, ColumnName):
             return self._context.grouped(leaves[expression.name]), term
         stored = [slot.stored for slot in binder.slots]
-        sql = TermWriter(self._context.bindings, [each.sql for each in leaves.values()], stored).write(term)
+        sql = self._context.draws.written(
+            leaves.values(), lambda columns: TermWriter(self._context.bindings, columns, stored).write(term)
+        )
         constant = self._constant(expression)
         scale = literal_scale(constant) if term.type is _FLOAT else None
         return CompiledField("expression", sql, term.type, None, constant, scale), term
@@ -394,8 +401,9 @@ class ScalarCompiler(StatementTranslator):
         if is_wide_sum:
             sql = wide_sum(name, args[0], kinds[0], is_distinct, call, self._context.bindings)
         else:
+            is_native = is_distinct or any(map(is_random, args))
             sql = corrected(
-                name, args[1:] if within else args, kinds[0] if kinds else result, is_distinct, call
+                name, args[1:] if within else args, kinds[0] if kinds else result, is_native, call
             )
         return CompiledField(f"{name}()", bounded(f"CAST({sql} AS {sql_type(result)})"), result)
 

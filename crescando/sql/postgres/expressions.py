@@ -284,9 +284,23 @@ class Expressions(ABC):
         other = self.expression(node.args["default"]) if node.args["default"] else NULL
         self.n_cases -= 1
 
+        # A random subject must be evaluated once, so the CASE keeps its simple form.
+        shared = (
+            tests[0].this
+            if subject and any(x.key == "function" and x.this == "random" for x in subject.node.walk())
+            else None
+        )
+        tests = [each.expression for each in tests] if shared else tests
+
         def build(choices: Sequence[Value]) -> Node:
             branches = [Node("if", this=x, true=y.node) for x, y in zip(tests, choices[1:], strict=True)]
-            return Node("case", node.start, ifs=branches, default=None if other is NULL else choices[0].node)
+            return Node(
+                "case",
+                node.start,
+                this=shared,
+                ifs=branches,
+                default=None if other is NULL else choices[0].node,
+            )
 
         is_weak = other.is_name_weak or not other.name
         value = operators.chosen([other, *results], "CASE", build)

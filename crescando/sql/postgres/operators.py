@@ -77,8 +77,8 @@ def comparable(values: Sequence[Value], symbol: str) -> list[Value]:
     if kind.is_float:  # The store would read a float parameter as a decimal.
         values = [converted(x, FLOAT8) if x.type.is_vardecimal else x for x in values]
     kind = NUMERIC if kind == VARDECIMAL else kind
-    is_time = kind.category == "time"
-    return [converted(each, kind) if each.type == UNKNOWN or is_time else each for each in values]
+    is_converted = kind.category in ("time", "network")
+    return [converted(each, kind) if each.type == UNKNOWN or is_converted else each for each in values]
 
 
 def operands(values: Sequence[Value], symbol: str) -> list[Node]:

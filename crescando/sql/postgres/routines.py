@@ -8,7 +8,6 @@ from typing import Any
 
 from crescando.datatypes.array_literals import mapped
 from crescando.sql.postgres import oids
-from crescando.sql.postgres.floats import float4_text, float8_text
 from crescando.sql.postgres.system import Functions
 
 ROUTINES = Functions()
@@ -32,6 +31,3 @@ for _kind in (oids.TYPES[each].name for each in oids.ALIASES):
     _add(f"{_kind} output", "oid -> text", partial(_alias_out, _kind), takes_session=True)
     _add(f"_{_kind} input", f"_text -> _{_kind}", partial(_each, _alias_in, _kind), takes_session=True)
     _add(f"_{_kind} output", "_oid -> _text", partial(_each, _alias_out, _kind), takes_session=True)
-_add("bool input", "bool -> bool", lambda value: value)
-_add("float4 output", "float4 -> text", float4_text)
-_add("float8 output", "float8 -> text", float8_text)

@@ -546,10 +546,10 @@ def _listed(term: Term) -> Parameter | None:
 def _addends(term: Term, is_subtracted: bool) -> Iterator[tuple[Term, bool]]:
     if (
         isinstance(term, Apply)
-        and term.op in ("+", "-")
+        and term.op in ("+", "-", "float8pl", "float8mi")
         and (term.type.is_integer or term.type is DataType.FLOAT64)
     ):
         yield from _addends(term.args[0], is_subtracted)
-        yield from _addends(term.args[1], is_subtracted != (term.op == "-"))
+        yield from _addends(term.args[1], is_subtracted != (term.op in ("-", "float8mi")))
     else:
         yield term, is_subtracted

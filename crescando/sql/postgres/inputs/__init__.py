@@ -10,6 +10,7 @@ from typing import Any
 from crescando.datatypes import TYPES
 from crescando.datatypes.array_literals import ELEMENTS_MAX, mapped, split_array
 from crescando.datatypes.elements import BOOLEANS as BOOLEANS
+from crescando.datatypes.floats import parse_float
 from crescando.engine.expressions.python_values import python_value
 from crescando.engine.expressions.strings import format_value
 from crescando.errors import PostgresError
@@ -88,7 +89,7 @@ _PARSERS: dict[int, Callable[[str], Any]] = {
     **{oid: partial(_parse_described, oid) for oid in DESCRIBED},
     **dict.fromkeys(PLAIN, str),
     **{oid: _integer_parser(oid) for oid in oids.INTEGER_RANGES},
-    **{oid: partial(numbers.parse_float, oid=oid) for oid in (oids.FLOAT4, oids.FLOAT8)},
+    **{oid: partial(parse_float, is_real=oid == oids.FLOAT4) for oid in (oids.FLOAT4, oids.FLOAT8)},
     **{oid: partial(datetimes.parse_datetime, oid=oid) for oid in (*TEMPORAL, oids.TIME)},
     **{oid: partial(strings.parse_json, oid=oid) for oid in (oids.JSON, oids.JSONB)},
     **{oid: partial(_parse_array, element) for oid, element in oids.ELEMENTS.items()},

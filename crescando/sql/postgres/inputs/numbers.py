@@ -1,16 +1,14 @@
-"""Parses floats and ``numeric``."""
+"""Parses ``numeric``."""
 
 from __future__ import annotations
 
 import decimal
-import math
 import re
-import struct
 from decimal import Decimal
 
 from crescando.errors import PostgresError
 from crescando.sql.postgres import oids
-from crescando.sql.postgres.inputs.invalid import SPACE, bad_syntax, quoted
+from crescando.sql.postgres.inputs.invalid import SPACE, bad_syntax
 
 WHOLE_DIGITS_MAX, SCALE_MAX = 131_072, 16_383
 """PostgreSQL's limits on a numeric."""
@@ -18,41 +16,6 @@ WHOLE_DIGITS_MAX, SCALE_MAX = 131_072, 16_383
 EXACT = decimal.Context(prec=decimal.MAX_PREC, rounding=decimal.ROUND_HALF_UP)
 _NUMBER = re.compile(r"[+-]?(\d+(?:\.\d*)?|\.\d+)(?:[eE]([+-]?\d+))?", re.ASCII)
 _NOT_FINITE = re.compile(r"[+-]?(?:inf|infinity|nan)", re.ASCII | re.IGNORECASE)
-_FLOAT4 = struct.Struct(">f")
-
-
-def to_float4(value: float) -> float:
-    """Round to the nearest ``real``, or raise `OverflowError`."""
-    rounded: float = _FLOAT4.unpack(_FLOAT4.pack(value))[0]
-    return rounded
-
-
-def parse_float(string: str, oid: int) -> float:
-    """Parse a ``real`` or a ``double precision``."""
-    stripped = string.strip(SPACE)
-    found = _NUMBER.fullmatch(stripped)
-    if not found:
-        if _NOT_FINITE.fullmatch(stripped):
-            return float(stripped)
-        raise bad_syntax(oid, string)
-    value = float(stripped)
-    if oid == oids.FLOAT4 and value and math.isfinite(value):
-        value = _nearest_float4(value, stripped)
-    if math.isinf(value) or (value == 0 and found[1].strip("0.")):
-        raise PostgresError("22003", f"{quoted(string)} is out of range for type {oids.type_name(oid)}")
-    return value
-
-
-def _nearest_float4(value: float, string: str) -> float:
-    try:
-        below, above = (to_float4(math.nextafter(value, end)) for end in (-math.inf, math.inf))
-    except OverflowError:
-        return math.inf
-    if below == above:
-        return below
-    # Near the midpoint of two reals, rounding twice could pick the wrong one.
-    exact, middle = Decimal(string), Decimal((below + above) / 2)
-    return to_float4(value) if exact == middle else above if exact > middle else below
 
 
 def parse_numeric(string: str) -> Decimal:

@@ -14,13 +14,13 @@ from functools import lru_cache
 from typing import Any
 
 from crescando import DataType
-from crescando.datatypes import json, uuids
+from crescando.datatypes import floats, json, uuids
 from crescando.datatypes.array_literals import join_array, lower_bound, mapped, split_array
 from crescando.sql.constant import to_stored
-from crescando.sql.postgres import floats, oids
+from crescando.sql.postgres import oids
 from crescando.sql.postgres.inputs import DESCRIBED, VECTORS, parser
 from crescando.sql.postgres.inputs.invalid import out_of_range
-from crescando.sql.postgres.inputs.numbers import parse_numeric, to_float4, with_scale
+from crescando.sql.postgres.inputs.numbers import parse_numeric, with_scale
 from crescando_postgres.errors import PgError
 from crescando_postgres.types import arrays, datetimes, numbers
 from crescando_postgres.types.described import binary_form
@@ -113,7 +113,7 @@ def _float_encoder(oid: int, is_binary: bool) -> Encoder:
             value = float(_parsed(value, oid))
         if oid == oids.FLOAT4:
             try:
-                value = to_float4(value)
+                value = floats.to_float4(value)
             except OverflowError:
                 raise PgError("22003", "value out of range: overflow") from None
         return pack(value) if is_binary else text(value).encode()
