@@ -1,6 +1,7 @@
 """Enums and domains in the catalog, and their enforcement outside PostgreSQL's dialect."""
 
 from functools import partial
+from uuid import uuid4
 
 import pyarrow as pa
 import pytest
@@ -33,7 +34,7 @@ def sqlstate(action):
 
 
 def load(store, rows):
-    with store.begin_load("t") as job, store.stage(job.ticket, 0) as part:
+    with store.begin_load("t", job=uuid4().hex) as job, store.stage(job.ticket, 0, 0) as part:
         part.write(rows)
         job.commit([part.finish()])
 
@@ -92,7 +93,7 @@ def test_types_survive_a_restart_and_a_restore(tmp_path):
         assert len(store.sql("SELECT * FROM information_schema.tables")) == 3
         assert sqlstate(lambda: store.table("d").insert({"id": 1, "n": 0}).result()) == "23514"
         sql(store, "ALTER TYPE mood RENAME VALUE 'sad' TO 'low'", "ALTER DOMAIN score SET DEFAULT 2")
-        assert list(sql(store, "INSERT INTO d VALUES (1) RETURNING n")) == [(2,)]
+        assert list(sql(store, "INSERT INTO d VALUES (1)", "SELECT n FROM d")) == [(2,)]
         assert list(sql(store, "SELECT min(m), (SELECT id FROM v) FROM t")) == [("low", 1)]
 
     with crescando.open(path=tmp_path / "data") as store:

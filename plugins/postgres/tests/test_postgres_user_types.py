@@ -46,7 +46,8 @@ def test_a_migration_has_the_same_outcomes(ours, referee):  # noqa: F811
 def both(ours, referee):  # noqa: F811
     for each in (ours, referee):
         each.execute(SCHEMA)
-    return [f"{each.info.dsn} password='{each.info.password}'" for each in (ours, referee)]
+    parts = ("host", "port", "dbname", "user", "password")
+    return [" ".join(f"{x}='{getattr(each.info, x)}'" for x in parts) for each in (ours, referee)]
 
 
 @needs_psql
