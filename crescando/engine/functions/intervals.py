@@ -171,7 +171,7 @@ def _parsed(string: str) -> Span:
     return parse_interval(string)
 
 
-@_define("format_interval", "to_char: interval text -> text", size=lambda _, pattern: 12 * pattern)
+@_define("format_interval", "to_char: interval text -> text")
 def _to_char(span: Span, pattern: str) -> str | None:
     """Formats an interval or a time by a pattern."""
     return interval_to_char(span, pattern)

@@ -201,12 +201,8 @@ def _local_string(instant: int, zone: str) -> str:
     return format_instant(instant, zone_of(zone))
 
 
-def _char_size(_value: float, pattern: float, _zone: float = 0) -> float:
-    return 32 * pattern
-
-
-@_define("format_timestamp", "to_char: timestamp text -> text", vector=vectors.to_char, size=_char_size)
-@_define("format_instant", "to_char: timestamptz text zone -> text", vector=vectors.to_char, size=_char_size)
+@_define("format_timestamp", "to_char: timestamp text -> text", vector=vectors.to_char)
+@_define("format_instant", "to_char: timestamptz text zone -> text", vector=vectors.to_char)
 def _to_char(stored: int, pattern: str, zone: str = "<>0") -> str | None:
     """Formats a timestamp by a pattern, such as `FMMonth DD, YYYY HH24:MI`."""
     return timestamp_to_char(stored, pattern, zone_of(zone).period(stored))

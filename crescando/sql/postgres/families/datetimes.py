@@ -79,7 +79,7 @@ def _clock(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
 
 
 def clock_default(node: Node, kind: Type) -> Node | None:
-    """Bind a default that is just the clock. The writer converts it to its zone and the column's precision."""
+    """Bind a default that is just the clock. The writer applies its zone and the column's precision."""
     node = node.unnest()
     if node.key == "cast" and node.args["to"].value in (kind, kind.base):
         node = node.this.unnest()

@@ -9,6 +9,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from crescando.datatypes.precisions import ROUNDING, with_precision
 from crescando.datatypes.temporal import fields
 from crescando.datatypes.temporal.datetime_strings import RELATIVE
 from crescando.datatypes.temporal.interval_strings import format_interval, parse_interval
@@ -17,7 +18,6 @@ from crescando.schema import DataType
 from crescando.sql.clock import CLOCK
 from crescando.sql.postgres import rules, zones
 from crescando.sql.postgres.inputs import parser
-from crescando.sql.postgres.inputs.datetimes import with_precision
 from crescando.sql.postgres.routines import ROUTINES
 from crescando.sql.postgres.types import DATE, INTERVAL, TEXT, TIMESTAMP, TIMESTAMPTZ, UNKNOWN, Type
 from crescando.sql.postgres.values import (
@@ -37,12 +37,6 @@ TIME = Type("time")
 CATEGORIES = ("time", "clock", "interval")
 
 _RELATIVE = re.compile("|".join(RELATIVE), re.IGNORECASE)
-_ROUNDING = {
-    TIME: "round_time",
-    TIMESTAMP: "round_timestamp",
-    TIMESTAMPTZ: "round_instant",
-    INTERVAL: "round_interval",
-}
 
 ROUTINES.add("time zone by name", "text -> text", zones.resolved)
 
@@ -163,7 +157,7 @@ def _rounded(value: Value, kind: Type) -> Value:
         written, render = value.bare.value
         bare = written.slot(partial(_rounded_literal, kind.data_type, digits, render))
         return replace(cast(bare, kind), bare=bare)
-    return Value(function(_ROUNDING[kind.base], value.node, literal(digits)), kind)
+    return Value(function(ROUNDING[kind.data_type.value], value.node, literal(digits)), kind)
 
 
 def _rounded_literal(kind: DataType, digits: int, render: Callable[[str], Node], written: str) -> Node:

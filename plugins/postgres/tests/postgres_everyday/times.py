@@ -72,7 +72,7 @@ _FOR_EACH_TYPE = """
 <T> <= <T>
 <T>::time
 isfinite(<T>)
-pg_catalog.date_part(CASE WHEN <n> < 99 THEN 'second' END, <T>)
+date_part(CASE WHEN <n> < 99 THEN 'second' END, <T>)
 SELECT date_part(<unit#1>, <T>), date_trunc(<unit#1>, <T>) FROM <> WHERE id = <day!> / 2 + 1
 SELECT date_part(<unit!>, <T>) FROM <> ORDER BY id
 SELECT date_trunc(<unit!>, <T>) FROM <> ORDER BY id
@@ -165,6 +165,9 @@ to_timestamp(to_char(<ts>, 'Dy, DDth Month YYYY HH:MI pm US'), 'Dy, DDth Month Y
 to_date(to_char(<date>, 'IYYY-IW-ID'), 'IYYY-IW-ID')
 to_date(to_char(<date>, 'YYYYDDD'), 'YYYYDDD')
 to_date(to_char(<date>, 'J'), 'J')
+now() = current_timestamp AND transaction_timestamp() - statement_timestamp() < '1 s'
+localtime(2) - now()::time(2)
+timestamptz(date(timezone('EST', <tz>)))
 <tz> > now() - interval '200 years'
 'tomorrow'::date - current_date + ('today'::timestamptz::date - localtimestamp::date)
 SELECT sum(<span>), avg(<span>), avg(<time>), sum(<ts> - <ts>), avg(<tz> - <tz>), max(<ts> - <ts>) FROM <>
