@@ -30,7 +30,7 @@ from crescando.client.execution.defaults import default_expression, supplied_err
 from crescando.client.execution.inserts import insert_shape, load_requests
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.expressions.expression import ColumnName, Placeholder
-from crescando.client.expressions.parameters import NOW, current_time
+from crescando.client.expressions.parameters import NOW
 from crescando.client.write_batch import BATCH_ROWS_MAX
 from crescando.engine.statement.shape import Kind, Row
 from crescando.engine.validate import with_name_check
@@ -48,6 +48,7 @@ from crescando.query.insert_row import DEFAULT, SingleRow, cell_value
 from crescando.query.plans import ParamValues, PlanContext
 from crescando.query.running import StatementRun
 from crescando.query.writes import WritePlan, WriteScope
+from crescando.sql.clock import current_time
 from crescando.sql.lexer import Parameter
 from crescando.sql.tree import Node
 from crescando.types import NAMELESS

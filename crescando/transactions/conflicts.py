@@ -16,12 +16,12 @@ from crescando.client.data.lengths import fitted_column
 from crescando.client.data.sources import is_generated
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.defaults import default_column, generated_after, placeholders
-from crescando.client.expressions.parameters import current_time
 from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.shape import Kind, Row
 from crescando.engine.write_results import Count
 from crescando.protocol.requests import Request
 from crescando.schema import ColumnDef
+from crescando.sql.clock import current_time
 from crescando.sql.tree import LockStrength
 from crescando.transactions.layout import TableLayout, Values, excluding, projector
 from crescando.transactions.overlay import KeyedOverlay, Overlay

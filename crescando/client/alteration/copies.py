@@ -18,11 +18,11 @@ from crescando.client.bulk.tickets import LoadTicket, make_begin
 from crescando.client.data.answer import Answer
 from crescando.client.data.lengths import fitted_column
 from crescando.client.expressions.expression import Expr, col
-from crescando.client.expressions.parameters import current_time
 from crescando.constraints import Identity
 from crescando.engine.statement.shape import Column
 from crescando.errors import ConstraintError, LoadConflictError, ReadFailedError, ValueTooLongError
 from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.sql.clock import current_time
 from crescando.types import HIDDEN, NAMELESS
 
 LEASE_S = 600.0

@@ -26,6 +26,7 @@ from crescando.client.binder import wide
 from crescando.client.binder.intervals import INTERVAL_TYPE, interval_arithmetic, interval_of
 from crescando.client.data.coercion import coerced
 from crescando.client.data.lengths import fitted_value
+from crescando.client.data.precisions import precision_of
 from crescando.client.data.spellings import canonical_constant, canonical_term
 from crescando.client.expressions.draws import DRAWS, new_seed
 from crescando.client.expressions.exact import SCALE_MAX, cast_operand, compared, operand, ratio_part
@@ -51,7 +52,6 @@ from crescando.client.expressions.parameters import (
     Slot,
     Unbound,
     Value,
-    current_time,
     exact_float,
     fit_column,
     list_values,
@@ -59,6 +59,7 @@ from crescando.client.expressions.parameters import (
     type_constant,
     type_list,
 )
+from crescando.datatypes.precisions import ROUNDING
 from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.engine.columns.scaled import UNITS_MAX
 from crescando.engine.functions import FUNCTIONS
@@ -73,6 +74,7 @@ from crescando.engine.statement.functions import (
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.errors import PredicateError, StatementError, TypeMismatchError, UnknownColumnError
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, TableSchema
+from crescando.sql.clock import current_time
 from crescando.sql.constant import (
     INT64_MAX,
     INT64_MIN,
@@ -172,6 +174,10 @@ class Binder:
         """Bind the right side of ``SET column = …``."""
         self._draws.clear()  # Columns with the same default share its expression.
         term = self._assigned(column, expression)
+        if (digits := precision_of(column)) is not None:
+            term = _apply(
+                ROUNDING[column.type.value], _cast(term, column.type), self._typed(Literal(digits), None)
+            )
         if not column.is_canonical:
             return term
         return self._canonical(term if term.type is column.type else _cast(term, column.type))

@@ -19,10 +19,11 @@ import numpy as np
 
 from crescando.client.data.lengths import fitted_value
 from crescando.client.expressions.draws import new_seed
-from crescando.client.expressions.parameters import NOW, Rebind, Slot, current_time, fill_slot
+from crescando.client.expressions.parameters import NOW, Rebind, Slot, fill_slot
 from crescando.datatypes import TYPES
 from crescando.datatypes.datetimes import microseconds
 from crescando.schema import DataType
+from crescando.sql.clock import current_time
 from crescando.sql.constant import INTEGER_RANGE, AssumedUtc, Numeral, UuidString, physical
 
 Signature = tuple[type, ...]

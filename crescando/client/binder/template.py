@@ -26,7 +26,6 @@ from crescando.client.expressions.parameters import (
     Slot,
     Value,
     bindings,
-    current_time,
     fill,
     placeholders,
 )
@@ -47,6 +46,7 @@ from crescando.engine.validate import validate_shape, with_name_check
 from crescando.errors import StatementError, TypeMismatchError
 from crescando.protocol.requests import REQUEST_BYTES_MAX, Isolation, Request, RequestBatch
 from crescando.schema import ColumnDef, TableSchema
+from crescando.sql.clock import current_time
 from crescando.types import KeyRange
 
 Params = Sequence[object] | Mapping[str, object]

@@ -7,6 +7,7 @@ from typing import Any
 import numpy as np
 
 from crescando.client.data.columns import string_column
+from crescando.client.data.precisions import rounded_column
 from crescando.client.data.spellings import canonical_column
 from crescando.client.expressions.parameters import fit_column
 from crescando.engine.functions.strings import fit_length
@@ -39,6 +40,7 @@ def fitted_value(table: str, column: ColumnDef, value: Constant) -> Constant:
 
 def fitted_column(table: str, column: ColumnDef, values: Column) -> Column:
     """Like `fitted_value`, for all rows."""
+    values = rounded_column(column, values)
     if column.is_canonical:
         values = canonical_column(values)
     limit, strings = column.max_length, values.strings

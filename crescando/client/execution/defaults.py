@@ -29,7 +29,7 @@ from crescando.client.expressions.expression import (
     call,
     with_children,
 )
-from crescando.client.expressions.parameters import NOW, current_time
+from crescando.client.expressions.parameters import NOW
 from crescando.client.expressions.parser import parse_where
 from crescando.client.futures.waiting import Steps
 from crescando.engine.columns.dtypes import PHYSICAL
@@ -37,7 +37,7 @@ from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.shape import Column
 from crescando.errors import CrescandoError, NotSupportedError, SpecError, StatementError, TypeMismatchError
 from crescando.schema import ColumnDef, DataType, TableSchema
-from crescando.sql.clock import CLOCK
+from crescando.sql.clock import CLOCK, current_time
 from crescando.sql.constant import INTEGER_RANGE
 
 _NOW = re.compile(r"(?i)[\s(]*(?:current_timestamp|now\s*\(|datetime\s*\(\s*'now')[\s)]*")

@@ -25,11 +25,13 @@ from crescando.client.binder.template import ReturnedColumn, bind_returning
 from crescando.client.data.columns import Mask, RowSplit, split_column, take
 from crescando.client.data.intake import TypedRows, convert_rows
 from crescando.client.data.lengths import fitted_column
+from crescando.client.data.precisions import precision_of
 from crescando.client.execution.defaults import check_not_supplied, with_defaults
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.expressions.parameters import fit_column
 from crescando.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN
+from crescando.datatypes.precisions import with_precision
 from crescando.engine.statement.partition import (
     carries_positions,
     position_function,
@@ -145,6 +147,7 @@ class RowPlan:
             if index not in generated
         ]
         """For each column, the Python type that needs no conversion, and the range of values or lengths."""
+        self._precisions = [(n, x) for n, x in enumerate(map(precision_of, columns)) if x is not None]
         self._labels = [(n, x.enum.ranks) for n, x in enumerate(columns) if x.enum and n not in generated]
         self._key = None
         if schema.partition_key:
@@ -175,6 +178,9 @@ class RowPlan:
                 return None
             if value and column.type.is_timestamp and not TIMESTAMP_MIN <= value <= TIMESTAMP_MAX:
                 return None
+        for index, digits in self._precisions:
+            if values[index] is not None:
+                values[index] = with_precision(self._types[index], values[index], digits)
         for index, labels in self._labels:
             if values[index] not in labels and values[index] is not None:
                 return None

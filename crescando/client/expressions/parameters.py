@@ -28,7 +28,6 @@ from crescando.schema import DIGITS_MAX, ColumnDef, DataType
 from crescando.sql.constant import (
     INT64_MAX,
     INT64_MIN,
-    AssumedUtc,
     Constant,
     adapt,
     describe,
@@ -57,11 +56,6 @@ Convert = Callable[[Constant], Constant]
 
 NOW = Placeholder("\0now")
 """The current time is a parameter, so that no plan holds it and all replicas see one value."""
-
-
-def current_time() -> dt.datetime:
-    """Read the client's clock."""
-    return AssumedUtc.now(dt.UTC)
 
 
 @dataclass(frozen=True, slots=True)

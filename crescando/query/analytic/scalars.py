@@ -27,7 +27,7 @@ from crescando.client.expressions.expression import (
     with_children,
 )
 from crescando.client.expressions.interval import UNITS, parts_of, steps_of
-from crescando.client.expressions.parameters import UNBOUND, Value, current_time
+from crescando.client.expressions.parameters import UNBOUND, Value
 from crescando.datatypes.arrays import array_type
 from crescando.engine.statement.functions import aggregate_type, common_type
 from crescando.engine.statement.shape import Apply, Term
@@ -52,6 +52,7 @@ from crescando.query.translate import (
 )
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, TableSchema
 from crescando.sql.aggregates import ARRAY_OF_ROWS, SIGNATURES, aggregate_of
+from crescando.sql.clock import current_time
 from crescando.sql.constant import Constant
 from crescando.sql.tree import QUERIES, Node
 

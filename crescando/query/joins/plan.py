@@ -11,7 +11,7 @@ from typing import Any
 
 from crescando.client.binder.template import Params
 from crescando.client.expressions.expression import ColumnName, Expr, connect, with_columns
-from crescando.client.expressions.parameters import NOW, current_time
+from crescando.client.expressions.parameters import NOW
 from crescando.client.futures.waiting import wait
 from crescando.errors import (
     PluginError,
@@ -33,6 +33,7 @@ from crescando.query.plans import ParamValues, PlanContext, SqlPlan, indented
 from crescando.query.running import StatementRun
 from crescando.query.select import AnalyticPlan, plan_query
 from crescando.sql.bound import Source, parsed_from
+from crescando.sql.clock import current_time
 
 FALLBACK_ERRORS = (
     UnshareableError,

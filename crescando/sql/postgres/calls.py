@@ -13,6 +13,7 @@ from crescando.errors import PostgresError
 from crescando.sql.aggregates import SIGNATURES
 from crescando.sql.postgres import arrays, functions, overloads, rules, values
 from crescando.sql.postgres.expressions import Expressions, without_text_cast
+from crescando.sql.postgres.families.datetimes import statement_time
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.sets import as_value, unnested
 from crescando.sql.postgres.system import Function, needs_server
@@ -42,6 +43,8 @@ class Calls(Expressions, ABC):
         name = node.this
         if any(each.key == "named" for each in node.expressions):
             node = node.copy(expressions=_positional(node))
+        if name == "statement_timestamp" and not node.expressions:
+            return replace(statement_time(self.inputs), name=name)
         if not functions.is_known(name):
             if self.system and name in self.system.functions:
                 return self._of_system(name, self.system.functions[name], node)

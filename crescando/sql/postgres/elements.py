@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from crescando.sql.postgres.defaults import default_of
+from crescando.sql.postgres.families.datetimes import clock_default
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.scope import Scope, position_of
 from crescando.sql.postgres.types import Type, type_of
@@ -30,6 +31,8 @@ def bind_element(node: Node, table: str, binder: Binder) -> None:
 
 def bound_default(node: Node, kind: Type, column: str, binder: Binder) -> Node:
     """Bind the default of a column, which can name no column."""
+    if clock := clock_default(node, kind):
+        return stored(clock)
     scope, binder.scope = binder.scope, Scope()
     value = binder.expression(node)
     binder.scope = scope

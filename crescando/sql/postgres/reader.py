@@ -61,6 +61,10 @@ class Reader(TypeParser):
         if node.args.get("is_defined"):
             return Node("column type", node.start, this=node)
         kind: Type = node.value
+        if fields := node.args.get("fields"):
+            if "second" not in fields:
+                raise unsupported(f"a column of type interval {fields}", "Omit the fields.", node.start + 1)
+            kind = kind._replace(length=min(int(fields.partition("(")[2][:-1] or -1), 6) + 1)
         if kind.name not in STORED_AS:
             raise unsupported(f"a column of type {kind}", position=node.start + 1)
         return column_type_of(kind)

@@ -33,7 +33,6 @@ from crescando.sql.postgres.types import (
     TEXT,
     UNKNOWN,
     VARDECIMAL,
-    WITH_PRECISION,
     Type,
 )
 from crescando.sql.routines import SystemSession
@@ -428,8 +427,6 @@ def assigned(value: Value, kind: Type, column: str) -> Value:
         value = converted(value, NUMERIC if kind == VARDECIMAL else kind.base)
     if kind.is_array:
         return scalar(converted(value, kind))
-    if kind.length and kind.name in WITH_PRECISION:
-        return converted(value, kind)
     # The store checks the range of integers and rounds constants itself.
     if value.literal and kind == FLOAT4:
         return converted(value, FLOAT8)

@@ -6,7 +6,6 @@ from typing import Any
 
 from crescando.datatypes import STORED_AS
 from crescando.datatypes.datetimes import microseconds
-from crescando.datatypes.precisions import with_precision as with_precision
 from crescando.datatypes.temporal import datetime_strings
 from crescando.datatypes.temporal.datetime_strings import Host
 from crescando.engine.expressions.python_values import python_value

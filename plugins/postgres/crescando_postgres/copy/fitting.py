@@ -9,9 +9,9 @@ from typing import Any
 
 from crescando import ColumnDef, DataType, errors
 from crescando.datatypes.array_literals import mapped
+from crescando.datatypes.precisions import with_precision
 from crescando.datatypes.vardecimal import fitted
 from crescando.sql.constant import to_stored
-from crescando.sql.postgres.inputs.datetimes import with_precision
 from crescando.sql.postgres.types import WITH_PRECISION, Type, type_of
 from crescando_postgres.errors import PgError, from_exception
 from crescando_postgres.types.decoding import decoder

@@ -22,8 +22,8 @@ from crescando import (
     errors,
 )
 from crescando.schema import DIGITS_MAX
+from crescando.sql.clock import ACTUAL, Clock
 from crescando.sql.parser.copy import Copy
-from crescando.sql.postgres import zones
 from crescando_postgres.copy.conversion import Converter
 from crescando_postgres.copy.splitting import ROW_BYTES_MAX, splitter
 from crescando_postgres.copy.tables import LEASE_S, find_table, quoted_names
@@ -53,8 +53,10 @@ class CopyIn:
     With `may_join`, staged rows are retained while they fit into a transaction, so that `join` is possible.
     """
 
-    def __init__(self, session: Session, copy: Copy, *, may_join: bool = False, zone: str = "") -> None:
-        self._session, self._copy, self._may_join, self._zone = session, copy, may_join, zone
+    def __init__(
+        self, session: Session, copy: Copy, *, may_join: bool = False, clock: Clock = ACTUAL
+    ) -> None:
+        self._session, self._copy, self._may_join, self._clock = session, copy, may_join, clock
         self._thread = ThreadPoolExecutor(1, "crescando-copy")
         self._running: Future[None] | None = None
         self._received, self._wanted = bytearray(), BLOCK_BYTES
@@ -154,7 +156,7 @@ class CopyIn:
 
     def _run(self, step: Callable[[], None]) -> None:
         try:
-            step()
+            self._clock.run(step)
         except PgError:
             raise
         except errors.CrescandoError as error:
@@ -163,7 +165,7 @@ class CopyIn:
     def _process(self, data: bytes, is_last: bool) -> None:
         try:
             for block in self._splitter.blocks(data, is_last):
-                self._add(zones.within(self._zone, self._converter.convert, block))
+                self._add(self._converter.convert(block))
         except PgError as error:
             error.context = error.context or f"COPY {self._copy.table}, line {self._splitter.line}"
             raise

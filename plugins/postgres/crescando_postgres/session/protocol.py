@@ -565,7 +565,7 @@ class Session:
         if not copy.is_in:
             with within(text, copy.query):
                 return await self._copy_out(copy, is_last)
-        self._copy = CopyIn(self._store, copy, may_join=self._is_extended, zone=self._settings.zone)
+        self._copy = CopyIn(self._store, copy, may_join=self._is_extended, clock=self._settings.clock)
         await self._interrupts.run(self._copy.start())
         self._output.write(messages.copy_in_response(self._copy.n_columns, copy.is_binary))
         return ""
