@@ -123,8 +123,10 @@ def test_signatures_decide_containment_as_single_tests_do():
     column, test = from_results(documents, STRING), FUNCTIONS["jsonb_contains"].on_values([STRING] * 2)
     for pattern in values + objects:
         if found := containing(column, from_results([pattern], STRING)):
-            assert [y or x for x, y in zip(*found, strict=True)] == [test(x, pattern) for x in documents]
+            assert np.where(found.error, found.error, found.data).tolist() == [
+                test(x, pattern) for x in documents
+            ]
 
     before = WORK.calls
-    assert containing(column, from_results(['{"a": 77}'], STRING))[0].sum() == 1
+    assert containing(column, from_results(['{"a": 77}'], STRING)).data.sum() == 1
     assert WORK.calls - before < 20

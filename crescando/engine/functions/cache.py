@@ -34,7 +34,7 @@ BYTES_MAX = 256 << 20
 ROWS_MIN = 32
 """Fewer rows bypass the cache, so that a key operation never waits for it."""
 
-CONSTANT_BYTES_MAX = 1_024
+CONSTANT_BYTES_MAX = 4_096
 """Longer constants do not become keys."""
 
 _CODES_PER_ROW = 4_096
