@@ -9,6 +9,9 @@ from crescando.datatypes.registry import DataError
 from crescando.engine.functions.json_access import Path, index_of
 from crescando.engine.functions.registry import define
 
+GAP_MAX = 1_000
+"""The most nulls by which an assignment to a subscript extends an array."""
+
 
 def _container(document: str) -> Any:
     if not isinstance(tree := json.tree_of(document), list | dict):
@@ -100,6 +103,22 @@ def _insert(document: str, path: Path, value: str, is_after: bool = False) -> st
         raise DataError("22023", "cannot replace existing key", hint="Use jsonb_set.")
     elif parent is not None:
         parent[key] = json.tree_of(value)
+    return json.limited(json.written(tree))
+
+
+@define("json", "jsonb_assign", "_: jsonb text jsonb -> jsonb", accepts_null=True, size=_total)
+def _assign(document: str | None, step: str | None, value: str | None) -> str:
+    """The document after an assignment to a subscript."""
+    if step is None:
+        raise DataError("22004", "jsonb subscript in assignment must not be null")
+    tree, key, exists = _target(_container("{}" if document is None else document), [step])
+    if type(tree) is list and not exists:
+        if key != index_of(step):
+            raise DataError("22023", "a negative subscript is before the start of the array")
+        if key - len(tree) > GAP_MAX:
+            raise DataError("54000", f"an assignment can add at most {GAP_MAX:,} nulls to a JSON array")
+        tree += [None] * (key + 1 - len(tree))
+    tree[key] = None if value is None else json.tree_of(value)
     return json.limited(json.written(tree))
 
 

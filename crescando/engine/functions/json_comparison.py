@@ -34,6 +34,13 @@ def _sort_key(document: str) -> bytes:
     return b"\0" if tree == [] else _key(tree)  # At the top level, PostgreSQL sorts [] before null.
 
 
+@define("json", "jsonb_extreme", "_: bool jsonb -> jsonb", accepts_null=True, is_variadic=True)
+def _extreme(is_greatest: bool | None, *documents: str | None) -> str | None:
+    """The `greatest` or `least` of the documents."""
+    present = [each for each in documents if each is not None]
+    return (max if is_greatest else min)(present, key=_sort_key) if present else None
+
+
 def _key(tree: Any) -> bytes:
     """Encode a value, in the order null, string, number, boolean, array, object."""
     if isinstance(tree, str):

@@ -16,6 +16,7 @@ from crescando.sql.postgres.types import BOOL, BYTEA, INT4, NUMERIC, RECORD, TEX
 from crescando.sql.postgres.values import (
     NULL,
     Value,
+    assigned,
     cast,
     converted,
     invoked,
@@ -23,8 +24,9 @@ from crescando.sql.postgres.values import (
     parameter,
     range_checked,
     scalar,
+    unified,
 )
-from crescando.sql.tree import Node, binary, literal
+from crescando.sql.tree import Node, binary, function, literal
 
 JSON, JSONB = Type("json"), Type("jsonb")
 
@@ -58,13 +60,26 @@ def _when(*branches: tuple[Node, Node]) -> Node:
 # Comparisons and casts
 
 
+def _require_order(kind: Type) -> None:
+    if kind.name == "json":
+        raise PostgresError("42883", "type json has no comparison operators", hint="Cast it to jsonb.")
+
+
 @rules.KEYS.on("json")
 def _key(value: Value, is_ordered: bool) -> Value:
-    if value.type.name == "json":
-        raise PostgresError("42883", "type json has no comparison operators", hint="Cast it to jsonb.")
+    _require_order(value.type)
     if is_ordered:
         return invoked("jsonb_sort_key", value, result=BYTEA)
     return invoked("jsonb_canonical", value, result=JSONB)
+
+
+@rules.CALLS.on("greatest", "least")
+def _extreme(name: str, arguments: Sequence[Value], _call: rules.Call) -> Value | None:
+    if not any(each.type.category == "json" for each in arguments):
+        return None
+    documents, kind = unified(arguments, name.upper())
+    _require_order(kind)
+    return invoked("jsonb_extreme", Value(literal(name == "greatest"), BOOL), *documents, result=JSONB)
 
 
 @rules.CASTS.on("json", "uuid")
@@ -93,14 +108,20 @@ def _checked(kind: Type, index: int, parameters: list[Any], _session: object) ->
 # Paths
 
 
-@rules.CALLS.on("[]", "[:]")
+@rules.CALLS.on("[]", "[:]", "[]=")
 def _subscript(symbol: str, operands: Sequence[Value], _call: rules.Call) -> Value | None:
     document, step = operands[:2]
     if document.type != JSONB:
         return None
-    if symbol != "[]" or not (is_implicit(step.type, INT4) or is_implicit(step.type, TEXT)):
+    is_slice = len(operands) > 2 + (symbol == "[]=")
+    if is_slice or not (is_implicit(step.type, INT4) or is_implicit(step.type, TEXT)):
         raise PostgresError("42804", "a subscript of jsonb must be one integer or string")
-    return overloaded("#>", [document, _strings([converted(step, TEXT)])])
+    if symbol == "[]":
+        return overloaded("#>", [document, _strings([converted(step, TEXT)])])
+    value = assigned(operands[2], JSONB, document.name)
+    if step.type.is_integer:
+        document = Value(function("coalesce", document.node, literal("[]")), JSONB)
+    return invoked("jsonb_assign", document, converted(step, TEXT), value, result=JSONB)
 
 
 @rules.CALLS.on(*_both("extract_path", "extract_path_text"))

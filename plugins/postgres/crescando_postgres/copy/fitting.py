@@ -11,7 +11,7 @@ from crescando import ColumnDef, DataType, errors
 from crescando.datatypes.array_literals import mapped
 from crescando.datatypes.precisions import with_precision
 from crescando.datatypes.vardecimal import fitted
-from crescando.sql.constant import to_stored
+from crescando.sql.constant import normalise, to_stored
 from crescando.sql.postgres.types import WITH_PRECISION, Type, type_of
 from crescando_postgres.errors import PgError, from_exception
 from crescando_postgres.types.decoding import decoder
@@ -36,7 +36,7 @@ def _then(first: Step, second: Step) -> Step:
 def _string(kind: DataType, value: Any) -> Any:
     own: Any = kind.descriptor
     try:
-        return value if type(value) is str else own.format(to_stored(value, kind))
+        return value if type(value) is str else own.format(to_stored(normalise(value), kind))
     except errors.TypeMismatchError as error:
         raise from_exception(error) from None
 

@@ -146,6 +146,9 @@ jsonb_pretty(<jsonb>)
 <jsonb> = <jsonb>
 <jsonb> < <jsonb>
 <json> = <json>
+greatest(<jsonb>, <number>, '9')
+least(<jsonb>, <jsonb>)
+least(<json>, <json>)
 <json> @> <json>
 <json>::jsonb
 <jsonb>::json
@@ -190,5 +193,8 @@ UPDATE <> SET <jsonb#1> = <jsonb#1> - 'a' RETURNING id
 INSERT INTO json_pet VALUES (9, 1, 1, jsonb_build_object('k', <text!>)) RETURNING to_json(json_pet)
 INSERT INTO json_pet VALUES (1, 1, 1, <tree!>) ON CONFLICT (id) DO UPDATE SET data = json_pet.data || \
 excluded.data RETURNING data
+UPDATE <> SET <jsonb_object#1>['n'] = <jsonb>, <jsonb_object#1>[<text!>] = '1' RETURNING <jsonb_object#1>
+UPDATE <> SET <tree#1>[<int!>] = <jsonb!> RETURNING id, <tree#1>
+UPDATE <> SET <number#1>[0] = '1' RETURNING id
 DELETE FROM <> WHERE <jsonb> @> '{"a": 1}' RETURNING id
 """
