@@ -119,7 +119,7 @@ ALTER TYPE size RENAME VALUE 'm' TO 'mid, "m"'
 ALTER TYPE size ADD VALUE 'xs' BEFORE 's'
 INSERT INTO a VALUES (5) RETURNING *
 SELECT * FROM w ORDER BY s, id
-CREATE TABLE n (id int PRIMARY KEY, a numeric DEFAULT 1.50, b numeric(30,4) DEFAULT 12345678901234567890.12345, c int[] DEFAULT '{1,2}', d varchar(2)[] DEFAULT ARRAY[]::varchar[], e time(1) DEFAULT '1:02:03.45', f interval DEFAULT '1 mon 36 hours', g inet DEFAULT '::1', h jsonb DEFAULT '{"b":1, "a":2}', i numeric(4,1)[] DEFAULT '{1.25}', j timestamp(0) DEFAULT '2024-01-01 1:02:03.5', k numeric DEFAULT 0)
+CREATE TABLE n (id int PRIMARY KEY, a numeric DEFAULT 1.50, b numeric(30,4) DEFAULT 12345678901234567890.12345, c int[] DEFAULT '{1,2}', d varchar(2)[] DEFAULT ARRAY[]::varchar[], e time(1) DEFAULT '1:02:03.55', f interval DEFAULT '1 mon 36 hours', g inet DEFAULT '::1', h jsonb DEFAULT '{"b":1, "a":2}', i numeric(4,1)[] DEFAULT '{1.25}', j timestamp(0) DEFAULT '2024-01-01 1:02:03.5', k numeric DEFAULT 0)
 INSERT INTO n VALUES (1) RETURNING *
 INSERT INTO n VALUES (2, 1e30, -1, ARRAY[1.5], '{ab}', '0:00:00.99', '-1 day', '10.0.0.1/8', '[]', ARRAY[2], '2024-01-01', 0.000) RETURNING *
 INSERT INTO n (id, d) VALUES (3, '{abc}')

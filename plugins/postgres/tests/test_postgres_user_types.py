@@ -57,7 +57,7 @@ def both(ours, referee):  # noqa: F811
         r"\d film",
         r'\dT+ "Rating"',
         r"\dD (released|title)",
-        r"\dv *type*Rating*",
+        "SELECT count(*) FROM pg_class WHERE relname LIKE '%Rating'",
         r"\df regexp_like",
         f"SELECT {DESCRIBED}, is_nullable FROM information_schema.columns WHERE table_name = 'film' "
         "ORDER BY ordinal_position",

@@ -12,7 +12,7 @@ from crescando_postgres.catalog.builtin import NAMESPACES, OWNER_OID, TYPES
 from crescando_postgres.catalog.relations import RELATIONS, Row
 
 _FIRST_OID = 8000
-_SYMBOLS = frozenset("+-*/<>=~!@#%^&|?")
+SYMBOLS = frozenset("+-*/<>=~!@#%^&|?")
 
 
 @cache
@@ -32,7 +32,7 @@ def overload_rows() -> dict[str, list[Row]]:
         if name == "cast":
             relation, is_free = "pg_cast", is_implicit(type_named(kinds[0]), type_named(overload.result))
             row.update(castsource=arguments[0], casttarget=result, castcontext="ei"[is_free], castmethod="f")
-        elif _SYMBOLS.issuperset(name):
+        elif SYMBOLS.issuperset(name):
             relation, (left, right) = "pg_operator", [0, *arguments][-2:]
             row.update(oprname=name, oprnamespace=system, oprkind="b" if left else "l")
             row.update(oprleft=left, oprright=right, oprresult=result)

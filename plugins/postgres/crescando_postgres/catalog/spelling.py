@@ -5,10 +5,9 @@ from __future__ import annotations
 import re
 from functools import partial
 
-from crescando.constraints import quoted
 from crescando.engine.functions.formatting import quote_ident
 from crescando.schema import DataType
-from crescando.user_types import enum_of
+from crescando_postgres.catalog.calls import with_public_calls
 
 _TYPES = {kind.value: kind.descriptor.postgres[0].title for kind in DataType if kind is not DataType.INT8}
 _WORDS = {"true": "true", "false": "false", "current_date": "CURRENT_DATE"}
@@ -20,35 +19,7 @@ _PART = re.compile(
     re.VERBOSE,
 )
 _CAST_OF_ATOM = re.compile(rf"CAST\(({_STRING}|[-\w.]+(?:\(\))?) AS (\w+(?:\[])?)\)")
-_TOKEN = re.compile(rf'(?s){_STRING}|"(?:[^"]|"")*+"|\w++\(?|.')
 _ENCLOSED_CALL = re.compile(r"\((\w+\([^()]*\))\)")
-
-
-def _without_enum_calls(sql: str) -> str:
-    """Write the calls that carry an enum's definition as casts and as PostgreSQL's functions."""
-    parts, opened = list[str](), list[int]()
-    for token in _TOKEN.findall(sql):
-        if token == ")" and opened:
-            start = opened.pop()
-            if parts[start].startswith("enum_") and (enum := enum_of(parts[-1][1:-1].replace("''", "'"))):
-                parts[start:] = [_enum_call(parts[start], "".join(parts[start + 1 : -3]), quoted(enum.name))]
-                continue
-        elif token.endswith("("):
-            opened.append(len(parts))
-        parts.append(token)
-    return "".join(parts)
-
-
-def _enum_call(head: str, operand: str, name: str) -> str:
-    if head == "enum_range(":
-        return f"{head}{operand.replace('CAST(NULL AS string)', f'NULL::{name}')})"
-    if head == "enum_label(" and operand in ("0", "-1"):
-        return f"enum_{'first' if operand == '0' else 'last'}(NULL::{name})"
-    if head != "enum_value(":
-        return operand
-    if (found := _CAST_OF_ATOM.fullmatch(operand)) and found[2] == "string[]":
-        return f"{found[1]}::{name}[]"
-    return f"{operand}::{name}" if _TOKEN.fullmatch(operand) else f"({operand})::{name}"
 
 
 def _respelled(keyword: str, found: re.Match[str]) -> str:
@@ -68,7 +39,7 @@ def expression(sql: str, keyword: str = "") -> str:
 
     The column named `keyword` is written as one, as ``VALUE`` is in the check of a domain.
     """
-    return _PART.sub(partial(_respelled, keyword), _without_enum_calls(sql) if "enum_" in sql else sql)
+    return _PART.sub(partial(_respelled, keyword), with_public_calls(sql))
 
 
 def index_key(sql: str) -> str:

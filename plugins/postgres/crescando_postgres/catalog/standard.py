@@ -31,7 +31,11 @@ def standard_rows(snapshot: Snapshot) -> dict[str, list[Row]]:
 
 def _numeric(oid: int, modifier: int) -> Row:
     name = TYPES_BY_OID[oid].name
-    precision, radix, scale = _BITS.get(name), 2 if name in _BITS else None, 0 if name[:3] == "int" else None
+    precision, radix, scale = (
+        _BITS.get(name),
+        2 if name in _BITS else None,
+        0 if name in ("int2", "int4", "int8") else None,
+    )
     if name == "numeric":
         radix = 10
         precision, scale = divmod(modifier - 4, 1 << 16) if modifier >= 0 else (None, None)
