@@ -30,6 +30,7 @@ from crescando.client.data.answer import Answer
 from crescando.client.data.arrow_results import result_array
 from crescando.client.table import Table
 from crescando.constraints import quoted
+from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.errors import FileError
 from crescando.files.base import FORMULA, MARKERS, NULL, SPACES, TOTAL, plain_name, unique_names
 from crescando.files.source import format_of, local_path
@@ -130,7 +131,9 @@ def export_file(
             pages = (page for part in pinned.parts(table) for page in store.read_pinned(pinned.ticket, part))
         try:
             with _replacing(name) as file, _compressing(file, compression, Path(name).stem) as stream:
-                _write(counted(pages), stream, format, raw, marks_empty=not raw)
+                _write(
+                    counted(pages), stream, format, raw, marks_empty=not raw, is_paged=isinstance(table, str)
+                )
         except BrokenPipeError:
             raise
         except OSError as error:
@@ -194,9 +197,11 @@ def _compressing(file: IO[bytes], compression: str | None, member: str) -> Itera
                 yield file
 
 
-def _table(format: str, page: Answer) -> Any:
+def _table(format: str, is_paged: bool, page: Answer) -> Any:
     def as_string(kind: DataType) -> bool:
-        if format == "parquet":  # It has neither intervals with microseconds nor a scale per value.
+        if format == "parquet" and kind is VARDECIMAL:
+            return is_paged  # A later page may need another scale.
+        if format == "parquet":  # Its own intervals have only milliseconds.
             return kind.is_packed and not (kind.descriptor.element or kind.precision)
         return is_parsed(kind) and not (format == "jsonl" and kind.descriptor.element)
 
@@ -204,9 +209,14 @@ def _table(format: str, page: Answer) -> Any:
     return pa.Table.from_arrays(list(arrays), list(page.names))
 
 
-def _write(pages: Iterator[Answer], stream: Any, format: str, raw: bool, marks_empty: bool) -> None:
-    first, kinds = _table(format, page := next(pages)), page.types
-    names, tables = unique_names(first.column_names), chain([first], map(partial(_table, format), pages))
+def _write(
+    pages: Iterator[Answer], stream: Any, format: str, raw: bool, marks_empty: bool, is_paged: bool = False
+) -> None:
+    first, kinds = _table(format, is_paged, page := next(pages)), page.types
+    names, tables = (
+        unique_names(first.column_names),
+        chain([first], map(partial(_table, format, is_paged), pages)),
+    )
     if format == "parquet":
         import pyarrow.parquet as pq
 

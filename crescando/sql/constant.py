@@ -612,7 +612,7 @@ def conversion_hint(value: Constant, kind: DataType) -> str:
     if isinstance(value, str) and kind.is_number:
         return "; pass a number"
     if isinstance(value, float) and kind.is_decimal:
-        return "; pass a Decimal"
+        return "; pass a Decimal" if math.isfinite(value) else "; pass a Decimal that is finite"
     if isinstance(value, float) and kind.is_integer:
         return "; pass an int"
     if isinstance(value, dt.datetime) and kind is DataType.DATE:

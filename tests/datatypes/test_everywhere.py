@@ -1,7 +1,7 @@
 """Every registered type keeps its values on every path into and out of a store."""
 
 import shutil
-from datetime import UTC, time, timedelta
+from datetime import UTC, datetime, time, timedelta
 from decimal import Decimal
 from ipaddress import ip_address
 from itertools import count
@@ -15,7 +15,7 @@ import pytest
 import crescando
 from crescando import Answer, DataType, Interval, col
 from crescando.cli.output import table_lines
-from crescando.errors import FileError, TypeMismatchError
+from crescando.errors import CrescandoError, FileError, TypeMismatchError
 from crescando.testing.conformance import check_engine
 from tests.datatypes.values import BEYOND_ARROW, KINDS, NAMES, fill, schema_of, stored, values_of
 
@@ -207,3 +207,44 @@ def test_an_invalid_field_is_located(store, tmp_path, kind, field):
     with pytest.raises(FileError) as raised:
         crescando.load_file(store, path, "plain")
     assert (raised.value.line, raised.value.column) == (3, name)
+
+
+@pytest.mark.parametrize(
+    ("expression", "expected"),
+    [
+        ("INTERVAL '1 month 36 hours'", Interval.of(1, 0, 36 * 3_600_000_000)),
+        ("INTERVAL (id + 2) DAY", timedelta(2)),
+        ("-c_interval / 2 + INTERVAL 13 HOUR = INTERVAL 0 DAY", True),
+        ("2 * c_interval - c_interval", timedelta(1, hours=2)),
+        ("c_time + INTERVAL 13 HOUR", time(1)),
+        ("c_interval + c_date", datetime(2000, 1, 2, 2)),
+        ("c_timestamp - c_interval", datetime(1999, 12, 30, 22, tzinfo=UTC)),
+        ("c_timestamp - c_timestamp < INTERVAL 1 DAY", True),
+        ("c_decimal_19_4 < 0.00011 AND c_decimal_19_4 NOT IN (0.00011)", True),
+    ],
+)
+def test_expressions_in_the_own_dialect(store, expression, expected):
+    for source in ("plain", "(SELECT *, row_number() OVER () FROM plain) x"):
+        assert repr(store.sql(f"SELECT {expression} FROM {source} WHERE id = 0").rows()) == repr(
+            [(expected,)]
+        )
+
+
+def test_enums_and_domains_are_checked_and_restored(tmp_path):
+    with crescando.open(dialect="postgres") as first:
+        first.sql("CREATE TYPE mood AS ENUM ('sad', 'glad')")
+        first.sql("CREATE DOMAIN positive AS int CHECK (VALUE > 0)")
+        first.sql("CREATE TABLE t (id positive PRIMARY KEY, one mood, many mood[])")
+        first.table("t").insert({"id": 1, "one": "sad", "many": ["glad"]}).result()
+        crescando.backup(first, tmp_path / "backup")
+    with crescando.open() as second:
+        crescando.restore(second, tmp_path / "backup")
+        table, path = second.table("t"), tmp_path / "rows.jsonl"
+        for row in ({"id": 0}, {"id": 2, "one": "mad"}, {"id": 2, "many": ["mad"]}):
+            pl.DataFrame([row]).write_ndjson(path)
+            with pytest.raises(CrescandoError, match=r"mood|positive"):
+                crescando.load_file(second, path, "t")
+            for rows in (row, pl.DataFrame([row])):
+                with pytest.raises(CrescandoError, match=r"mood|positive"):
+                    table.insert(rows).result()
+        assert table.select().to_polars().rows() == [(1, "sad", ["glad"])]

@@ -60,14 +60,12 @@ def test_each_type_is_itself_after_a_round_trip(kind: DataType) -> None:
 
 
 REFUSED = [
-    (spark.ArrayType(spark.LongType()), "explode"),
+    (spark.ArrayType(spark.ArrayType(spark.LongType())), "explode"),
     (spark.MapType(spark.StringType(), spark.LongType()), "to_json"),
     (spark.StructType([spark.StructField("a", spark.LongType())]), r"select\('x\.\*'\)"),
-    (spark.DayTimeIntervalType(), "microseconds as a bigint"),
     (spark.YearMonthIntervalType(), "months as an int"),
     (spark.NullType(), r"lit\(None\)\.cast"),
     (spark.VariantType(), "variant_get"),
-    (spark.TimeType(), "microseconds as a bigint"),
     (spark.StringType("UTF8_LCASE"), "UTF8_BINARY"),
 ]
 
@@ -150,7 +148,7 @@ def test_a_frame_of_the_tables_columns_in_any_order_is_written() -> None:
             "insert",
             None,
             TypeMismatchError,
-            "is nested",
+            "expects string",
         ),
         ({**GOOD, "origin": "timestamp_ntz"}, "insert", None, TypeMismatchError, "expects string"),
         ({"origin": "string"}, "update", None, TypeMismatchError, "missing column 'id'"),

@@ -168,7 +168,7 @@ BAD_FRAMES = [
     ("id bigint, amount bigint", (1, 2), TypeMismatchError, "is missing column 'note'"),
     (SCHEMA + ", extra int", (1, 2, "x", 3), UnknownColumnError, "has no column 'extra'"),
     ("id bigint, amount string, note string", (1, "2", "x"), TypeMismatchError, "cast it, as in"),
-    ("id bigint, amount bigint, note array<string>", (1, 2, ["x"]), TypeMismatchError, "is nested"),
+    ("id bigint, amount bigint, note array<string>", (1, 2, ["x"]), TypeMismatchError, "expects string"),
 ]
 
 

@@ -27,6 +27,7 @@ from crescando.engine import kernels
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.string_heap import StringArray, shrink_offsets
 from crescando.engine.expressions.casts import domain_errors
+from crescando.engine.expressions.decimal128 import from_decimal128
 from crescando.engine.kernels.string_codes import NO_MASK, factorize_strings
 from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError
@@ -72,6 +73,9 @@ def column_from_arrow(array: Any, definition: ColumnDef, *, nan_is_null: bool = 
         units = units_from_arrow(pa, array, definition, valid)
         if units is not None:
             return check_nullable(Column(target, units, valid), definition)
+    is_same_scale = target.precision and types.is_decimal128(kind) and kind.scale == target.scale
+    if is_same_scale and target.is_packed and (column := from_decimal128(array, target)) is not None:
+        return check_nullable(column, definition)
     if types.is_decimal(kind):
         return column_from_list(array.to_pylist(), definition)
     if types.is_boolean(kind) or types.is_integer(kind) or types.is_floating(kind):

@@ -18,6 +18,7 @@ from crescando.datatypes.registry import PRECISION_MAX
 from crescando.datatypes.temporal.units import DAY
 from crescando.datatypes.vardecimal import VARDECIMAL, scale_of
 from crescando.engine.expressions.constants import as_value
+from crescando.engine.expressions.decimal128 import to_decimal128
 from crescando.engine.expressions.values import to_column
 from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError
@@ -36,6 +37,8 @@ def result_array(name: str, column: Column, as_string: Callable[[DataType], bool
         if pa.types.is_time(target) and array.view(pa.int64()).index(DAY).as_py() >= 0:
             raise _unrepresentable(name, kind, DAY, "is not a time of day in Arrow")
         return array
+    if kind.precision and not format:
+        return to_decimal128(pa, column)
     stored, indices = _distinct(column)
     if format:
         values = pa.array(map(format, stored), pa.string())

@@ -7,13 +7,13 @@ from collections.abc import Mapping, Sequence
 from decimal import Decimal
 from typing import Any, NamedTuple
 
-import numpy as np
-
 from crescando.client.binder.template import Params
 from crescando.client.expressions.parameters import by_key
 from crescando.datatypes import BY_CLASS
+from crescando.datatypes.array_literals import lower_bound, mapped, multidimensional, starting_at
+from crescando.datatypes.elements import to_string
 from crescando.errors import PostgresError
-from crescando.sql.constant import AssumedUtc, UuidString, normalise
+from crescando.sql.constant import AssumedUtc, UuidString, is_list, normalise, physical
 from crescando.sql.postgres import inputs, oids
 from crescando.sql.postgres.fields import oid_of
 
@@ -50,18 +50,18 @@ class Parameters(NamedTuple):
         ]
 
 
-def _typed(value: object) -> tuple[int, Any]:
-    if isinstance(value, list | tuple | set | frozenset | range) or (
-        isinstance(value, np.ndarray) and value.ndim
-    ):
-        return _array([_scalar(each) for each in value])
+def _typed(value: Any) -> tuple[int, Any]:
+    if is_list(value) or isinstance(value, set | frozenset | range):
+        oid, elements = _array([_scalar(each) for each in value])
+        return oid, starting_at(lower_bound(value), elements)
     return _scalar(value)
 
 
 def _scalar(value: Any) -> tuple[int, Any]:
-    if isinstance(value, dt.timedelta):
-        inputs.refuse_type(oids.INTERVAL, value)
-    value = normalise(value)
+    if is_list(value):
+        raise multidimensional()
+    if not (isinstance(value, Decimal) and value.is_qnan()):
+        value = normalise(value)
     if (oid := _OIDS.get(type(value))) is not None:
         return oid, value
     if isinstance(value, int):
@@ -77,7 +77,7 @@ def _scalar(value: Any) -> tuple[int, Any]:
     if isinstance(value, dt.datetime):
         return oids.TIMESTAMP if value.tzinfo is None else oids.TIMESTAMPTZ, value
     if kind := BY_CLASS.get(type(value)):
-        return oid_of(kind), value
+        return oid_of(kind), to_string(kind, physical(value)) if kind.is_packed else value
     if value is not None and "\0" in value:
         raise PostgresError("22021", 'invalid byte sequence for encoding "UTF8": 0x00')
     return (oids.UUID, str(value)) if isinstance(value, UuidString) else (0, value)
@@ -99,4 +99,4 @@ def _parsed(value: Any, oid: int) -> Any:
     if (oid := oids.built_in(oid)) not in oids.ELEMENTS:
         message = f"a list was passed for a parameter of type {oids.type_name(oid)}"
         raise PostgresError("42804", message, hint="Compare with a list as in id = ANY($1).")
-    return [_parsed(each, oids.ELEMENTS[oid]) for each in value]
+    return mapped(inputs.parser(oids.ELEMENTS[oid]), value)

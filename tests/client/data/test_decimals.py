@@ -92,7 +92,7 @@ def test_integer_arrays_are_whole_numbers() -> None:
         (Decimal("10000000"), "out of range"),
         (Decimal("1e500"), "out of range"),
         (1.505, "more digits"),
-        (Decimal("nan"), "not a finite decimal"),
+        (Decimal("nan"), "that is finite"),
         (Decimal("1e999999"), "does not fit any column type"),
         ("1.5", "pass a number"),
         (True, "bool"),
@@ -221,7 +221,7 @@ def test_digits_of_a_factor_count_in_the_result() -> None:
 
 
 @pytest.mark.parametrize(
-    "text", ["cast(fare as decimal(9, 2, 1))", "cast(fare as decimal(19, 2))", "cast(fare as decimal(5,6))"]
+    "text", ["cast(fare as decimal(9, 2, 1))", "cast(fare as decimal(39, 2))", "cast(fare as decimal(5,6))"]
 )
 def test_a_decimal_type_that_cannot_be_is_refused(text: str) -> None:
     with pytest.raises(errors.PredicateError):

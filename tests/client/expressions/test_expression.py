@@ -112,12 +112,11 @@ def test_deep_nesting_is_refused_when_built() -> None:
 @pytest.mark.parametrize(
     ("value", "fix"),
     [
-        (decimal.Decimal("nan"), "float"),
-        (dt.time(1), "datetime"),
-        (np.timedelta64(1, "D"), "divide"),
-        ([1], "isin"),
+        (decimal.Decimal("inf"), "float"),
+        (np.timedelta64(1, "M"), "1 month"),
+        ([[1]], "flatten"),
         ({"a": 1}, "column"),
-        (object(), "date or datetime"),
+        (object(), "timedelta or list"),
     ],
 )
 def test_values_of_no_column_type_are_refused_with_the_substitute(value: object, fix: str) -> None:
