@@ -163,7 +163,7 @@ def _schema(table: stored.Table) -> TableSchema:
 def _field(column: ColumnDef) -> stored.Field:
     own = column.identity
     identity = None if own is None else stored.Identity(own.start, own.step, own.is_always)
-    enum = column.enum and stored.Enum(column.enum.oid, column.enum.name, column.enum.labels)
+    enum = stored.Enum(column.enum.oid, column.enum.name, column.enum.labels) if column.enum else None
     domain = None
     if x := column.domain:
         checks = tuple(stored.Check(y.name, y.expression, y.is_enforced, y.is_valid) for y in x.checks)
@@ -175,7 +175,7 @@ def _field(column: ColumnDef) -> stored.Field:
 def _column(field: stored.Field) -> ColumnDef:
     own = field.identity
     identity = None if own is None else Identity(own.start, own.step, own.is_always)
-    enum = field.enum and EnumType(field.enum.oid, field.enum.name, field.enum.labels)
+    enum = EnumType(field.enum.oid, field.enum.name, field.enum.labels) if field.enum else None
     domain = None
     if x := field.domain:
         checks = tuple(Check(y.expression, y.name, y.is_enforced, y.is_valid) for y in x.checks)

@@ -157,16 +157,16 @@ def is_readable(dispatcher: Dispatcher, catalog: Catalog, view: TableSchema) -> 
 def _replacement(old: TableSchema, view: TableSchema) -> TableSchema:
     """Return the new definition of a view, which as in PostgreSQL can only append columns."""
     for at, column in enumerate(old.columns):
-        if [(x.name, x.type) for x in view.columns[at : at + 1]] != [(column.name, column.type)]:
+        if [(x.name, x.type, x.enum) for x in view.columns[at : at + 1]] != [
+            (column.name, column.type, column.enum)
+        ]:
+            kind = column.enum.name if column.enum else column.type.value
             raise StatementError(
-                f"view {old.name!r} must keep {column.name!r} ({column.type.value}) as column {at + 1}; "
+                f"view {old.name!r} must keep {column.name!r} ({kind}) as column {at + 1}; "
                 "add new columns at the end, or drop the view first",
                 sqlstate="42P16",
             )
-    kept = (
-        replace(x, declared=new.declared, enum=new.enum)
-        for x, new in zip(old.columns, view.columns, strict=False)
-    )
+    kept = (replace(x, declared=new.declared) for x, new in zip(old.columns, view.columns, strict=False))
     columns = (*kept, *view.columns[len(old.columns) :])
     return replace(old, columns=columns, view=view.view, view_sources=view.view_sources)
 

@@ -17,6 +17,7 @@ from crescando.sql.postgres.defaults import default_of, parse_stored, written_de
 from crescando.sql.postgres.elements import bind_element, bound_default, row_expression, stored
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.scope import Scope, position_of
+from crescando.sql.postgres.type_ddl import require_no_type
 from crescando.sql.postgres.types import Type, type_of
 from crescando.sql.postgres.values import Value, assigned, converted, resolved
 from crescando.sql.postgres.writes import Binder
@@ -107,6 +108,8 @@ class _Table:
                 self.checks = [each for each in self.checks if each.name != name]
             case "rename" if action.text("to") == self.schema.name:
                 raise PostgresError("42P07", f'relation "{self.schema.name}" already exists')
+            case "rename":
+                require_no_type(action.text("to"), self.binder)
             case "rename constraint" if action.text("to") == name:
                 raise PostgresError("42710", f'constraint "{name}" already exists')
             case key if name and not is_rename(action) and not key.endswith(" constraint"):

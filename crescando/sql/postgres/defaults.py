@@ -28,11 +28,24 @@ from crescando.sql.postgres.types import (
     Type,
     type_of,
 )
-from crescando.sql.postgres.values import Inputs, Literal, Value, assigned, cast, converted, number, string
+from crescando.sql.postgres.values import (
+    Inputs,
+    Literal,
+    Value,
+    assigned,
+    cast,
+    converted,
+    number,
+    scalar,
+    string,
+)
 from crescando.sql.printer import printed
 from crescando.sql.tree import Node, function, literal
 
-_TYPED = {each.data_type: each for each in (FLOAT4, FLOAT8, DATE, TIMESTAMP, TIMESTAMPTZ)}
+_ROUNDED = (Type("time"), TIMESTAMP, TIMESTAMPTZ, NUMERIC.array)
+"""The types other than numbers whose constants PostgreSQL rounds only when a row uses the default."""
+
+_TYPED = {each.data_type: each for each in (FLOAT4, FLOAT8, DATE, *_ROUNDED)}
 
 
 def default_of(value: Value, kind: Type, column: str) -> Node:
@@ -42,7 +55,11 @@ def default_of(value: Value, kind: Type, column: str) -> Node:
     written = value.literal
     if written and kind.category == "string" and 0 < kind.length < len(written.pinned().rstrip(" ")):
         kind = kind.base  # The length is checked when a row uses the default.
-    stored = assigned(value, kind, column)
+    stored = scalar(assigned(value, kind, column))
+    if written and value.type == UNKNOWN and kind.length and kind.base in _ROUNDED:
+        exact = converted(value, kind.base)
+        if stored_sql(exact.node) != stored_sql(stored.node):
+            return assigned(Value(exact.node, exact.type), kind, column).node
     if written and kind.category == "number" and (value.type != UNKNOWN or kind.name == "numeric"):
         if value.type.is_integer:
             return value.node

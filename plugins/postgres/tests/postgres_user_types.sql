@@ -11,6 +11,12 @@ CREATE TABLE p (m mood PRIMARY KEY)
 CREATE TYPE p AS ENUM ('x')
 INSERT INTO p VALUES ('sad'), ('ok'), ('happy')
 CREATE TABLE t (id int PRIMARY KEY, m public.mood DEFAULT 'ok' REFERENCES p CHECK (m <> 'it''s' AND m <= 'happy'), s text DEFAULT 'ok', c "Color")
+CREATE TABLE mismatched (s text REFERENCES p)
+ALTER TABLE t ALTER m TYPE text, DROP CONSTRAINT t_m_check
+ALTER TABLE p RENAME TO mood
+PREPARE q(mood) AS SELECT * FROM p WHERE m = $1
+EXECUTE q('ok')
+EXECUTE q('no')
 CREATE INDEX ON t (id) WHERE m = 'ok'
 INSERT INTO t VALUES (1, 'happy', 'sad', 'ok'), (2, 'sad', 'no', 'red'), (3, NULL, NULL, NULL)
 INSERT INTO t (id) VALUES (4)
@@ -119,7 +125,7 @@ ALTER TYPE size RENAME VALUE 'm' TO 'mid, "m"'
 ALTER TYPE size ADD VALUE 'xs' BEFORE 's'
 INSERT INTO a VALUES (5) RETURNING *
 SELECT * FROM w ORDER BY s, id
-CREATE TABLE n (id int PRIMARY KEY, a numeric DEFAULT 1.50, b numeric(30,4) DEFAULT 12345678901234567890.12345, c int[] DEFAULT '{1,2}', d varchar(2)[] DEFAULT ARRAY[]::varchar[], e time(1) DEFAULT '1:02:03.55', f interval DEFAULT '1 mon 36 hours', g inet DEFAULT '::1', h jsonb DEFAULT '{"b":1, "a":2}', i numeric(4,1)[] DEFAULT '{1.25}', j timestamp(0) DEFAULT '2024-01-01 1:02:03.5', k numeric DEFAULT 0)
+CREATE TABLE n (id int PRIMARY KEY, a numeric DEFAULT 1.50, b numeric(30,4) DEFAULT 12345678901234567890.12345, c int[] DEFAULT '{1,2}', d varchar(2)[] DEFAULT ARRAY[]::varchar[], e time(1) DEFAULT '1:02:03.45', f interval DEFAULT '1 mon 36 hours', g inet DEFAULT '::1', h jsonb DEFAULT '{"b":1, "a":2}', i numeric(4,1)[] DEFAULT '{1.25}', j timestamp(0) DEFAULT '2024-01-01 1:02:03.5', k numeric DEFAULT 0)
 INSERT INTO n VALUES (1) RETURNING *
 INSERT INTO n VALUES (2, 1e30, -1, ARRAY[1.5], '{ab}', '0:00:00.99', '-1 day', '10.0.0.1/8', '[]', ARRAY[2], '2024-01-01', 0.000) RETURNING *
 INSERT INTO n (id, d) VALUES (3, '{abc}')
@@ -131,7 +137,7 @@ ALTER TABLE n ALTER a TYPE numeric(38,1), ALTER b TYPE numeric, ALTER c TYPE num
 INSERT INTO n VALUES (3)
 SELECT * FROM n ORDER BY id
 ALTER TABLE n ALTER a TYPE numeric(5,1)
-ALTER TABLE n ALTER c TYPE text, ALTER e TYPE interval, ALTER f TYPE text, ALTER g TYPE text, ALTER h TYPE json, ALTER id TYPE numeric, ADD l interval[] NOT NULL DEFAULT '{1 day}'
+ALTER TABLE n ALTER c TYPE text, ALTER e TYPE interval, ALTER f TYPE text, ALTER g TYPE text, ALTER h TYPE json, ALTER i TYPE numeric[], ALTER j TYPE timestamp, ALTER id TYPE numeric, ADD l interval[] NOT NULL DEFAULT '{1 day}'
 INSERT INTO n VALUES (4)
 SELECT * FROM n ORDER BY id
 SELECT attname, format_type(atttypid, atttypmod) FROM pg_attribute WHERE attrelid = 'm'::regclass AND attnum > 0 ORDER BY attnum

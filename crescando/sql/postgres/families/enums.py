@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
 from crescando.errors import PostgresError
 from crescando.sql.postgres import rules
 from crescando.sql.postgres.types import INT4, TEXT, UNKNOWN, Type
-from crescando.sql.postgres.values import NULL, Value, converted, invoked, unified
+from crescando.sql.postgres.values import NULL, Value, converted, invoked, keyed, unified
 from crescando.sql.tree import Node, literal
 from crescando.user_types import EnumType
 
@@ -24,16 +25,24 @@ def _label(enum: EnumType, string: str) -> Node:
     return literal(string)
 
 
-def _check_parameter(enum: EnumType, index: int, parameters: list[Any]) -> None:
-    for each in parameters[index] if isinstance(parameters[index], list) else [parameters[index]]:
-        if each is not None:
-            _label(enum, each)
+@dataclass(frozen=True)
+class _ParameterCheck:
+    enum: EnumType
+    index: int
+
+    def __call__(self, parameters: list[Any]) -> None:
+        value = parameters[self.index]
+        for each in value if isinstance(value, list) else [value]:
+            if each is not None:
+                _label(self.enum, each)
 
 
 @rules.CASTS.on("enum", "array")
-def _of_parameter(value: Value, kind: Type) -> None:
-    if kind.enum and value.type == UNKNOWN and value.parameter:
-        value.parameter[0].checks.append(partial(_check_parameter, kind.enum, value.parameter[1]))
+def _check_parameter(value: Value, kind: Type) -> None:
+    if kind.enum and value.parameter and value.type in (UNKNOWN, kind):
+        inputs, index = value.parameter
+        if (check := _ParameterCheck(kind.enum, index)) not in inputs.checks[-1:]:
+            inputs.checks.append(check)
 
 
 @rules.CASTS.on("enum")
@@ -52,9 +61,10 @@ def _cast(value: Value, kind: Type) -> Value | None:
 
 @rules.KEYS.on("enum")
 def _key(value: Value, is_ordered: bool) -> Value:
+    _check_parameter(value, value.type)  # One that the client has declared is never cast.
     if not (is_ordered and value.type.enum):
         return value
-    return _call("enum_rank", value.type.enum, value, result=INT4.array if value.type.is_array else INT4)
+    return _call("enum_rank", value.type.enum, value, result=INT4)
 
 
 @rules.CALLS.on("min", "max", "least", "greatest")
@@ -63,7 +73,7 @@ def _extreme(name: str, arguments: Sequence[Value], call: rules.Call) -> Value |
         return None
     values, kind = unified(arguments, name.upper())
     assert kind.enum is not None
-    ranks = [_key(each, True) for each in values]
+    ranks = [keyed(each, is_ordered=True) for each in values]
     return _call("enum_label", kind.enum, Value(call(name, ranks), ranks[0].type), result=kind)
 
 

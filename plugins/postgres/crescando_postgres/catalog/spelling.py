@@ -5,11 +5,16 @@ from __future__ import annotations
 import re
 from functools import partial
 
+from crescando.datatypes import TYPES
 from crescando.engine.functions.formatting import quote_ident
 from crescando.schema import DataType
 from crescando_postgres.catalog.calls import with_public_calls
 
-_TYPES = {kind.value: kind.descriptor.postgres[0].title for kind in DataType if kind is not DataType.INT8}
+_TYPES = {
+    kind.value: each.postgres[0].title
+    for kind, each in TYPES.items()
+    if not (kind is DataType.INT8 or kind.precision or each.element)
+}
 _WORDS = {"true": "true", "false": "false", "current_date": "CURRENT_DATE"}
 
 _STRING = r"'(?:[^']|'')*+'"
@@ -50,6 +55,8 @@ def index_key(sql: str) -> str:
 
 def default(sql: str, stored_type: str, type_name: str) -> str:
     """Return a column's default. PostgreSQL hides the cast to the column's type, except for a string."""
+    if sql == "CAST(now() AS timestamp_ntz)":  # A bare now() would follow the session's zone.
+        return "(now() AT TIME ZONE 'utc'::text)"
     if (found := _CAST_OF_ATOM.fullmatch(sql)) and found[2] == stored_type:
         sql = found[1]
     return f"{sql}::{type_name}" if re.fullmatch(_STRING, sql) else expression(sql)
