@@ -93,13 +93,14 @@ def _check_target(table: TableSchema, key: ForeignKey, target: TableSchema) -> N
     if len(key.references) != len(key.columns):
         raise RefusedError(Refused.KEY_LENGTH(columns=columns, **names))
     for own, other in zip(map(table.column, key.columns), map(target.column, key.references), strict=True):
-        if not _are_comparable(own.type, other.type):
+        enums = {each.enum.oid if each.enum else 0 for each in (own, other)}
+        if len(enums) > 1 or not _are_comparable(own.type, other.type):
             raise RefusedError(
                 Refused.KEY_TYPES(
                     column=own.name,
-                    type=own.type.value,
+                    type=own.enum.name if own.enum else own.type.value,
                     other=other.name,
-                    other_type=other.type.value,
+                    other_type=other.enum.name if other.enum else other.type.value,
                     **names,
                 )
             )

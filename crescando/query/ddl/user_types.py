@@ -88,7 +88,7 @@ def alter_type(run: StatementRun, parsed: Parsed) -> None:
         require_unlocked(users := _users(catalog, {old.oid}))
         changes = {each.name: _following(each, old, new) for each in users}
         needs = {x.name: requirements(catalog, x, changes[x.name]) for x in users if not x.view}
-        if isinstance(new, EnumType):  # Renaming a label everywhere cannot violate a key.
+        if isinstance(new, EnumType):  # Only a renamed label can violate a constraint, and only a check.
             needs = {
                 table: with_fields(
                     x, constraints=[y for y in x.constraints if x.is_rewritten and isinstance(y[1], Check)]

@@ -17,7 +17,7 @@ _HINTS = {
     **dict.fromkeys(
         ("trigger", "procedure", "function", "aggregate", "rule"), "move its logic to the application"
     ),
-    **dict.fromkeys(("type", "domain"), "use a built-in type with a CHECK constraint"),
+    **dict.fromkeys(("type", "domain"), "enums and domains need PostgreSQL's dialect"),
     **dict.fromkeys(("database", "schema"), "a store is one database with one schema; remove the statement"),
     "sequence": "use an identity column, or run a dump with crescando sql",
     **dict.fromkeys(("table", "view", "index", "extension", "language", "role", "user", "policy"), ""),
