@@ -107,7 +107,7 @@ def test_defaults_have_the_time_of_the_transaction_in_the_zone_of_the_writer(bot
         with each.cursor().copy("COPY log (id) FROM STDIN") as copy:
             copy.write_row((5,))
     script = """
-        SELECT id, a = now(), b = localtimestamp(3), c = 'today', d = localtime, e - b > '0' FROM log ORDER BY id
+        SELECT a = now(), b = localtimestamp(3), c = 'today', d = localtime, e - b > '0' FROM log ORDER BY id
         SELECT count(*) FROM log x JOIN log y USING (id) WHERE x.a = now()
         SELECT rank() OVER (), statement_timestamp() > a FROM log WHERE a = transaction_timestamp()
         COMMIT

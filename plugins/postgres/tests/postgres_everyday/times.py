@@ -73,7 +73,8 @@ _FOR_EACH_TYPE = """
 <T>::time
 isfinite(<T>)
 date_part(CASE WHEN <n> < 99 THEN 'second' END, <T>)
-SELECT date_part(<unit#1>, <T>), date_trunc(<unit#1>, <T>) FROM <> WHERE id = <day!> / 2 + 1
+SELECT date_part(<unit#1>, <T>) FROM <> WHERE id = <day!> / 2 + 1
+SELECT date_trunc(<unit#1>, <T>) FROM <> WHERE id = <day!> / 2 + 1
 SELECT date_part(<unit!>, <T>) FROM <> ORDER BY id
 SELECT date_trunc(<unit!>, <T>) FROM <> ORDER BY id
 to_char(<T>, <pattern>)
