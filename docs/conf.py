@@ -13,7 +13,7 @@ from sphinx.util.docutils import SphinxDirective
 
 import crescando
 from crescando.datatypes import registry as types
-from crescando.engine.functions.registry import reference_table
+from crescando.engine.functions.reference import postgres_table, reference_table
 
 project = "crescando"
 release = crescando.__version__
@@ -63,6 +63,15 @@ class Functions(SphinxDirective):
         return self.parse_text_to_nodes(reference_table(self.arguments[0]))
 
 
+class Overloads(SphinxDirective):
+    """Render some families as the functions and operators of PostgreSQL's dialect."""
+
+    required_arguments, final_argument_whitespace = 1, True
+
+    def run(self) -> list[Node]:
+        return self.parse_text_to_nodes(postgres_table(self.arguments[0].split(", ")))
+
+
 class Types(SphinxDirective):
     """Render the registry of column types as a table."""
 
@@ -87,4 +96,5 @@ def setup(app: Sphinx) -> None:
     app.connect("autodoc-process-docstring", _split_attributes, priority=400)
     app.add_directive("defaults", Defaults)
     app.add_directive("functions", Functions)
+    app.add_directive("overloads", Overloads)
     app.add_directive("types", Types)

@@ -10,7 +10,8 @@ import pytest
 import crescando
 from crescando import col, functions
 from crescando.engine.functions import FUNCTIONS, NAMES, OVERLOADS, Function, registry
-from crescando.engine.functions.registry import reference_table, register, takes
+from crescando.engine.functions.reference import reference_table
+from crescando.engine.functions.registry import register, takes
 from crescando.engine.statement.functions import OPERATORS, Cause
 from crescando.errors import CrescandoError, TypeMismatchError
 from crescando.query.analytic.terms import can_fail
@@ -35,7 +36,7 @@ SIGN = Function("signed", "x", "Sign.", takes(T.FLOAT64, returns=T.FLOAT64), lam
 @pytest.fixture(autouse=True)
 def registered():
     with ExitStack() as stack:
-        for table in (OPERATORS, FUNCTIONS, registry._FAMILY_OF, NAMES):
+        for table in (OPERATORS, FUNCTIONS, registry.FAMILY_OF, NAMES):
             stack.enter_context(patch.dict(table))
         register("strings", ROTATE, ENCODE, SIGN)
         yield

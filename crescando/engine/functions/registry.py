@@ -184,7 +184,8 @@ def _as_float(kind: DataType, value: Any) -> float:
     return float(exact_number(value, kind))
 
 
-def _widened(kind: DataType) -> DataType:
+def widened(kind: DataType) -> DataType:
+    """Return the type in which the engine computes a result."""
     return DataType.INT64 if kind.is_integer else kind
 
 
@@ -194,7 +195,7 @@ FUNCTIONS: dict[str, Function] = {}
 GROWING: set[str] = set()
 """The operators with a `Function.size`."""
 
-_FAMILY_OF: dict[str, str] = {}
+FAMILY_OF: dict[str, str] = {}
 NAMES: dict[str, Function] = {}
 """By name in the store's SQL."""
 
@@ -209,7 +210,7 @@ def register(family: str, *functions: Function) -> None:
         names = (op,) if function.names is None else function.names
         if op in OPERATORS or any(name in NAMES for name in names):
             raise ValueError(f"function {op!r} has a name that is already in use; choose another")
-        OPERATORS[op], FUNCTIONS[op], _FAMILY_OF[op] = _operator(function), function, family
+        OPERATORS[op], FUNCTIONS[op], FAMILY_OF[op] = _operator(function), function, family
         NAMES.update(dict.fromkeys(names, function))
         for each in _overloads(function):
             OVERLOADS.setdefault(each.name, []).append((each, function))
@@ -250,20 +251,6 @@ def _operator(function: Function) -> Operator:
     return Operator(
         function.operator,
         (min(counts), VARIADIC_MAX if function.is_variadic else max(counts)),
-        function.typing or (lambda _, types: _widened(function.signature(types).result)),
-        tuple(map(_widened, kinds)) if constants is None else constants,
+        function.typing or (lambda _, types: widened(function.signature(types).result)),
+        tuple(map(widened, kinds)) if constants is None else constants,
     )
-
-
-def reference_table(family: str) -> str:
-    """Return the manual's table of the functions in a family that have SQL names, in Markdown."""
-    rows = ["| Function | Result | Description | Aliases |", "| --- | --- | --- | --- |"]
-    for op, function in FUNCTIONS.items():
-        names = [name for name, each in NAMES.items() if each is function]
-        if names and _FAMILY_OF[op] == family:
-            results = list(dict.fromkeys(_widened(each.result).value for each in function.signatures))
-            if len(results) > 1 and all(each.result is each.arguments[0] for each in function.signatures):
-                results = [f"as `{function.parameters.partition(',')[0].rstrip('[')}`"]
-            call, aliases = f"`{names[0]}({function.parameters})`", ", ".join(f"`{x}`" for x in names[1:])
-            rows.append(f"| {call} | {' or '.join(results)} | {function.description} | {aliases} |")
-    return "\n".join(rows)
