@@ -72,8 +72,8 @@ def table_lines(answer: Answer, n_rows: int, width: int | None) -> Iterator[str]
     from crescando.files.spelling import is_parsed
 
     columns, head = [], answer.slice(0, n_rows)
-    for name, column in zip(head.names, head._columns, strict=True):
-        kind, values = column.type, result_array(name, column, is_parsed)
+    for name, stored in zip(head.names, head._columns, strict=True):
+        kind, values = stored.type, result_array(name, stored, is_parsed)
         cells = [_cell(name, DataType.STRING), *(_cell(value, kind) for value in values.to_pylist())]
         columns.append(_TableColumn(cells, max(map(cell_len, set(cells))), kind.is_numeric))
     if width is None:

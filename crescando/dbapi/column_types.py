@@ -13,7 +13,6 @@ from msgspec.structs import replace
 from sqlalchemy import exc, types
 from sqlalchemy.dialects import postgresql
 from sqlalchemy.sql.compiler import GenericTypeCompiler
-from sqlalchemy.sql.type_api import to_instance
 
 from crescando.datatypes.intervals import Interval, span_of
 from crescando.schema import ColumnDef, DataType
@@ -159,4 +158,4 @@ def reflected(column: ColumnDef) -> types.TypeEngine[Any]:
     found: Any = (
         OWN_TYPES.get(name) or getattr(types, name, None) or getattr(postgresql, name, types.NullType)
     )
-    return to_instance(found)
+    return cast(types.TypeEngine[Any], found())

@@ -5,7 +5,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from sqlalchemy import ARRAY, Double, bindparam, cast, exc, func
+from sqlalchemy import ARRAY, Double, String, bindparam, cast, exc, func
+from sqlalchemy.dialects.postgresql import CIDR, INET
 from sqlalchemy.dialects.sqlite.base import SQLiteCompiler
 from sqlalchemy.sql import compiler, elements, operators
 
@@ -132,7 +133,13 @@ class StatementCompiler(IntervalCompiler):
         return self.process(func.array_get(binary.left, index), **kw)
 
     def visit_array(self, array: Any, **kw: Any) -> str:
-        return self.process(cast(func.array_of(*array.clauses) if array.clauses else [], array.type), **kw)
+        items = [cast(each, array.type.item_type) for each in array.clauses]
+        return self.process(func.array_of(*items) if items else cast([], array.type), **kw)
+
+    def render_literal_value(self, value: Any, type_: Any) -> Any:
+        if value is not None and isinstance(type_, INET | CIDR):
+            value, type_ = str(value), String()
+        return super().render_literal_value(value, type_)
 
     def visit_binary(self, binary: Any, *args: Any, **kw: Any) -> Any:
         left, right = binary.left, binary.right

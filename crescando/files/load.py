@@ -28,6 +28,7 @@ from crescando.client.bulk.chunks import CHUNK_BYTES_MAX
 from crescando.client.bulk.load import Load, StagedPart
 from crescando.client.bulk.tickets import LoadOutcome, LoadRuleName
 from crescando.client.data.arrow import arrow_table
+from crescando.client.data.columns import column_from_list
 from crescando.client.data.intake import convert_rows
 from crescando.client.data.spellings import canonical_column
 from crescando.client.execution.handles import ControlHandle
@@ -53,7 +54,6 @@ from crescando.files.inputs import open_input
 from crescando.files.source import FORMATS, local_path
 from crescando.schema import ColumnDef, DataType, TableSchema, check_table_name
 from crescando.session.store import Session
-from crescando.sql.constant import normalise, to_stored
 from crescando.sql.lexer import Scanner
 from crescando.sql.tokens import TokenCursor
 from crescando.sql.type_names import read_type
@@ -511,7 +511,7 @@ class _Loader:
 
 def _equals(array: Any, kind: DataType, value: Any) -> Any:
     if kind.is_packed and value is not None:
-        value = (kind.descriptor.canonical or bytes)(to_stored(normalise(value), kind))
+        (value,) = canonical_column(column_from_list([value], ColumnDef("value", kind))).to_list()
     return (
         array.is_null() if value is None else pc.equal(array, pa.scalar(value, array.type)).fill_null(False)
     )

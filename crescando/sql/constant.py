@@ -530,7 +530,7 @@ def stored_array(elements: list[Scalar], kind: DataType) -> Scalar:
 def _element(value: Constant, kind: DataType) -> Scalar:
     stored = to_stored(value, kind)
     if stored is not None and not kind.descriptor.admits(stored):
-        raise TypeMismatchError(f"{value} is out of range for {kind.value}", sqlstate="22008")
+        raise TypeMismatchError(f"{value!s} is out of range for {kind.value}", sqlstate="22008")
     return stored
 
 

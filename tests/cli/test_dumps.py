@@ -141,6 +141,17 @@ CREATE TABLE fares (
 );
 CREATE TABLE "Loose" (id bigint GENERATED ALWAYS AS IDENTITY, amount numeric, fare int REFERENCES fares);
 CREATE TABLE checked (amount numeric CHECK (amount > 0));
+CREATE TYPE mood AS ENUM ('sad', 'glad');
+CREATE DOMAIN positive AS int CHECK (VALUE > 0);
+CREATE TABLE kinds (
+    a numeric, b numeric(30,4), c time, d interval DEFAULT '1 day', e inet, f text[] DEFAULT '{}',
+    g int[], h mood DEFAULT 'sad', i mood[], j positive, k timestamptz[], l numeric(5,2)[]
+);
+INSERT INTO kinds VALUES (
+    'NaN', 1e25, '24:00', '1 year -2 days 36:00', '::1', ARRAY['a"b', NULL, chr(9)],
+    '[0:1]={1,2}', 'glad', '{glad}', 1, '{2024-01-01 10:00+01}', '{1.5}'
+);
+INSERT INTO kinds (a) VALUES (1 / 3.0);
 CREATE INDEX ON fares (lower(name)) WHERE price > 1;
 COMMENT ON TABLE fares IS 'a; b';
 INSERT INTO fares (code, name, price, doc, ratio) VALUES ('ab', 'a', 3.75, '{"b":1,"a":[]}', 'NaN');
@@ -158,6 +169,9 @@ CREATE VIEW dated AS
     FROM fares;
 """
 PROBES = (
+    f"SELECT k, {', '.join(f'{each}::text AS _{each}' for each in 'abcdefghijl')} FROM kinds ORDER BY h",
+    "INSERT INTO kinds (j) VALUES (0) RETURNING 1",
+    "INSERT INTO kinds DEFAULT VALUES RETURNING d, f, h",
     "SELECT * FROM whole",
     "SELECT * FROM cheapest",
     "SELECT * FROM dated ORDER BY is_a",
@@ -195,11 +209,7 @@ def test_the_output_of_pg_dump_keeps_its_meaning(tmp_path, capsys):
         with crescando.open(timeout_s=60) as store, store.subsession(dialect="postgres") as session:
             load(store, tmp_path, dump)
             assert [outcome(lambda x: session.sql(x).rows(), each) for each in PROBES] == expected
-        loose, warning, checked = capsys.readouterr().err.splitlines()
-        assert '"Loose"' in loose
-        assert all("to 3 decimal places" in each for each in (loose, checked))
-        assert "warning: CREATE TABLE public.checked" in warning
-        assert "without a precision" in warning
+        assert not capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

@@ -74,10 +74,7 @@ SUPPORTED = {
 }
 UNSUPPORTED = {
     pa.uint64(): 2**63,
-    pa.decimal128(38, 2): Decimal(10**18),
-    pa.duration("us"): dt.timedelta(1),
-    pa.time64("us"): dt.time(1),
-    pa.list_(pa.int64()): [1],
+    pa.list_(pa.list_(pa.int64())): [[1]],
 }
 NAMES = ["v", "First Name ", "Sepal.Length", "", 'a"b', "größe", "<b>", "select, ", "old."]
 

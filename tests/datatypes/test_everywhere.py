@@ -248,3 +248,15 @@ def test_enums_and_domains_are_checked_and_restored(tmp_path):
                 with pytest.raises(CrescandoError, match=r"mood|positive"):
                     table.insert(rows).result()
         assert table.select().to_polars().rows() == [(1, "sad", ["glad"])]
+
+
+@pytest.mark.parametrize("name", ["time", "interval", "inet", "vardecimal", "decimal(19,4)", "string[]"])
+def test_keys(store, tmp_path, name):
+    table, keys = f"t{next(_NUMBERS)}", values_of(DataType(name))[:3]
+    store.sql(f"CREATE TABLE {table} (k {name} PRIMARY KEY, n INT)")
+    for key in keys:
+        store.table(table).insert((key, 1)).result()
+    assert store.table(table).delete("k = ?", params=keys[:1]).result().affected == 1
+    crescando.export_file(store, table, tmp_path / "rows.csv")
+    with pytest.raises(FileError, match=r"line [23]"):
+        crescando.load_file(store, tmp_path / "rows.csv", table)
