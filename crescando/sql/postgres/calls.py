@@ -126,6 +126,8 @@ class Calls(Expressions, ABC):
             clauses["over"] = self.window(over) if over.start >= 0 else over
         if "distinct" in args:
             clauses["distinct"] = True
+            if name == "count":
+                arguments = [values.keyed(each, is_ordered=False) for each in arguments]
         if order := self._order(args.get("order")):
             clauses["order"] = order
             if "distinct" in args and name == "array_agg":
@@ -216,7 +218,7 @@ class Calls(Expressions, ABC):
         """Bind a window definition."""
         args = dict(node.args)
         if keys := args.get("partition_by"):
-            args["partition_by"] = [scalar(each).node for each in self.listed(keys)]
+            args["partition_by"] = [values.keyed(scalar(x), is_ordered=False).node for x in self.listed(keys)]
         args["order"] = self._order(args["order"])
         if frame := args.get("frame"):
             args["frame"] = frame.copy()
