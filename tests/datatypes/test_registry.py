@@ -19,7 +19,11 @@ HERE, PACKAGE = Path(__file__).parent, Path(crescando.__file__).parent
 def test_a_new_type_is_one_module(tmp_path):
     copy = tmp_path / "crescando"
     (copy / "datatypes").mkdir(parents=True)
-    for path in (*PACKAGE.iterdir(), *(PACKAGE / "datatypes").glob("*.py")):
+    for path in (
+        *PACKAGE.iterdir(),
+        *(PACKAGE / "datatypes").glob("*.py"),
+        PACKAGE / "datatypes" / "temporal",
+    ):
         if path.name != "datatypes":
             (copy / path.relative_to(PACKAGE)).symlink_to(path)
     (copy / "datatypes" / "examples.py").symlink_to(HERE / "examples.py")

@@ -123,7 +123,7 @@ def test_the_table_api_rounds_to_the_precision():
         table = store.table("t")
         for rows in ([(1, *row)], [(2, *row)], [(3, *row), (4, None, None, None)]):
             table.insert(rows).result()
-        table.update(dict(zip("abc", row, strict=True)), where="id = 4").result()
+        table.update("id = 4", dict(zip("abc", row, strict=True))).result()
         expected = datetime(2024, 1, 1, 0, 0, 1), time(0, 0, 1), timedelta(seconds=1)
         assert store.sql("SELECT a, b, c FROM t").rows() == [expected] * 4
 

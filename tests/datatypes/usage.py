@@ -1,4 +1,4 @@
-"""Uses the types of `examples`. `test_registry` runs this in a package that has that module."""
+"""Uses the type of `examples`. `test_registry` runs this in a package that has that module."""
 
 from datetime import UTC, time
 
@@ -100,4 +100,4 @@ def test_server():
 
 
 def test_manual():
-    assert "| `time` |  | `time without time zone` | `time` |" in reference_table()
+    assert "| `macaddr` |  | `macaddr` | `str` |" in reference_table()

@@ -135,3 +135,14 @@ def format_interval(span: Span) -> str:
     if micros or not words:
         words.append(("-" if micros < 0 else plus) + clock_string(abs(micros)))
     return " ".join(words)
+
+
+def format_iso_interval(span: Span) -> str:
+    """Format an interval in the style ``iso_8601``."""
+    hours, rest = divided(span[2], HOUR)
+    minutes, micros = divided(rest, MINUTE)
+    date = "".join(f"{n}{x}" for n, x in zip((*divided(span[0], 12), span[1]), "YMD", strict=True) if n)
+    time = "".join(f"{n}{x}" for n, x in ((hours, "H"), (minutes, "M")) if n)
+    if micros or not any(span):
+        time += f"{micros / SECOND:f}".rstrip("0").rstrip(".") + "S"
+    return f"P{date}T{time}".removesuffix("T")

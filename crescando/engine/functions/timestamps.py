@@ -6,7 +6,7 @@ import math
 from functools import partial
 
 from crescando.datatypes import intervals
-from crescando.datatypes.arrays import ELEMENTS_MAX
+from crescando.datatypes.array_literals import ELEMENTS_MAX
 from crescando.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.datatypes.registry import DataError
 from crescando.datatypes.temporal import fields

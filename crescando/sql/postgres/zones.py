@@ -97,9 +97,18 @@ def resolved(name: str) -> str:
     return definition(setting)
 
 
+def resolved_offset(name: str) -> str:
+    """Like `resolved`, but count a bare offset east of UTC, as ``make_timestamptz`` does."""
+    if found := re.fullmatch(r"(?a)([-+])(1[0-5]|0?\d)(?::([0-5]?\d)?|([0-5]\d))?", name):
+        return f"{'+' if found[1] == '-' else '-'}{found[2]}:{found[3] or found[4] or 0}"
+    if re.match(r"[-+\d]", name):
+        raise unknown_zone(name)
+    return resolved(name)
+
+
 def checked(value: str) -> str | None:
     """Return a value of ``TimeZone`` as SHOW reports it, or None if it is invalid."""
-    if re.fullmatch(r"(?i)utc|z|[-+]?0000(00)?", value):
+    if re.fullmatch(r"(?i)z|(utc|gmt)?[-+]?0000(00)?", value):
         return "UTC"
     if re.fullmatch(r"(?a)[-+]?(\d{1,3}(\.\d*)?|\.\d+)", value):
         return _fixed(int(float(value) * HOUR))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from datetime import UTC, datetime
 
@@ -119,18 +118,13 @@ def _make_interval(name: str, arguments: Sequence[Value], _call: Call) -> Value 
     return overloads.overloaded(name, [*arguments, *omitted])
 
 
-def _iso_zone(name: str) -> str:
-    """Unlike AT TIME ZONE, make_timestamptz counts a bare offset east of UTC."""
-    if found := re.fullmatch(r"(?a)([-+])(\d\d?)(?::?(\d\d))?", name):
-        name = f"{'+' if found[1] == '-' else '-'}{found[2]}:{found[3] or 0}"
-    return zones.resolved(name)
-
-
 @rules.CALLS.on("make_timestamptz")
 def _make_instant(_name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
     if arguments[7:] or not (local := overloads.overloaded("make_timestamp", arguments[:6])):
         return None
-    return in_zone(local, zone_named(arguments[6], _iso_zone) if arguments[6:] else session_zone().node)
+    return in_zone(
+        local, zone_named(arguments[6], "time zone or offset") if arguments[6:] else session_zone().node
+    )
 
 
 def _timestamp_type(values: Sequence[Value]) -> Type | None:

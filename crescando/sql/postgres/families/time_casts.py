@@ -38,7 +38,10 @@ CATEGORIES = ("time", "clock", "interval")
 
 _RELATIVE = re.compile("|".join(RELATIVE), re.IGNORECASE)
 
-ROUTINES.add("time zone by name", "text -> text", zones.resolved)
+_RESOLVERS = {"time zone by name": zones.resolved, "time zone or offset": zones.resolved_offset}
+
+for _name, _resolve in _RESOLVERS.items():
+    ROUTINES.add(_name, "text -> text", _resolve)
 
 
 def constant_of(node: Node) -> str | None:
@@ -72,16 +75,16 @@ def session_zone() -> Value:
     return Value(literal(zones.definition(CLOCK.get().zone)), TEXT)
 
 
-def zone_named(name: Value, resolve: Callable[[str], str] = zones.resolved) -> Node:
+def zone_named(name: Value, resolver: str = "time zone by name") -> Node:
     """Return the definition of the zone that a string or an interval names."""
     if name.type.category == "interval":
         return function("fixed_zone", name.node)
-    name = converted(name, TEXT)
+    name, resolve = converted(name, TEXT), _RESOLVERS[resolver]
     if (written := constant_of(name.node)) is not None:
         return literal(resolve(written))
     if name.parameter:
         return _derived(*name.parameter, resolve, TEXT).node
-    return name.node if name.is_null else routine("time zone by name", name).node
+    return name.node if name.is_null else routine(resolver, name).node
 
 
 def is_utc(zone: Node) -> bool:

@@ -142,6 +142,7 @@ make_time(<n> * 2, <day>, <x>)
 make_timestamp(2024, <n>, <day>, 2, 30, <x>)
 make_timestamptz(2024, 3, 10, <n>, 30, 0)
 make_timestamptz(2024, 3, 10, 2, 30, 0, <zone!>)
+SELECT make_timestamptz(2024, 3, 10, 2, 30, 0, <zone>) FROM <> ORDER BY id
 make_interval(<n>, <n>, <n>)
 make_interval(days => <n>, secs => <x>)
 date_bin(<span>, <ts>, <ts>)
