@@ -21,7 +21,7 @@ from crescando.engine.statement.functions import Cause
 from crescando.schema import DataType
 
 _INT64_END = float(1 << 63)
-_FAILURE = f"error('{Cause.FLOAT_RANGE.message}')"
+DUCKDB_FAILURE = f"error('{Cause.FLOAT_RANGE.message}')"
 
 
 def _define_operator(name: str, symbol: str, apply: Callable[[Any, Any], Any]) -> None:
@@ -54,7 +54,7 @@ def _define_operator(name: str, symbol: str, apply: Callable[[Any, Any], Any]) -
     is_lost = f"(isinf({result}) OR {result} = 0)" if can_underflow else f"isinf({result})"
     body = (
         f"CASE {'WHEN isnan(a) THEN a + b ' * divides}"
-        f"WHEN {is_lost} AND a <> 0 AND b <> 0 AND isfinite(a) AND isfinite(b) THEN {_FAILURE} ELSE {result} END"
+        f"WHEN {is_lost} AND a <> 0 AND b <> 0 AND isfinite(a) AND isfinite(b) THEN {DUCKDB_FAILURE} ELSE {result} END"
     )
     duckdb = f"invoke(lambda a, b: {body}, CAST({{}} AS DOUBLE), CAST({{}} AS DOUBLE))"
     define("mathematics", name, f"{name}: float8 float8 -> float8", vector=vector, duckdb=duckdb)(scalar)
@@ -64,6 +64,12 @@ _define_operator("float8pl", "+", operator.add)
 _define_operator("float8mi", "-", operator.sub)
 _define_operator("float8mul", "*", operator.mul)
 _define_operator("float8div", "/", operator.truediv)
+
+# The unary plus. As the argument of sum or avg, it selects their checked form; see `SUMS`.
+define(
+    "mathematics", "float8up", "float8up: float8 -> float8",
+    can_fail=False, vector=lambda x: (x.data, None), duckdb="CAST({} AS DOUBLE)",
+)(operator.pos)  # fmt: skip
 
 
 @define(
@@ -78,12 +84,20 @@ def _round(x: float) -> float:
     return float(np.rint(x))
 
 
+@define(
+    "mathematics", "dsign", "dsign: float8 -> float8", can_fail=False, vector=lambda x: (_sign(x.data), None)
+)
+def _sign(x: Any) -> Any:
+    """-1, 0 or 1; 0 for NaN."""
+    return 1.0 * (x > 0) - (x < 0)
+
+
 def _integers(x: Value) -> Checked:
     fits = (x.data >= -_INT64_END) & (x.data < _INT64_END)
     return np.rint(np.where(fits, x.data, 0.0)).astype(np.int64), errors_where(~fits, Cause.OUT_OF_RANGE)
 
 
-@define("mathematics", "dtoi8", "cast: float8 -> int8", vector=_integers, duckdb="CAST({} AS BIGINT)")
+@define("mathematics", "dtoi8", "cast dtoi8: float8 -> int8", vector=_integers, duckdb="CAST({} AS BIGINT)")
 def _integer(x: float) -> int | Cause:
     """Rounds to an integer, with ties to even."""
     return round(x) if -_INT64_END <= x < _INT64_END else Cause.OUT_OF_RANGE
@@ -97,11 +111,11 @@ def _reals(x: Any) -> Checked:
 
 _REAL = (
     "invoke(lambda a: CASE WHEN CAST(a AS REAL) = 0 AND a <> 0 "
-    f"THEN {_FAILURE} ELSE CAST(a AS REAL) END, CAST({{}} AS DOUBLE))"
+    f"THEN {DUCKDB_FAILURE} ELSE CAST(a AS REAL) END, CAST({{}} AS DOUBLE))"
 )
 
 
-@define("mathematics", "dtof", "cast: float8 -> float4", vector=lambda x: _reals(x.data), duckdb=_REAL)
+@define("mathematics", "dtof", "cast dtof: float8 -> float4", vector=lambda x: _reals(x.data), duckdb=_REAL)
 def _real(x: float) -> float | Cause:
     """Rounds to single precision."""
     result, error = _reals(np.float64(x))

@@ -60,10 +60,10 @@ def _parsed(pattern: str) -> _Pattern:
         seen.add(key)
         places += key * (key in ("9", "0", "."))
         shift += key == "9" and "V" in seen
-        sign_at = len(places) - shift if key == "S" else sign_at
+        sign_at = len(places) if key == "S" else sign_at
     whole, _, fraction = places.partition(".")
     return _Pattern(
-        items, frozenset(seen), places, len(whole), len(fraction), shift, sign_at >= len(whole) - shift
+        items, frozenset(seen), places, len(whole), len(fraction), shift, sign_at >= len(whole) and not shift
     )
 
 
@@ -137,9 +137,9 @@ def _no_exponent(pattern: _Pattern) -> str:
 
 
 @define("formatting", "numeric_to_char", "to_char: numeric text -> text")
-def _numeric_to_char(x: Decimal, format: str) -> str:
+def _numeric_to_char(x: Decimal, layout: str) -> str:
     """Formats a number."""
-    pattern = _parsed(format)
+    pattern = _parsed(layout)
     if "RN" in pattern.keys:
         return _written(pattern, _roman(0 if x.is_nan() else int(rescaled(x, 0))))
     if "EEEE" not in pattern.keys:
@@ -226,11 +226,11 @@ class _Reader:
 
 
 @define("formatting", "to_number", "to_number: text text -> numeric")
-def _to_number(s: str, format: str) -> Decimal | None:
+def _to_number(s: str, layout: str) -> Decimal | None:
     """Reads a formatted number."""
-    if not format:
+    if not layout:
         return None
-    pattern = _parsed(format)
+    pattern = _parsed(layout)
     if pattern.keys & {"RN", "EEEE"}:
         raise DataError("0A000", '"RN" and "EEEE" are not supported for input')
     number = _Reader(s, pattern).number()

@@ -6,6 +6,7 @@ It chooses a scale from an estimate of the result's magnitude, for at least 16 s
 from __future__ import annotations
 
 import math
+from bisect import bisect_right
 from collections.abc import Callable
 from decimal import MAX_EMAX, MIN_EMIN, ROUND_HALF_EVEN, Context, Decimal
 from functools import lru_cache, wraps
@@ -206,3 +207,14 @@ def _bucket(x: float, first: float, last: float, count: int) -> int | Cause:
     """The number of the bucket of `x`, among `count` of equal width; 0 or `count + 1` outside them."""
     bucket, error = _buckets(*np.array([[x], [first], [last], [count]], np.float64))
     return int(bucket[0]) if error is None else Cause(int(error[0]))
+
+
+@define("mathematics", "float8_array_bucket", "width_bucket: float8 _float8 -> int4")
+@define(
+    "mathematics", "array_bucket", *(f"width_bucket: {x} _{x} -> int4" for x in ("int4", "int8", "numeric"))
+)
+def _array_bucket(x: Any, bounds: list[Any]) -> int | Cause:
+    """The number of ascending `bounds` that are at most `x`."""
+    if None in bounds:
+        return Cause.NULL_ARGUMENT
+    return bisect_right(bounds, (x != x, x == x and x), key=lambda y: (y != y, y == y and y))

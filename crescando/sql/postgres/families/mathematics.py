@@ -38,6 +38,15 @@ def _arithmetic(symbol: str, operands: Sequence[Value], _call: Call) -> Value | 
     return converted(invoked(_CHECKED[symbol], _double(a), _double(b), result=FLOAT8), kind)
 
 
+@CALLS.on("sum", "avg")
+def _checked_sum(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
+    if [each.type for each in arguments] != [FLOAT8]:
+        return None
+    (x,) = arguments
+    is_marked = x.node.key == "function" and x.node.this == "float8up"  # As in the definition of a view.
+    return Value(call(name, [x if is_marked else invoked("float8up", x, result=FLOAT8)]), FLOAT8)
+
+
 @CASTS.on("number")
 def _to_integer(value: Value, kind: Type) -> Value | None:
     if not (value.type.is_float and kind.is_integer):
@@ -45,15 +54,10 @@ def _to_integer(value: Value, kind: Type) -> Value | None:
     return converted(invoked("dtoi8", value, result=INT8), kind)
 
 
-@CALLS.on("^", "power", "sqrt")
-def _power(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
-    return overloads.overloaded(name, arguments)
-
-
-@CALLS.on("round")
-def _round(_name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
+@CALLS.on("round", "sign")
+def _whole(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
     is_float = _are_numbers(arguments, 1) and arguments[0].type.name != "numeric"
-    return overloads.overloaded("dround", arguments) if is_float else None
+    return overloads.overloaded(f"d{name}", arguments) if is_float else None
 
 
 @CALLS.on("@")

@@ -232,6 +232,10 @@ trim_scale(<numeric>)
 width_bucket(<x>, <x>, <x>, <n>)
 width_bucket(<numeric>, <price>, <large>, <n>)
 width_bucket(<n>, 0, 50, 5)
+width_bucket(<n>, ARRAY[1, 11, 32])
+width_bucket(<numeric>, ARRAY[0, 0.5, <large>])
+width_bucket(<x>, ARRAY[0, 30])
+sign(<float8>)
 <int2> # <int2>
 <int4> # <int8>
 <int4> & <int2> | <int8>
@@ -258,6 +262,10 @@ to_number(<amount>, '999V9')
 floor(random()) + length(gen_random_uuid()::text) + <n>
 SELECT count(*) FROM <> WHERE <float8> + <float8> > 0.5
 SELECT (<x#1> * <x#2>) / 2 + 1, count(*), rank() OVER () FROM <> GROUP BY <x#1> * <x#2> ORDER BY 1, 2
+SELECT sum(<float8#1>) FROM <> WHERE <float8#1> = <float8!> AND <float8#1> <> 0
+SELECT avg(<float8#1>), rank() OVER () FROM <> WHERE <float8#1> = <float8!> AND <float8#1> <> 0
+SELECT count(*) - count(DISTINCT r) FROM (SELECT round(random()::numeric, 1) AS r FROM <> GROUP BY 1) AS q
+INSERT INTO <> (id, <float4#1>) VALUES (100, 1e-70)
 SELECT count(DISTINCT gen_random_uuid()), count(DISTINCT random()) FROM <> WHERE random() < 1
 UPDATE <> SET <float8#1> = <float8#1> * <x!> WHERE id < 4 RETURNING <float8#1>
 UPDATE <> SET <float4#1> = <float8>, <text#1> = <x> WHERE id = <n!> RETURNING <float4#1>, <text#1>
