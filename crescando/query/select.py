@@ -85,6 +85,7 @@ S = TypeVar("S", bound="Select")
 
 _ANALYTIC = {"cube", "groupingsets", "join", "lateral", "qualify", "rollup", "window", "with", *QUERIES}
 _ANALYTIC |= {"relation", "routine"}
+_SUM_FORMS = {"widen": "wide", "float8up": "checked"}
 _MERGEABLE = ("select", "subquery", "with", "tablealias")
 
 
@@ -257,8 +258,13 @@ class Select(TableScope):
         if args[0].key == "star" and name != "count":
             raise self._error(node, "only count(*) takes *; pass a column")
         term = Literal(1) if args[0].key == "star" else self.expression(args[0])
-        if name in ("sum", "avg") and isinstance(term, Call) and term.op == "widen" and len(term.args) == 1:
-            name, term = f"wide_{name}", term.args[0]
+        if (
+            name in ("sum", "avg")
+            and isinstance(term, Call)
+            and term.op in _SUM_FORMS
+            and len(term.args) == 1
+        ):
+            name, term = f"{_SUM_FORMS[term.op]}_{name}", term.args[0]
         if (condition := self.clause(node, "filter")) is not None:
             term = call("case", condition, term, None)
         if has_aggregate(term):

@@ -603,6 +603,8 @@ def _check_sums(totals: list[int], kind: DataType) -> I64:
 def _float_totals(states: States, n_groups: int) -> NDArray[np.float64]:
     numbers = np.array([_to_float(total) for total in _integer_totals(states, n_groups)], np.float64)
     nan, plus, minus = (_counter(states, limb, n_groups) > 0 for limb in (_NAN, _POS_INF, _NEG_INF))
+    if states.function.startswith("checked") and (np.isinf(numbers) & ~(nan | plus | minus)).any():
+        raise ReadFailedError("sum overflow: the result does not fit float64", sqlstate="22003")
     numbers[plus] = np.inf
     numbers[minus] = -np.inf
     numbers[nan | (plus & minus)] = np.nan

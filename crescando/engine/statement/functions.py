@@ -372,8 +372,11 @@ OPERATORS: dict[str, Operator] = {
 }
 """The allow-list by name. ``cast`` is not in it, because its result type is an input."""
 
-SUMS = frozenset({"sum", "avg", "wide_sum", "wide_avg"})
-"""``wide_sum(x)`` is ``sum(widen(x))``, but reads a column in its stored form."""
+SUMS = frozenset({"sum", "avg", "wide_sum", "wide_avg", "checked_sum", "checked_avg"})
+"""``wide_sum(x)`` is ``sum(widen(x))``, but reads a column in its stored form.
+
+``checked_sum(x)``, written ``sum(float8up(x))``, fails if finite floats have an infinite sum.
+"""
 
 AGGREGATES = SUMS | {"count", "min", "max", "count_distinct"}
 
@@ -430,6 +433,8 @@ def aggregate_type(function: str, term: DataType | None) -> DataType:
         return term
     if not term.is_numeric:
         raise TypeMismatchError(f"{function!r} takes numbers, not {term.value}")
+    if function.startswith("checked") and not term.is_float:
+        raise TypeMismatchError(f"{function!r} takes floats, not {term.value}")
     if term.is_wide_decimal or (function.startswith("wide") and term.is_exact):
         return VARDECIMAL if function.endswith("avg") else _wide(term.scale, (term,))
     return DataType.FLOAT64 if function.endswith("avg") else _widest((term,))

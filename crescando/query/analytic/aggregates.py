@@ -12,6 +12,7 @@ from typing import Any
 
 from crescando.datatypes.registry import PRECISION_MAX
 from crescando.datatypes.vardecimal import VARDECIMAL
+from crescando.engine.functions.floats import DUCKDB_FAILURE
 from crescando.engine.statement.functions import aggregate_type
 from crescando.query.analytic.terms import FLOAT_DIGITS, Bindings, Callback
 from crescando.schema import DIGITS_MAX, DataType
@@ -52,6 +53,12 @@ def corrected(name: str, args: Sequence[str], kind: DataType, is_native: bool, c
     if name in ("sum", "avg") and kind.is_float and not is_native:
         return _float_sum(name, f"CAST({args[0]} AS DOUBLE)", call)
     return call(name, *args)
+
+
+def checked_sum(total: str, x: str, call: Aggregate) -> str:
+    """Make a sum or mean of floats report an overflow."""
+    is_lost = f"NOT isfinite({total}) AND {call('bool_and', f'isfinite({x})')}"
+    return f"CASE WHEN {is_lost} THEN {DUCKDB_FAILURE} ELSE {total} END"
 
 
 def wide_sum(

@@ -18,6 +18,7 @@ from crescando.constraints import ViewSource
 from crescando.errors import TypeMismatchError, counted
 from crescando.query.analytic.cancellation import Cancellation
 from crescando.query.analytic.common_types import shared_field, shared_type
+from crescando.query.analytic.draws import is_random
 from crescando.query.analytic.extracts import TableExtract
 from crescando.query.analytic.pushdown import Pushdown, TableScan
 from crescando.query.analytic.scalars import CompileContext, ScalarCompiler
@@ -313,7 +314,7 @@ class QueryCompiler:
 
     def _compared(self, value: CompiledField, outputs: Sequence[CompiledField]) -> str:
         """Return the canonical form of a key if it needs one, or else its output position if it has one."""
-        if value.type.descriptor.canonical:
+        if value.type.descriptor.canonical and not is_random(value.sql):  # A copy would draw again.
             return self._context.bindings.canonical(value.sql, value.type)
         return next((str(n) for n, each in enumerate(outputs, 1) if each is value), _position(value, outputs))
 
@@ -338,7 +339,8 @@ class QueryCompiler:
                 return f"{GROUPINGS[item.key]}({', '.join(map(key, item.expressions))})"
             value = self._key_value(scalars, item, prefers_output=False)
             sql = self._compared(value, scalars.scope.outputs)
-            if value.type.descriptor.canonical:  # The key is NULL in a grouping set that lacks it.
+            if value.type.descriptor.canonical and not is_random(value.sql):
+                # The key is NULL in a grouping set that lacks it.
                 grouped[value.sql] = f"CASE WHEN {sql} IS NOT NULL THEN min({value.sql}) END"
             return sql
 

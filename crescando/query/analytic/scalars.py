@@ -33,7 +33,7 @@ from crescando.engine.statement.functions import aggregate_type, common_type
 from crescando.engine.statement.shape import Apply, Term
 from crescando.errors import TypeMismatchError, counted
 from crescando.query.analytic import lists
-from crescando.query.analytic.aggregates import corrected, wide_sum
+from crescando.query.analytic.aggregates import checked_sum, corrected, wide_sum
 from crescando.query.analytic.common_types import (
     are_decimals,
     literal_scale,
@@ -406,6 +406,8 @@ class ScalarCompiler(StatementTranslator):
             sql = corrected(
                 name, args[1:] if within else args, kinds[0] if kinds else result, is_native, call
             )
+        if name in ("sum", "avg") and nodes[0].key == "function" and nodes[0].this == "float8up":
+            sql = checked_sum(sql, args[0], call)
         return CompiledField(f"{name}()", bounded(f"CAST({sql} AS {sql_type(result)})"), result)
 
     def _guarded(self, expression: Expr, guard: str) -> CompiledField:

@@ -137,7 +137,9 @@ def _bind_view(node: Node, binder: Binder) -> None:
     for each in renamed(outputs, [each.name for each in node.columns]):
         kind = each.type
         columns.append(identifier(each.name))
-        columns[-1].value = "numeric" if kind == NUMERIC else declared_of(kind) or None
+        columns[-1].value = (
+            "numeric" if kind == NUMERIC else "text" if kind == TEXT else declared_of(kind) or None
+        )
         columns[-1].args["enum"] = kind.enum
     node.value = stored_sql(query)
     node.args.update(expression=query, columns=columns)

@@ -195,7 +195,7 @@ class Expressions(ABC):
             return operators.compared(left, symbol, right)
         if found := _operator(symbol, left, right):
             return found
-        if symbol not in ("+", "-", "*", "/", "%", "^"):
+        if symbol not in ("+", "-", "*", "/", "%"):
             return operators.other(left, symbol, right)
         if self.is_check and symbol == "/" and "numeric" in (left.type.name, right.type.name):
             # Without the cast, it would become an integer division when the numeric becomes an integer.
@@ -319,7 +319,7 @@ def _operator(symbol: str, *operands: Value) -> Value | None:
     found: Value | None = rules.CALLS.apply(symbol, symbol, operands, overloads.plain_call)
     if not found:
         categories = {each.type.category for each in operands} - {"unknown"}
-        if symbol in ("+", "-", "*", "/", "%", "^", "&", "|") and categories <= {"number"}:
+        if symbol in ("+", "-", "*", "/", "%", "&", "|") and categories <= {"number"}:
             return None
         if symbol == "||" and categories <= {"string"}:
             return None

@@ -29,7 +29,6 @@ from crescando.sql.postgres.values import (
     Value,
     cast,
     converted,
-    round_even,
     scalar,
     unified,
 )
@@ -37,7 +36,6 @@ from crescando.sql.tree import Node, binary, function, literal
 
 _ALIASES = {
     "ceiling": "ceil",
-    "pow": "power",
     "every": "bool_and",
 }
 _AGGREGATES = {name: each for name, each in SIGNATURES.items() if each.in_postgres}
@@ -115,10 +113,10 @@ def _numeric(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
         return (
             cast(call(name, [x]), kind) if (name, kind) == ("sum", FLOAT4) else Value(call(name, [x]), FLOAT8)
         )
-    if kind.name == "numeric" and name != "sqrt":
+    if kind.name == "numeric":
         return numerics.rounded(name, x)
     x = converted(x, FLOAT8)
-    return Value(round_even(x) if name == "round" else call(name, [x]), FLOAT8)
+    return Value(call(name, [x]), FLOAT8)
 
 
 def _rounded(name: str, x: Value, places: Value) -> Value | None:
@@ -131,10 +129,10 @@ def _rounded(name: str, x: Value, places: Value) -> Value | None:
     return numerics.rounded(name, x, places)
 
 
-def _operator(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
+def _modulo(_name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
     if len(arguments) != 2:
         return None
-    return operators.arithmetic(arguments[0], "%" if name == "mod" else "^", arguments[1])
+    return operators.arithmetic(arguments[0], "%", arguments[1])
 
 
 def _choice(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
@@ -223,8 +221,8 @@ def _type_of(_name: str, arguments: Sequence[Value], _call: Call) -> Value | Non
 
 
 _SPECIAL: dict[str, Callable[[str, Sequence[Value], Call], Value | None]] = {
-    **dict.fromkeys(("abs", "floor", "ceil", "round", "trunc", "sign", "sqrt", *_SUMS), _numeric),
-    **dict.fromkeys(("mod", "power"), _operator),
+    **dict.fromkeys(("abs", "floor", "ceil", "round", "trunc", "sign", *_SUMS), _numeric),
+    "mod": _modulo,
     **dict.fromkeys(("coalesce", "greatest", "least"), _choice),
     **dict.fromkeys(("min", "max"), _extreme),
     **dict.fromkeys(("lag", "lead", "first_value", "last_value", "nth_value"), _neighbor),

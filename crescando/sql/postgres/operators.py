@@ -24,7 +24,6 @@ from crescando.sql.postgres.types import (
 )
 from crescando.sql.postgres.values import (
     Value,
-    cast,
     common_type,
     converted,
     keyed,
@@ -184,25 +183,18 @@ def negated(value: Value) -> Value:
 
 
 def arithmetic(a: Value, symbol: str, b: Value) -> Value:
-    """Bind ``+``, ``-``, ``*``, ``/``, ``%`` and ``^``."""
+    """Bind ``+``, ``-``, ``*``, ``/`` and ``%`` on integers and numerics."""
     kinds = {a.type.category, b.type.category}
     if kinds == {"unknown"}:
         raise PostgresError("42725", f"operator is not unique: unknown {symbol} unknown", hint="Add a cast.")
     if not kinds <= {"number", "unknown"}:
         raise _missing(a, symbol, b)
     kind = common_type((a, b), symbol).base
-    if symbol == "^":
-        return Value(function("power", converted(a, FLOAT8).node, converted(b, FLOAT8).node), FLOAT8)
-    a, b = (converted(x, NUMERIC if kind == VARDECIMAL else kind) if x.type == UNKNOWN else x for x in (a, b))
     if kind.is_float:
-        if symbol == "%":
-            raise _missing(a, symbol, b)
-        kind = FLOAT4 if a.type == b.type == FLOAT4 else FLOAT8
-        a, b = (converted(x, kind) for x in (a, b))
-    elif kind.name == "numeric":
+        raise _missing(a, symbol, b)
+    a, b = (converted(x, NUMERIC if kind == VARDECIMAL else kind) if x.type == UNKNOWN else x for x in (a, b))
+    if kind.name == "numeric":
         return numerics.arithmetic(a, symbol, b)
     node = binary(a.node, symbol, b.node)
-    if kind == FLOAT4:
-        return cast(node, kind)
     is_wide = kind.is_integer and kind != INT8 and (symbol in "+-*" or a.is_wide or b.is_wide)
     return Value(node, kind, is_wide=is_wide)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import typing
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from decimal import Decimal
 from functools import cache, partial
 from typing import Any
 
@@ -16,7 +15,6 @@ from crescando.datatypes.registry import PRECISION_MAX
 from crescando.engine.functions.registry import IMPLICIT, OVERLOADS, Function, Overload
 from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX
-from crescando.sql.constant import Numeral
 from crescando.sql.postgres import literals, rules
 from crescando.sql.postgres.inputs import DESCRIBED
 from crescando.sql.postgres.literals import unsupported
@@ -186,11 +184,6 @@ def cast(node: Node, kind: Type) -> Value:
     return Value(literals.cast_node(node, kind.data_type), kind)
 
 
-def numeral(digits: str) -> Node:
-    """Return a constant with a decimal point."""
-    return constant(Numeral(Decimal(digits)))
-
-
 def routine(name: str, *arguments: Value, result: Type | None = None) -> Value:
     """Call one of `ROUTINES`. `result` replaces its result type with one that has the same text form."""
     entry = ROUTINES[name]
@@ -261,14 +254,6 @@ def range_checked(value: Value) -> Value:
     return replace(cast(value.node, value.type), name=value.name) if value.is_wide else value
 
 
-def round_even(value: Value) -> Node:
-    """Round a float to a whole number with ties to even; the store rounds them away from zero."""
-    x, two = value.node, constant(2)
-    is_tie = binary(function("abs", binary(x, "-", function("trunc", x))), "=", numeral("0.5"))
-    even = binary(two, "*", function("round", binary(x, "/", two)))
-    return Node("case", ifs=[Node("if", this=is_tie, true=even)], default=function("round", x))
-
-
 def _typed(value: Value, kind: Type) -> Value:
     """Assign a type to NULL, a literal or a parameter."""
     if kind.is_alias and not value.is_null:
@@ -318,7 +303,7 @@ def converted(value: Value, kind: Type) -> Value:
     if kind.category == "string" and source.category != "record":
         if source.name == "bytea":
             raise unsupported("conversion of bytea to a string")
-        if source.is_alias or source.is_float:
+        if source.is_alias:
             return converted(routine(f"{source.name} output", value), kind)
         if source == BOOL:
             return Value(binary(constant(""), "||", value.node), kind)
@@ -372,9 +357,7 @@ def _number(value: Value, kind: Type) -> Value:
     if kind.is_integer:
         if not source.is_integer:
             return cast(
-                round_even(value)
-                if source.is_float
-                else function("numeric_round" if source.length == DIGITS_MAX else "round", value.node),
+                function("numeric_round" if source.length == DIGITS_MAX else "round", value.node),
                 kind,
             )
         if RANKS[source.name] < RANKS[kind.name] and not value.is_wide:
@@ -429,7 +412,8 @@ def assigned(value: Value, kind: Type, column: str) -> Value:
         return scalar(converted(value, kind))
     # The store checks the range of integers and rounds constants itself.
     if value.literal and kind == FLOAT4:
-        return converted(value, FLOAT8)
+        bare = converted(value, kind).node.this
+        return replace(cast(bare, FLOAT8), bare=bare)
     is_same = value.type == (NUMERIC if kind == VARDECIMAL else kind.base)
     if (value.type.is_integer and kind.is_integer) or (value.parameter and is_same):
         return value
