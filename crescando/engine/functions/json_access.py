@@ -86,8 +86,8 @@ def _at(document: str, path: Path) -> str | None:
     """The value at a path; also `json[b]_extract_path` and subscripts."""
     if None in path:
         return None
-    if not path:
-        json.top_level(document)
+    if not path and json.top_level(document) is None:
+        return document.rstrip(json.SPACE)  # PostgreSQL keeps the space before a scalar.
     for step in map(str, path):
         container = json.top_level(document)
         if (member := _member(container, index_of(step) if type(container) is list else step)) is None:
@@ -99,13 +99,15 @@ def _at(document: str, path: Path) -> str | None:
 @define("json", "json_text_at", "#>>: json _text -> text")
 def _text_at(document: str, path: Path) -> str | None:
     """The value at a path as a string; also `json_extract_path_text`."""
-    return (value := _at(document, path)) and json.unquoted(value)
+    if (value := _at(document, path)) is None:
+        return None
+    return json.unquoted(token) if (token := value.lstrip(json.SPACE))[0] in '"n' else value
 
 
 @define("json", "jsonb_text_at", "#>>: jsonb _text -> text")
 def _jsonb_text_at(document: str, path: Path) -> str | None:
     """The value at a path as a string; also `jsonb_extract_path_text`."""
-    return _jsonb_text(_at(document, path))
+    return _jsonb_text(_at(document.lstrip(json.SPACE), path))
 
 
 @define("json", "json_typeof", *for_both("json_typeof: json -> text"))

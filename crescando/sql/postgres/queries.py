@@ -9,6 +9,8 @@ from msgspec.structs import replace
 
 from crescando.errors import PostgresError
 from crescando.sql.postgres import rules
+from crescando.sql.postgres.fields import table_oid
+from crescando.sql.postgres.json_groups import equality_key, is_document, regrouped, set_operation
 from crescando.sql.postgres.literals import number_type
 from crescando.sql.postgres.recursion import in_dependency_order, recursive_union
 from crescando.sql.postgres.scope import (
@@ -39,6 +41,11 @@ from crescando.sql.postgres.values import (
 from crescando.sql.tree import GROUPINGS, SET_OPERATIONS, Node, literal
 
 UNNAMED = "?column?"
+
+
+class _Select(Query):
+    documents: Sequence[Value] = ()
+    """The keys of GROUP BY that are grouped by their `equality_key`."""
 
 
 class Queries(Sources):
@@ -95,12 +102,18 @@ class Queries(Sources):
             operations.append(node)
             node = node.this
         body = self._operand(node)
-        for each in reversed(operations):
+        while operations:
+            each = operations.pop()
+            # The last of several unions removes the duplicates of all, and a recursive one must keep its form.
+            is_plain = each.key == "union" and (
+                not each.args["distinct"]
+                or any(x.key == "union" and x.args["distinct"] for x in operations[-1:])
+            )
             if self._recursion and self._recursion[0] is each:
                 _, scope, name, columns = self._recursion
-                scope.recursive = name
+                scope.recursive, is_plain = name, True
                 scope.queries[name] = renamed(list(map(scalar, body.outputs)), columns)
-            body = _combined(body, each, self._operand(each.expression))
+            body = _combined(body, each, self._operand(each.expression), is_plain=is_plain)
         return body
 
     def _operand(self, node: Node) -> Query:
@@ -138,19 +151,31 @@ class Queries(Sources):
             ]
         outputs, stars = self.outputs(node.expressions)
         stars = () if sets else stars
-        query = Query(outputs, lambda final: Node("select", expressions=select_list(final, stars), **bound))
-        query.scope = self.scope
+
+        def build(final: Sequence[Value]) -> Node:
+            if not (documents := query.documents):
+                return Node("select", expressions=select_list(final, stars), **bound)
+            final = [replace(each, node=regrouped(each.node, documents)) for each in final]
+            late = {
+                x: regrouped(bound[x], documents) for x in ("distinct", "having", "windows") if x in bound
+            }
+            return Node("select", expressions=select_list(final), **bound | late)
+
+        query: _Select = _Select(outputs, build, scope=self.scope)
         if (distinct := args.get("distinct")) and (on := distinct.args["on"]):
-            keys = [self._sort_value(each, query).node for each in on.expressions]
+            keys = [equality_key(self._sort_value(each, query)) for each in on.expressions]
             bound["distinct"] = Node("distinct", on=Node("tuple", expressions=keys))
         elif distinct:
             bound["distinct"], query.is_distinct, query.keys = distinct, True, set(range(len(outputs)))
+            if any(map(is_document, outputs)):
+                keys = [equality_key(x) if is_document(x) else literal(n) for n, x in enumerate(outputs, 1)]
+                bound["distinct"] = Node("distinct", on=Node("tuple", expressions=keys))
         if "where" in args:
             bound["where"] = self.clause(args["where"])
         if "group" in args:
             query.is_grouped = True
             bound["group"] = Node(
-                "group", expressions=[self._group_key(x, query) for x in args["group"].expressions]
+                "group", expressions=[self._group_key(x, query, node) for x in args["group"].expressions]
             )
         if args.get("windows"):
             bound["windows"] = list(map(self.window, args["windows"]))
@@ -195,20 +220,39 @@ class Queries(Sources):
             outputs += columns
         return outputs + fields, stars
 
-    def _group_key(self, node: Node, query: Query) -> Node:
+    def _group_key(self, node: Node, query: _Select, select: Node) -> Node:
         node = node.unnest()
         if node.key in GROUPINGS:
             self.scope.has_null_rows |= node.key != "tuple"
             return Node(
-                node.key, node.start, expressions=[self._group_key(x, query) for x in node.expressions]
+                node.key,
+                node.start,
+                expressions=[self._group_key(x, query, select) for x in node.expressions],
             )
         is_input = node.key == "column" and any(each.name == node.name for each in self.scope.columns)
         if not is_input and (position := self._output_position(node, query, "GROUP BY")):
-            return literal(position)
+            return self._document_key(query.outputs[position - 1], query, select) or literal(position)
         value = self.expression(node)
         if value.type == RECORD:
-            return Node("tuple", expressions=[each.node for each in value.items])
-        return _key(scalar(value)).node
+            return Node(
+                "tuple", expressions=[self._document_key(x, query, select) or x.node for x in value.items]
+            )
+        return self._document_key(value, query, select) or _key(scalar(value)).node
+
+    def _document_key(self, value: Value, query: _Select, select: Node) -> Node | None:
+        """Return the key for a ``jsonb`` value, unless the query needs its column itself as a key."""
+        if not is_document(value):
+            return None
+        key = equality_key(value)
+        if value.node.key == "column":
+            name, clauses = value.node.name, [*select.expressions, *map(select.args.get, ("having", "order"))]
+            inner = (x for each in clauses if each for x in each.walk(_is_select) if _is_select(x))
+            tables = (x for x in self.used.values() if x and table_oid(x) == value.origin[0])
+            is_correlated = any(x.key == "column" and x.name == name for each in inner for x in each.walk())
+            if is_correlated or any(name in each.primary_key for each in tables):
+                return None
+        query.documents = [*query.documents, value]
+        return key
 
     def _output_position(self, node: Node, query: Query, clause: str) -> int:
         """Return the position of the output that a number or a bare name stands for, or else 0."""
@@ -264,7 +308,9 @@ class Queries(Sources):
             keys.append(
                 self.sort_key(value, each, has_nulls=not value.is_required or self.scope.has_null_rows)
             )
-        return Node("order", expressions=keys)
+        return Node(
+            "order", expressions=regrouped(keys, query.documents) if isinstance(query, _Select) else keys
+        )
 
     def _limit(self, node: Node | None) -> Node | None:
         """Bind LIMIT or OFFSET."""
@@ -274,6 +320,10 @@ class Queries(Sources):
         ):
             return None
         return Node(node.key, expression=value.node)
+
+
+def _is_select(node: Node) -> bool:
+    return node.key == "select"
 
 
 def _is_bare(node: Node) -> bool:
@@ -310,7 +360,7 @@ def _enclosed(query: Query) -> Query:
     return Query(columns, lambda final: selected_from(tree, columns, final), scope=Scope())
 
 
-def _combined(left: Query, operation: Node, right: Query) -> Query:
+def _combined(left: Query, operation: Node, right: Query, *, is_plain: bool) -> Query:
     word = operation.key.upper()
     if len(left.outputs) != len(right.outputs):
         raise PostgresError("42601", f"each {word} query must have the same number of columns")
@@ -323,4 +373,7 @@ def _combined(left: Query, operation: Node, right: Query) -> Query:
     tree = Node(
         operation.key, operation.start, this=this, expression=other, distinct=operation.args["distinct"]
     )
-    return _opaque(tree, [Value.of(kind, x.name) for x, kind in zip(left.outputs, kinds, strict=True)])
+    outputs = [Value.of(kind, x.name) for x, kind in zip(left.outputs, kinds, strict=True)]
+    return _opaque(
+        tree if is_plain or not any(map(is_document, outputs)) else set_operation(tree, outputs), outputs
+    )

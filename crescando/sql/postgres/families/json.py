@@ -85,6 +85,8 @@ def _extreme(name: str, arguments: Sequence[Value], _call: rules.Call) -> Value 
 @rules.CASTS.on("json", "uuid")
 def _cast(value: Value, kind: Type) -> Value | None:
     source = value.type
+    if kind == TEXT and value.node.key == "column":  # A view would take the type from a plain column.
+        return cast(value.node, TEXT)
     if source == JSONB:
         if kind == BOOL:
             word = invoked("jsonb_scalar", value, _constant("boolean"), result=TEXT)
@@ -178,6 +180,8 @@ def _json(value: Value, comma: Value | None = None) -> Value:
         return row
     spelling = _spelling(value.type.element)
     if value.type.category == "array":
+        if value.type.element.category == "network" and not value.is_listed:
+            value = converted(value, TEXT)  # See `_text`.
         strings = _strings(value.items) if value.is_listed else converted(value, TEXT.array)
         return invoked("json_of_array", strings, _constant(spelling), comma, result=JSON)
     if spelling == "json":

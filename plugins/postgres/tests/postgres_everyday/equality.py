@@ -9,7 +9,7 @@ SAMPLES = {
     "price=numeric": ["1.50", "2.000", "3"],
 }
 
-_COMPARISONS = """
+_FOR_EACH_TYPE = """
 <T> = <T>
 <T> < <T>
 <T> >= <T>
@@ -20,8 +20,6 @@ nullif(<T>, <T>)
 SELECT id FROM <> WHERE <T> = <T!> ORDER BY id
 SELECT id FROM <> WHERE <T> <= <T!> ORDER BY id
 SELECT id, <T#1> FROM <> ORDER BY 2 DESC, id LIMIT 25
-"""
-_GROUPS = """
 SELECT count(*), min(id) FROM <> GROUP BY <T#1> ORDER BY <T#1>, 2
 SELECT <T#1> = <T!>, sum(count(*)) OVER (ORDER BY <T#1>) FROM <> GROUP BY <T#1> ORDER BY 2
 SELECT <T#1> IS NULL, grouping(<T#1>), count(*) FROM <> GROUP BY ROLLUP (<T#1>) ORDER BY 1, 2, 3
@@ -41,11 +39,25 @@ SELECT count(*) FROM (SELECT <T> FROM <> WHERE id < 9 INTERSECT SELECT <T> FROM 
 DELETE FROM <> WHERE <T> = <T!> RETURNING id
 """
 
-_TYPES = "numeric", "interval", "numeric[]"
-FORMS = "".join(_COMPARISONS.replace("<T", f"<{each}") for each in (*_TYPES, "jsonb"))
-# A documented difference: groups distinguish jsonb values by the trailing zeros of their numbers.
-FORMS += "".join(_GROUPS.replace("<T", f"<{each}") for each in (*_TYPES, "plain"))
+_TYPES = "numeric", "interval", "numeric[]", "jsonb"
+FORMS = "".join(_FOR_EACH_TYPE.replace("<T", f"<{each}") for each in _TYPES)
+# A documented difference: USING distinguishes jsonb values by the trailing zeros of their numbers.
+FORMS = FORMS.replace("USING (<jsonb>)", "USING (<plain>)")
 FORMS += """
+SELECT <plain#1>, count(<plain#1>) FROM <> t GROUP BY t.<plain#1> HAVING <plain#1> <> '1' ORDER BY 1
+SELECT <plain#1> -> 'a' x, jsonb_agg(<plain#1> -> 'a' ORDER BY id) FROM <> GROUP BY CUBE (x) ORDER BY 1, 2
+SELECT * FROM (SELECT <plain> FROM <>) q GROUP BY 1 ORDER BY 1
+SELECT (SELECT count(*) FROM <> b WHERE b.<jsonb> = a.<plain#1>) FROM <> a \
+GROUP BY <plain#1> ORDER BY 1
+SELECT DISTINCT <plain>, id % 2 FROM <> ORDER BY id % 2, 1
+SELECT DISTINCT jsonb_array_elements(<plain> || '[1]') FROM <> ORDER BY 1
+SELECT jsonb_array_elements(<plain> || '[1]'), count(*) FROM <> GROUP BY 1 ORDER BY 1
+SELECT <plain>, 1 AS n FROM <> UNION SELECT '7', 2 UNION SELECT NULL, NULL ORDER BY 1, 2
+SELECT <plain> FROM <> EXCEPT SELECT '1.0' ORDER BY 1
+SELECT <plain> FROM <> INTERSECT ALL VALUES ('{"a": 2.50}'::jsonb), ('{"a": 2.50}'), (NULL) ORDER BY 1
+SELECT count(*) FROM <> GROUP BY <jsonb>::json
+SELECT DISTINCT <jsonb>::json FROM <>
+SELECT <jsonb>::json FROM <> UNION SELECT '1'
 SELECT <price#1>, count(*) FROM <> GROUP BY 1 ORDER BY 1
 SELECT <price#1> * 2, rank() OVER (ORDER BY <price#1>) FROM <> GROUP BY <price#1> ORDER BY 1
 SELECT DISTINCT <price> FROM <> ORDER BY 1
