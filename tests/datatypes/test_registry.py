@@ -44,7 +44,9 @@ def test_every_descriptor_agrees_with_the_store():
         arrow = table.select().to_arrow()
         table.insert(arrow).result()
         assert store.sql("SELECT * FROM t UNION SELECT * FROM t").rows() == [samples]
-    assert arrow.schema.types == [each.arrow(pa) for each in TYPES.values()]
+    # The Arrow type of a vardecimal depends on its values.
+    fixed = [kind for kind in TYPES if not kind.value.startswith("vardecimal")]
+    assert [arrow[kind.name].type for kind in fixed] == [kind.descriptor.arrow(pa) for kind in fixed]
     assert tuple(arrow.to_pylist()[0].values()) == samples
 
 

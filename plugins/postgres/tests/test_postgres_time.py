@@ -115,3 +115,12 @@ def test_defaults_have_the_time_of_the_transaction_in_the_zone_of_the_writer(bot
         DROP TABLE log
     """
     compare(both, script)
+
+
+def test_intervals_in_the_iso_style(both):
+    script = """
+        SET intervalstyle = iso_8601
+        SELECT i, ARRAY[i], 1.50 FROM unnest('{0, -14 mon 3 d, -1:02:03.45, 10 s, NULL}'::interval[]) i
+        RESET intervalstyle
+    """
+    compare(both, script)

@@ -14,7 +14,6 @@ from crescando.errors import CrescandoError, TableChangedError, TableInUseError
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.parser.control import Control
-from crescando.sql.postgres.inputs import parser
 from crescando.sql.printer import quoted_name
 from crescando_postgres import catalog, messages
 from crescando_postgres.advisory import AdvisoryLocks
@@ -419,12 +418,7 @@ class Executor:
             casts = ", ".join(
                 f"CAST(({x}) AS {_UNSIZED.get(oid) or oids.type_name(oid)})" for x, oid in pairs
             )
-            [row] = (await self.query(f"SELECT {casts}", is_last)).rows
-            # A result has an array in its text form, but a parameter as a list.
-            parameters = [
-                parser(oid)(x) if x and oid in oids.ELEMENTS else x
-                for x, oid in zip(row, plan.parameter_oids, strict=True)
-            ]
+            [parameters] = (await self.query(f"SELECT {casts}", is_last)).rows
         return await self.run(plan, tuple(parameters), is_last)
 
     async def statement(self, name: str) -> Plan:

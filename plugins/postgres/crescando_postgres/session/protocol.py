@@ -29,8 +29,9 @@ from crescando_postgres.copy import CopyIn, CopyOut
 from crescando_postgres.errors import PgError, from_exception, within
 from crescando_postgres.output import CHUNK_BYTES, Output
 from crescando_postgres.session.executor import Executor
+from crescando_postgres.session.interval_style import AS_STRINGS, iso_data_rows
 from crescando_postgres.session.planner import SHORT_LENGTH, Shared
-from crescando_postgres.session.settings import REPORTED, State
+from crescando_postgres.session.settings import REPORTED, Settings, State
 from crescando_postgres.session.statements import Fields, Plan, Portal, Result, Rows
 from crescando_postgres.types import data_rows, data_rows_of
 from crescando_postgres.types.decoding import decoder
@@ -213,12 +214,11 @@ class Session:
             self._answer_describe()
         if indexes := result.indexes:
             portal.position = len(indexes)
-            if portal.plan.command is None and not portal.formats[1:]:  # Then it is a whole answer.
+            # Without a command, the result is a whole answer.
+            if portal.plan.command is None and not (portal.formats[1:] or self._settings.has_iso_intervals):
                 write(data_rows(result.rows, result.fields, portal.formats, zone=self._settings.zone))  # type: ignore[arg-type]
             else:
-                write(
-                    _data_rows(result.rows, indexes, result.fields, portal.formats, zone=self._settings.zone)
-                )
+                write(_data_rows(result.rows, indexes, result.fields, portal.formats, self._settings))
         self._interrupts.end_statement()
         write(messages.command_complete(f"{tag} {portal.position}" if result.is_counted else tag))
 
@@ -371,9 +371,7 @@ class Session:
         """Write the first slice, which is usually the only one, and return the remaining indexes."""
         if indexes:
             self._output.write(
-                _data_rows(
-                    result.rows, indexes[:FIRST_SLICE_ROWS], result.fields, formats, zone=self._settings.zone
-                )
+                _data_rows(result.rows, indexes[:FIRST_SLICE_ROWS], result.fields, formats, self._settings)
             )
         return indexes[FIRST_SLICE_ROWS:]
 
@@ -385,9 +383,7 @@ class Session:
                 await self._output.drain()
             self._interrupts.check()
             self._output.write(
-                data := _data_rows(
-                    result.rows, indexes[:step], result.fields, formats, zone=self._settings.zone
-                )
+                data := _data_rows(result.rows, indexes[:step], result.fields, formats, self._settings)
             )
             indexes, n_bytes = indexes[step:], len(data)
 
@@ -646,12 +642,17 @@ def _parameters(bind: messages.Bind, plan: Plan) -> tuple[Any, ...]:
     return tuple([None if x is None else decode(x) for decode, x in zip(decoders, values, strict=True)])
 
 
-def _data_rows(rows: Rows, indexes: range, fields: Fields, formats: tuple[int, ...], zone: str) -> bytes:
+def _data_rows(
+    rows: Rows, indexes: range, fields: Fields, formats: tuple[int, ...], settings: Settings
+) -> bytes:
+    zone = settings.zone
     start, stop = (indexes.start, indexes.stop) if indexes.step > 0 else (indexes[-1], indexes[0] + 1)
     if formats[1:]:
         messages.expand_formats(formats, len(fields))  # The fields may have changed since Bind.
     if not isinstance(rows, crescando.Answer):
         return data_rows_of(rows[start:stop][:: indexes.step], fields, formats, zone=zone)
+    if settings.has_iso_intervals and any(each.oid in AS_STRINGS for each in fields):
+        return iso_data_rows(rows.slice(start, stop).rows()[:: indexes.step], fields, formats, zone)
     return data_rows(rows, fields, formats, start, stop, is_reversed=indexes.step < 0, zone=zone)
 
 

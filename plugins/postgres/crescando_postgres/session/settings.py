@@ -71,6 +71,11 @@ def _date_style(value: str) -> str | None:
     return "ISO, MDY" if _items(value) <= {"iso", "mdy", "us", "noneuropean", "default"} else None
 
 
+def _interval_style(value: str) -> str:
+    # Released programs may set any style. Drivers follow the one that is reported.
+    return "iso_8601" if value.lower() == "iso_8601" else "postgres"
+
+
 def _search_path(value: str) -> str | None:
     # pg_dump sets an empty path, and then qualifies every name.
     is_known = _items(value) <= {"public", "$user", "pg_catalog", "pg_temp", ""}
@@ -113,7 +118,6 @@ _WITHOUT_EFFECT = {
     "default_table_access_method": "heap",
     "default_tablespace": "",
     "effective_cache_size": "4GB",
-    "IntervalStyle": "postgres",
     "lc_messages": "C",
     "lc_monetary": "C",
     "lc_numeric": "C",
@@ -149,6 +153,7 @@ _SETTINGS = {
         _Setting("default_transaction_read_only", "off", boolean),
         _Setting("default_with_oids", "off", _always("off"), "off"),
         _Setting("extra_float_digits", "1", _one_of("1", "2", "3"), "1, 2 or 3"),
+        _Setting("IntervalStyle", "postgres", _interval_style),
         _Setting("jit", "off", boolean),
         _Setting("role", "none", _one_of("none"), "NONE"),
         _Setting("search_path", '"$user", public', _search_path, "public"),
@@ -231,6 +236,7 @@ class Settings:
         )
         self.zone = zones.setting_of(self.get("timezone"))
         self.clock = self.clock._replace(zone=self.zone)
+        self.has_iso_intervals = self.get("intervalstyle") == "iso_8601"
         self.default_isolation = self.get("default_transaction_isolation")
         self.default_deferrable = self.get("default_transaction_deferrable")
         self.default_read_only = self.get("default_transaction_read_only") == "on"
