@@ -73,7 +73,9 @@ def pack(value: Decimal) -> bytes:
 def _digits(stored: bytes) -> tuple[str, int]:
     """Return the digits of the groups, and how many of them precede the point."""
     key = stored.translate(_COMPLEMENT) if stored < b"\x80" else stored
-    digits = "".join([f"{int.from_bytes(key[n : n + 8]) >> 1:018}" for n in range(2, len(key) - 2, 8)])
+    digits = str(int.from_bytes(key[2:10]) >> 1)
+    for n in range(10, len(key) - 2, 8):
+        digits += f"{int.from_bytes(key[n : n + 8]) >> 1:018}"
     return digits, int.from_bytes(key[:2]) - POSITIVE if digits > "1" else 0
 
 
@@ -83,7 +85,8 @@ def unpack(stored: bytes) -> Decimal:
         return Decimal("NaN")
     (digits, position), scale = _digits(stored), int.from_bytes(stored[-2:])
     units = digits[: position + scale].ljust(position + scale, "0")
-    return Decimal(f"{'-' * (stored < bytes([0x80]))}0{units}e-{scale}")
+    sign = "-" if stored < b"\x80" else ""
+    return Decimal(f"{sign}0{units}e-{scale}")
 
 
 def canonical(stored: bytes) -> bytes:

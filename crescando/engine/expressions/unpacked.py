@@ -19,7 +19,7 @@ from crescando.engine.columns.dictionary import Dictionary, Lineage
 from crescando.engine.columns.limbs import BASE, Limbs
 from crescando.engine.columns.scaled import I64, POWERS, Mask
 from crescando.engine.columns.string_heap import StringArray, offsets_of
-from crescando.engine.expressions.values import Errors, Value, broadcast_array, interned
+from crescando.engine.expressions.values import Errors, Value, broadcast_array, distinct_codes, interned
 from crescando.schema import DIGITS_MAX, DataType
 
 PLACES_MAX = 54
@@ -55,7 +55,7 @@ class Unpacked(Value):
         error: Errors | None = None,
     ) -> None:
         self.type, self.scale, self.valid, self.error = kind, scale, valid, error
-        shape = np.broadcast(*units, scales).shape
+        shape = np.broadcast(*units, 0 if scales is None else scales).shape
         (self.n_rows,) = shape
         self.units = [broadcast_array(each, shape) for each in units]
         self.scales = None if scales is None else broadcast_array(scales, shape)
@@ -63,7 +63,9 @@ class Unpacked(Value):
     def __getattr__(self, name: str) -> Any:
         if name not in ("data", "dictionary"):
             raise AttributeError(name)
-        self.dictionary, self.data = interned(_packed(self), VARDECIMAL)
+        distinct, index = _distinct(self)
+        dictionary, codes = interned(_packed(distinct), VARDECIMAL)
+        self.dictionary, self.data = dictionary, codes if index is None else codes[index]
         return getattr(self, name)
 
     @property
@@ -175,6 +177,22 @@ def decoded(heap: NDArray[np.uint8], starts: I64, lengths: I64) -> Unpacked:
         None if (scales == scale).all() else scales,
         None if is_regular.all() else is_regular,
     )
+
+
+def _distinct(value: Unpacked) -> tuple[Unpacked, I64 | None]:
+    """Return the distinct values and each row's index among them, if their range is as small as a key's."""
+    if value.n_rows <= _FEW_ROWS:
+        return value, None
+    codes, n_codes = np.zeros(1, np.int64), 1
+    for each in (*value.units, value.row_scales):
+        size = int(each.max()) - (low := int(each.min())) + 1
+        if (n_codes := n_codes * size) > 4 * value.n_rows:
+            return value, None
+        codes = codes * size + (each - low)
+    used, index = distinct_codes(codes, n_codes)
+    rows = np.zeros(len(used), np.int64)
+    rows[index] = np.arange(value.n_rows)
+    return value.broadcast(value.n_rows).take(rows), index
 
 
 def _packed(value: Unpacked) -> StringArray:

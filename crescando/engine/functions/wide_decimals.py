@@ -43,6 +43,8 @@ def _add(
             x.is_integer if y is _INT else x.is_numeric for x, y in zip(types, arguments, strict=False)
         ):
             raise type_error(op, types, "a number and an integer" if _INT in arguments else "numbers")
+        if result is _INT and any(each.is_float for each in types):
+            raise type_error(op, types, "exact numbers")
         return result or widened_type(types[0])
 
     def scalar(types: Types, *values: Any) -> Any:
