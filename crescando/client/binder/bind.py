@@ -23,6 +23,7 @@ from functools import partial, reduce
 from typing import Any
 
 from crescando.client.binder import wide
+from crescando.client.binder.bounds import folded
 from crescando.client.binder.intervals import INTERVAL_TYPE, interval_arithmetic, interval_of
 from crescando.client.data.coercion import coerced
 from crescando.client.data.lengths import fitted_value
@@ -391,7 +392,7 @@ class Binder:
             return self._clock(op)
         if op in _MIRRORED:
             with self._decimal_context(expression):
-                left, right = map(self._bind, _without_difference(*args))
+                left, right = map(self._compared, _without_difference(*args))
             return self._comparison(op, left, right, expression)
         if op == "cast":
             return self._cast(expression)
@@ -493,6 +494,11 @@ class Binder:
             kind = wide.equality_type(left.type, sides[1].type)
             return _apply(op, *(self._canonical(_converted(each, kind)) for each in sides))
         return _apply(op, _apply("numeric_compare", *sides), self._typed(Literal(0), None))
+
+    def _compared(self, expression: Expr) -> Term | _Untyped:
+        first, bound = len(self.slots), self._bind(expression)
+        # A draw shares its slots with its other occurrences.
+        return bound if isinstance(bound, _Untyped) or self._draws else folded(bound, self.slots, first)
 
     def _as_string(self, bound: Term | _Untyped) -> Term | _Untyped:
         """Convert an operand of ``||`` that is neither a string nor bytes."""

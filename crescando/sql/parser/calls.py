@@ -57,9 +57,9 @@ class Calls(Expressions, ABC):
             self._listed_arguments(node)
 
     def _argument(self) -> Node:
-        if self.is_postgres and self.key(1) == "=>":
+        if self.is_postgres and (self.key(1) in ("=>", ":=") or (self.key(1), self.key(2)) == (":", "=")):
             name = self.identifier()
-            self.at += 1
+            self.at += 1 + (self.key() == ":")
             return Node("named", name.start, name.name, this=self.expression())
         return self.expression()
 

@@ -335,6 +335,11 @@ def _is_same(a: Node, b: Node) -> bool:
     return a.name == b.name if a.key == b.key == "column" else a.equals(b)
 
 
+def _duration(node: Node) -> Node | None:
+    """Return the microseconds of a difference of timestamps, with which other expressions compute."""
+    return node.expressions[0] if node.key == "function" and node.this == "elapsed" else None
+
+
 def _key(value: Value) -> Value:
     """Keep the store from reading a constant key, such as ``1::int``, as an output position."""
     is_constant = value.node.key in ("slot", "placeholder")
