@@ -250,7 +250,9 @@ class ColumnarInput:
                 ) from None
         exact = "vardecimal" if casts.is_wide(stored) else infer_type(name, pa.nulls(0, stored)).value
         option = shlex.quote(f"{name}={exact}")
-        self._findings.warnings[name] = f"column {name!r} is string; --type {option} keeps its {stored} typed"
+        self._findings.warnings[name] = (
+            f"column {name!r} is string; --type {option} keeps the meaning of {stored}"
+        )
         return DataType.STRING
 
 

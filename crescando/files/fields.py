@@ -161,6 +161,8 @@ class Fields:
         elif kind.descriptor.element:
             problem = f"is not a valid {kind.value}; write a flat list, such as [1, 2] or {{1,2}}"
             values = self._apply(array_literals, strings, self.present, problem)
+        elif kind is DataType("time"):
+            values = pc.replace_substring_regex(strings, r"^(\d:)", r"0\1")  # Spreadsheets write 9:30.
         elif is_parsed(kind):
             values = strings
         elif is_date:

@@ -32,6 +32,7 @@ from crescando.protocol.requests import Request
 from crescando.query.plans import Binding, ParamValues
 from crescando.query.writes import WriteScope
 from crescando.schema import ColumnDef, TableSchema
+from crescando.sql.constant import Constant, normalise
 from crescando.sql.tree import Node
 
 _WIDTHS: tuple[int, ...] = (1, 4, 16, 32, 72)
@@ -106,10 +107,13 @@ class ConflictUpdate:
 
     def around(self, inserts: list[Request], intake: TypedRows, values: ParamValues) -> list[Request]:
         """Return the inserts of `intake` with the updates before and after them."""
-        columns = {name: [None] * intake.n_rows for name in self._used}
+        columns: dict[str, list[Constant]] = {name: [None] * intake.n_rows for name in self._used}
         for definition, column in zip(intake.definitions, intake.columns, strict=True):
             if definition.name in columns:
-                columns[definition.name] = python_values(column)
+                listed = python_values(column)  # Keys are counted below, so arrays must be hashable.
+                columns[definition.name] = (
+                    list(map(normalise, listed)) if column.type.descriptor.element else listed
+                )
         rounds: dict[int, list[int]] = {}
         seen = Counter[object]()
         for row, key in enumerate(zip(*(columns[name] for name in self._key), strict=True)):

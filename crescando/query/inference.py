@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import Any
 
 from crescando.client.binder.bind import Binder
+from crescando.client.binder.intervals import INTERVAL_TYPE, SHIFTED
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.expression import Call, ColumnName, Expr, InList, Literal, Placeholder
 from crescando.client.expressions.interval import parts_of
@@ -22,6 +23,7 @@ from crescando.query.analytic.scalars import ScalarCompiler
 from crescando.query.analytic.scope import CompiledField, FromItem, NameScope, Query, find_field
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.sql.aggregates import aggregate_of
+from crescando.sql.constant import normalise
 from crescando.sql.lexer import Parameter
 from crescando.sql.tree import COMPARISON_SYMBOLS, DEFINITIONS, WRITES, Node, Parsed
 
@@ -34,7 +36,7 @@ _CHOOSING = frozenset({"coalesce", "greatest", "least", "nullif"})
 
 def sample(kind: DataType | None) -> Any:
     """Return a value that a parameter of this type can have."""
-    return None if kind is None else kind.descriptor.sample
+    return None if kind is None else normalise(kind.descriptor.sample)
 
 
 def list_keys(parsed: Parsed) -> set[int | str]:
@@ -139,6 +141,8 @@ class _Inference:
             known = (wanted if is_time else DataType.TIMESTAMP) if op in ("+", "-") else _INT
         elif known is DataType.DATE and op == "+":
             known = _INT
+        elif kinds[0] in SHIFTED and op != "-":
+            known = INTERVAL_TYPE if op == "+" else DataType.FLOAT64
         for each, kind in zip(args, kinds, strict=True):
             if kind is None and (known or wanted):
                 self._type(each, known or wanted)

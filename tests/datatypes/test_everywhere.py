@@ -230,6 +230,20 @@ def test_expressions_in_the_own_dialect(store, expression, expected):
         )
 
 
+def test_intervals_are_parameters(store):
+    query = "SELECT c_timestamp + ?, c_interval - ? FROM plain WHERE c_int32_array = ?"
+    assert [x.value for x in store.describe(query).parameters.values()] == ["interval", "interval", "int32[]"]
+    rows = store.sql(query, (Interval.of(months=1), timedelta(1), [1])).rows()
+    assert rows == [(datetime(2000, 2, 1, tzinfo=UTC), timedelta(hours=2))]
+    with pytest.raises(TypeMismatchError, match="times can be subtracted only"):
+        store.table("plain").count("c_time - c_time < INTERVAL 1 DAY")
+
+
+def test_a_table_like_a_result_has_its_types(store):
+    copy = store.create_table("alike", like=store.table("extreme").select(), primary_key="id")
+    assert copy.select().types[1:] == tuple(KINDS)
+
+
 def test_enums_and_domains_are_checked_and_restored(tmp_path):
     with crescando.open(dialect="postgres") as first:
         first.sql("CREATE TYPE mood AS ENUM ('sad', 'glad')")
@@ -256,6 +270,8 @@ def test_keys(store, tmp_path, name):
     store.sql(f"CREATE TABLE {table} (k {name} PRIMARY KEY, n INT)")
     for key in keys:
         store.table(table).insert((key, 1)).result()
+    store.sql(f"INSERT INTO {table} VALUES (?, 2), (?, 2) ON CONFLICT (k) DO UPDATE SET n = 3", keys[:2])
+    assert store.table(table).count("n = 3") == 2
     assert store.table(table).delete("k = ?", params=keys[:1]).result().affected == 1
     crescando.export_file(store, table, tmp_path / "rows.csv")
     with pytest.raises(FileError, match=r"line [23]"):

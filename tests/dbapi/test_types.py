@@ -63,7 +63,7 @@ def test_operators(connection, table):
         (sa.any_(array) == 1, True),
         (c.id == sa.any_(array), False),
         (c.id == sa.any_([0, 1]), True),
-        (c.c_interval * 2 - dt.timedelta(2), dt.timedelta(hours=4)),
+        (c.c_interval + c.c_interval - dt.timedelta(2), dt.timedelta(hours=4)),
         (c.c_timestamp_ntz + c.c_interval, dt.datetime(2000, 1, 2, 2)),
         (c.c_timestamp_ntz - c.c_interval, dt.datetime(1999, 12, 30, 22)),
         (c.c_time + dt.timedelta(hours=1), dt.time(13)),

@@ -16,7 +16,10 @@ from crescando.errors import TypeMismatchError
 from crescando.schema import DataType
 from crescando.sql.constant import Constant
 
-INTERVAL_TYPE = BY_CLASS[timedelta]
+INTERVAL_TYPE, TIME_TYPE = BY_CLASS[timedelta], BY_CLASS[time]
+
+SHIFTED = (DataType.TIMESTAMP, DataType.TIMESTAMP_NTZ, TIME_TYPE, INTERVAL_TYPE)
+"""The types after which a parameter that is added or subtracted is assumed to be an interval."""
 
 
 def interval_of(unit: str, amount: Constant) -> Any:
@@ -40,7 +43,7 @@ def interval_arithmetic(op: str, terms: Sequence[Term]) -> Term:
         return _call("multiply_interval" if op == "*" else "divide_interval", left, right)
     if op in ("+", "-") and right.type is INTERVAL_TYPE:
         amount = right if op == "+" else _call("negate_interval", right)
-        if left.type in (INTERVAL_TYPE, BY_CLASS[time]):
+        if left.type in (INTERVAL_TYPE, TIME_TYPE):
             return _call("add_intervals" if left.type is INTERVAL_TYPE else "shift_time", left, amount)
         if left.type in TEMPORAL:
             shifted = _call("shift_timestamp", _cast(left, DataType.TIMESTAMP_NTZ), amount)

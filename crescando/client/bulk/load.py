@@ -832,7 +832,7 @@ def _rejection_error(
 def _conflict_error(schema: TableSchema, sealed: WriteOutcome, n_conflicts: int) -> LoadConflictError:
     smallest: list[Rejection] = [each.rejection for each in sealed.counts if each.rejection is not None]
     keys = [key_of(schema, each) for each in sorted(smallest, key=rank_of)]
-    return LoadConflictError(schema.name, n_conflicts, tuple(dict.fromkeys(keys)))
+    return LoadConflictError(schema.name, n_conflicts, tuple({repr(x): x for x in keys}.values()))
 
 
 def _new_writer_id(dispatcher: Dispatcher, attempt: int) -> int:

@@ -16,6 +16,7 @@ from crescando.datatypes import BY_CLASS
 from crescando.datatypes.arrays import array_type
 from crescando.datatypes.registry import PRECISION_MAX
 from crescando.datatypes.vardecimal import VARDECIMAL
+from crescando.engine.statement.shape import Column
 from crescando.errors import SpecError, TypeMismatchError
 from crescando.registry import Choice
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, Partition, TableSchema, select_partition
@@ -102,6 +103,8 @@ def schema_from(
 
 def infer_type(name: str, values: Any) -> DataType:
     """Infer the type of a column in any supported container, or raise `TypeMismatchError`."""
+    if isinstance(values, Column):
+        return values.type
     values = normalise_column(name, values)
     if isinstance(values, list):
         return _from_objects(name, values)

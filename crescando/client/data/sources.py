@@ -66,18 +66,8 @@ def split_columns(
         )
     if _is_from(rows, "polars", "DataFrame"):
         return {series.name: series for series in rows.get_columns()}
-    if isinstance(rows, Answer) and schema is not None:
-        # Arrow cannot hold every value of the types that have a string form.
-        kinds = {each.name: each.type for each in schema.columns}
-        return _unique(
-            (
-                name,
-                x
-                if x.type is kinds.get(name) and x.type.descriptor.parse
-                else Answer.of(rows.position, (name,), [x]).to_arrow()[0],
-            )
-            for name, x in zip(rows.names, rows._columns, strict=True)
-        )
+    if isinstance(rows, Answer):
+        return _split_answer(rows, schema)
     if _exports_arrow(rows):
         import pyarrow as pa
 
@@ -144,6 +134,20 @@ def normalise_column(name: str, values: Any, *, keeps_nan: bool = False) -> Any:
             is_foreign = str(values.dtype) in ("Object", "Int128", "UInt128")
             values = values.to_list() if is_foreign else values.to_arrow()
         return values if isinstance(values, list) else _plain_arrow(values)
+
+
+def _split_answer(answer: Answer, schema: TableSchema | None) -> Mapping[str, object]:
+    from crescando.client.data.arrow_results import result_array
+
+    columns = _unique(zip(answer.names, answer._columns, strict=True))
+    kinds = {x.name: x.type for x in schema.columns} if schema else {x: y.type for x, y in columns.items()}
+    # Arrow cannot hold every value of the types that have a string form.
+    return {
+        name: column
+        if column.type is kinds.get(name) and column.type.descriptor.parse
+        else result_array(name, column)
+        for name, column in columns.items()
+    }
 
 
 def _arrays(schema: TableSchema | None) -> set[str]:
