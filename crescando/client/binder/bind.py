@@ -24,7 +24,13 @@ from typing import Any
 
 from crescando.client.binder import wide
 from crescando.client.binder.bounds import folded
-from crescando.client.binder.intervals import INTERVAL_TYPE, interval_arithmetic, interval_of
+from crescando.client.binder.intervals import (
+    INTERVAL_TYPE,
+    SHIFTED,
+    TIME_TYPE,
+    interval_arithmetic,
+    interval_of,
+)
 from crescando.client.data.coercion import coerced
 from crescando.client.data.lengths import fitted_value
 from crescando.client.data.precisions import precision_of
@@ -392,7 +398,10 @@ class Binder:
             return self._clock(op)
         if op in _MIRRORED:
             with self._decimal_context(expression):
-                left, right = map(self._compared, _without_difference(*args))
+                left, right = map(self._compared, sides := _without_difference(*args))
+            if sides[0] is not args[0] and any(getattr(x, "type", None) is TIME_TYPE for x in (left, right)):
+                # The rewritten sum would wrap around midnight.
+                raise TypeMismatchError("times can be subtracted only in PostgreSQL's dialect")
             return self._comparison(op, left, right, expression)
         if op == "cast":
             return self._cast(expression)
@@ -403,6 +412,8 @@ class Binder:
         if op == "+" and (parts := parts_of(args[0])):
             return self._add_interval(args[1], parts, 1)
         bound = [self._bind(arg) for arg in args]
+        if op in ("+", "-") and _is_unbound(bound[1]) and getattr(bound[0], "type", None) in SHIFTED:
+            bound[1], self.has_guessed = self._as_term(bound[1], INTERVAL_TYPE), True
         if op in _ARITHMETIC and any(map(_is_interval, bound)):
             peer_type = DataType.TIMESTAMP if op in ("+", "-") else DataType.FLOAT64
             operands = [self._as_term(x, None if _is_naive(x) or _is_date(x) else peer_type) for x in bound]

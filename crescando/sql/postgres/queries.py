@@ -104,7 +104,7 @@ class Queries(Sources):
         body = self._operand(node)
         while operations:
             each = operations.pop()
-            # The last of several unions removes the duplicates of all, and a recursive one must keep its form.
+            # The last of several unions removes the duplicates of all; a recursive one must keep its form.
             is_plain = each.key == "union" and (
                 not each.args["distinct"]
                 or any(x.key == "union" and x.args["distinct"] for x in operations[-1:])
@@ -231,18 +231,18 @@ class Queries(Sources):
             )
         is_input = node.key == "column" and any(each.name == node.name for each in self.scope.columns)
         if not is_input and (position := self._output_position(node, query, "GROUP BY")):
-            return self._document_key(query.outputs[position - 1], query, select) or literal(position)
+            return self._derived_key(query.outputs[position - 1], query, select) or literal(position)
         value = self.expression(node)
         if value.type == RECORD:
             return Node(
-                "tuple", expressions=[self._document_key(x, query, select) or x.node for x in value.items]
+                "tuple", expressions=[self._derived_key(x, query, select) or x.node for x in value.items]
             )
-        return self._document_key(value, query, select) or _key(scalar(value)).node
+        return self._derived_key(value, query, select) or _key(scalar(value)).node
 
-    def _document_key(self, value: Value, query: _Select, select: Node) -> Node | None:
-        """Return the key for a ``jsonb`` value, unless the query needs its column itself as a key."""
+    def _derived_key(self, value: Value, query: _Select, select: Node) -> Node | None:
+        """Return the key for a duration or a ``jsonb`` value, unless the query needs the column itself."""
         if not is_document(value):
-            return None
+            return _duration(value.node)
         key = equality_key(value)
         if value.node.key == "column":
             name, clauses = value.node.name, [*select.expressions, *map(select.args.get, ("having", "order"))]
