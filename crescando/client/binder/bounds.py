@@ -5,10 +5,11 @@ Predicate indexes, key ranges and block skipping apply only to a comparison with
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
 from crescando.client.expressions.expression import Literal
-from crescando.client.expressions.parameters import Rebind, Slot, fill
+from crescando.client.expressions.parameters import NOW, Rebind, Slot, Value, fill
 from crescando.engine.expressions.python_values import python_value
 from crescando.engine.scalar.terms import prepare_term
 from crescando.engine.statement.functions import TEMPORAL, Cause
@@ -23,7 +24,7 @@ def _is_constant(term: Term) -> bool:
 
 
 def folded(term: Term, slots: list[Slot], first: int) -> Term:
-    """Replace a date or timestamp that depends on at most one placeholder, and its ``slots[first:]``.
+    """Replace a constant date or timestamp, and its ``slots[first:]``, by one parameter.
 
     A term that fails is kept, because it is an error only if a row reaches it.
     """
@@ -31,17 +32,20 @@ def folded(term: Term, slots: list[Slot], first: int) -> Term:
         return term
     own, earlier, kind = slots[first:], (None,) * first, term.type
     sources = {each.source.key: each.source for each in own if not each.is_fixed}
-    if len(sources) > 1:
-        return term
     evaluate = prepare_term(term, {})
     if type(stored := evaluate((), (*earlier, *(each.stored for each in own)))) is Cause:
         return term
 
-    def convert(value: Constant) -> Any:
-        if type(result := evaluate((), earlier + fill(own, dict.fromkeys(sources, value)))) is Cause:
+    def compute(values: Mapping[int | str, Value]) -> Any:
+        if type(result := evaluate((), earlier + fill(own, values))) is Cause:
             raise Rebind
-        return python_value(kind, result)
+        return result
 
-    source = next(iter(sources.values()), Literal(None))
-    slots[first:] = [Slot(kind, kind, None, source, False, not sources, stored, convert)]
+    def convert(value: Constant) -> Any:
+        return python_value(kind, compute(dict.fromkeys(sources, value)))
+
+    source = NOW if NOW.key in sources else next(iter(sources.values()), Literal(None))
+    # `FastFill` can apply `convert`, but not `compute`.
+    functions = (None, compute) if len(sources) > 1 else (convert, None)
+    slots[first:] = [Slot(kind, kind, None, source, False, not sources, stored, *functions)]
     return Parameter(first, kind, False)

@@ -93,7 +93,7 @@ def fast_fill(slots: Sequence[Slot], signature: Signature, keys: Sequence[int | 
     """Return a `FastFill`, or None if the slots or the types need the general path."""
     if not _STABLE_TYPES.issuperset(signature):
         return None
-    if any(type(slot.source) is tuple and not slot.is_fixed for slot in slots):
+    if any(slot.compute or (type(slot.source) is tuple and not slot.is_fixed) for slot in slots):
         return None
     return FastFill(slots, signature, keys)
 

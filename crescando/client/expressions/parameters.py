@@ -79,6 +79,8 @@ class Slot:
         The physical value at the time of binding.
     convert : callable or None
         Applied to each value before it is typed.
+    compute : callable or None
+        Returns the physical value from several placeholders. `source` is one of them, and `NOW` if possible.
     """
 
     kind: DataType
@@ -89,6 +91,7 @@ class Slot:
     is_fixed: bool
     stored: Any
     convert: Convert | None = None
+    compute: Callable[[Mapping[int | str, Value]], Any] | None = None
 
 
 class Rebind(Exception):  # noqa: N818  # A signal between two functions, not an error.
@@ -255,6 +258,8 @@ def _fill_slot(slot: Slot, values: Mapping[int | str, Value]) -> Any:
         if dropped and not stored:
             raise Rebind
         return stored
+    if slot.compute is not None:
+        return slot.compute(values)
     value = values[slot.source.key]
     if slot.convert is not None and not isinstance(value, Unbound):
         value = slot.convert(value)
