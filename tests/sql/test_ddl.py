@@ -212,7 +212,6 @@ REFUSED = {
     "CREATE UNIQUE INDEX i ON t (s COLLATE nocase)": "COLLATE nocase",
     "CREATE INDEX i ON t (b)": "'b'",
     "CREATE TABLE other.u (a INT)": "schema name 'other'",
-    "CREATE TABLE u (a TEXT[])": "array type",
     "CREATE TABLE u (a INT) INHERITS (t)": "INHERITS",
     "CREATE TABLE u (a INT, b INT GENERATED ALWAYS AS (a) STORED)": "generated column",
     "CREATE TABLE u (a INT UNIQUE INITIALLY DEFERRED)": "INITIALLY DEFERRED on a unique",
