@@ -62,9 +62,10 @@ def _whole(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
 
 @CALLS.on("@")
 def _absolute(_symbol: str, operands: Sequence[Value], call: Call) -> Value | None:
-    from crescando.sql.postgres.functions import called
-
-    return called("abs", operands, call) if _are_numbers(operands, 1) else None
+    if not _are_numbers(operands, 1):
+        return None
+    x = converted(operands[0], FLOAT8) if operands[0].type == UNKNOWN else operands[0]
+    return Value(call("abs", [x]), x.type.base, is_wide=x.is_wide)
 
 
 @CALLS.on("pi")
