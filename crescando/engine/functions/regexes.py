@@ -13,12 +13,15 @@ from crescando.datatypes.array_literals import join_array
 from crescando.datatypes.registry import DataError
 from crescando.engine.expressions.values import Value, distinct_codes
 from crescando.engine.functions.registry import define
-from crescando.engine.functions.vectors import Computed
+from crescando.engine.functions.vectors import Computed, from_results
 from crescando.engine.regex import columns, similar
 from crescando.engine.regex.program import Program, Span, compiled
 from crescando.engine.statement.functions import STRING_LENGTH_MAX
 
 _define = partial(define, "regexes")
+
+_SHORT = 1_000
+"""Strings, patterns and replacements of this size cannot reach any limit."""
 
 _MATCHES_LENGTH_MAX = 8 * STRING_LENGTH_MAX
 
@@ -129,18 +132,41 @@ def _similar(pattern: str, escape: str = "\\") -> str:
     return similar.rewritten(pattern, escape)
 
 
+def _replace_columns(string: Value, *others: Value) -> Computed | None:
+    if (
+        len(string.data) < columns.ROWS_MIN
+        or [(x.type, len(x.data)) for x in others] != [(string.type, 1)] * 3
+    ):
+        return None
+    pattern, replacement, flags = (each.get_dictionary().decode(each.data)[0] for each in others)
+    try:
+        program, dictionary = compiled(pattern, flags.replace("g", "")), string.get_dictionary()
+    except DataError:
+        return None
+    # RE2 reads references to existing groups in the same way, and rejects other escapes.
+    escapes = set(re.findall(r"\\(.?)", replacement)) - set("123456789"[: program.n_groups])
+    is_short = max(dictionary.longest, program.size, len(replacement)) <= _SHORT
+    if escapes or not (is_short and "g" in flags and program.is_unambiguous):
+        return None
+    used, index = distinct_codes(string.data, len(dictionary))
+    return from_results(columns.replaced(program, dictionary.take(used), replacement), string.type).take(
+        index
+    )
+
+
 @_define(
     "regexp_replace",
     "regexp_replace: text text text int4 int4? text? -> text",
     "regexp_replace: text text text text? -> text",
     size=lambda string, _, new, *__: (string + 1) * (new + 1),
     constant_types=(),
+    vector=_replace_columns,
 )
 def _replace(string: str, pattern: str, replacement: str, *options: Any) -> str:
     r"""Replaces one match, or all with the flag `g`. `\1` to `\9` insert a group, and `\&` the match."""
     flags = options[-1] if options and isinstance(options[-1], str) else ""
     numbers = [each for each in options if not isinstance(each, str)]
-    start, n = *numbers, *(1, int("g" not in flags))[len(numbers) :]
+    start, n = numbers + [1, int("g" not in flags)][len(numbers) :]
     _check("n", n, 0)
     search = _Search(string, pattern, flags.replace("g", ""), start, n)
     first, *rest = re.split(r"\\([1-9&\\])", replacement)

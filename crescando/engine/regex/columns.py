@@ -1,4 +1,4 @@
-"""Tests many encoded strings against one or many patterns.
+"""Applies one or many patterns to many encoded strings.
 
 One pass of automata serves all patterns. Where they only approximate a pattern, RE2 checks the strings that
 they accept. Arrow's build of it takes a whole array, and so runs without the interpreter's lock.
@@ -15,6 +15,7 @@ from numpy.typing import NDArray
 
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.sort_keys import Mask
+from crescando.engine.columns.string_heap import StringArray
 from crescando.engine.expressions.patterns import Automata
 from crescando.engine.expressions.work import WORK
 from crescando.engine.kernels.base import U32
@@ -27,18 +28,29 @@ _BYTES_PER_CALL = 1_024
 """RE2 reads about this much in the time of one call of a Python function."""
 
 
+def _arrow(strings: StringArray) -> Any:
+    import pyarrow as pa
+
+    WORK.calls += len(strings.heap) // _BYTES_PER_CALL
+    buffers = [None, pa.py_buffer(strings.offsets.astype(np.int64)), pa.py_buffer(strings.heap)]
+    return pa.Array.from_buffers(pa.large_string(), len(strings), buffers)
+
+
+def replaced(program: Program, strings: StringArray, replacement: str) -> list[str]:
+    """Replace all matches of a pattern that `is_unambiguous`, with a replacement in RE2's syntax."""
+    import pyarrow.compute as pc
+
+    WORK.calls += len(strings)
+    return list(pc.replace_substring_regex(_arrow(strings), program.source, replacement).to_pylist())
+
+
 def matching(program: Program, dictionary: Dictionary, codes: NDArray[Any]) -> Mask:
     """Return which strings contain a match. The caller checks `Program.bytes_max`."""
     if len(codes) < ROWS_MIN or not program.is_plain:
-        WORK.calls += len(codes)
         return np.fromiter(map(program.test, dictionary.decode(codes)), np.bool_, len(codes))
-    import pyarrow as pa
     import pyarrow.compute as pc
 
-    strings = dictionary.take(codes)
-    WORK.calls += len(strings.heap) // _BYTES_PER_CALL
-    buffers = [None, pa.py_buffer(strings.offsets.astype(np.int64)), pa.py_buffer(strings.heap)]
-    array = pa.Array.from_buffers(pa.large_string(), len(codes), buffers)
+    array = _arrow(dictionary.take(codes))
     bits = np.frombuffer(pc.match_substring_regex(array, program.source).buffers()[1], np.uint8)
     return np.unpackbits(bits, count=len(codes), bitorder="little").view(np.bool_)
 

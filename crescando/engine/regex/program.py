@@ -17,6 +17,7 @@ from functools import lru_cache
 from typing import Any
 
 from crescando.datatypes.registry import DataError
+from crescando.engine.expressions.work import WORK
 from crescando.engine.regex import syntax
 from crescando.engine.regex.chains import Approximation
 from crescando.engine.regex.classes import NAMED, NEWLINE, Ranges, without
@@ -31,6 +32,7 @@ REPEATED_WORK_MAX = 1 << 32
 _COPIES_MAX = 1_000
 """RE2's limit on the product of nested counts."""
 
+_ANALYSED_MAX = 64  # Atoms; the analysis takes quadratic time.
 _TOO_LONG = "54000", "string is too long for this regular expression"
 _CHARACTER_BYTES_MAX = 6  # With padding.
 _PADDED_NEWLINE = "\ud800"  # No stored string contains a surrogate.
@@ -86,6 +88,8 @@ class Program:
         self._numbers: list[int] = []
         self.source = self._alternatives(tree.branches, False)
         self.approximation = Approximation(tree)
+        self.is_unambiguous = self.is_plain and _is_unambiguous(tree)
+        """Whether RE2 finds the same matches and groups with its default preferences."""
         self.bytes_max = WORK_MAX // self.size
         """The size of the longest string that may be searched."""
 
@@ -137,6 +141,7 @@ class Program:
         """Yield the successive matches from an offset. Raises `DataError` at `REPEATED_WORK_MAX`."""
         work = 0.0
         while at <= len(data):
+            WORK.calls += 1 + self.n_groups
             if (found := self._finder.search(data, at)) is None:
                 return
             start, end = found.span()
@@ -210,6 +215,29 @@ def _overrun(node: Node) -> float:
     if isinstance(node, Repeat) and isinstance(node.atom, Characters) and node.high is None:
         return node.low + 1
     return _width(node)
+
+
+def _flattened(node: Node) -> list[Node]:
+    if isinstance(node, Group) and len(node.branches) == 1:
+        return [x for each in node.branches[0] for x in _flattened(each)]
+    return [] if isinstance(node, Constraint) else [node]
+
+
+def _is_unambiguous(tree: Node) -> bool:
+    """Whether a match is never empty, and each of its characters can belong to only one greedy atom."""
+    if len(nodes := _flattened(tree)) > _ANALYSED_MAX:
+        return False
+    competing: Ranges = ()
+    length = 0
+    for node in nodes:
+        run = node if isinstance(node, Repeat) else Repeat(node, 1, 1, None)
+        if run.is_lazy or not isinstance(run.atom, Characters):
+            return False
+        if competing and without(run.atom.ranges, competing) != run.atom.ranges:
+            return False
+        competing = (() if run.low else competing) + (() if run.low == run.high else run.atom.ranges)
+        length += run.low
+    return length > 0
 
 
 def _is_lazy(node: Node) -> bool | None:

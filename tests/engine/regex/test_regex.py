@@ -8,9 +8,12 @@ import pytest
 
 from crescando.datatypes.registry import DataError
 from crescando.engine.columns.dictionary import Dictionary
+from crescando.engine.expressions.values import to_column
 from crescando.engine.functions import FUNCTIONS
+from crescando.engine.functions.vectors import from_results
 from crescando.engine.regex.columns import RegexAutomata, matching
 from crescando.engine.regex.program import compiled
+from crescando.schema import DataType
 from tests.scale import scaled
 
 ATOMS = [*"aab. 日", r"\w", r"\W", "[ab]", "[^a]", "[^日]", "[a€]", r"\n"]
@@ -43,6 +46,18 @@ def test_automata_and_columns_agree_with_single_strings(kernel_set, seed):
         expected = list(map(program.test, dictionary.decode(codes)))
         assert automata.matches(finals, index).tolist() == expected, program.source
         assert matching(program, dictionary, codes).tolist() == expected, program.source
+
+
+def test_columns_are_replaced_as_single_strings_are():
+    rng, function, n_compared = Random(0), FUNCTIONS["regexp_replace"], 0
+    strings = ["".join(rng.choices("aab 日\n", k=n % 9)) for n in range(40)]
+    for _ in range(scaled(500, 10_000)):
+        constants = random_pattern(rng, 1), rng.choice(["", "-", r"<\1>", r"\&"]), "g"
+        values = [from_results(x, DataType.STRING) for x in (strings, *([each] for each in constants))]
+        if found := function.vector(*values):
+            assert to_column(found).to_list() == [function.scalar(x, *constants) for x in strings], constants
+            n_compared += 1
+    assert n_compared > 30
 
 
 @pytest.mark.parametrize(
