@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
+from crescando.datatypes import bytea
 from crescando.datatypes.array_literals import SPACE
 from crescando.datatypes.floats import float4_text, float8_text, parse_float
 from crescando.datatypes.registry import DataError, DataType
@@ -30,13 +31,11 @@ def from_string(kind: DataType, string: str) -> Any:
     """Return the stored value for a string, or raise `DataError`."""
     if kind is DataType.STRING:
         return string
-    own, stripped = kind.descriptor, string.strip(SPACE)
+    if kind is DataType.BYTES:
+        return bytea.parse(string)
     if kind.is_float:
         return parse_float(string, is_real=kind is DataType.FLOAT32)
-    if kind is DataType.BYTES:
-        from crescando.sql.postgres.inputs import parser
-
-        return parser(own.postgres[0].oid)(string)
+    own, stripped = kind.descriptor, string.strip(SPACE)
     if kind.is_integer and (found := re.fullmatch(r"([+-]?)(?=[0-9])0*+([0-9]*+)", stripped)):
         return int(f"{found[1]}0{found[2][:20]}")
     if kind is DataType.BOOL and stripped.lower() in BOOLEANS:

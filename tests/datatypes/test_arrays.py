@@ -121,3 +121,20 @@ def test_an_invalid_element_expression_is_a_row_error(native, expression):
     with pytest.raises(CrescandoError) as caught:
         native.sql("SELECT array_any(CAST('{1}' AS INTEGER[]), ?)", [expression]).rows()
     assert caught.value.sqlstate == "0A000"
+
+
+@pytest.mark.parametrize("wanted", [[], [3], [3, 10], [None], [3, None], [99]])
+def test_searches_in_many_rows_agree_with_sets(store, wanted):
+    rows = [[n % 7, n % 11, *[None] * (n % 3 == 0)][: n % 4] for n in range(5_000)]
+    store.sql("DROP TABLE IF EXISTS many")
+    store.sql("CREATE TABLE many (a integer[])")
+    store.table("many").insert([(each,) for each in rows]).result()
+    known, last = set(wanted) - {None}, [None, *wanted][-1]
+    for test, parameter, holds in [
+        ("a @> $1", wanted, lambda a: None not in wanted and known <= set(a)),
+        ("a <@ $1", wanted, lambda a: set(a) <= known),
+        ("a && $1", wanted, lambda a: bool(known & set(a))),
+        ("$1 <> ALL (a)", last, lambda a: not a or (last is not None and not {last, None} & set(a))),
+    ]:
+        found = store.sql(f"SELECT count(*) FROM many WHERE {test}", [parameter]).rows()
+        assert found == [(sum(map(holds, rows)),)], test

@@ -96,6 +96,9 @@ from crescando.sql.constant import (
 
 _MIRRORED = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 _LOGIC = frozenset({"and", "or", "not", "is_true", "is_false", "is_unknown"})
+_SMALLINT_ARRAYS = {DataType("int8[]"), DataType("int16[]")}
+"""They are one type in PostgreSQL's dialect."""
+
 _ARITHMETIC = frozenset({"+", "-", "*", "div", "truediv", "floordiv", "%", "neg", "abs", "floor", "ceil"})
 _CHOICES = frozenset({"coalesce", "greatest", "least"})
 _EXACT = _CHOICES | {"case", "+", "-", "*", "%", "neg", "abs", "round", "trunc"}
@@ -204,6 +207,8 @@ class Binder:
                 return _apply("enum_value", bound, self._typed(Literal(column.enum.argument), None))
             limit = column.max_length
             return _apply("fit_length", bound, self._typed(Literal(limit), None)) if limit else bound
+        if {kind, bound.type} == _SMALLINT_ARRAYS:
+            return _cast(_cast(bound, DataType.STRING), kind)
         if (kind is VARDECIMAL and bound.type.is_numeric) or (kind.is_float and bound.type.is_wide_decimal):
             return _cast(bound, kind)
         is_exact = kind.is_exact or kind.is_wide_decimal
@@ -710,6 +715,8 @@ class Binder:
         if isinstance(left, _Untyped):
             known = [] if _has_type(left) else self._known_types([right])
             left = self._as_parameter(left, known[0] if known else None)
+        if not isinstance(right, _Untyped) and {left.type, right.type} == _SMALLINT_ARRAYS:
+            left, right = (_cast(_cast(x, DataType.STRING), DataType("int16[]")) for x in (left, right))
         if left.type.is_wide_decimal or (not isinstance(right, _Untyped) and right.type.is_wide_decimal):
             return self._wide_comparison(op, left, right)
         if isinstance(right, _Untyped):

@@ -15,6 +15,7 @@ from crescando.datatypes.registry import DataError
 from crescando.datatypes.vardecimal import UNROUNDED
 from crescando.engine.expressions.values import Value
 from crescando.engine.functions.registry import FUNCTIONS, Function, Signature, define, register
+from crescando.engine.functions.signatures import constant_of, screened_arrays
 from crescando.engine.functions.vectors import map_distinct
 from crescando.engine.statement.functions import STRING_LENGTH_MAX, Cause, Types, type_error
 from crescando.schema import DataType
@@ -291,7 +292,10 @@ def _test(operator: str, second: str, description: str, test: Callable[[_Keys, _
         key, load = partial(_stored_keys, a.type), LAYOUTS[a.type].load
         # A long constant is decoded once, rather than for each value of the other operand.
         keys = lru_cache(maxsize=64)(lambda stored: frozenset(key(load(stored))))
-        return map_distinct(partial(decided, keys, key), [a, b], DataType.BOOL, accepts_null=True)
+        exact = partial(map_distinct, partial(decided, keys, key), kind=DataType.BOOL, accepts_null=True)
+        if (constant := constant_of(a, b)) is None:
+            return exact([a, b])
+        return screened_arrays(exact, a, b, keys, keys(constant) if second == "array" else key([constant]))
 
     scalar.__doc__ = description
     _polymorphic(operator, f"array {second} -> bool", accepts_null=True, can_fail=False, vector=vector)(

@@ -8,6 +8,7 @@ import re
 from collections.abc import Callable
 from functools import partial
 
+from crescando.datatypes import bytea
 from crescando.datatypes.registry import DataError
 from crescando.engine.functions.formatting import check_length
 from crescando.engine.functions.registry import define
@@ -44,21 +45,6 @@ def _bits(value: str | bytes) -> int:
 # Encodings
 
 
-def _from_hex(data: bytes) -> bytes:
-    if not re.fullmatch(rb"(?:[0-9a-fA-F]{2}|[ \t\n\r])*+", data):
-        raise DataError("22023", "invalid hexadecimal data: expected pairs of the digits 0-9 and a-f")
-    return bytes.fromhex(data.decode())
-
-
-def _from_escapes(data: bytes) -> bytes:
-    def unescaped(found: re.Match[bytes]) -> bytes:
-        if found[1] is None:
-            raise DataError("22P02", "invalid input syntax for type bytea")
-        return found[1] if found[1] == b"\\" else bytes([int(found[1], 8)])
-
-    return re.sub(rb"\\(\\|[0-3][0-7]{2})?", unescaped, data)
-
-
 def _from_base64(data: bytes) -> bytes:
     data = data.translate(None, _SPACES)
     if len(data) % 4 or not re.fullmatch(rb"[A-Za-z0-9+/]*+={0,2}", data):
@@ -73,9 +59,9 @@ def _to_base64(data: bytes) -> str:
 
 _Format = tuple[Callable[[bytes], str], Callable[[bytes], bytes]]
 _FORMATS: dict[str, _Format] = {
-    "hex": (bytes.hex, _from_hex),
+    "hex": (bytes.hex, bytea.from_hex),
     "base64": (_to_base64, _from_base64),
-    "escape": (lambda data: data.decode("latin-1").translate(_ESCAPED), _from_escapes),
+    "escape": (lambda data: data.decode("latin-1").translate(_ESCAPED), bytea.from_escapes),
 }
 
 
@@ -108,7 +94,7 @@ def _output(data: bytes) -> str:
 @_define("string_to_bytes", "cast: text -> bytea")
 def parse_bytea(string: str) -> bytes:
     """Reads the hex format or the escape format."""
-    return _from_hex(_utf8(string[2:])) if string.startswith("\\x") else _from_escapes(_utf8(string))
+    return bytea.parse(string)
 
 
 def _codec(name: str) -> str:

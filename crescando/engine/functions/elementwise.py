@@ -22,12 +22,15 @@ from crescando.engine.statement.shape import Apply, ColumnRef, Term
 from crescando.errors import TypeMismatchError
 from crescando.schema import DataType
 
+COMMENT = " -- "
+"""Precedes the type or operator that the user wrote, which the catalog shows instead of the expression."""
+
 _WORDS_MAX = 100
 
 
 def _term(expression: str, types: Types) -> Term:
     stack: list[Term] = []
-    for word in expression.split(" ", _WORDS_MAX):
+    for word in expression.partition(COMMENT)[0].split(" ", _WORDS_MAX):
         if word[0] == "$" and word[1:].isdigit():
             stack.append(ColumnRef(int(word[1:]), types[int(word[1:])]))
             continue

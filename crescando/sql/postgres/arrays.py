@@ -13,14 +13,15 @@ from typing import Any
 from msgspec.structs import replace
 
 from crescando.datatypes import DataType
-from crescando.datatypes.array_literals import join_array, lower_bound, mapped, multidimensional, split_array
+from crescando.datatypes.array_literals import lower_bound, mapped, multidimensional, split_array
 from crescando.engine.expressions.strings import format_value
+from crescando.engine.functions.elementwise import COMMENT
 from crescando.engine.functions.registry import NAMES, VARIADIC_MAX
 from crescando.engine.statement.functions import OPERATORS
 from crescando.errors import PostgresError
 from crescando.sql.aggregates import ARRAY_OF_ROWS
-from crescando.sql.constant import normalise, to_stored
-from crescando.sql.postgres import rules, values
+from crescando.sql.constant import Numeral, normalise, to_stored
+from crescando.sql.postgres import oids, rules, values
 from crescando.sql.postgres.inputs import parser
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.scope import Query, numbered, selected_from
@@ -29,6 +30,9 @@ from crescando.sql.postgres.types import (
     BPCHAR,
     FLOAT4,
     FLOAT8,
+    INT2,
+    INT4,
+    INT8,
     NUMERIC,
     TEXT,
     UNKNOWN,
@@ -39,6 +43,7 @@ from crescando.sql.postgres.values import NULL, Literal, Value, cast, converted,
 from crescando.sql.tree import BINARY, Node, function, literal
 
 _ELEMENT = Node("element")
+_WIDER = {INT2: INT8, INT4: INT8, FLOAT4: FLOAT8}
 _TRUTH = (_ELEMENT, "true"), (Node("not", this=_ELEMENT), "false")
 _OPERATORS = {**BINARY, "div": "div", "dpipe": "concat", "is": "is_null"}
 _FREE_OF_SESSION = ("number", "string", "bool", "bytea", "uuid", "json")
@@ -82,8 +87,8 @@ def as_element(value: Value) -> Value:
         raise multidimensional()
     kind = element_type(value.type)
     node = (converted(value, kind) if kind == VARDECIMAL else padded(value)).node
-    if kind == FLOAT4:  # The store would widen a NULL that is cast to it directly.
-        return cast(cast(node, FLOAT8).node, kind)
+    if kind in _WIDER and node.key != "slot":  # The store would widen a NULL that is cast directly.
+        return cast(cast(node, _WIDER[kind]).node, kind)
     is_exact = node.args["to"].value is kind.data_type if node.key == "cast" else kind.category != "number"
     return typed(Value(node, kind)) if is_exact else cast(node, kind)
 
@@ -96,11 +101,11 @@ def as_element_of(value: Value, array: Type) -> Value:
     return as_element(converted(value, kind))
 
 
-def of_items(items: Sequence[Value]) -> Value:
-    """Bind ``ARRAY[...]``."""
+def of_items(items: Sequence[Value], kind: Type | None = None) -> Value:
+    """Bind ``ARRAY[...]``. A cast around it supplies `kind`."""
     if any(map(is_array, items)):
         raise multidimensional()
-    return _listed(items, values.common_type(items, "ARRAY").array)
+    return _listed(items, kind or values.common_type(items, "ARRAY").array)
 
 
 def _listed(items: Sequence[Value], kind: Type) -> Value:
@@ -136,7 +141,9 @@ def _items_of(written: Literal) -> list[Value]:
     return [NULL if x is None else values.string(Literal(written.inputs, x)) for x in strings]
 
 
-def for_each(name: str, array: Value, body: Callable[[Value], Value], result: Type = BOOL) -> Value:
+def for_each(
+    name: str, array: Value, body: Callable[[Value], Value], comment: str, result: Type = BOOL
+) -> Value:
     """Call a function of `engine.functions.elementwise` with the expression that `body` binds."""
     array, others = whole(array), list[Node]()
 
@@ -153,7 +160,7 @@ def for_each(name: str, array: Value, body: Callable[[Value], Value], result: Ty
             raise unsupported(f"this operation on the elements of {array.type}", "Use unnest.")
         return [*(word for each in operands for word in words(each)), f"{op}/{len(operands)}"]
 
-    expression = literal(" ".join(words(body(element(_ELEMENT, array.type)).node)))
+    expression = literal(" ".join(words(body(element(_ELEMENT, array.type)).node)) + COMMENT + comment)
     others += [cast(NULL.node, result).node] * result.is_array
     return Value(function(name, array.node, expression, *others), result)
 
@@ -169,12 +176,16 @@ def _operation(node: Node) -> tuple[str, Sequence[Node]]:
     return _OPERATORS.get(node.key, node.key), node.expressions or list(filter(None, operands))
 
 
-def transformed(array: Value, body: Callable[[Value], Value], result: Type) -> Value:
-    """Return the array of what `body` makes of each element."""
+def _transformed(array: Value, body: Callable[[Value], Value], result: Type) -> Value:
+    """Cast an array, given the conversion of an element."""
     array, node = whole(array), body(element(_ELEMENT, array.type)).node
     if (node.this if node.key == "cast" else node) is _ELEMENT and array.type.data_type is result.data_type:
         return Value(array.node, result)
-    return for_each("array_map", array, body, result)
+    if result.enum:  # Its function takes arrays too, and follows ALTER TYPE.
+        labels = converted(array, TEXT.array)
+        return invoked("enum_value", labels, Value(literal(result.enum.argument), TEXT), result=result)
+    written = oids.type_name(result.oid, result.field("", (0, 0)).typmod)
+    return for_each("array_map", array, body, "bpchar[]" if result == BPCHAR.array else written, result)
 
 
 def element_key(value: Value, *, is_ordered: bool = False) -> Value:
@@ -195,7 +206,7 @@ def keys(array: Value, is_ordered: bool) -> Value | None:
     key = element_key(element(_ELEMENT, array.type), is_ordered=is_ordered)
     if key.node is _ELEMENT:
         return whole(array) if is_ordered and not array.type.is_array else None
-    return transformed(array, partial(element_key, is_ordered=is_ordered), key.type.array)
+    return for_each("array_map", array, partial(element_key, is_ordered=is_ordered), "", key.type.array)
 
 
 def printable(array: Value) -> Value:
@@ -211,7 +222,7 @@ def explicitly(value: Value, kind: Type) -> Value:
     array = with_items(converted(value, TEXT.array))
     if array.is_listed and len(array.items) <= VARIADIC_MAX:
         return Value.of(kind, items=[values.explicitly(each, kind.element) for each in array.items])
-    return transformed(array, lambda each: as_element(values.explicitly(each, kind.element)), kind)
+    return _transformed(array, lambda each: as_element(values.explicitly(each, kind.element)), kind)
 
 
 @rules.CASTS.on("array")
@@ -257,7 +268,13 @@ def _converted(array: Value, kind: Type) -> Value:
     if old.category == "string" and new.category in ("number", "bool"):
         return converted(cast(cast(array.node, TEXT).node, kind.base), kind)
 
+    # The store's binder does not see this expression, so it must name the engine's operators exactly.
     def convert(value: Value) -> Value:
+        if new.name == "numeric" and new.length:
+            sizes = literal(new.length), literal(new.scale)
+            return Value(function("numeric_fit", converted(value, VARDECIMAL).node, *sizes), VARDECIMAL)
+        if old.name == "numeric" and new.is_integer:
+            return cast(function("numeric_round", value.node), new)
         if new.category == "string" and old == BOOL:
             words = (Node("if", this=x, true=literal(y)) for x, y in _TRUTH)
             value = Value(Node("case", ifs=list(words), default=cast(NULL.node, TEXT).node), TEXT)
@@ -265,7 +282,7 @@ def _converted(array: Value, kind: Type) -> Value:
             value = Value(function("fit_length", converted(value, TEXT).node, literal(new.length)), TEXT)
         return as_element_of(value, kind)
 
-    return transformed(array, convert, kind)
+    return _transformed(array, convert, kind)
 
 
 def _of_literal(written: Literal, kind: Type) -> Value:
@@ -305,9 +322,11 @@ def _of_parameter(value: Value) -> Value:
 def _built(array: Value) -> Value:
     kind, nodes = array.type, [each.bare or each.node for each in array.items]
     are_constants = all(x.key == "null" or (x.key == "slot" and x.start < 0) for x in nodes)
-    if are_constants and not (nodes and kind.name in ("bpchar", "bytea", "float4", "float8", "numeric")):
-        constants = [None if x.key == "null" else str(values.rendered(x).value) for x in nodes]
-        return cast(literal(join_array(constants)), kind)
+    if are_constants and not (nodes and kind.name == "bpchar"):
+        constants = [x if x.key == "null" else values.rendered(x) for x in nodes]
+        if all(each.key in ("literal", "null") for each in constants):
+            exact = [x.value.exact if isinstance(x.value, Numeral) else x.value for x in constants]
+            return cast(literal(_string(kind.data_type, exact)), kind)
     nodes, name = [as_element(each).node for each in array.items], "array_of"
     while name == "array_of" or nodes[1:]:
         parts = [nodes[n : n + VARIADIC_MAX] for n in range(0, len(nodes), VARIADIC_MAX)]

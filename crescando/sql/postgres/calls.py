@@ -177,14 +177,17 @@ class Calls(Expressions, ABC):
             return Value(function("first_mode", value.node, order=order, **clauses), kind, name)
         value = required(value, FLOAT8, name) if name == "percentile_cont" else value
         within = Node("order", expressions=[self.sort_key(value, key, has_nulls=False)])
-        if within.expressions[0].this is not value.node:
+        if within.expressions[0].this is not value.node and value.type.category != "enum":
             raise unsupported(f"{name} of type {value.type}")
 
         def percentile(fraction: Value) -> Value:
             if fraction.is_null:
                 return converted(values.NULL, value.type.base)
             given = fraction.bare or converted(fraction, FLOAT8).bare or converted(fraction, FLOAT8).node
-            return Value(function(name, given, within=within, **clauses), value.type.base, name)
+            call = function(name, given, within=within, **clauses)
+            if enum := value.type.enum:
+                call = function("enum_label", call, literal(enum.argument))
+            return Value(call, value.type.base, name)
 
         if not arrays.is_array(fractions := arguments[0]):
             result = percentile(fractions)

@@ -257,10 +257,14 @@ class Expressions(ABC):
         return Value(Node("subquery", this=tree), outputs[0].type, name=outputs[0].name)
 
     def _cast(self, node: Node) -> Value:
-        value, target = self.expression(node.this), node.args["to"]
+        target = node.args["to"]
         if target.args.get("is_defined"):
-            return cast_to_defined(value, target, self)
+            return cast_to_defined(self.expression(node.this), target, self)
         kind = target.value or BPCHAR  # A national string has a type that was not written.
+        if kind.is_array and node.this.key == "array" and "query" not in node.this.args:
+            value = arrays.of_items(self.listed(node.this.expressions), kind.base)
+        else:
+            value = self.expression(node.this)
         if node.args.get("is_prefix"):
             kind = kind if target.args["is_sized"] else kind.base
         if fields := target.args.get("fields"):

@@ -28,6 +28,7 @@ from crescando.sql.postgres.types import (
 from crescando.sql.postgres.values import (
     Value,
     cast,
+    common_type,
     converted,
     scalar,
     unified,
@@ -149,9 +150,9 @@ def _nullif(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
         return None
     a, b = operators.comparable(list(map(_no_composite, arguments)), "=")
     if a.type.category in rules.KEYS:  # The result is the value, not its key.
-        value = converted(arguments[0], a.type)
+        value = scalar(converted(arguments[0], common_type(arguments, name)))
         branch = Node("if", this=binary(a.node, "=", b.node), true=literal(None))
-        return Value(Node("case", ifs=[branch], default=value.node), a.type)
+        return Value(Node("case", ifs=[branch], default=value.node), value.type)
     if not (a.type.is_float or (a.type.is_integer and b.type.is_integer) or a.type.category != "number"):
         a = converted(a, FLOAT8 if b.type.is_float else NUMERIC if a.type.is_integer else a.type)
     return Value(call(name, [a, b]), TEXT if a.type.base == Type("varchar") else a.type, is_wide=a.is_wide)

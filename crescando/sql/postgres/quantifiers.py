@@ -13,7 +13,7 @@ from crescando.sql.postgres import arrays, operators
 from crescando.sql.postgres.operators import predicate
 from crescando.sql.postgres.scope import select_list
 from crescando.sql.postgres.sets import unnested
-from crescando.sql.postgres.types import BOOL, TEXT, UNKNOWN, VARDECIMAL
+from crescando.sql.postgres.types import BOOL, FLOAT8, TEXT, UNKNOWN, VARDECIMAL
 from crescando.sql.postgres.values import NULL, Value, converted, invoked, scalar
 from crescando.sql.tree import COMPARISON_SYMBOLS, Node, binary, connected, literal
 
@@ -22,6 +22,9 @@ def quantified(
     value: Value, symbol: str, array: Value, operation: Callable[[Value, Value], Value], *, is_all: bool
 ) -> Value:
     """Bind the test. `operation` binds the operator for two values."""
+
+    def test_element(element: Value) -> Value:
+        return test(*_in_one_type(value, element))
 
     def test(left: Value, right: Value) -> Value:
         if (result := operation(left, right)).type != BOOL:
@@ -37,6 +40,7 @@ def quantified(
     is_membership = symbol == ("<>" if is_all else "=")
     if array.is_listed:
         if not array.items:
+            test(value, converted(NULL, kind))  # The operator must exist nevertheless.
             return predicate(literal(is_all))
         if is_membership:
             return predicate(operators.among(value, array.items), is_negated=is_all)
@@ -52,10 +56,21 @@ def quantified(
         value = converted(value, TEXT if kind.name == "varchar" else arrays.element_type(kind).base)
     # The expression for an element is typed without a context, so a literal must keep its cast.
     value = replace(arrays.typed(value), bare=None, literal=None, parameter=None)
-    tested_each = arrays.for_each("array_all" if is_all else "array_any", array, partial(test, value))
+    tested_each = arrays.for_each("array_all" if is_all else "array_any", array, test_element, symbol)
     if is_membership and (found := _membership(value, array)):
         return predicate(found.node, is_negated=is_all)
     return tested_each
+
+
+def _in_one_type(value: Value, element: Value) -> list[Value]:
+    """Convert operands as the store's binder would, which does not see the expression for an element."""
+    pair = [value, element]
+    if value.type.category == element.type.category and "numeric" in (value.type.name, element.type.name):
+        kind = FLOAT8 if value.type.is_float or element.type.is_float else VARDECIMAL
+        pair = [replace(converted(each, kind), bare=None) for each in pair]
+    if all(each.type.data_type.descriptor.canonical for each in pair):
+        return [invoked("canonical", each, result=each.type) for each in pair]
+    return pair
 
 
 def _membership(value: Value, array: Value) -> Value | None:

@@ -52,10 +52,13 @@ class Sources(Calls, ABC):
 
         Those are the set-returning functions in the keys of GROUP BY, and in the arguments of another.
         """
+        cases = (x for each in select.expressions for x in each.walk(_is_subquery) if x.key == "case")
+        if set_calls(select.expressions) and set_calls(list(cases)):
+            raise PostgresError("0A000", "set-returning functions are not allowed in CASE")
         if group := select.args.get("group"):
-            calls = _set_calls([self._grouped(each, select.expressions) for each in group.expressions])
+            calls = set_calls([self._grouped(each, select.expressions) for each in group.expressions])
         else:
-            calls = [x for outer in _set_calls(select.expressions) for x in _set_calls(outer.expressions)]
+            calls = [x for outer in set_calls(select.expressions) for x in set_calls(outer.expressions)]
             if any(x.key == "function" and functions.is_aggregate(x.this) for y in calls for x in y.walk()):
                 return []
         items = []
@@ -178,16 +181,20 @@ class Sources(Calls, ABC):
         ]
 
 
-def _set_calls(nodes: Sequence[Node]) -> list[Node]:
+def _is_subquery(node: Node) -> bool:
+    return node.key in ("subquery", "exists")
+
+
+def set_calls(nodes: Sequence[Node]) -> list[Node]:
     """Return the calls of set-returning functions in expressions, outside their subqueries."""
-    parts = (each for node in nodes for each in node.walk(lambda x: x.key in ("subquery", "exists")))
+    parts = (each for node in nodes for each in node.walk(_is_subquery))
     return [each for each in parts if each.key == "function" and each.this in rules.SETS]
 
 
 def _depth(call: Node) -> int:
     """Return how deeply set-returning functions are nested in a call."""
     depth, level = 0, [call]
-    while level := list(dict.fromkeys(x for each in level for x in _set_calls(each.expressions))):
+    while level := list(dict.fromkeys(x for each in level for x in set_calls(each.expressions))):
         depth += 1
     return depth
 

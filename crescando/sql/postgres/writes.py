@@ -26,6 +26,7 @@ from crescando.sql.postgres.scope import (
     relation_name,
     select_list,
 )
+from crescando.sql.postgres.sources import set_calls
 from crescando.sql.postgres.types import UNKNOWN, type_of
 from crescando.sql.postgres.values import Value, assigned, resolved, scalar
 from crescando.sql.tree import Node, identifier
@@ -76,6 +77,8 @@ class Binder(Queries):
                 raise PostgresError("42601", "INSERT has more target columns than expressions")
             del columns[width:]
 
+        if source and source.key == "values" and not source.expressions[1:] and set_calls([source]):
+            source = Node("select", source.start, expressions=source.expressions[0].expressions)
         if source is None:
             tree = None
         elif source.key == "values" and list(source.args) == ["expressions"]:
@@ -174,6 +177,8 @@ class Binder(Queries):
             _check_distinct(sources, [])
 
     def _assignments(self, node: Node, schema: TableSchema) -> list[Node]:
+        if set_calls(node.expressions):
+            raise PostgresError("0A000", "set-returning functions are not allowed in UPDATE")
         bound, changed = [], dict[str, Value]()
         for each in node.expressions:
             if each.key == "assignment":

@@ -198,7 +198,6 @@ def test_parameters_and_fields_are_described(db):
         ("SELECT relname ~ '(' FROM pg_class", "2201B"),
         ("SELECT generate_series(1, 1000000000)", "54000"),
         ("SELECT ARRAY[conkey] FROM pg_constraint", "0A000"),
-        ("SELECT conkey[1:2] FROM pg_constraint", "0A000"),
         ("SELECT information_schema._pg_expandarray(conkey) FROM pg_constraint", "0A000"),
         ("DELETE FROM pg_catalog.pg_class", "0A000"),
         ("DELETE FROM book WHERE title IN (SELECT set_config('a.b', 'c', false))", "0A000"),
@@ -206,11 +205,10 @@ def test_parameters_and_fields_are_described(db):
         ("DELETE FROM book WHERE pg_table_is_visible(author)", "0A000"),
         ("UPDATE book SET title = 'book'::regclass", "0A000"),
         ("CREATE VIEW v AS SELECT relname FROM pg_class", "0A000"),
-        ("CREATE VIEW v AS SELECT title ~ 'a' AS a FROM book", "0A000"),
         ("CREATE TABLE t (a int DEFAULT 'book'::regclass)", "0A000"),
         ("CREATE TABLE t (a int CHECK (pg_table_is_visible(a)))", "0A000"),
         ("ALTER TABLE book ALTER title TYPE bool USING title::bool", "0A000"),
-        ("CREATE TABLE t AS SELECT conkey FROM pg_constraint", "0A000"),
+        ("CREATE TABLE t AS SELECT indkey FROM pg_index", "0A000"),
         ("CREATE TABLE t (a oid)", "0A000"),
         ("SELECT * FROM duckdb_settings()", "42883"),
         ("SELECT * FROM read_text('/etc/hostname')", "42883"),
@@ -313,7 +311,7 @@ def test_names_stay_data_and_oids_survive_ddl(fresh_server):
 def test_a_session_without_the_server_has_the_information_schema(loaded):
     with loaded.store.subsession(dialect="postgres") as session:
         text = "SELECT array_agg(column_name) FROM information_schema.columns WHERE column_name ~ $1"
-        assert session.sql(text, ["^tit"]).rows() == [("{title,title}",)]
+        assert session.sql(text, ["^tit"]).rows() == [(["title", "title"],)]
         for text in ("TABLE pg_class", "SELECT 'book'::regclass", "SELECT current_user"):
             with pytest.raises(crescando.errors.PostgresError, match="only through the PostgreSQL server"):
                 session.sql(text)
@@ -495,3 +493,16 @@ def test_sqlalchemy_reflects_what_it_reflects_from_postgresql(loaded, referee):
 def test_rows_equal_postgresqls(loaded, referee, text):
     with psycopg.connect(loaded.conninfo) as ours, psycopg.connect(referee) as theirs:
         assert sorted(ours.execute(text), key=repr) == sorted(theirs.execute(text), key=repr)
+
+
+def test_the_definition_of_a_view_on_arrays_can_be_restored(server):
+    query = (
+        "SELECT a[2], (a || a)[2:] AS rest, ARRAY[a[1], 7] @> a AS b, 1 = ANY (a) AS c, 2 > ALL (a) AS d,"
+        " a::numeric(3,1)[] AS e, ARRAY(SELECT -unnest(a) ORDER BY 1) AS f, array_fill(n, '{2}'), x"
+        " FROM listed, unnest(a) WITH ORDINALITY AS u (x, n) ORDER BY n"
+    )
+    with psycopg.connect(server.conninfo, autocommit=True) as connection:
+        connection.execute("CREATE TABLE listed AS SELECT ARRAY[1, 3] AS a")
+        connection.execute(f"CREATE VIEW spread AS {query}")
+        [definition] = connection.execute("SELECT pg_get_viewdef('spread')").fetchone()
+        assert connection.execute(definition).fetchall() == connection.execute(query).fetchall()

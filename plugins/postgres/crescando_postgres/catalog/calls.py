@@ -6,6 +6,7 @@ import re
 
 from crescando.constraints import quoted
 from crescando.datatypes.array_literals import join_array
+from crescando.engine.functions.elementwise import COMMENT
 from crescando.engine.functions.registry import IMPLICIT, NAMES
 from crescando.sql.lexicon import STRING
 from crescando.sql.postgres.system import type_named
@@ -18,6 +19,10 @@ _INTEGER = re.compile(r"CAST\((-?\d+) AS int32\)")
 _TEMPLATES = {
     "widen": "{}::numeric",
     "array_get": "({})[{}]",
+    "array_slice": "({})[{}:{}]",
+    "array_of_rows": "ARRAY{}",
+    "array_dimension": "{}",
+    "canonical": "{}",
     "array_contains": "({} @> {})",
     "array_overlaps": "({} && {})",
     "array_has": "({1} = ANY ({0}))",
@@ -54,6 +59,8 @@ def _call(name: str, arguments: list[str]) -> str | None:
         return f"ARRAY[{', '.join(y[1] if (y := _INTEGER.fullmatch(x)) else x for x in arguments)}]"
     if (template := _TEMPLATES.get(name)) and template.count("{") == len(arguments):
         return template.format(*map(_operand, arguments))
+    if found := _array_call(name, arguments):
+        return found
     entry = NAMES.get(name)
     if entry is None or name in (*entry.postgres, *(each.name for each in entry.overloads)):
         return None
@@ -67,6 +74,22 @@ def _call(name: str, arguments: list[str]) -> str | None:
             return f"({' '.join([*map(_operand, given[:-1]), overload.name, _operand(given[-1])])})"
         if overload.name.isidentifier() and overload.name != "_":
             return f"{overload.name}({', '.join(given)})"
+    return None
+
+
+def _array_call(name: str, arguments: list[str]) -> str | None:
+    listed = ", ".join(arguments)
+    if name in ("array_map", "array_any", "array_all") and COMMENT in arguments[1]:
+        written = _content(arguments[1]).partition(COMMENT)[2]
+        if name == "array_map":
+            return f"{_operand(arguments[0])}::{written}" if written else arguments[0]
+        return f"({_operand(arguments[2])} {written} {name[-3:].upper()} ({arguments[0]}))"
+    if name in ("array_series", "array_decimal_series"):
+        return f"ARRAY(SELECT generate_series({listed}))"
+    if name == "array_cat" and arguments[2:]:
+        return f"({' || '.join(arguments)})"
+    if name == "first_mode" and " ORDER BY " in listed:
+        return f"mode() WITHIN GROUP (ORDER BY {listed.rpartition(' ORDER BY ')[2]})"
     return None
 
 

@@ -31,10 +31,10 @@ _TYPES = {
     "char(3)": (["a", "abc"], ["{}", "{a,abc}", "{ab,NULL}"]),
     "bytea": ([r"\x0001", ""], ["{}", r'{"\\x0001",""}', r'{"\\x00",NULL,abc}']),
     "date": (["2024-02-29", "0001-01-01"], ["{}", "{2024-02-29,NULL}", "{0001-01-01,9999-12-31}"]),
-    "time": (["12:00", "00:00:00.5"], ["{}", "{12:00,NULL}", "{00:00:00.5,23:59}"]),
+    "time": (["12:00", "00:00:00.5"], ["{}", "{12:00,NULL}", "{00:00:00.5,24:00}"]),
     "timestamp": (["2024-01-01 10:00"], ["{}", '{"2024-01-01 10:00",NULL}', "{1960-01-01T00:00:00.25}"]),
     "timestamptz": (["2024-01-01 08:00Z"], ["{}", '{"2024-01-01 10:00+02",NULL}', "{1999-12-31}"]),
-    "interval": (["24:00", "-1 mon"], ["{}", '{"1 day",NULL}', '{"-30 days",01:00}']),
+    "interval": (["24:00", "-1 mon"], ["{}", '{"1 day",NULL}', '{"-30 days",01:00,"1 year"}']),
     "inet": (["10.0.0.1", "::1"], ["{}", "{10.0.0.1,NULL}", "{::1,10.0.0.0/8}"]),
     "uuid": (["A" * 32, "0" * 32], ["{}", f"{{{'A' * 32},NULL}}", f"{{{'0' * 32}}}"]),
     "jsonb": (["1", '{"a": []}'], ["{}", '{1.0,NULL,"null"}', r'{"{\"a\":[]}",true}']),
@@ -55,6 +55,7 @@ SAMPLES = {
         "{99999999999}",
         "{null}",
     ],
+    "finite=float8[]": ["{-0,2.5}", "{NaN,NULL}", "{1e100}", "{-1.5,0.1}"],
     "list=text": ["", "a", "a,b,,a", ",", "aé"],
     "separator=text": ["", ",", "a", ",,"],
     "patterns=text[]": ["{}", "{a%,%C}", "{_,NULL}", "{^a,b$}"],
@@ -91,6 +92,9 @@ FORMS = r"""
 ARRAY[<int4>, <numeric>, 1.50]
 ARRAY[<int2>, <float8>]
 ARRAY[<int4> + 1, '7']::text[]
+ARRAY[<int4>, <text>]::text[]
+ARRAY[<int2>] || <int2[]>
+nullif(<char(3)[]>, '{}')
 ARRAY[]::int4[] || <int8>
 <int4[]>[<int4>:<int4>]
 <int4[]>[:<int4>]
@@ -112,6 +116,10 @@ CASE WHEN <bool> THEN <int4[]> ELSE ARRAY[<int8>] END
 <numeric> = ANY(<int4[]>)
 <int4> = ANY(<numeric[]>)
 <int4> > ALL(<float8[]>)
+<numeric> = ANY(<float8[]>)
+<float4> <= ALL(<numeric[]>)
+<numeric> <> ANY(<numeric[]>)
+<interval> = ALL(<interval[]>)
 <date> < ANY(<timestamp[]>)
 <int4> + ANY(<int4[]>)
 <text> LIKE ANY(<patterns>)
@@ -180,7 +188,11 @@ UPDATE <> SET <int4[]#1>[2:3] = <int4[]!>, <int4[]#1>[6] = 6 RETURNING id, <int4
 UPDATE <> SET <int4[]#1>[:2] = '{7,8,9}' WHERE id = <int4!> RETURNING <int4[]#1>
 UPDATE <> SET <int4[]#1> = <text[]>
 UPDATE <> SET <text[]#1> = ARRAY(SELECT DISTINCT unnest(<text[]> || <text[]>) ORDER BY 1) RETURNING <text[]#1>
+INSERT INTO <> (id) VALUES (50 + generate_series(1, <int4!>)) RETURNING id
+SELECT CASE WHEN id = 1 THEN unnest(<text[]>) END FROM <>
+UPDATE <> SET id = unnest(<int4[]>)
 DELETE FROM <> WHERE <text!> = ANY(<text[]>) RETURNING id
 """
 FORMS += "".join(f"<{old}[]>::{new}[]\n" for old, new in product(_NUMBERS, repeat=2) if old != new)
+FORMS = FORMS.replace("<float8[]>::numeric", "<finite>::numeric")  # A numeric cannot be infinite.
 FORMS += "".join(_OF_EVERY_TYPE.replace("<T", f"<{x}").replace("::T", f"::{x}") for x in _TYPES)
