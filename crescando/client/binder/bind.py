@@ -160,7 +160,8 @@ class Binder:
 
     def key(self, expression: Expr) -> Term:
         """Bind an expression by which rows are grouped."""
-        return self._canonical(self.projection(expression))
+        term = self.projection(expression)
+        return term if wide.has_one_scale(term) else self._canonical(term)
 
     def _canonical(self, term: Term) -> Term:
         if not term.type.descriptor.canonical:
@@ -491,7 +492,10 @@ class Binder:
         is_equality = op in ("=", "<>")
         if isinstance(right, _Untyped) and left.type.is_wide_decimal:
             right = right.converted(wide.exact_constant)
-            is_stored = isinstance(left, ColumnRef) and (is_equality or left.type.precision)
+            keys = {self._schema.partition_key, *self._schema.primary_key}
+            is_stored = isinstance(left, ColumnRef) and (
+                is_equality or any(x.id == left.column and x.name in keys for x in self._schema.columns)
+            )
             with suppress(Rebind):
                 if is_stored or isinstance(right.value, str):
                     constant = self._as_parameter(
@@ -781,7 +785,8 @@ class Binder:
 def comparison_key(expression: Expr, schema: TableSchema) -> Expr:
     """Return an expression, or its canonical form if equal values of its type can be stored differently."""
     with suppress(StatementError):  # Binding the statement reports it.
-        if Binder(schema, {}).projection(expression).type.descriptor.canonical:
+        term = Binder(schema, {}).projection(expression)
+        if term.type.descriptor.canonical and not wide.has_one_scale(term):
             return Call("canonical", (expression,))
     return expression
 

@@ -86,6 +86,13 @@ def is_constant(term: Term) -> bool:
     return all(map(is_constant, term.args)) if isinstance(term, Apply) else isinstance(term, Parameter)
 
 
+def has_one_scale(term: Term) -> bool:
+    """Check for a rounded number, whose equal values are stored alike."""
+    if not isinstance(term, Apply) or term.op == "numeric_abs":
+        return False
+    return term.op in FUNCTIONS.values() and all(map(is_constant, term.args[1:]))
+
+
 def fits(term: Term, slots: Sequence[Slot], *, uses_values: bool) -> bool:
     """Check that arithmetic cannot exceed 18 digits, by its types, literals and possibly parameters."""
 

@@ -24,6 +24,8 @@ FACTOR_LIMBS_MAX = 9
 """The limbs of the shorter factor of a product. The sum of more partial products could overflow."""
 
 _ZERO: I64 = np.zeros(1, np.int64)
+_ZEROS = np.sum([np.arange(1000) % 10**n == 0 for n in (1, 2, 3)], axis=0, dtype=np.int8)
+"""The trailing zeros of three digits."""
 
 
 def _largest(limb: I64) -> int:
@@ -165,14 +167,12 @@ def leading(x: Limbs) -> tuple[I64, I64]:
 
 def trailing_zeros(x: Limbs, most: int) -> I64:
     """Count the zeros at the end of each number, up to `most`."""
-    counts, is_open = np.zeros(len(x[-1]), np.int64), np.ones(1, np.bool_)
-    x = spread(x)
-    for place in range(most):
+    counts, x = np.zeros(len(x[-1]), np.int64), spread(x)
+    for place in range(0, most, 3):
         n, digit = divmod(place, DIGITS)
-        if n < len(x):
-            is_open = is_open & (_divmod(x[n], 10 ** (digit + 1))[1] == 0)
-        counts += is_open
-    return counts
+        more = _ZEROS[_divmod(x[n] // 10**digit, 1000)[1]] if n < len(x) else 3
+        counts += (counts == place) * more
+    return np.minimum(counts, most)
 
 
 def exceeds(x: Limbs, n_digits: int) -> Mask:

@@ -364,6 +364,11 @@ class Accumulator:
             self._append(groups[rows] + first, (limbs[rows] + index).astype(np.uint8), sums, None)
 
     def _add_values(self, groups: I64, n_groups: int, value: Value, first: int) -> None:
+        if isinstance(value, Unpacked) and self._function != "count_distinct":  # Pack only the candidates.
+            keys = ~value.rough_keys() if self._function == "max" else value.rough_keys()
+            np.minimum.at(least := np.full(n_groups, _INT64_MAX), groups, keys)
+            rows = (keys == least[groups]).nonzero()[0]
+            groups, value = groups[rows], value.take(rows)
         value = normalise_zero(value)  # The result must not depend on which zero came first.
         rows = self._rows_to_keep(groups, n_groups, value)
         self._append(groups[rows] + first, np.zeros(0, np.uint8), np.zeros(0, np.int64), value.take(rows))

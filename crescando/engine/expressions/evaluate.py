@@ -183,7 +183,8 @@ def _lookup(term: Apply, frame: Frame) -> Value:
 
 def _is_null(term: Apply, values: list[Value]) -> Value:
     value = values[0]
-    data = np.zeros(value.data.shape, np.bool_) if value.valid is None else ~value.valid
+    n_rows = value.n_rows if isinstance(value, Unpacked) else len(value.data)
+    data = np.zeros(n_rows, np.bool_) if value.valid is None else ~value.valid
     return Value(BOOL, data, None, value.error)
 
 

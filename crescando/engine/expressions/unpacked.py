@@ -77,6 +77,10 @@ class Unpacked(Value):
         """Return the units of another scale, rounded down."""
         return limbs.shifted(self.units, scale - self.scale)
 
+    def rough_keys(self) -> I64:
+        """Return integers that may tie but never misorder the numbers."""
+        return self.units[0] if len(self.units) == 1 else self.units[-1] * BASE + self.units[-2]
+
     def _mapped(self, change: Callable[[NDArray[Any]], NDArray[Any]]) -> Unpacked:
         others = (None if each is None else change(each) for each in (self.scales, self.valid, self.error))
         return Unpacked(self.type, list(map(change, self.units)), self.scale, *others)

@@ -6,6 +6,7 @@ evaluator also applies the NULLs and errors of the arguments.
 
 from __future__ import annotations
 
+from binascii import hexlify
 from collections.abc import Callable
 from decimal import ROUND_CEILING, ROUND_DOWN, ROUND_FLOOR, ROUND_HALF_UP
 from functools import partial
@@ -16,10 +17,11 @@ from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.engine.columns import limbs
 from crescando.engine.columns.limbs import Limbs
 from crescando.engine.columns.scaled import I64, POWERS, Mask, product_error, to_floats
+from crescando.engine.columns.string_heap import StringArray, offsets_of
 from crescando.engine.expressions.casts import convert
 from crescando.engine.expressions.unpacked import PLACES_MAX, Unpacked, unpacked
-from crescando.engine.expressions.values import Value, errors_where, merge_errors
-from crescando.engine.expressions.wide_scalars import KEY_MAX, KEY_SCALE, QUOTIENT_DIGITS
+from crescando.engine.expressions.values import Value, errors_where, interned, merge_errors
+from crescando.engine.expressions.wide_scalars import KEY_MAX, KEY_SCALE, PART_BIAS, QUOTIENT_DIGITS
 from crescando.engine.statement.functions import Cause
 from crescando.schema import DIGITS_MAX, DataType
 
@@ -161,19 +163,18 @@ def _key(kind: DataType, x: Unpacked) -> Value:
     return Value(kind, np.clip(keys[0], -KEY_MAX, KEY_MAX))
 
 
-def _part(kind: DataType, x: Unpacked, index: Unpacked) -> Value | None:
-    n = _constant(index)
-    if (
-        n not in (0, 1, 2, 3)
-        or x.scale > 2 * DIGITS_MAX
-        or limbs.exceeds(x.units, x.scale + DIGITS_MAX).any()
-    ):
+def _parts(kind: DataType, x: Unpacked) -> Value | None:
+    if x.scale > 2 * DIGITS_MAX or limbs.exceeds(x.units, x.scale + DIGITS_MAX).any():
         return None
-    if n == 3:
-        return Value(kind, np.broadcast_to(x.row_scales, x.n_rows).astype(np.int64))
     sizes, is_negative = limbs.absolute(x.units)
-    low, high = (limbs.spread(limbs.shifted(sizes, DIGITS_MAX * n - x.scale)) + _ZERO)[:2]
-    return Value(kind, (high * limbs.BASE + low) * np.where(is_negative, -1, 1))
+    digits = limbs.spread(limbs.shifted(sizes, 2 * DIGITS_MAX - x.scale)) + _ZERO * 5
+    parts, signs = np.empty((x.n_rows, 4), np.int64), np.where(is_negative, -1, 1)
+    for n in range(3):
+        parts[:, 2 - n] = (digits[2 * n + 1] * limbs.BASE + digits[2 * n]) * signs
+    parts[:, 3] = x.row_scales
+    heap = np.frombuffer(bytearray(hexlify((parts + PART_BIAS).astype(">i8").tobytes())), np.uint8)
+    dictionary, codes = interned(StringArray(heap, offsets_of(np.full(x.n_rows, 64))), kind)
+    return Value(kind, codes, dictionary=dictionary)
 
 
 def chosen(where: Mask, x: Unpacked, y: Unpacked) -> Unpacked:
@@ -202,5 +203,5 @@ OPERATORS: dict[str, Callable[..., Value | None]] = {
     "numeric_ceil": partial(_round, ROUND_CEILING),
     "numeric_compare": lambda kind, x, y: Value(kind, limbs.sign(limbs.add(*_aligned(x, y), np.subtract))),
     "numeric_key": _key,
-    "numeric_part": _part,
+    "numeric_parts": _parts,
 }

@@ -18,6 +18,9 @@ from crescando.schema import DataType
 QUOTIENT_DIGITS = 16
 """The minimum number of significant digits of a quotient."""
 
+PART_BIAS = 10**18
+"""Is added to each of ``numeric_parts``, so that none is negative."""
+
 KEY_SCALE, KEY_MAX = 6, 10**17
 """``numeric_key`` is twice a number's units at this scale, plus 1 if it has more digits, within this bound.
 

@@ -19,7 +19,14 @@ from crescando.datatypes.vardecimal import (
     scale_of,
     unpack,
 )
-from crescando.engine.expressions.wide_scalars import KEY_MAX, KEY_SCALE, decimal_of, divide, quotient_scale
+from crescando.engine.expressions.wide_scalars import (
+    KEY_MAX,
+    KEY_SCALE,
+    PART_BIAS,
+    decimal_of,
+    divide,
+    quotient_scale,
+)
 from crescando.engine.functions.registry import Function, define, register, takes
 from crescando.engine.statement.functions import Cause, Types, type_error, widened_type
 from crescando.schema import DIGITS_MAX, DataType
@@ -74,12 +81,15 @@ def _key(x: Decimal) -> int:
     return KEY_MAX if x.is_nan() else max(-KEY_MAX, min(math.floor(units) + math.ceil(units), KEY_MAX))
 
 
-def _part(x: Decimal, index: int) -> int | None:
-    if x.is_nan() or x.adjusted() >= DIGITS_MAX or scale_of(x) > 2 * DIGITS_MAX or not 0 <= index <= 3:
-        return None
-    if index == 3:
-        return scale_of(x)
-    return int(UNROUNDED.remainder(x.scaleb(DIGITS_MAX * index, UNROUNDED), 10**DIGITS_MAX))
+def _parts(x: Decimal) -> str:
+    """Return the 18 digits before the point, two such groups after it, and the scale, each in 16 hex digits.
+
+    A longer number has zeros there, and follows after a space.
+    """
+    if x.is_nan() or x.adjusted() >= DIGITS_MAX or scale_of(x) > 2 * DIGITS_MAX:
+        return f"{_parts(Decimal(0))} {x:f}"
+    groups = (int(UNROUNDED.remainder(x.scaleb(DIGITS_MAX * n, UNROUNDED), 10**DIGITS_MAX)) for n in range(3))
+    return "".join(f"{each + PART_BIAS:016x}" for each in (*groups, scale_of(x)))
 
 
 def _key_sql(types: Types) -> str | None:
@@ -116,11 +126,7 @@ _add(
     "numeric_key", "An integer that compares with short constants as the number does; see `KEY_SCALE`.", _key,
     result=_INT, names=(), can_fail=False, duckdb=_key_sql,
 )
-_add(
-    "numeric_part",
-    "18 digits before the point (0) or after it (1, 2), or the scale (3); NULL for a longer number.",
-    _part, (VARDECIMAL, _INT), _INT, names=(),
-)
+_add("numeric_parts", "A form in which DuckDB can sum a number.", _parts, result=DataType.STRING, names=())
 # fmt: on
 
 
@@ -131,9 +137,11 @@ def _fit(x: Decimal, precision: int, scale: int) -> Decimal | Cause:
 
 
 @define(_FAMILY, "numeric_total", "_: text bool text int8 -> numeric", names=())
-def _total(numbers: str, is_distinct: bool, parts: str, scale: int) -> Decimal | None:
-    """Adds a list of numbers to sums of `numeric_part` that have a scale; NULL if both lists are empty."""
-    terms, sums = ([unpack(pack(parse(x))) for x in each.split()] for each in (numbers, parts))
+def _total(numbers: str, is_distinct: bool, parts: str, scale: int) -> Decimal | Cause | None:
+    """Adds a list of numbers to sums of `numeric_parts` that have a scale; NULL if both lists are empty."""
+    terms, sums = (list(map(parse, each.split())) for each in (numbers, parts))
+    if any(x.is_infinite() or abs(x.adjusted()) > PLACES_MAX for x in terms + sums):
+        return Cause.OVERFLOW
     start = _round(ROUND_DOWN, reduce(UNROUNDED.add, sums, Decimal(0)), scale)
     return (
         reduce(UNROUNDED.add, dict.fromkeys(sorted(terms, key=pack)) if is_distinct else terms, start)

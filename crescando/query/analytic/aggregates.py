@@ -12,6 +12,7 @@ from typing import Any
 
 from crescando.datatypes.registry import PRECISION_MAX
 from crescando.datatypes.vardecimal import VARDECIMAL
+from crescando.engine.expressions.wide_scalars import PART_BIAS
 from crescando.engine.functions.floats import DUCKDB_FAILURE
 from crescando.engine.statement.functions import aggregate_type
 from crescando.query.analytic.terms import FLOAT_DIGITS, Bindings, Callback
@@ -81,14 +82,17 @@ def wide_sum(
 
 def _sum_of_parts(x: str, kind: DataType, is_distinct: bool, call: Aggregate, bindings: Bindings) -> str:
     """Sum groups of digits as integers. Longer numbers, and all distinct ones, are listed in a string."""
-    string, sums, scale = bindings.call(Callback("cast", (kind,), _STRING), [x]), "''", "0"
-    if not is_distinct:
-        part = Callback("numeric_part", (kind, _INT), _INT)
-        *groups, own_scale = (bindings.call(part, [x, str(n)]) for n in range(4))
+    if is_distinct:
+        numbers = call("string_agg", bindings.call(Callback("cast", (kind,), _STRING), [x]), "' '")
+        sums, scale = "''", "0"
+    else:
+        parts = bindings.call(Callback("numeric_parts", (kind,), _STRING), [x])
+        *groups, own_scale = (
+            f"CAST('0x' || substr({parts}, {1 + 16 * n}, 16) AS BIGINT) - {PART_BIAS}" for n in range(4)
+        )
         listed = ", ".join(f"{call('sum', each)} || 'e-{DIGITS_MAX * n}'" for n, each in enumerate(groups))
-        string = f"CASE WHEN {own_scale} IS NULL THEN {string} END"
         sums, scale = f"concat_ws(' ', {listed})", f"coalesce({call('max', own_scale)}, 0)"
-    numbers = call("string_agg", string, "' '")
+        numbers = call("string_agg", f"substr({parts}, 65)", "''")
     total = Callback("numeric_total", (_STRING, DataType.BOOL, _STRING, _INT), VARDECIMAL)
     return bindings.call(total, [f"coalesce({numbers}, '')", str(is_distinct), sums, scale])
 

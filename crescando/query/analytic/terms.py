@@ -211,8 +211,10 @@ class TermWriter:
             value = unpack(stored)
             is_short = value.is_finite() and len(f"{value:f}") <= DIGITS_MAX
             return Split(f"'{value:f}'", str(scale_of(value)), scale_of(value)) if is_short else None
-        if term.type.is_exact or (
-            term.type.precision and isinstance(term, Apply) and term.op in ("+", "-", "*")
+        if (
+            term.type.is_exact
+            or 0 < term.type.precision <= 38 - DIGITS_MAX
+            or (term.type.precision and isinstance(term, Apply) and term.op in ("+", "-", "*"))
         ):
             sql = self.write(term)
             return Split(sql, f"CASE WHEN {sql} IS NOT NULL THEN {term.type.scale} END", term.type.scale)

@@ -122,7 +122,6 @@ class Type(NamedTuple):
 
 BOOL, INT2, INT4, INT8 = Type("bool"), Type("int2"), Type("int4"), Type("int8")
 NUMERIC, VARDECIMAL = Type("numeric"), Type("numeric", is_vardecimal=True)
-APPROXIMATE = VARDECIMAL
 FLOAT4, FLOAT8, TEXT, BYTEA = Type("float4"), Type("float8"), Type("text"), Type("bytea")
 DATE, TIMESTAMP, TIMESTAMPTZ = Type("date"), Type("timestamp"), Type("timestamptz")
 BPCHAR = Type("bpchar")

@@ -356,10 +356,8 @@ def _number(value: Value, kind: Type) -> Value:
     source = value.type
     if kind.is_integer:
         if not source.is_integer:
-            return cast(
-                function("numeric_round" if source.length == DIGITS_MAX else "round", value.node),
-                kind,
-            )
+            can_carry = 0 < source.length < DIGITS_MAX
+            return cast(function("round" if can_carry else "numeric_round", value.node), kind)
         if RANKS[source.name] < RANKS[kind.name] and not value.is_wide:
             return replace(value, type=kind, is_wide=False)
     elif kind.name == "numeric":

@@ -337,7 +337,7 @@ def test_what_is_too_large_for_the_type_of_all_branches_is_an_error_and_no_zero(
 
 
 def test_types_that_cannot_be_are_refused() -> None:
-    for precision, scale in ((0, 0), (19, 2), (5, 6), (5, -1)):
+    for precision, scale in ((0, 0), (39, 2), (5, 6), (5, -1)):
         with pytest.raises(SpecError, match="is not a valid type"):
             dec(precision, scale)
     with pytest.raises(TypeMismatchError, match="digits after the point"):

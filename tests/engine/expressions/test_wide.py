@@ -72,7 +72,7 @@ def random_term(rng, columns, n_rows, depth):
             return apply(rng.choice(ops), inner())
         case 1:
             places = column(INT, [rng.choice([-20, -1, 0, 1, 2, 3, 25])] * n_rows)
-            return apply(rng.choice(["numeric_round", "numeric_trunc", "numeric_part"]), inner(), places)
+            return apply(rng.choice(["numeric_round", "numeric_trunc"]), inner(), places)
         case 2:
             return apply("cast", inner(), target=rng.choice([MONEY, WIDEST, PRICE, INT, *FLOATS]))
         case 3:
@@ -86,6 +86,8 @@ def test_columns_give_the_results_of_single_values():
         rng, columns = Random(seed), []
         n_rows = rng.choice([0, 1, 3, 24, 24])
         term = random_term(rng, columns, n_rows, rng.randrange(3))
+        if seed % 8 == 0:
+            term = Apply("numeric_parts", (term,), DataType.STRING)
         value = ColumnRows(columns, n_rows).evaluated(term)
         found = to_column(value).to_list()
         for row in [] if value.error is None else value.error.nonzero()[0]:
@@ -150,6 +152,7 @@ def store():
         "SELECT sum(n), avg(m) FROM t WHERE id % 2 = 0 GROUP BY g % 3",
         "SELECT sum(round(p / m * 100, 2)) FROM t WHERE n / 3 > 0.5 AND p * g < m",
         "SELECT sum(CASE WHEN g < 9 THEN p * m ELSE 0 END), sum(p::float8::numeric) FROM t",
+        "SELECT count(*) FROM t WHERE p * m IS NOT NULL AND m > 5",
         "SELECT sum(a.p * b.n) FROM t a JOIN t b ON a.g = b.id",
         "SELECT count(*) FROM t a WHERE p < (SELECT 0.2 * avg(p) FROM t WHERE g = a.g)",
         "SELECT count(*) FROM t WHERE g IN (SELECT g FROM t GROUP BY g HAVING sum(p) > 300)",
@@ -185,6 +188,26 @@ def test_a_plan_serves_constants_of_any_size(store):
                 expected = [(sum(map(test, values)),)]
                 assert store.sql(f"SELECT count(*) FROM t WHERE {term} {op} $1", [bound]).rows() == expected
                 assert store.sql(f"SELECT count(*) FROM t WHERE {term} {op} {bound:f}").rows() == expected
+
+
+@pytest.mark.parametrize("term", ["p * g", "n / 7", "round(m / 1e6)"])
+def test_extremes_and_first_rows_of_computed_values(store, term):
+    rows = sorted(x for x in store.sql(f"SELECT {term}, id FROM t").rows() if x[0] is not None)
+    for source in ("t", "t JOIN (SELECT id AS k FROM t) u ON k = id"):
+        query = f"SELECT min({term}), max({term}) FROM {source} WHERE id >= 0"
+        for handle in [store.sql_nowait(query) for _ in range(6)]:
+            assert handle.result().rows() == [(rows[0][0], rows[-1][0])]
+    assert store.sql(f"SELECT {term}, id FROM t ORDER BY 1, 2 LIMIT 5").rows() == rows[:5]
+
+
+def test_each_group_of_a_shared_sum_has_its_own_scale():
+    with crescando.open(dialect="postgres") as store:
+        store.sql("CREATE TABLE t (id int PRIMARY KEY)")
+        store.table("t").insert({"id": np.arange(300_000)}).result()
+        term = "CASE id WHEN 20 THEN 0.50 WHEN 299998 THEN 0.250 ELSE 1 END"
+        query = f"SELECT sum({term}) FROM t WHERE id <> $1 GROUP BY id % 3 ORDER BY id % 3"
+        for handle in [store.sql_nowait(query, [3 * n]) for n in range(8)]:
+            assert [str(x) for (x,) in handle.result().rows()] == ["99999", "99999.250", "99999.50"]
 
 
 def test_the_default_dialect():

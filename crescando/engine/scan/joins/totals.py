@@ -96,7 +96,7 @@ class SetTotals(SlotTotals):
         """Recode computed strings, which come with a new dictionary each time."""
         if not value.type.is_textual or isinstance(self._terms[index], ColumnRef):
             return value
-        if index >= len(self._keys) and not self._accumulators[index - len(self._keys)].keeps_values:
+        if index >= len(self._keys) and not self._takes_distinct[index - len(self._keys)]:
             return value
         return recode(value, self._dictionaries.setdefault(index, new_dictionary(value.type)))
 

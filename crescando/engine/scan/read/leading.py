@@ -16,6 +16,7 @@ from numpy.typing import NDArray
 
 from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
+from crescando.engine.expressions.unpacked import Unpacked
 from crescando.engine.expressions.values import Value
 from crescando.engine.kernels.comparing import INSIDE, select
 from crescando.engine.kernels.query_sets import reduce_lanes
@@ -37,7 +38,9 @@ def sort_key(columns: Iterable[tuple[Value, bool]]) -> I64:
     """
     combined, span = None, 1
     for value, is_descending in islice(columns, _COLUMNS_MAX):
-        keys = value.keys().astype(np.int64, copy=False)
+        keys = (
+            value.rough_keys() if isinstance(value, Unpacked) else value.keys().astype(np.int64, copy=False)
+        )
         low, high = int(keys.min()), int(keys.max())
         shift = ((high - low + 2) * span // _SPAN_MAX).bit_length()
         width = (high >> shift) - (low >> shift) + 2
@@ -53,7 +56,7 @@ def sort_key(columns: Iterable[tuple[Value, bool]]) -> I64:
             combined *= width
             combined += np.subtract(width - 1, digits, out=digits) if is_descending else digits
         span *= width
-        if shift or span > _SPAN_MAX >> 4:
+        if shift or isinstance(value, Unpacked) or span > _SPAN_MAX >> 4:
             break
     assert combined is not None
     return combined

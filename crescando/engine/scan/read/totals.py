@@ -8,6 +8,7 @@ for 64 reads at a time. Other aggregates receive each distinct value of a slot o
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import compress
 from math import frexp
 from typing import Any
 
@@ -28,7 +29,7 @@ from crescando.engine.kernels.query_sets import NARROW_SUM_MAX, NO_MINIMUM, redu
 from crescando.engine.scan.match.bitmaps import Bitmaps
 from crescando.engine.scan.read.numbering import Numbering
 from crescando.engine.statement.functions import SUMS
-from crescando.engine.statement.shape import Aggregate
+from crescando.engine.statement.shape import Aggregate, Apply
 
 SLOTS_MAX = 1 << 19
 """The totals are flushed when there are more slots than this; eight distinct values count as one slot."""
@@ -57,6 +58,7 @@ class SlotTotals:
 
     def __init__(self, aggregates: Sequence[Aggregate]) -> None:
         self._aggregates = aggregates
+        self._takes_distinct = list(map(_takes_distinct, aggregates))
         self._clear()
 
     def _clear(self) -> None:
@@ -101,7 +103,7 @@ class SlotTotals:
 
     def _add_others(self, slots: I64, others: dict[int, Value]) -> None:
         for index, value in others.items():
-            if self._aggregates[index].function in SUMS:
+            if not self._takes_distinct[index]:
                 self._accumulators[index].add(slots, self._n_slots, value)
                 # The accumulator has counted these rows itself.
                 self._field((index, _NULLS))[:] += np.bincount(slots, minlength=self._n_slots)
@@ -172,7 +174,7 @@ class Totals(SlotTotals):
     ) -> bool:
         """Add the matches in a block, given the values of all its rows; return False if pairs are cheaper."""
         fields, others = self._split(values, splits_floats=True)
-        if any(self._aggregates[index].function in SUMS for index in others):
+        if any(not self._takes_distinct[index] for index in others):
             return False
         if not keys and not others:
             slots = self._slots(found.operations, keys, values)
@@ -191,10 +193,16 @@ class Totals(SlotTotals):
         n_cells = len(firsts) * len(found.counts)
         if n_cells * (len(fields) + 1) > CELLS_MAX or 2 * n_cells > found.counts.sum():
             return False
-        totals = _reduce(found, cells, len(firsts), fields)
+        scales = [x for x in fields if x[1] == _MINIMUM and self._aggregates[x[0]].function in SUMS]
+        totals = _reduce(found, cells, len(firsts), {x: fields[x] for x in fields if x not in scales})
         owners, used = totals[0, _ROWS].nonzero()
         rows = firsts[used]
         slots = self._slots(found.operations[owners], [key.take(rows) for key in keys], values)
+        for field in scales:
+            # After the first block, the slots usually have the largest scale already.
+            if self._field(field)[slots].max() > fields[field].min():
+                inputs = [(fields[field].astype(np.int64), True)]
+                (totals[field],) = kernels.selected(reduce_rows)(found.words, cells, len(firsts), inputs)
         for field, matrix in totals.items():
             self._merge(field, slots, matrix[owners, used])
         self._add_others(slots, {index: value.take(rows) for index, value in others.items()})
@@ -202,9 +210,7 @@ class Totals(SlotTotals):
 
     def _slots(self, operations: I64, keys: Sequence[Value], values: Sequence[Value | None]) -> I64:
         # Computed strings come with a new dictionary each time, and codes of two cannot be compared.
-        kept = (
-            x for x, accumulator in zip(values, self._accumulators, strict=True) if accumulator.keeps_values
-        )
+        kept = compress(values, self._takes_distinct)
         dictionaries: list[object] = [each.dictionary for each in (*keys, *kept) if each is not None]
         if (
             dictionaries != self._dictionaries
@@ -233,6 +239,13 @@ class Totals(SlotTotals):
             self._grouping.add_aggregated(np.concatenate(owners) if owners else None, keys, self._finished())
             self._clear()
             self._reset()
+
+
+def _takes_distinct(aggregate: Aggregate) -> bool:
+    """Whether an argument without fields is reduced to its distinct values, which packs wide decimals."""
+    if aggregate.function in ("min", "max"):
+        return not (isinstance(aggregate.term, Apply) and aggregate.term.type.is_wide_decimal)
+    return aggregate.function == "count_distinct"
 
 
 def _merger(field: Field) -> np.ufunc:
