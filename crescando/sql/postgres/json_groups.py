@@ -76,7 +76,11 @@ def set_operation(tree: Node, outputs: Sequence[Value]) -> Node:
         Value(
             function("row_number", over=Node("window", 0, partition_by=keys, order=order)), INT8, rank.name
         ),
-        Value(function("sum", side.node, over=Node("window", 0, partition_by=keys)), INT8, n_right.name),
+        Value(
+            function("sum", side.node, over=Node("window", 0, partition_by=keys, order=None)),
+            INT8,
+            n_right.name,
+        ),
     ]
     both = Node("union", this=left, expression=right, distinct=False)
     result = selected_from(selected_from(both, [*columns, side], [*columns, side, *counts]), named, columns)

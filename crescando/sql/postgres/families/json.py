@@ -85,8 +85,6 @@ def _extreme(name: str, arguments: Sequence[Value], _call: rules.Call) -> Value 
 @rules.CASTS.on("json", "uuid")
 def _cast(value: Value, kind: Type) -> Value | None:
     source = value.type
-    if kind == TEXT and value.node.key == "column":  # A view would take the type from a plain column.
-        return cast(value.node, TEXT)
     if source == JSONB:
         if kind == BOOL:
             word = invoked("jsonb_scalar", value, _constant("boolean"), result=TEXT)

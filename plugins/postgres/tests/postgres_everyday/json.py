@@ -146,6 +146,7 @@ jsonb_pretty(<jsonb>)
 <jsonb> = <jsonb>
 <jsonb> < <jsonb>
 <json> = <json>
+(SELECT <jsonb!> EXCEPT SELECT '1.0')
 greatest(<jsonb>, <number>, '9')
 least(<jsonb>, <jsonb>)
 least(<json>, <json>)
