@@ -178,3 +178,18 @@ def test_evident_intervals_are_computed_as_integers(expression):
     assert "micros" in bound
     assert "interval" not in bound
     assert "elapsed" not in bound
+
+
+def test_a_computed_bound_becomes_a_parameter():
+    with crescando.open(dialect="postgres") as store:
+        store.sql(f"SET TIME ZONE '{NEW_YORK}'")
+        store.sql("CREATE TABLE t (at timestamptz)")
+        for bound in ("now() - interval '1 day'", "current_date", "date '2024-01-01'"):
+            assert "(at > ?)" in str(store.sql(f"EXPLAIN SELECT * FROM t WHERE at > {bound}").rows())
+        for n in (1, 2, 3):
+            store.sql("INSERT INTO t VALUES (now() - interval '1 hour')")
+            assert len(store.sql("SELECT * FROM t WHERE at <= now() - interval '1 hour'")) == n
+        query = "SELECT * FROM t WHERE at > $1::date + 1"
+        assert [len(store.sql(query, [x])) for x in ("2000-01-01", "9000-01-01", None)] == [3, 0, 0]
+        with pytest.raises(crescando.errors.ReadFailedError):
+            store.sql(query, ["9999-12-31"])

@@ -144,7 +144,7 @@ make_timestamptz(2024, 3, 10, <n>, 30, 0)
 make_timestamptz(2024, 3, 10, 2, 30, 0, <zone!>)
 SELECT make_timestamptz(2024, 3, 10, 2, 30, 0, <zone>) FROM <> ORDER BY id
 make_interval(<n>, <n>, <n>)
-make_interval(days => <n>, secs => <x>)
+make_interval(days => <n>, secs := <x>)
 date_bin(<span>, <ts>, <ts>)
 date_bin('15 min', <tz>, '2001-01-01 00:05')
 date_trunc('day', <tz>)
@@ -175,6 +175,9 @@ timestamptz(date(timezone('EST', <tz>)))
 SELECT sum(<span>), avg(<span>), avg(<time>), sum(<ts> - <ts>), avg(<tz> - <tz>), max(<ts> - <ts>) FROM <>
 SELECT <n#1>, sum(<span>) FILTER (WHERE id > 20), avg(DISTINCT <span1>) FROM <> GROUP BY 1 ORDER BY 1
 SELECT sum(<span>) OVER (ORDER BY id ROWS 2 PRECEDING) FROM <> ORDER BY id
+SELECT extract(epoch FROM <ts#1> - <ts#2>) FROM <> GROUP BY <ts#1> - <ts#2> ORDER BY 1
+SELECT <ts#1> - <ts#2>, count(*) FROM <> GROUP BY 1 HAVING <ts#1> - <ts#2> > '1 day' ORDER BY 1
+SELECT count(*) FROM <> WHERE <tz> BETWEEN <date!> - <span!> AND <ts!> + <span!>
 SELECT id FROM <> ORDER BY <span>, <time> DESC, id
 SELECT date_trunc('day', <tz#1> AT TIME ZONE 'Asia/Tokyo'), count(*) FROM <> GROUP BY 1 ORDER BY 1
 SELECT <tz#1>::date, count(*) FROM <> GROUP BY <tz#1>::date ORDER BY 1
