@@ -138,7 +138,6 @@ def test_the_dialect_is_inherited_and_can_be_overridden(store):
         ("SELECT $1, $2", (1,), "42P02", r"no value for parameter \$2"),
         ("SELECT $1", (1, 2), "42P02", r"no parameter \$2"),
         ("SELECT $1", ("\0",), "22021", "invalid byte sequence"),
-        ("SELECT $1", (dt.timedelta(1),), "0A000", "interval"),
         ("SELECT 1 = $1", (["1"],), "42804", "a list"),
         ("SELECT 1 = ANY($1)", ([1, "a"],), "42804", "different types"),
     ],

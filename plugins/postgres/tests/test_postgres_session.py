@@ -80,7 +80,7 @@ def test_errors_have_their_sqlstate(db):
         "ALTER TABLE parent ADD CHECK (n > 5)": "23514",
         "DROP TABLE parent": "2BP01",
         "LISTEN channel": "0A000",
-        "SET TimeZone = 'Europe/Berlin'": "0A000",
+        "SET TimeZone = 'Europe/Atlantis'": "22023",
         "SET search_path = other": "0A000",
         "SET client_encoding = latin1": "0A000",
         "SET DateStyle = German": "0A000",
@@ -306,12 +306,12 @@ def test_the_read_only_login_changes_nothing(server, tables):
         assert value(db, "SELECT count(*) FROM child") == 1
 
 
-def test_startup_options_apply_and_another_time_zone_connects(server, monkeypatch):
+def test_startup_options_and_the_time_zone_apply(server, monkeypatch):
     monkeypatch.setenv("PGTZ", "Europe/Berlin")
     with psycopg.connect(server.conninfo, options=r"-c statement-timeout=5s --my.name=a\ b") as db:
         db.execute("SET statement_timeout = 0; RESET ALL")
         shown = [value(db, f"SHOW {name}") for name in ("statement_timeout", "my.name", "TimeZone")]
-    assert shown == ["5s", "a b", "UTC"]
+    assert shown == ["5s", "a b", "Europe/Berlin"]
     with pytest.raises(psycopg.OperationalError, match="search_path"):
         psycopg.connect(server.conninfo, options="-c search_path=other")
 
