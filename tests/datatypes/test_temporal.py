@@ -185,7 +185,9 @@ def test_a_computed_bound_becomes_a_parameter():
         store.sql(f"SET TIME ZONE '{NEW_YORK}'")
         store.sql("CREATE TABLE t (at timestamptz)")
         for bound in ("now() - interval '1 day'", "current_date", "date '2024-01-01'"):
-            assert "(at > ?)" in str(store.sql(f"EXPLAIN SELECT * FROM t WHERE at > {bound}").rows())
+            assert "chosen range: at > ?" in str(
+                store.sql(f"EXPLAIN SELECT * FROM t WHERE at > {bound}").rows()
+            )
         for n in (1, 2, 3):
             store.sql("INSERT INTO t VALUES (now() - interval '1 hour')")
             assert len(store.sql("SELECT * FROM t WHERE at <= now() - interval '1 hour'")) == n

@@ -120,7 +120,8 @@ def _digits(part: Part, fields: _Fields) -> str:
     value = _number(key, fields)
     if part.prefix == "FM" or key == "SSSS":
         return str(value)
-    return f"{value:0{width + (value < 0 and key not in ('DD', 'DDD', 'WW'))}}"
+    is_negative = fields.micros <= -HOUR if key == "HH12" else value < 0
+    return f"{value:0{width + (is_negative and key not in ('DD', 'DDD', 'WW'))}}"
 
 
 def _number(key: str, fields: _Fields) -> int:

@@ -54,12 +54,10 @@ def _from_local(local: int, zone: str) -> int:
     return _checked(zone_of(zone).instant(local))
 
 
-@_define("fixed_zone", "_: interval -> text")
+@_define("fixed_zone", "_: interval -> text", can_fail=False)
 def _fixed_zone(east: Span) -> str:
-    """The definition of the zone with an offset."""
-    if east[0] or east[1]:
-        raise DataError("22023", "an interval time zone must not include months or days")
-    return offset_string(-east[2])
+    """The definition of the zone with an offset; an invalid one if that has months or days."""
+    return "" if east[0] or east[1] else offset_string(-east[2])
 
 
 # Construction
