@@ -63,6 +63,7 @@ class Cause(IntEnum):
     DEEP_JSON = 37
     FLOAT_RANGE = 38
     OUTSIDE_DOMAIN = 39
+    INTERNAL = 40
 
     @property
     def message(self) -> str:
@@ -126,6 +127,7 @@ _CAUSES = {
     Cause.DEEP_JSON: ("54001", "a JSON value can have at most 128 levels of nesting"),
     Cause.FLOAT_RANGE: ("22003", "floating-point overflow or underflow"),
     Cause.OUTSIDE_DOMAIN: ("22003", "input is out of range for the function"),
+    Cause.INTERNAL: ("XX000", "internal error in a function"),
 }
 _BY_SQLSTATE = {cause.sqlstate: cause for cause in reversed(Cause) if cause is not Cause.NAN_KEY}
 BY_MESSAGE = {cause.message: cause for cause in Cause}

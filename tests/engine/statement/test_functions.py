@@ -3,6 +3,7 @@
 import datetime as dt
 import math
 from decimal import Context, Decimal
+from functools import cache
 from itertools import product
 from random import Random
 
@@ -14,6 +15,7 @@ from crescando.engine.expressions import arithmetic
 from crescando.engine.expressions.evaluate import evaluate
 from crescando.engine.expressions.power import power
 from crescando.engine.expressions.values import from_column, to_column
+from crescando.engine.functions import FUNCTIONS
 from crescando.engine.kv import KvEngine
 from crescando.engine.scalar.operators import operator_for
 from crescando.engine.scalar.terms import compile_term
@@ -22,6 +24,7 @@ from crescando.engine.statement.functions import OPERATORS, STRING_LENGTH_MAX, T
 from crescando.engine.statement.shape import Kind, Projection, Shape
 from crescando.errors import TypeMismatchError
 from crescando.schema import DataType as T
+from crescando.sql.constant import to_stored
 from crescando.types import FULL_RING
 from tests.engine.generator import as_column
 from tests.engine.workbench import Bench, apply, par, table
@@ -204,7 +207,38 @@ EDGES = {
 }
 
 
+_ADDRESSES = "0.0.0.0/0 10.0.0.0/8 255.255.255.255 ::1"
+SPELLED = {
+    "vardecimal": "0 -1 1.50 0.001 NaN 1e30 -123456789012345678901.5",
+    "time": "00:00 12:30:00.5 24:00",
+    "interval": "0 P1M P-1DT3H P178000000Y PT-2562047788H PT0.000001S",
+    "inet": _ADDRESSES,
+    "cidr": _ADDRESSES,
+}
+
+
+@cache
+def edges(kind):
+    own = kind.descriptor
+    if kind.value in SPELLED:
+        return list(map(own.parse, SPELLED[kind.value].split()))
+    if own.element:
+        items = list(map(own.element.descriptor.unpack or (lambda x: x), edges(own.element)))
+        return list(map(own.pack, ([], [None], items[:1], items[-2:], [*items, None])))
+    if kind is T.STRING:
+        return [*EDGES[kind], '{"a": [1, null]}', "[]", "day"]
+    return [own.parse("0"), to_stored(own.sample, kind)] if kind.is_packed else EDGES.get(kind, [-1, 0, 1, 9])
+
+
 def signatures(op):
+    """Yield a sample of the argument types, of which the declared ones include the packed types."""
+    declared = [each.arguments for each in FUNCTIONS[op].signatures] if op in FUNCTIONS else []
+    plain, random = list(plain_signatures(op)), Random(1)
+    yield from random.sample(plain, min(len(plain), scaled(30, 3000)))
+    yield from random.sample(declared, min(len(declared), scaled(4, 40)))
+
+
+def plain_signatures(op):
     least, most = (1, 1) if isinstance(op, T) else OPERATORS[op].arity
     for n in range(least, min(most, 3) + 1):
         for kinds in product(EDGES, repeat=n):
@@ -236,13 +270,14 @@ def test_engines_agree_on_edge_values(op, kernel_set):
     for kinds, n_rows in product(found, scaled((0, 1, 41), (0, 1, 40, 41))):
         term = applied(op, [par(place, kind) for place, kind in enumerate(kinds)])
         sizes = [n_rows if n_rows == 40 else random.choice((1, n_rows)) for _ in kinds]
-        lists = [random.choices([None, *EDGES[kind]], k=n) for kind, n in zip(kinds, sizes, strict=True)]
+        lists = [random.choices([None, *edges(kind)], k=n) for kind, n in zip(kinds, sizes, strict=True)]
         with np.errstate(all="ignore"):
             value = evaluate(term, Arguments(lists, n_rows)).broadcast(n_rows)
         for row, result in enumerate(to_column(value).to_list()):
             arguments = tuple(each[row % len(each)] for each in lists)
             cause = 0 if value.error is None else value.error[row]
             expected = compile_term(term, {}, arguments)(())
+            assert expected is not Cause.INTERNAL, (kinds, arguments)
             assert comparable(Cause(cause) if cause else result) == comparable(expected), (kinds, arguments)
 
 
