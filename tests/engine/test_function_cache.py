@@ -68,6 +68,17 @@ def test_threads_fill_one_entry():
     assert doubled(dictionary, blocks.ravel()) == 0
 
 
+def test_results_need_not_wait_for_the_thread_that_stores():
+    doubled, dictionary = Doubling(), Dictionary("abcd")
+    doubled(dictionary, np.array([1]))
+    turn = dictionary.lineage.results["twice"]._changes._turn
+
+    turn.pop()
+    assert [doubled(dictionary, np.array(codes)) for codes in ([2, 1, 0, 2], [0])] == [2, 1]
+    turn.append(True)
+    assert [doubled(dictionary, np.array([3])), doubled(dictionary)] == [1, 0]
+
+
 @pytest.fixture
 def reversing(monkeypatch):
     """Return a table of distinct strings, a read that reverses each twice, and the list of those calls."""

@@ -102,8 +102,11 @@ _NOT_SORTED = _SortOrder(np.zeros(0, np.int32), np.zeros(0, np.uint64))
 class Lineage:
     """Identifies the dictionaries in which equal codes mean equal strings: one and its views."""
 
-    results: dict[Any, Any] | None = None
-    """The entries of `functions.cache`, which are freed with the last of those dictionaries."""
+    __slots__ = ("__weakref__", "results")
+
+    def __init__(self) -> None:
+        self.results: dict[Any, Any] = {}
+        """The entries of `functions.cache`, which are freed with the last of those dictionaries."""
 
 
 class Dictionary:

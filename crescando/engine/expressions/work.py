@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-import threading
-
 BYTES_PER_CALL = 256
 """A string argument of this size counts as a further call."""
 
 
-class _Work(threading.local):
+class _Work:
     calls = 0
-    """The calls of Python functions on single values in this thread, or their equivalent."""
+    """The calls of Python functions on single values, or their equivalent.
+
+    All threads share the count, as they share the interpreter. A lost update affects only a block's size.
+    """
 
 
 WORK = _Work()

@@ -27,10 +27,12 @@ Test = Callable[[Sequence[Value]], Value]
 
 
 def signature_of(items: Iterable[tuple[str, Any]]) -> int:
-    """Return the signature of labelled scalars. Equal numbers have equal hashes, however they are written."""
+    """Return the signature of labelled scalars. Equal numbers are equal floats, however they are written."""
     bits = 0
     for label, item in items:
-        code = crc32(ascii((label, item if isinstance(item, str | bytes | None) else hash(item))).encode())
+        code = crc32(
+            ascii((label, item if isinstance(item, str | bytes | None) else float(item) + 0.0)).encode()
+        )
         bits |= 1 << code % 63 | 1 << (code >> 10) % 63 | 1 << (code >> 20) % 63
     return bits
 
