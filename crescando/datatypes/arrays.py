@@ -114,7 +114,11 @@ class _Floats(_Integers):
         return mapped(self._from_bits, super()._elements(items))
 
     def _to_bits(self, value: float) -> int:
-        return self._ordered(int.from_bytes(self._float.pack(value if value == value else _NAN), signed=True))
+        try:
+            packed = self._float.pack(value if value == value else _NAN)
+        except OverflowError:
+            raise DataError("22003", f"{value} is out of range for an element of type real") from None
+        return self._ordered(int.from_bytes(packed, signed=True))
 
     def _from_bits(self, bits: int) -> Any:
         return self._float.unpack(self._ordered(bits).to_bytes(self._float.size, signed=True))[0]

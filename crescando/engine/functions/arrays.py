@@ -35,13 +35,15 @@ def _polymorphic(operator: str, line: str, **options: Any) -> Callable[[_F], _F]
     for array in LAYOUTS:
         kinds: dict[str, Any] = STORED_AS | {"array": array, "element": array.descriptor.element}
         signatures.append(Signature(tuple(kinds[each] for each in arguments), kinds[result]))
-    by_arguments = {each.arguments: each for each in signatures}
+    by_arguments = {each.arguments[0]: each for each in signatures}
 
     def typing(_: str, types: Types) -> DataType:
-        found = by_arguments.get(tuple(types[: len(arguments)])) or FUNCTIONS[operator].signature(types)
+        found = by_arguments.get(types[0])
+        if found is None or "array" in arguments[1:]:
+            found = FUNCTIONS[operator].signature(types)
         wanted = FUNCTIONS[operator].extended(found.arguments, len(types))
         # Nothing converts the arguments of a generic function.
-        if any(x.is_float != y.is_float for x, y in zip(types, wanted, strict=True)):
+        if not all(map(_is_alike, types, wanted)):
             raise type_error(operator, types, expects)
         return DataType.INT64 if found.result.is_integer else found.result
 
@@ -53,6 +55,10 @@ def _polymorphic(operator: str, line: str, **options: Any) -> Callable[[_F], _F]
         return body
 
     return add
+
+
+def _is_alike(a: DataType, b: DataType) -> bool:
+    return a is b or (a.is_float and b.is_float) or (a.is_integer and b.is_integer)
 
 
 def _element_of(array: DataType) -> DataType:

@@ -233,6 +233,8 @@ def edges(kind):
 def signatures(op):
     """Yield a sample of the argument types, of which the declared ones include the packed types."""
     declared = [each.arguments for each in FUNCTIONS[op].signatures] if op in FUNCTIONS else []
+    if op == "array_map":  # A further argument gives the type of its result.
+        declared = [(*each, each[0]) for each in declared]
     plain, random = list(plain_signatures(op)), Random(1)
     yield from random.sample(plain, min(len(plain), scaled(30, 3000)))
     yield from random.sample(declared, min(len(declared), scaled(4, 40)))
