@@ -195,4 +195,6 @@ DELETE FROM <> WHERE <text!> = ANY(<text[]>) RETURNING id
 """
 FORMS += "".join(f"<{old}[]>::{new}[]\n" for old, new in product(_NUMBERS, repeat=2) if old != new)
 FORMS = FORMS.replace("<float8[]>::numeric", "<finite>::numeric")  # A numeric cannot be infinite.
+# NaN and an overflow raise errors of different classes, so several rows could report either.
+FORMS = FORMS.replace("<numeric[]>::int", "<numeric[]!>::int")
 FORMS += "".join(_OF_EVERY_TYPE.replace("<T", f"<{x}").replace("::T", f"::{x}") for x in _TYPES)
