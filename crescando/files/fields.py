@@ -161,10 +161,12 @@ class Fields:
         elif kind.descriptor.element:
             problem = f"is not a valid {kind.value}; write a flat list, such as [1, 2] or {{1,2}}"
             values = self._apply(array_literals, strings, self.present, problem)
+            if kind.descriptor.element.is_integer:  # pandas writes integers as floats if one is missing.
+                values = pc.replace_substring_regex(values, r"(\d)\.0+([,}])", r"\1\2")
         elif kind is DataType("time"):
             values = pc.replace_substring_regex(strings, r"^(\d:)", r"0\1")  # Spreadsheets write 9:30.
         elif is_parsed(kind):
-            values = strings
+            values = pc.replace_substring(strings, "\xa0", " ")
         elif is_date:
             values = self._temporal(rule, timezone)
         elif kind is DataType.BOOL:

@@ -12,8 +12,8 @@ from inspect import signature
 from typing import TYPE_CHECKING, Any
 
 from crescando.client.binder.arguments import expr
+from crescando.client.data.arrow_results import result_array
 from crescando.client.expressions.expression import Expr, col
-from crescando.engine.statement.shape import Column
 from crescando.errors import SnapshotExpiredError
 from crescando.protocol.pins import PinnedPart, PinTicket
 from crescando.schema import TableSchema
@@ -100,13 +100,11 @@ def pin_frame(options: ReadOptions, schema: StructType, frame_id: str) -> tuple[
     )
 
 
-def arrow_rows(columns: Iterable[Column], fields: Iterable[Any]) -> Any:
-    """Return columns as a pyarrow Table with the given fields."""
+def arrow_rows(columns: Iterable[Any], fields: Iterable[Any]) -> Any:
+    """Return the columns of a result as a pyarrow Table with the given fields."""
     import pyarrow as pa
 
-    from crescando.client.data.arrow_results import result_array
-
-    def converted(column: Column, field: Any) -> Any:
+    def converted(column: Any, field: Any) -> Any:
         wanted = {
             column.type: field.type,
             column.type.descriptor.element: getattr(field.type, "value_type", None),

@@ -406,7 +406,8 @@ def _converted(convert: Any, value: object, kind: DataType) -> Scalar:
     try:
         stored: Scalar = convert(value)
     except PostgresError as error:
-        raise TypeMismatchError(error.message, sqlstate=error.sqlstate) from None
+        message = error.message if error.message.isprintable() else repr(error.message)[1:-1]
+        raise TypeMismatchError(message, sqlstate=error.sqlstate) from None
     except ValueError:
         raise TypeMismatchError(f"{value!r:.200} is not a valid {kind.value}", sqlstate="22P02") from None
     return stored

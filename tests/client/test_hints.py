@@ -59,7 +59,7 @@ def test_a_string_in_double_quotes(table):
 def test_a_list_bound_inside_parentheses(table, marker, params):
     with pytest.raises(StatementError) as caught:
         table.count(f"id IN ({marker})", params)
-    assert f"write IN {marker} without parentheses" in str(caught.value)
+    assert "write IN ? or IN :name without parentheses" in str(caught.value)
     assert table.count(f"id IN {marker}", params) == 1
 
 

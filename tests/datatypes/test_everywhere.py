@@ -18,6 +18,7 @@ from crescando.cli.output import table_lines
 from crescando.errors import CrescandoError, FileError, TypeMismatchError
 from crescando.testing.conformance import check_engine
 from tests.datatypes.values import BEYOND_ARROW, KINDS, NAMES, fill, schema_of, stored, values_of
+from tests.scale import full_only
 
 _NUMBERS = count()
 
@@ -94,6 +95,15 @@ def test_exported_files_load(store, tmp_path, source, format):
     assert stored(copy) == stored(store.table(format)) == stored(store.table(source))
 
 
+def test_fields_as_other_programs_write_them(store, tmp_path):
+    table = empty(store, map(DataType, ("time", "interval", "int32[]", "vardecimal")))
+    lines = ";".join(table.schema.column_names), "1;9:30;2\xa0days;[10.0, null];1.234,50"
+    (tmp_path / "rows.csv").write_text("\n".join(lines), encoding="utf-8")
+    crescando.load_file(store, tmp_path / "rows.csv", table.name)
+    assert table.select().rows() == [(1, time(9, 30), timedelta(2), [10, None], Decimal("1234.50"))]
+
+
+@full_only
 def test_the_engines_agree():
     assert "migration" in check_engine("scan", seeds=[0], all_types=True)
 
@@ -232,7 +242,7 @@ def test_expressions_in_the_own_dialect(store, expression, expected):
 
 def test_intervals_are_parameters(store):
     query = "SELECT c_timestamp + ?, c_interval - ? FROM plain WHERE c_int32_array = ?"
-    assert [x.value for x in store.describe(query).parameters.values()] == ["interval", "interval", "int32[]"]
+    assert [x.value for x in store.describe(query).parameters] == ["interval", "interval", "int32[]"]
     rows = store.sql(query, (Interval.of(months=1), timedelta(1), [1])).rows()
     assert rows == [(datetime(2000, 2, 1, tzinfo=UTC), timedelta(hours=2))]
     with pytest.raises(TypeMismatchError, match="times can be subtracted only"):

@@ -8,7 +8,6 @@ from itertools import accumulate, chain
 from typing import Any
 
 import numpy as np
-import pyarrow as pa
 
 from crescando.client.data.arrow import stored_arrow
 from crescando.datatypes import intervals
@@ -30,6 +29,8 @@ def result_array(name: str, column: Column, as_string: Callable[[DataType], bool
 
     The Arrow type of an unformatted ``vardecimal`` depends on its values.
     """
+    import pyarrow as pa
+
     kind, own = column.type, column.type.descriptor
     target, format = own.arrow(pa), own.format if as_string(kind) else None
     if not (kind.is_packed or format):
@@ -39,7 +40,7 @@ def result_array(name: str, column: Column, as_string: Callable[[DataType], bool
         return array
     if kind.precision and not format:
         return to_decimal128(pa, column)
-    stored, indices = _distinct(column)
+    stored, indices = _distinct(pa, column)
     if format:
         values = pa.array(map(format, stored), pa.string())
     elif own.element:
@@ -59,7 +60,7 @@ def result_array(name: str, column: Column, as_string: Callable[[DataType], bool
     else:
         assert own.to_python is not None
         objects = list(map(own.to_python, stored))
-        values = _decimals(objects) if kind is VARDECIMAL else pa.array(objects, target)
+        values = _decimals(pa, objects) if kind is VARDECIMAL else pa.array(objects, target)
     return values.take(indices)
 
 
@@ -71,7 +72,7 @@ def durations(column: Column) -> Any:
         return None
 
 
-def _distinct(column: Column) -> tuple[list[Any], Any]:
+def _distinct(pa: Any, column: Column) -> tuple[list[Any], Any]:
     """Return the stored values in use, and each row's index among them or null."""
     valid = np.ones(len(column), np.bool_) if column.valid is None else column.valid
     indices = np.zeros(len(column), np.int64)
@@ -85,7 +86,7 @@ def _duration(stored: bytes) -> int | None:
     return None if span[0] or length.bit_length() > 63 else length
 
 
-def _decimals(numbers: list[Decimal]) -> Any:
+def _decimals(pa: Any, numbers: list[Decimal]) -> Any:
     """Return decimals at their largest scale, or strings if no Arrow decimal holds them all."""
     if all(each.is_finite() for each in numbers):
         scale = max(map(scale_of, numbers), default=0)

@@ -6,10 +6,9 @@ from typing import Any
 
 import numpy as np
 
-from crescando.client.data.columns import string_column
+from crescando.client.data.columns import column_from_list, string_column
 from crescando.client.data.precisions import rounded_column
 from crescando.client.data.spellings import canonical_column
-from crescando.client.expressions.parameters import fit_column
 from crescando.engine.functions.strings import fit_length
 from crescando.engine.statement.row_errors import too_long
 from crescando.engine.statement.shape import Column
@@ -29,7 +28,7 @@ class _UnsentError(ValueTooLongError, TypeMismatchError):
 def fitted_value(table: str, column: ColumnDef, value: Constant) -> Constant:
     """Return a value without the spaces that exceed its column's length, or raise if it does not fit."""
     if column.enum and value is not None:
-        _check_labels(table, column, fit_column(value, column))
+        _check_labels(table, column, column_from_list([value], column).to_list()[0])
     if not isinstance(value, str) or not 0 < column.max_length < len(value):
         return value
     fitted = fit_length(value, column.max_length)

@@ -167,7 +167,7 @@ def type_list(values: Iterable[Constant], peer_type: DataType) -> tuple[tuple[An
             continue
         if isinstance(value, tuple) and not kind.descriptor.element:
             raise TypeMismatchError(
-                "one value of the IN list is itself a list; for a parameter, write IN ? without parentheses"
+                "one value of the IN list is itself a list; write IN ? or IN :name without parentheses"
             )
         if kind.is_number and isinstance(value, (int, float, Decimal)) and not isinstance(value, bool):
             number: int | float | None
