@@ -118,6 +118,11 @@ class ColumnDef(msgspec.Struct, frozen=True, array_like=True):
         return self.identity is not None and ("serial" in declared or declared.startswith("nextval "))
 
 
+def _has_redundant_digits(kind: DataType) -> bool:
+    """Return whether its canonical form can replace a value. That of an interval means other dates."""
+    return kind.descriptor.canonical is not None and (kind.descriptor.element or kind).is_numeric
+
+
 def check_column_name(name: object) -> None:
     """Raise `SpecError` unless `name` is a valid column name."""
     if not isinstance(name, str) or not _NAME.fullmatch(name):
@@ -371,7 +376,7 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         has_defaults = any(column.default or column.identity for column in self.columns)
         has_rules = bool(has_defaults or self.enforced or referenced_by or self.view or self.locked_by)
         keys = self.key_columns.union(*(x.columns for x in self.enforced if not isinstance(x, Check)))
-        flags = (x.name in keys and x.type.descriptor.canonical is not None for x in self.columns)
+        flags = (x.name in keys and _has_redundant_digits(x.type) for x in self.columns)
         columns = tuple(
             x if x.is_canonical == flag else msgspec.structs.replace(x, is_canonical=flag)
             for x, flag in zip(self.columns, flags, strict=True)

@@ -114,7 +114,7 @@ def test_every_class_but_those_of_bugs_has_a_code():
 
 
 def test_every_row_error_has_a_code():
-    assert set(row_errors._SQLSTATES) == set(Cause)
+    assert [row_errors.sqlstate_of(each.message) for each in Cause] == [each.sqlstate for each in Cause]
 
 
 @pytest.mark.parametrize("template", errors.Refused)

@@ -11,8 +11,9 @@ from pkgutil import iter_modules
 
 from crescando._moved import old_names
 from crescando.engine.functions.registry import FUNCTIONS, GROWING, NAMES, OVERLOADS, Function, Signature
+from crescando.engine.statement.functions import Cause
 
-__all__ = ["FUNCTIONS", "GROWING", "NAMES", "OVERLOADS", "Function", "Signature"]
+__all__ = ["FUNCTIONS", "GROWING", "NAMES", "OVERLOADS", "Cause", "Function", "Signature"]
 
 __getattr__ = old_names(__name__)
 

@@ -14,6 +14,7 @@ from crescando.sql.aggregates import SIGNATURES
 from crescando.sql.postgres import arrays, functions, overloads, rules, values
 from crescando.sql.postgres.expressions import Expressions, without_text_cast
 from crescando.sql.postgres.families.datetimes import statement_time
+from crescando.sql.postgres.json_groups import equality_key
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.sets import as_value, unnested
 from crescando.sql.postgres.system import Function, needs_server
@@ -127,7 +128,7 @@ class Calls(Expressions, ABC):
         if "distinct" in args:
             clauses["distinct"] = True
             if name == "count":
-                arguments = [values.keyed(each, is_ordered=False) for each in arguments]
+                arguments = [replace(each, node=equality_key(each)) for each in arguments]
         if order := self._order(args.get("order")):
             clauses["order"] = order
             if "distinct" in args and name == "array_agg":
@@ -221,7 +222,7 @@ class Calls(Expressions, ABC):
         """Bind a window definition."""
         args = dict(node.args)
         if keys := args.get("partition_by"):
-            args["partition_by"] = [values.keyed(scalar(x), is_ordered=False).node for x in self.listed(keys)]
+            args["partition_by"] = [equality_key(scalar(x)) for x in self.listed(keys)]
         args["order"] = self._order(args["order"])
         if frame := args.get("frame"):
             args["frame"] = frame.copy()

@@ -16,13 +16,13 @@ from crescando.sql.tree import QUERIES, Node, binary, connected, function, liter
 
 
 def is_document(value: Value) -> bool:
-    """Return whether a value is ``json`` or ``jsonb``."""
-    return value.type.category == "json"
+    """Return whether a value is ``jsonb``. Released programs group ``json``, which compares as a string."""
+    return value.type.category == "json" and value.type.name == "jsonb"
 
 
 def equality_key(value: Value) -> Node:
     """Return what a value is grouped by."""
-    return keyed(value, is_ordered=False).node
+    return value.node if value.type.name == "json" else keyed(value, is_ordered=False).node
 
 
 def regrouped(node: Any, documents: Sequence[Value]) -> Any:

@@ -6,17 +6,15 @@ A rule returns None if it does not apply to its operands. Rules precede the over
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
+from crescando.sql.postgres.bound_values import Value
+from crescando.sql.postgres.types import Type
 from crescando.sql.tree import Node
-
-if TYPE_CHECKING:
-    from crescando.sql.postgres.types import Type
-    from crescando.sql.postgres.values import Value
 
 _R = TypeVar("_R", bound=Callable[..., Any])
 
-Call = Callable[[str, "Sequence[Value]"], Node]
+Call = Callable[[str, Sequence[Value]], Node]
 """Builds a call of a function of the store, with the DISTINCT, ORDER BY, FILTER and OVER clauses."""
 
 

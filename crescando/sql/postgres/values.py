@@ -1,14 +1,12 @@
-"""Bound expressions with their PostgreSQL types, and the conversions between types."""
+"""Builds bound expressions, and converts them between types."""
 
 from __future__ import annotations
 
 import typing
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Sequence
 from functools import cache, partial
 from typing import Any
 
-from msgspec import Struct
 from msgspec.structs import replace
 
 from crescando.datatypes.registry import PRECISION_MAX
@@ -16,6 +14,12 @@ from crescando.engine.functions.registry import IMPLICIT, OVERLOADS, Function, O
 from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX
 from crescando.sql.postgres import literals, rules
+from crescando.sql.postgres.bound_values import Derivation as Derivation
+from crescando.sql.postgres.bound_values import Inputs as Inputs
+from crescando.sql.postgres.bound_values import Literal as Literal
+from crescando.sql.postgres.bound_values import Value as Value
+from crescando.sql.postgres.bound_values import rendered as rendered
+from crescando.sql.postgres.bound_values import resolved as resolved
 from crescando.sql.postgres.inputs import DESCRIBED
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.routines import ROUTINES
@@ -33,125 +37,11 @@ from crescando.sql.postgres.types import (
     VARDECIMAL,
     Type,
 )
-from crescando.sql.routines import SystemSession
 from crescando.sql.tree import Node, binary, function
 from crescando.sql.tree import literal as constant
 
-Render = Callable[[str], Node]
-Derivation = Callable[[list[Any], SystemSession | None], Any]
-
-
 _ASSIGNABLE = {("timestamp", "time"), ("timestamptz", "time"), ("interval", "time"), ("time", "interval")}
 """The assignments between categories."""
-
-_ABSENT = Node("absent")
-
-
-@dataclass
-class Inputs:
-    """The literals and parameters of the statement that is being bound."""
-
-    parameters: dict[int, Type]
-    n_parameters: int = 0
-    derived: list[Derivation] = field(default_factory=list)
-    pinned: set[int] = field(default_factory=set)
-    """The offsets of the literals on whose values the tree depends."""
-    checks: list[Callable[[list[Any]], None]] = field(default_factory=list)
-    """Functions that validate or convert the parameter values in place."""
-    is_stored: bool = False
-    """Whether the catalog will store the expressions."""
-
-    def derive(self, derivation: Derivation) -> int:
-        """Add a parameter that is computed from the others or from the session, and return its index."""
-        self.derived.append(derivation)
-        return self.n_parameters + len(self.derived) - 1
-
-
-class Literal(Struct, frozen=True, eq=False):
-    """A number or string at an offset of the statement; -1 if the binder made it."""
-
-    inputs: Inputs
-    text: str
-    start: int = -1
-    sign: str = ""
-
-    def slot(self, render: Render) -> Node:
-        """Return a stand-in for ``render(text)``, so that the tree can also serve other values."""
-        return Node("slot", self.start, (self, render))
-
-    def pinned(self) -> str:
-        """Return the string without `sign`, and make the tree specific to it."""
-        self.inputs.pinned.add(self.start)
-        return self.text
-
-
-def rendered(slot: Node, text: str | None = None) -> Node:
-    """Return what a slot stands for, or what it would for another literal."""
-    source, render = slot.value
-    try:
-        node: Node = render(source.sign + (source.text if text is None else text))
-    except PostgresError as error:
-        # PostgreSQL locates only the errors of a string's input function.
-        if error.sqlstate in ("22P02", "22007", "22008"):
-            error.position = slot.start + 1
-        raise
-    node.start = slot.start
-    return node
-
-
-def resolved(node: Node) -> Node:
-    """Return a tree without slots, which pins their literals."""
-
-    def fill(slot: Node) -> Node:
-        return rendered(slot, slot.value[0].pinned())
-
-    return node.filled(fill)
-
-
-class Value(Struct, eq=False):
-    """An expression of the store's tree, with its PostgreSQL type."""
-
-    node: Node
-    type: Type
-    name: str = ""
-    """The name of an output column with this expression."""
-    is_name_weak: bool = False
-    bare: Node | None = None
-    """A literal without its cast, for places where the store infers the type and shares the plan."""
-    shown: Node | None = None
-    """For a character string whose rows differ in padding, the expression that keeps the padding."""
-    literal: Literal | None = None
-    parameter: tuple[Inputs, int] | None = None
-    items: Sequence[Value] = ()
-    """The elements of a row or array."""
-    is_wide: bool = False
-    """Whether the store computes it in 64 bits although its type has fewer."""
-    is_required: bool = False
-    """Whether it is a NOT NULL column."""
-    origin: tuple[int, int] = (0, 0)
-    """The OID of its table and its number, if it is a column."""
-
-    @classmethod
-    def of(cls, kind: Type, name: str = "", items: Sequence[Value] = ()) -> Value:
-        """Return a value without an expression of its own."""
-        return cls(_ABSENT, kind, name, items=items)
-
-    @property
-    def is_listed(self) -> bool:
-        """Whether this is an array that is still the list of its `items`."""
-        return self.type.is_array and self.node is _ABSENT
-
-    @property
-    def is_null(self) -> bool:
-        """Whether this is the constant NULL."""
-        return (self.bare or self.node).key == "null"
-
-    def constant(self) -> int | None:
-        """Return the value if this is an integer literal."""
-        if self.literal and self.type.is_integer:
-            return int(self.literal.sign + self.literal.pinned())
-        return None
-
 
 NULL = Value(constant(None), UNKNOWN)
 

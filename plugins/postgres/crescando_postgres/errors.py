@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from crescando import errors
-from crescando.engine.statement.functions import Cause
+from crescando.engine.functions import Cause
 from crescando.schema import DataType, TableSchema
 from crescando.user_types import DOMAIN_CHECK
 

@@ -51,7 +51,7 @@ def test_every_function_is_compared():
 KEYS = """
 CREATE TABLE spelled (id numeric PRIMARY KEY, u numeric UNIQUE, i interval, v numeric)
 CREATE TABLE user_of (id int PRIMARY KEY, p numeric REFERENCES spelled ON UPDATE CASCADE ON DELETE CASCADE)
-INSERT INTO spelled VALUES (1.0, 2.50, '1 day', 1.0), (2, 3, '24 hours', 1.00)
+INSERT INTO spelled VALUES (1.0, 2.50, '1 year', 1.0), (2, 3, '24 hours', 1.00)
 INSERT INTO spelled VALUES (1.00, 7)
 INSERT INTO spelled VALUES (5, 2.500)
 INSERT INTO spelled VALUES (5, 9.0), (6, 9.00)
@@ -65,6 +65,7 @@ UPDATE spelled SET id = v WHERE id = 2.00
 SELECT count(*) FROM spelled WHERE id = 1.000
 ALTER TABLE spelled ADD UNIQUE (v)
 ALTER TABLE spelled ADD UNIQUE (i)
+SELECT date '2023-01-01' + i FROM spelled ORDER BY 1
 CREATE UNIQUE INDEX ON spelled (v)
 DELETE FROM spelled WHERE id IN (1.0)
 SELECT id FROM user_of

@@ -1,4 +1,4 @@
-"""The plug-in uses only crescando's public names, its SQL front end, and the text forms of its types."""
+"""The plug-in uses only crescando's public names, its SQL front end, and its types and functions."""
 
 import ast
 from pathlib import Path
@@ -8,8 +8,8 @@ import pytest
 
 import crescando
 
-PUBLIC_MODULES = {"crescando.constraints", "crescando.errors", "crescando.schema"}
-FRONT_END = ("crescando.sql.", "crescando.datatypes.")
+PUBLIC_MODULES = {"crescando.constraints", "crescando.errors", "crescando.schema", "crescando.user_types"}
+FRONT_END = ("crescando.sql.", "crescando.datatypes.", "crescando.engine.functions.")
 
 
 def is_public(name):

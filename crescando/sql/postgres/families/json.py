@@ -75,7 +75,7 @@ def _key(value: Value, is_ordered: bool) -> Value:
 
 @rules.CALLS.on("greatest", "least")
 def _extreme(name: str, arguments: Sequence[Value], _call: rules.Call) -> Value | None:
-    if not any(each.type.category == "json" for each in arguments):
+    if not any(each.type == JSONB for each in arguments):
         return None
     documents, kind = unified(arguments, name.upper())
     _require_order(kind)

@@ -149,7 +149,6 @@ jsonb_pretty(<jsonb>)
 (SELECT <jsonb!> EXCEPT SELECT '1.0')
 greatest(<jsonb>, <number>, '9')
 least(<jsonb>, <jsonb>)
-least(<json>, <json>)
 <json> @> <json>
 <json>::jsonb
 <jsonb>::json

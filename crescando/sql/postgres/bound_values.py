@@ -1,0 +1,128 @@
+"""A bound expression with its PostgreSQL type, and the literals and parameters that it depends on."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from msgspec import Struct
+
+from crescando.errors import PostgresError
+from crescando.sql.postgres.types import (
+    Type,
+)
+from crescando.sql.routines import SystemSession
+from crescando.sql.tree import Node
+
+Render = Callable[[str], Node]
+Derivation = Callable[[list[Any], SystemSession | None], Any]
+
+
+_ABSENT = Node("absent")
+
+
+@dataclass
+class Inputs:
+    """The literals and parameters of the statement that is being bound."""
+
+    parameters: dict[int, Type]
+    n_parameters: int = 0
+    derived: list[Derivation] = field(default_factory=list)
+    pinned: set[int] = field(default_factory=set)
+    """The offsets of the literals on whose values the tree depends."""
+    checks: list[Callable[[list[Any]], None]] = field(default_factory=list)
+    """Functions that validate or convert the parameter values in place."""
+    is_stored: bool = False
+    """Whether the catalog will store the expressions."""
+
+    def derive(self, derivation: Derivation) -> int:
+        """Add a parameter that is computed from the others or from the session, and return its index."""
+        self.derived.append(derivation)
+        return self.n_parameters + len(self.derived) - 1
+
+
+class Literal(Struct, frozen=True, eq=False):
+    """A number or string at an offset of the statement; -1 if the binder made it."""
+
+    inputs: Inputs
+    text: str
+    start: int = -1
+    sign: str = ""
+
+    def slot(self, render: Render) -> Node:
+        """Return a stand-in for ``render(text)``, so that the tree can also serve other values."""
+        return Node("slot", self.start, (self, render))
+
+    def pinned(self) -> str:
+        """Return the string without `sign`, and make the tree specific to it."""
+        self.inputs.pinned.add(self.start)
+        return self.text
+
+
+def rendered(slot: Node, text: str | None = None) -> Node:
+    """Return what a slot stands for, or what it would for another literal."""
+    source, render = slot.value
+    try:
+        node: Node = render(source.sign + (source.text if text is None else text))
+    except PostgresError as error:
+        # PostgreSQL locates only the errors of a string's input function.
+        if error.sqlstate in ("22P02", "22007", "22008"):
+            error.position = slot.start + 1
+        raise
+    node.start = slot.start
+    return node
+
+
+def resolved(node: Node) -> Node:
+    """Return a tree without slots, which pins their literals."""
+
+    def fill(slot: Node) -> Node:
+        return rendered(slot, slot.value[0].pinned())
+
+    return node.filled(fill)
+
+
+class Value(Struct, eq=False):
+    """An expression of the store's tree, with its PostgreSQL type."""
+
+    node: Node
+    type: Type
+    name: str = ""
+    """The name of an output column with this expression."""
+    is_name_weak: bool = False
+    bare: Node | None = None
+    """A literal without its cast, for places where the store infers the type and shares the plan."""
+    shown: Node | None = None
+    """For a character string whose rows differ in padding, the expression that keeps the padding."""
+    literal: Literal | None = None
+    parameter: tuple[Inputs, int] | None = None
+    items: Sequence[Value] = ()
+    """The elements of a row or array."""
+    is_wide: bool = False
+    """Whether the store computes it in 64 bits although its type has fewer."""
+    is_required: bool = False
+    """Whether it is a NOT NULL column."""
+    origin: tuple[int, int] = (0, 0)
+    """The OID of its table and its number, if it is a column."""
+
+    @classmethod
+    def of(cls, kind: Type, name: str = "", items: Sequence[Value] = ()) -> Value:
+        """Return a value without an expression of its own."""
+        return cls(_ABSENT, kind, name, items=items)
+
+    @property
+    def is_listed(self) -> bool:
+        """Whether this is an array that is still the list of its `items`."""
+        return self.type.is_array and self.node is _ABSENT
+
+    @property
+    def is_null(self) -> bool:
+        """Whether this is the constant NULL."""
+        return (self.bare or self.node).key == "null"
+
+    def constant(self) -> int | None:
+        """Return the value if this is an integer literal."""
+        if self.literal and self.type.is_integer:
+            return int(self.literal.sign + self.literal.pinned())
+        return None
