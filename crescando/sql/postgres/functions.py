@@ -149,8 +149,11 @@ def _nullif(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
     if len(arguments) != 2:
         return None
     a, b = operators.comparable(list(map(_no_composite, arguments)), "=")
-    if a.type.category in rules.KEYS:  # The result is the value, not its key.
-        value = scalar(converted(arguments[0], common_type(arguments, name)))
+    has_two_types = a.type.category == "time" and arguments[0].type.base not in (UNKNOWN, a.type.base)
+    if a.type.category in rules.KEYS or has_two_types:  # The result is the value, not what is compared.
+        value = (
+            arguments[0] if has_two_types else scalar(converted(arguments[0], common_type(arguments, name)))
+        )
         branch = Node("if", this=binary(a.node, "=", b.node), true=literal(None))
         return Value(Node("case", ifs=[branch], default=value.node), value.type)
     if not (a.type.is_float or (a.type.is_integer and b.type.is_integer) or a.type.category != "number"):

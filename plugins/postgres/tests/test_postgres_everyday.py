@@ -75,3 +75,13 @@ SELECT id FROM user_of
 def test_keys_treat_equal_values_as_one(ours, referee):  # noqa: F811
     for each in KEYS.strip().splitlines():
         assert agree(each, *(outcome(x, each, is_kept=True) for x in (ours, referee))), each
+
+
+def test_json_is_still_grouped_as_a_string(ours):  # noqa: F811
+    rows = "(VALUES ('1'::json), ('1'), ('1.0')) v (j)"
+    for each in (
+        "SELECT DISTINCT j FROM {}",
+        "SELECT j FROM {} GROUP BY j",
+        "SELECT j FROM {} UNION SELECT '1'",
+    ):
+        assert sorted(outcome(ours, each.format(rows))[1]) == [[b"1"], [b"1.0"]]

@@ -55,9 +55,6 @@ SELECT jsonb_array_elements(<plain> || '[1]'), count(*) FROM <> GROUP BY 1 ORDER
 SELECT <plain>, 1 AS n FROM <> UNION SELECT '7', 2 UNION SELECT NULL, NULL ORDER BY 1, 2
 SELECT <plain> FROM <> EXCEPT SELECT '1.0' ORDER BY 1
 SELECT <plain> FROM <> INTERSECT ALL VALUES ('{"a": 2.50}'::jsonb), ('{"a": 2.50}'), (NULL) ORDER BY 1
-SELECT count(*) FROM <> GROUP BY <jsonb>::json
-SELECT DISTINCT <jsonb>::json FROM <>
-SELECT <jsonb>::json FROM <> UNION SELECT '1'
 SELECT <price#1>, count(*) FROM <> GROUP BY 1 ORDER BY 1
 SELECT <price#1> * 2, rank() OVER (ORDER BY <price#1>) FROM <> GROUP BY <price#1> ORDER BY 1
 SELECT DISTINCT <price> FROM <> ORDER BY 1
