@@ -74,7 +74,7 @@ def comparable(values: Sequence[Value], symbol: str) -> list[Value]:
     if kind.category == "string" and kind.name != "name":
         kind = TEXT
     if kind.is_float:  # The store would read a float parameter as a decimal.
-        values = [converted(x, FLOAT8) if x.type.is_vardecimal else x for x in values]
+        values = [converted(x, FLOAT8) if x.type.data_type.is_wide_decimal else x for x in values]
     kind = NUMERIC if kind == VARDECIMAL else kind
     is_converted = kind.category in ("time", "network")
     return [converted(each, kind) if each.type == UNKNOWN or is_converted else each for each in values]
