@@ -23,6 +23,7 @@ from crescando.sql.postgres.types import (
     RECORD,
     TEXT,
     UNKNOWN,
+    VARDECIMAL,
     Type,
 )
 from crescando.sql.postgres.values import (
@@ -158,6 +159,8 @@ def _nullif(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
         return Value(Node("case", ifs=[branch], default=value.node), value.type)
     if not (a.type.is_float or (a.type.is_integer and b.type.is_integer) or a.type.category != "number"):
         a = converted(a, FLOAT8 if b.type.is_float else NUMERIC if a.type.is_integer else a.type)
+    if a.parameter and a.type == NUMERIC:  # The store would give it the scale of the other argument.
+        a = converted(a, VARDECIMAL)
     return Value(call(name, [a, b]), TEXT if a.type.base == Type("varchar") else a.type, is_wide=a.is_wide)
 
 

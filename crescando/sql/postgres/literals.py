@@ -11,7 +11,7 @@ from typing import Any
 from crescando.datatypes import vardecimal
 from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX, DataType
-from crescando.sql.constant import Numeral
+from crescando.sql.constant import INT64_MAX, Numeral
 from crescando.sql.lexicon import STRING
 from crescando.sql.postgres import oids, zones
 from crescando.sql.postgres.inputs import parser
@@ -19,9 +19,6 @@ from crescando.sql.postgres.inputs.invalid import out_of_range
 from crescando.sql.postgres.inputs.numbers import parse_numeric
 from crescando.sql.postgres.types import NUMERIC, Type
 from crescando.sql.tree import Node, literal
-
-_FLOAT_DIGITS_MAX = 300
-"""A longer number travels as a string, because the store's literals must be finite as floats."""
 
 
 def unsupported(what: str, hint: str = "", position: int = 0) -> PostgresError:
@@ -53,7 +50,7 @@ def _numeric(kind: Type, text: str) -> Node:
     value = parse_numeric(text)
     value = vardecimal.fitted(value, kind.length, kind.scale) if kind.length else value
     vardecimal.pack(value)  # Checks the limits.
-    if value.is_nan() or value.adjusted() >= _FLOAT_DIGITS_MAX:
+    if value.is_nan() or value.copy_abs() > INT64_MAX:  # The store has no such literals.
         return cast_node(literal(f"{value:f}"), vardecimal.VARDECIMAL)
     return literal(Numeral(value) if vardecimal.scale_of(value) else int(value))
 
