@@ -6,6 +6,7 @@ import datetime as dt
 from collections.abc import Callable
 from contextvars import ContextVar
 from functools import partial
+from time import time
 from typing import Any, NamedTuple, TypeVar
 
 from crescando.sql.constant import AssumedUtc
@@ -21,6 +22,12 @@ class Clock(NamedTuple):
 
     start_s: float = 0.0
     zone: str = ""
+    statement_s: float = 0.0
+
+    def started(self) -> Clock:
+        """Return the clock of a statement that starts now. Outside a transaction, it fixes both times."""
+        now_s = time()
+        return Clock(self.start_s or now_s, self.zone, now_s)
 
     def run(self, function: Callable[..., T], *arguments: Any) -> T:
         """Call a function with this clock."""
@@ -38,6 +45,11 @@ CLOCK = ContextVar("clock", default=ACTUAL)
 def carried(function: Callable[[], T]) -> Callable[[], T]:
     """Make a function keep the current clock when it runs later, or in another thread."""
     return partial(CLOCK.get().run, function)
+
+
+def statement_start() -> dt.datetime:
+    """Return the value of ``statement_timestamp()``."""
+    return dt.datetime.fromtimestamp(CLOCK.get().statement_s or time(), dt.UTC)
 
 
 def current_time() -> dt.datetime:

@@ -99,7 +99,7 @@ class PostgresExecutor:
 
     @property
     def _clock(self) -> Clock:
-        return self._dialect.clocks.of(self._executor.dispatcher)
+        return self._dialect.clocks.of(self._executor.dispatcher).started()
 
     def run(self, text: str, params: Params, timeout_s: float | None, is_atomic: bool | None = None) -> Any:
         """Execute a statement; see `Session.sql`."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from crescando.sql.parser.calls import Calls
-from crescando.sql.tree import WRITES, LockStrength, Node, RowLock
+from crescando.sql.tree import WRITES, LockStrength, Node, RowLock, identifier
 
 _SIDES = ("left", "right", "full")
 _JOIN_WORDS = frozenset({"join", "inner", "cross", "natural", "outer", "anti", "semi", "asof", *_SIDES})
@@ -286,6 +286,11 @@ class Queries(Calls):
             self._is_join() or self._is_window_clause() or (self.key(1) == "(" and "pivot" in self.key())
         )
         if self.accept("as") or (self.is_name() and not is_other):
-            alias = node.args["alias"] = Node("tablealias", this=self.identifier())
-            if self.key() == "(":
+            is_call = self.is_postgres and node.key == "table" and node.this.key == "function"
+            name = identifier(node.this.this) if is_call and self.key() == "(" else self.identifier()
+            alias = node.args["alias"] = Node("tablealias", this=name)
+            if is_call and self.key() == "(" and self.key(1) != ")" and self.key(2) not in (",", ")"):
+                pairs = self.enclosed(lambda: self.listed(lambda: (self.identifier(), self.type_name())))
+                alias.args.update(columns=[x for x, _ in pairs], types=[x for _, x in pairs])
+            elif self.key() == "(":
                 alias.args["columns"] = self.identifiers()

@@ -21,7 +21,7 @@ from crescando.engine.statement.functions import OPERATORS
 from crescando.errors import PostgresError
 from crescando.sql.aggregates import ARRAY_OF_ROWS
 from crescando.sql.constant import Numeral, normalise, to_stored
-from crescando.sql.postgres import oids, rules, values
+from crescando.sql.postgres import oids, rules, values, zones
 from crescando.sql.postgres.inputs import parser
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.scope import Query, numbered, selected_from
@@ -256,7 +256,11 @@ def _cast(value: Value, kind: Type) -> Value | None:
 
 def _is_wider(old: Type, new: Type) -> bool:
     """Return whether IN can compare with the values of a parameter without converting them."""
-    return old.category == new.category and (old.is_integer or not new.is_integer)
+    if old.category != new.category or new.name in ("date", "float4", "cidr", "bpchar"):
+        return False
+    if "timestamptz" in (old.name, new.name):
+        return zones.current().is_utc
+    return old.is_integer or (not new.is_integer and old.is_float == new.is_float)
 
 
 def _converted(array: Value, kind: Type) -> Value:

@@ -235,10 +235,7 @@ class Expressions(ABC):
             raise PostgresError("42601", f"subquery has too {problem} columns")
 
         def compared(index: int, output: Value) -> Value:
-            output = scalar(output)
-            if output.type.category in rules.KEYS:
-                return operators.comparable((items[index], output), symbol)[1]
-            return converted(output, BPCHAR) if operators.ignores_spaces((items[index], output)) else output
+            return operators.comparable((items[index], scalar(output)), symbol)[1]
 
         tree, pairs = query.converted(compared)[0], zip(items, map(scalar, query.outputs), strict=True)
         tested = [operators.comparable((x, Value.of(y.type)), symbol)[0].node for x, y in pairs]

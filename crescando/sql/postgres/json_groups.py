@@ -45,7 +45,7 @@ def regrouped(node: Any, documents: Sequence[Value]) -> Any:
 
 
 def _among(node: Node, documents: Sequence[Value]) -> Value | None:
-    return next((each for each in documents if _matches(node, each.node)), None)
+    return next((each for each in documents if _matches(node, each.node.unnest())), None)
 
 
 def _matches(a: Any, b: Any) -> bool:

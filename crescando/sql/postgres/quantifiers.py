@@ -13,7 +13,7 @@ from crescando.sql.postgres import arrays, operators
 from crescando.sql.postgres.operators import predicate
 from crescando.sql.postgres.scope import select_list
 from crescando.sql.postgres.sets import unnested
-from crescando.sql.postgres.types import BOOL, FLOAT8, TEXT, UNKNOWN, VARDECIMAL
+from crescando.sql.postgres.types import BOOL, FLOAT8, TEXT, UNKNOWN, VARDECIMAL, Type
 from crescando.sql.postgres.values import NULL, Value, converted, invoked, scalar
 from crescando.sql.tree import COMPARISON_SYMBOLS, Node, binary, connected, literal
 
@@ -45,7 +45,7 @@ def quantified(
         if is_membership:
             return predicate(operators.among(value, array.items), is_negated=is_all)
         return predicate(connected("and" if is_all else "or", [test(value, x).node for x in array.items]))
-    if array.parameter and is_membership and not kind.is_alias and kind.category != "json":
+    if array.parameter and is_membership and _needs_no_conversion(value, kind):
         array.parameter[0].checks.append(partial(_check_array, array.parameter[1]))
         tested = operators.operands((value, Value(NULL.node, kind, bare=NULL.node)), symbol)[0]
         return predicate(Node("in", this=tested, field=array.node), is_negated=is_all)
@@ -60,6 +60,14 @@ def quantified(
     if is_membership and (found := _membership(value, array)):
         return predicate(found.node, is_negated=is_all)
     return tested_each
+
+
+def _needs_no_conversion(value: Value, kind: Type) -> bool:
+    """Return whether the store can compare a value with the elements of a parameter as they are."""
+    if kind.is_alias:
+        return False
+    element = operators.comparable((value, Value(NULL.node, kind)), "=")[1].node
+    return (element.this if element.key == "cast" else element) is NULL.node
 
 
 def _in_one_type(value: Value, element: Value) -> list[Value]:

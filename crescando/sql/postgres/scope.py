@@ -44,6 +44,8 @@ class Scope:
     """The output columns of each WITH query."""
     joined_sets: list[tuple[Node, Value]] = field(default_factory=list)
     """The calls of set-returning functions that were moved into FROM, with their values."""
+    merged: dict[Value, Value] = field(default_factory=dict)
+    """For each column that the store's USING merged, the same value in terms of qualified columns."""
     functions: set[str] = field(default_factory=set)
     """The aliases of functions with one column, which stand for its value."""
     has_null_rows: bool = False

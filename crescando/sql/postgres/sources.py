@@ -10,20 +10,23 @@ from msgspec.structs import replace
 
 from crescando.errors import PostgresError
 from crescando.sql import information_schema
-from crescando.sql.postgres import functions, rules
+from crescando.sql.postgres import functions, json_records, operators, rules
 from crescando.sql.postgres.calls import Calls
 from crescando.sql.postgres.scope import (
     Scope,
+    are_unchanged,
     check_qualifiers,
     columns_of,
+    numbered,
     position_of,
     select_list,
+    selected_from,
 )
 from crescando.sql.postgres.sets import as_value, ordinals, unnested
 from crescando.sql.postgres.system import needs_server
 from crescando.sql.postgres.types import INT4, INT8
 from crescando.sql.postgres.values import Value, common_type, converted, scalar, unified
-from crescando.sql.tree import Node, column, function, identifier, literal, table_alias
+from crescando.sql.tree import Node, column, connected, function, identifier, literal, table_alias
 
 
 class Sources(Calls, ABC):
@@ -98,9 +101,24 @@ class Sources(Calls, ABC):
         names = [each.name for each in args.get("using", ())]
         if args["method"]:
             names = [x.name for x in left if any(x.name == y.name for y in right)]
-        merged = [_merged(name, left, right, args["side"]) for name in names]
+        pairs = [[self._using_column(name, each) for each in (left, right)] for name in names]
+        merged = [_merged(pair, args["side"]) for pair in pairs]
+        is_computed = any(x.name in names and x.node.key != "column" for x in left + right)
+        if is_computed or any(map(_needs_conversion, pairs)):
+            tests = [operators.compared(a, "=", b).node for a, b in pairs]
+            join.args.pop("using", None)
+            join.args.update(on=connected("and", tests), method="")
+        else:
+            for index, ((a, b), value) in enumerate(zip(pairs, merged, strict=True)):
+                if a.type.base == b.type.base or value.type.category == "string" or value.type.is_integer:
+                    merged[index] = Value(column("", value.name), value.type, value.name)
+                    scope.merged[merged[index]] = value
         scope.columns[first:] = merged + [x for x in left + right if x.name not in names]
         return join
+
+    def _using_column(self, name: str, columns: Sequence[Value]) -> Value:
+        qualified = [self.scope.merged.get(each, each) for each in columns]
+        return Scope(columns=qualified, is_qualifying=True).column("", name, 0)
 
     def _item(self, node: Node) -> Node:
         inner = node.this if node.key == "lateral" else node
@@ -119,7 +137,7 @@ class Sources(Calls, ABC):
         elif inner.this.key == "function":
             name = node.alias or inner.this.this
             item, columns = self._function(inner, name)
-            if len(columns) == 1:
+            if len(columns) == 1 and inner.this.this not in json_records.NAMES:
                 self.scope.functions.add(name)
         else:
             name, (item, columns) = inner.name, self._relation(inner)
@@ -158,6 +176,10 @@ class Sources(Calls, ABC):
     def _function(self, node: Node, name: str) -> tuple[Node, list[Value]]:
         """Bind a function as a subquery that selects its values."""
         call, has_ordinality = node.this, node.args["ordinality"]
+        if node.alias and "types" in node.args["alias"].args:
+            if has_ordinality or call.this not in json_records.NAMES:
+                raise json_records.misplaced()
+            return self._records(call, node.args["alias"])
         if call.this == "generate_series" and not has_ordinality and (series := self._series(call, name)):
             return series
         if self.system and not call.expressions and f"pg_catalog.{call.this}" in self.system.relations:
@@ -170,6 +192,16 @@ class Sources(Calls, ABC):
             values.append(replace(position, name="ordinality"))
         query = Node("subquery", this=Node("select", expressions=select_list(values)))
         return Node("lateral", call.start, this=query), values
+
+    def _records(self, call: Node, alias: Node) -> tuple[Node, list[Value]]:
+        objects = [json_records.objects(call.this, self.listed(call.expressions))]
+        columns, values = numbered(objects), list[Value]()
+        for each, target in zip(alias.columns, alias.args["types"], strict=True):
+            if any(value.name == each.name for value in values):
+                raise PostgresError("42701", f'column name "{each.name}" specified more than once')
+            values.append(replace(json_records.member(columns[0], each.name, target, self), name=each.name))
+        query = selected_from(Node("select", expressions=select_list(objects)), columns, values)
+        return Node("lateral", call.start, this=Node("subquery", this=query)), values
 
     def _series(self, call: Node, name: str) -> tuple[Node, list[Value]] | None:
         arguments = self.listed(call.expressions)
@@ -199,16 +231,19 @@ def _depth(call: Node) -> int:
     return depth
 
 
-def _merged(name: str, left: list[Value], right: list[Value], side: str) -> Value:
-    """Return the column that USING makes of two."""
-    pair = [Scope(columns=each, is_qualifying=True).column("", name, 0) for each in (left, right)]
-    kind = common_type(pair, "JOIN/USING")
-    if pair[0].type.base == pair[1].type.base or kind.category == "string" or kind.is_integer:
-        return Value(column("", name), kind, name=name)
+def _needs_conversion(pair: Sequence[Value]) -> bool:
+    """Return whether the store's USING would compare other values than ``=`` does."""
+    if pair[0].type.name == "json":  # It has no operator, but released programs can join on it.
+        return False
+    return not are_unchanged(operators.comparable(pair, "="), pair)
+
+
+def _merged(pair: Sequence[Value], side: str) -> Value:
+    """Return the column that USING makes of two. An inner join prefers one that needs no conversion."""
+    kind, name = common_type(pair, "JOIN/USING"), pair[0].name
     a, b = (converted(x, kind) for x in pair)
-    value = (
-        Value(function("coalesce", a.node, b.node), kind) if side == "FULL" else b if side == "RIGHT" else a
-    )
+    is_right = side == "RIGHT" or (not side and pair[0].type != kind == pair[1].type)
+    value = Value(function("coalesce", a.node, b.node), kind) if side == "FULL" else b if is_right else a
     # The parentheses keep it from being taken for the store's own merged column.
     return replace(value, node=Node("paren", this=value.node), type=kind, name=name, is_required=False)
 

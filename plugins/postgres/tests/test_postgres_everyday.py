@@ -44,7 +44,7 @@ def test_a_planted_bug_is_found(ours, referee, family_of, monkeypatch):  # noqa:
 def test_every_function_is_compared():
     words = set(re.findall(r"\w+", " ".join(x for each in FAMILIES for x in Family(each).forms).lower()))
     names = {each for each in (*OVERLOADS, *rules.CALLS, *rules.SETS) if re.fullmatch(r"[a-z]\w*", each)}
-    refused = re.compile(r"current_time|jsonb?_(path_|(to|populate)_record).*")
+    refused = re.compile(r"current_time|jsonb?_(path_|populate_record).*")
     assert not sorted(each for each in names - words - {"cast"} if not refused.fullmatch(each))
 
 

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from datetime import UTC, datetime
 
 from crescando.datatypes.temporal import fields
 from crescando.datatypes.temporal.units import HOUR, MICROS, MINUTE, SECOND
 from crescando.engine.functions.time_fields import SCALES
 from crescando.engine.statement.functions import OPERATORS, TRUNC_UNITS
 from crescando.schema import DIGITS_MAX, DataType
+from crescando.sql.clock import statement_start
 from crescando.sql.postgres import overloads, rules, zones
 from crescando.sql.postgres.families.intervals import parts
 from crescando.sql.postgres.families.time_casts import (
@@ -95,7 +95,7 @@ def statement_time(inputs: Inputs) -> Value:
     """Bind ``statement_timestamp()``. The catalog can store only the time of the transaction."""
     if inputs.is_stored:
         return _now(TIMESTAMPTZ)
-    return cast(Node("placeholder", -1, inputs.derive(lambda *_: datetime.now(UTC))), TIMESTAMPTZ)
+    return cast(Node("placeholder", -1, inputs.derive(lambda *_: statement_start())), TIMESTAMPTZ)
 
 
 @rules.CALLS.on("date", "timestamptz")

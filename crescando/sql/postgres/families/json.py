@@ -9,7 +9,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from crescando.errors import PostgresError
-from crescando.sql.postgres import literals, rules
+from crescando.sql.postgres import json_records, literals, rules
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.overloads import bound, is_implicit, overloaded
 from crescando.sql.postgres.types import BOOL, BYTEA, INT4, NUMERIC, RECORD, TEXT, UNKNOWN, Type
@@ -142,9 +142,14 @@ def _path_query(name: str, arguments: Sequence[Value], _call: rules.Call) -> Non
         raise unsupported(f"the SQL/JSON path language ({name})", "Use ->, #>, @> or jsonb_array_elements.")
 
 
-@rules.CALLS.on(*_both("populate_record", "populate_recordset", "to_record", "to_recordset"))
-def _record(name: str, _arguments: Sequence[Value], _call: rules.Call) -> None:
-    raise unsupported(name, "Use ->> with casts, and jsonb_array_elements.")
+@rules.CALLS.on(*_both("populate_record", "populate_recordset"))
+def _populated(name: str, _arguments: Sequence[Value], _call: rules.Call) -> None:
+    raise unsupported(name, f"Use {name.replace('populate', 'to')} with a column definition list.")
+
+
+@rules.CALLS.on(*json_records.NAMES)
+def _record(_name: str, _arguments: Sequence[Value], _call: rules.Call) -> None:
+    raise json_records.misplaced()
 
 
 for _name, _last in {"set": {"create_if_missing": True}, "insert": {"insert_after": False}}.items():

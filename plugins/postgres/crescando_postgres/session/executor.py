@@ -228,6 +228,7 @@ class Executor:
             clock = clock._replace(zone=plan.zone)
         values: Any = parameters[: len(translated.parameter_oids)]
         if not translated.is_direct:
+            clock = clock.started()  # Binding can read the time, which must not precede now().
             source, values = translated.source_for(parameters), clock.run(translated.bind, values, session)
         return clock.run(self._runner.run_or_submit, source, values, translated.used)
 

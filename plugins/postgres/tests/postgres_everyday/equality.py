@@ -41,8 +41,6 @@ DELETE FROM <> WHERE <T> = <T!> RETURNING id
 
 _TYPES = "numeric", "interval", "numeric[]", "jsonb"
 FORMS = "".join(_FOR_EACH_TYPE.replace("<T", f"<{each}") for each in _TYPES)
-# A documented difference: USING distinguishes jsonb values by the trailing zeros of their numbers.
-FORMS = FORMS.replace("USING (<jsonb>)", "USING (<plain>)")
 FORMS += """
 SELECT <plain#1>, count(<plain#1>) FROM <> t GROUP BY t.<plain#1> HAVING <plain#1> <> '1' ORDER BY 1
 SELECT <plain#1> -> 'a' x, jsonb_agg(<plain#1> -> 'a' ORDER BY id) FROM <> GROUP BY CUBE (x) ORDER BY 1, 2
