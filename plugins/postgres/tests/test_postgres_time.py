@@ -124,3 +124,13 @@ def test_intervals_in_the_iso_style(both):
         RESET intervalstyle
     """
     compare(both, script)
+
+
+def test_no_clock_precedes_the_transaction(both):
+    script = """
+        SELECT clock_timestamp() >= statement_timestamp(), statement_timestamp() = now(), now() = 'now'
+        BEGIN
+        SELECT clock_timestamp() >= statement_timestamp(), statement_timestamp() > now()
+        COMMIT
+    """
+    compare(both, script)

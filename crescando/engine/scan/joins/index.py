@@ -75,7 +75,6 @@ class KeyIndex:
     """An index on `keys`, for lookups of the expressions `probes`. `sets` has one element or one per row."""
 
     def __init__(self, keys: Sequence[Value], probes: Sequence[Term], sets: U64, n_rows: int) -> None:
-        self._probes, self._dictionaries = probes, [key.dictionary for key in keys]
         keys = [_in_units_of(key, probe) for key, probe in zip(keys, probes, strict=True)]
         valid = None
         for key in keys:
@@ -85,6 +84,8 @@ class KeyIndex:
         if self._rows is not None:
             keys, n_rows = [key.take(self._rows) for key in keys], len(self._rows)
             sets = sets if len(sets) == 1 else sets[self._rows]
+        # Selecting rows can give a computed key another dictionary.
+        self._probes, self._dictionaries = probes, [key.dictionary for key in keys]
         self._bitmap: _Bitmap | None = None
         self._tables: list[I64] = []
         self._slots, self.n_slots = np.zeros(n_rows, np.int64), min(n_rows, 1)

@@ -198,3 +198,17 @@ UPDATE <> SET <tree#1>[<int!>] = <jsonb!> RETURNING id, <tree#1>
 UPDATE <> SET <number#1>[0] = '1' RETURNING id
 DELETE FROM <> WHERE <jsonb> @> '{"a": 1}' RETURNING id
 """
+FORMS += """
+SELECT * FROM jsonb_to_recordset('[{"a":1,"b":"x"},{"b":[1.0],"c":2},{"a":null}]') x(a int, b text)
+SELECT * FROM json_to_record('{"a":"x","b":null,"c":{"k":1}}') AS (a json, b jsonb, c jsonb, d date)
+SELECT * FROM jsonb_to_record('{"a":[1,null],"b":"{x}","c":["y"]}') x(a int[], b text[], c jsonb[])
+SELECT * FROM json_to_recordset('[{"a":1.005,"b":"x","c":true}]') x(a numeric(5,2), b char(3), c bool)
+SELECT * FROM json_to_record('{"a":"long"}') x(a varchar(2))
+SELECT * FROM jsonb_to_record('{"a":1.5}') x(a int)
+SELECT * FROM jsonb_to_recordset('[1]') x(a int)
+SELECT * FROM jsonb_to_recordset('{}') x(a int)
+SELECT to_json(x) FROM jsonb_to_record(NULL) x(a int)
+SELECT * FROM jsonb_to_record('{}') x(a int, a int)
+SELECT * FROM jsonb_to_record('{}') x
+SELECT * FROM generate_series(1, 2) x(a int)
+"""

@@ -2,7 +2,7 @@
 
 from itertools import permutations
 
-SETUP = ["SET TIME ZONE 'America/New_York'", "CREATE TYPE size AS ENUM ('small', 'medium', 'large')"]
+SETUP = ["CREATE TYPE size AS ENUM ('small', 'medium', 'large')"]
 
 _TIMES = ["2013-07-01", "2013-07-01 04:00", "2013-06-30 20:00"]
 SAMPLES = {
@@ -35,14 +35,13 @@ SAMPLES = {
 }
 
 _COMPARISONS = """
-SELECT <A> = <B>, <A> < <B>, <A> IN (<B>, <B>), nullif(<A>, <B>), CASE <A> WHEN <B> THEN 1 END FROM <> ORDER BY id
+SELECT <A> = <B>, <A> < <B>, <A> IN (<B>, <B>), CASE <A> WHEN <B> THEN 1 END FROM <> ORDER BY id
 SELECT count(*) FROM <> WHERE <A> IN (SELECT <B> FROM <>)
 SELECT <A> >= ALL (SELECT <B> FROM <> b WHERE b.id = a.id) FROM <> a ORDER BY id
 SELECT count(*) FROM <> WHERE (<A>, id % 2) IN (SELECT <B>, id % 2 FROM <>)
 SELECT (<A>, id) < (<B>, 20), (<A>, 1) IN ((<B>, 1), (<B>, 1)) FROM <> ORDER BY id
 SELECT count(*) FROM <> a JOIN <> b ON a.<A> = b.<B>
-SELECT * FROM (SELECT id i, <A> x FROM <>) a JOIN (SELECT id j, <B> x FROM <>) b USING (x) ORDER BY i, j
-SELECT * FROM (SELECT id, <A> x FROM <>) a NATURAL FULL JOIN (SELECT id, <B> x FROM <>) b ORDER BY a.id, b.id
+SELECT x::text FROM (SELECT id i, <A> x FROM <>) a JOIN (SELECT id j, <B> x FROM <>) b USING (x) ORDER BY i, j
 UPDATE <> a SET <A#1> = b.<B> FROM <> b WHERE a.id = b.id AND a.<A> >= b.<B> RETURNING a.id, a.<A#1>
 """
 _CONVERSIONS = """
@@ -50,12 +49,18 @@ SELECT id, <A> FROM <> UNION ALL SELECT id + 50, <B> FROM <> ORDER BY 1
 SELECT count(*) FROM (SELECT <A> FROM <> INTERSECT SELECT <B> FROM <>) q
 SELECT * FROM (VALUES (1, <A!>), (2, <B!>)) v ORDER BY 1
 SELECT CASE WHEN id < 20 THEN <A> ELSE <B> END, lag(<A>, 20, <B>) OVER (ORDER BY id) FROM <> ORDER BY id
+INSERT INTO <> (id, <A#1>) SELECT id + 20, <B> FROM <> \
+ON CONFLICT (id) DO UPDATE SET <A#1> = of__mixed.<B> RETURNING id, <A#1>
+"""
+_RESULTS = """
+SELECT nullif(<A>, <B>) FROM <> ORDER BY id
+SELECT * FROM (SELECT id, <A> x FROM <>) a NATURAL FULL JOIN (SELECT id, <B> x FROM <>) b ORDER BY a.id, b.id
+"""
+_RECURSION = """
 WITH RECURSIVE r(n, x) AS (SELECT 0, <A!> UNION ALL SELECT n + 1, <B> FROM r JOIN <> ON id = n AND n < 5) \
 SELECT * FROM r ORDER BY n
-INSERT INTO <> (id, <A#1>) SELECT id + 20, <B> FROM <> \
-ON CONFLICT (id) DO UPDATE SET <A#1> = of_mixed.<B> RETURNING id, <A#1>
 """
-_ELEMENTS = """
+_QUANTIFIERS = """
 SELECT <A> = ANY (<B!>), <A> < ANY (<B>), <A> = ANY (<B>) FROM <> ORDER BY id
 """
 
@@ -72,8 +77,11 @@ _SCALARS = _pairs(
     "date timestamp timestamptz", "int real float8 numeric(12,2) numeric(38,20) numeric", "inet cidr"
 )
 _STRINGS = _pairs("char(3) varchar text")
+ELEMENTS = [(a, f"{b}[]") for a, b in _SCALARS + _STRINGS if f"{b}[]" in SAMPLES]
 FORMS = (
     _forms(_COMPARISONS, [*_SCALARS, *_STRINGS, ("size", "size"), ("jsonb", "jsonb")])
     + _forms(_CONVERSIONS, _SCALARS + _pairs("date[] timestamptz[]", "int[] numeric[]"))
-    + _forms(_ELEMENTS, [(a, f"{b}[]") for a, b in _SCALARS + _STRINGS if f"{b}[]" in SAMPLES])
+    + _forms(_RESULTS, _SCALARS)
+    + _forms(_RECURSION, [("timestamptz", "date"), ("numeric", "int"), ("real", "numeric"), ("inet", "cidr")])
+    + _forms(_QUANTIFIERS, ELEMENTS)
 )

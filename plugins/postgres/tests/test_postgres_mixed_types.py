@@ -1,0 +1,55 @@
+"""Compares the implicit conversions with PostgreSQL's, in a zone in which the store's own would differ."""
+
+import pytest
+from postgres_everyday import Family, agree, outcome
+from postgres_everyday._mixed import ELEMENTS, SAMPLES
+from test_postgres_dialect import ours, referee  # noqa: F401
+from test_postgres_time import compare, in_zone
+
+from tests.scale import scaled
+
+FAMILY = Family("_mixed")
+
+
+@pytest.fixture(scope="module")
+def both(ours, referee):  # noqa: F811
+    with in_zone("America/New_York", ours, referee):
+        FAMILY.create(ours)
+        FAMILY.create(referee)
+        yield ours, referee
+
+
+def test_pairs_of_types(both):
+    found = list(FAMILY.differences(*both, range(0, len(FAMILY.forms), scaled(7, 1))))
+    assert not found, "\n".join(found[:20])
+
+
+@pytest.mark.parametrize(("kind", "array"), ELEMENTS)
+def test_array_parameters(both, kind, array):
+    column = f"c{list(SAMPLES).index(kind)}_1"
+    tests = f"{column} = ANY ($1::{array}), {column} <> ALL ($1::{kind}[])"
+    query = f"SELECT {tests} FROM {FAMILY.table} ORDER BY id"
+    for sample in SAMPLES[array]:
+        a, b = (outcome(each, query, [sample]) for each in both)
+        assert agree(query, a, b), (sample, a, b)
+
+
+def test_chained_joins_and_changes_of_type(both):
+    script = """
+        CREATE TABLE tz (z timestamptz, d date)
+        INSERT INTO tz VALUES ('2013-07-01', '2013-07-01')
+        SELECT z IN (SELECT d FROM tz) FROM tz
+        SELECT * FROM tz a FULL JOIN tz b USING (z, d) NATURAL JOIN (SELECT d z, d FROM tz) c NATURAL JOIN tz
+        ALTER TABLE tz ALTER z TYPE timestamp, ALTER d TYPE timestamptz
+        SELECT * FROM tz
+    """
+    compare(both, script)
+
+
+def test_a_widened_join_key_with_nulls(both):
+    script = """
+        CREATE TABLE widened (n numeric, d numeric(12,2))
+        INSERT INTO widened VALUES (1, NULL), (2, 1), (3, 2), (4, 3)
+        SELECT a.n, b.d FROM widened a JOIN widened b ON a.n = b.d ORDER BY 1
+    """
+    compare(both, script)
