@@ -65,7 +65,7 @@ def _input(value: Value, string: Value, kind: Type) -> Value:
         string = Value(Node("case", ifs=[branch], default=string.node), TEXT)
     elif kind.category == "string" and kind.length:
         # A cast would truncate, whereas the conversion of an array reports excess length.
-        array = converted(invoked("array_of", string, result=TEXT.array), kind.array)
+        array = converted(invoked("array_of", string, result=TEXT.array), kind._replace(is_array=True))
         return arrays.element(function("array_get", array.node, literal(1)), array.type)
     return converted(string, kind)
 
