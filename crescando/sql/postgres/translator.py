@@ -14,6 +14,7 @@ from crescando.sql.bound import Bound, parsed_from
 from crescando.sql.clock import CLOCK
 from crescando.sql.lexer import TEMPLATE_LENGTH_MAX
 from crescando.sql.lexicon import NUMERAL, STRING
+from crescando.sql.postgres.diagnosis import Diagnosis, concerns_value
 from crescando.sql.postgres.literals import number_type
 from crescando.sql.postgres.statements import Statement, Translated
 from crescando.sql.postgres.system import SystemCatalog
@@ -73,7 +74,12 @@ class Translator:
         if "\0" in text:
             raise PostgresError("22021", 'invalid byte sequence for encoding "UTF8": 0x00')
         statement = Statement(text)
-        translated, template = statement.bound(schemas, oids, self._system)
+        try:
+            translated, template = statement.bound(schemas, oids, self._system)
+        except PostgresError as error:
+            if statement.kind in ("insert", "update") and concerns_value(error.sqlstate):
+                Diagnosis(text, schemas, oids, self._system).explain_literal(error)
+            raise
         if template and shape and template.liftable and not translated.needs_refresh:
             self._share(translated, template, statement.reader.tokens, shape, fragments)
         if translated.kind != "ddl" and len(text) <= CACHED_LENGTH_MAX:

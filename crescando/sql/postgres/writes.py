@@ -126,10 +126,13 @@ class Binder(Queries):
     def _value(self, node: Node) -> Value:
         return _DEFAULT if node.key == "default" else self.expression(node)
 
+    def _assigned(self, value: Value, schema: TableSchema, column: ColumnDef) -> Value:
+        return assigned(value, type_of(column), column.name)
+
     def _stored(self, value: Value, schema: TableSchema, column: ColumnDef) -> Value:
         if value is _DEFAULT:
             return value
-        value = assigned(value, type_of(column), column.name)
+        value = self._assigned(value, schema, column)
         # The store would generate a value for NULL.
         if column.identity and value.is_null:
             raise _null_error(schema, column)
@@ -190,7 +193,7 @@ class Binder(Queries):
             )
             changed[name] = subscripted("[]=", [replace(old, name=name), *self.listed(each.expressions)])
         for name, value in changed.items():
-            new = assigned(value, type_of(_column(schema, name)), name).node
+            new = self._assigned(value, schema, _column(schema, name)).node
             target = Node("column", this=identifier(name))
             bound.append(Node("assignment", columns=[target], expression=new, is_row=False))
         return bound
@@ -200,7 +203,7 @@ class Binder(Queries):
 
         def stored(index: int, value: Value) -> Value:
             column = columns[index]
-            return value if value is _DEFAULT else assigned(value, type_of(column), column.name)
+            return value if value is _DEFAULT else self._assigned(value, schema, column)
 
         is_row = node.args["is_row"]
         query = self.query(source.this) if is_row and source.key == "subquery" else None

@@ -90,8 +90,7 @@ def _report(error: errors.CrescandoError, written: TableSchema | None) -> PgErro
 
 def _row_error(sqlstate: str, cause: str) -> PgError:
     if cause == Cause.INVALID_CONVERSION.message:  # A storage process reports neither the value nor the type.
-        hint = "Check the casts and assignments. If the type is date, a string must have the form YYYY-MM-DD."
-        return PgError(sqlstate, "a value is not valid for the type that it is converted to", hint=hint)
+        return PgError(sqlstate, "a value is not valid for the type that it is converted to")
     return PgError(
         sqlstate, "duplicate key value violates unique constraint" if sqlstate == "23505" else cause
     )

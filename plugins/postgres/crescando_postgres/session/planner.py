@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 import crescando
 from crescando.errors import CrescandoError
+from crescando.sql.postgres.diagnosis import Diagnosis
 from crescando.sql.postgres.translator import Translator
 from crescando.sql.scripts import Piece
 from crescando_postgres.catalog import CATALOG, Snapshots
@@ -142,6 +143,12 @@ class Planner:
             # Drivers recognize the routine, and prepare the statement again.
             raise PgError("0A000", "cached plan must not change result type", routine="RevalidateCachedQuery")
         return new
+
+
+def diagnosis(plan: Plan) -> Diagnosis:
+    """Trace a statement that has failed, unless it is so long that this would stall other connections."""
+    text = plan.text if len(plan.text) <= SHORT_LENGTH else ""
+    return Diagnosis(text, plan.schemas, plan.parameter_oids, CATALOG)
 
 
 def _definition(schema: crescando.TableSchema | None) -> crescando.TableSchema | None:

@@ -30,7 +30,7 @@ from crescando_postgres.errors import PgError, from_exception, within
 from crescando_postgres.output import CHUNK_BYTES, Output
 from crescando_postgres.session.executor import Executor
 from crescando_postgres.session.interval_style import AS_STRINGS, iso_data_rows
-from crescando_postgres.session.planner import SHORT_LENGTH, Shared
+from crescando_postgres.session.planner import SHORT_LENGTH, Shared, diagnosis
 from crescando_postgres.session.settings import REPORTED, Settings, State
 from crescando_postgres.session.statements import Fields, Plan, Portal, Result, Rows
 from crescando_postgres.types import data_rows, data_rows_of
@@ -637,9 +637,14 @@ def _parameters(bind: messages.Bind, plan: Plan) -> tuple[Any, ...]:
             f'but prepared statement "{statement:.100}" requires {len(plan.parameter_oids)}',
         )
     decoders = (_cached_decoders if count <= 100 else _new_decoders)(plan.parameter_oids, formats)
-    if None not in values:
-        return tuple(map(call, decoders, values))  # type: ignore[arg-type]
-    return tuple([None if x is None else decode(x) for decode, x in zip(decoders, values, strict=True)])
+    unread = iter(values)
+    try:
+        if None not in values:
+            return tuple(map(call, decoders, unread))  # type: ignore[arg-type]
+        return tuple([None if x is None else decode(x) for decode, x in zip(decoders, unread, strict=True)])
+    except PgError as error:
+        diagnosis(plan).explain_parameter(error, count - len(list(unread)) - 1)
+        raise
 
 
 def _data_rows(
