@@ -15,6 +15,7 @@ from crescando.client.alteration.views import following_views
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.locks import require_unlocked
 from crescando.client.expressions.expression import ColumnName, resolve
+from crescando.datatypes import STORED_AS
 from crescando.errors import OUTDATED, RefusedError, StatementError, UnknownTableError, counted
 from crescando.query.analytic import Cancellation
 from crescando.query.analytic.compiler import QueryCompiler
@@ -66,7 +67,7 @@ def create_view(
         sources = [catalog[each] for each in sources_of(catalog, [view])]
         require_unlocked(sources)
         if old is not None:
-            new = _replacement(old, view)
+            new = _replacement(old, view, has_users=bool(dependent_views(catalog.values(), exact)))
             if new != old:
                 views = following_views(catalog, old, new)
                 _before_change(run, catalog, [old, *views])
@@ -154,12 +155,21 @@ def is_readable(dispatcher: Dispatcher, catalog: Catalog, view: TableSchema) -> 
     return True
 
 
-def _replacement(old: TableSchema, view: TableSchema) -> TableSchema:
+def _is_same_numeric(old: ColumnDef, new: ColumnDef) -> bool:
+    """Return whether two columns may differ only in how a computed ``numeric`` is represented."""
+    are_numerics = all(x.type.precision or x.type is STORED_AS["numeric"] for x in (old, new))
+    is_computed = new.declared == "numeric" or new.type.descriptor.pack is not None
+    return are_numerics and is_computed
+
+
+def _replacement(old: TableSchema, view: TableSchema, *, has_users: bool) -> TableSchema:
     """Return the new definition of a view, which as in PostgreSQL can only append columns."""
     for at, column in enumerate(old.columns):
-        if [(x.name, x.type, x.enum) for x in view.columns[at : at + 1]] != [
-            (column.name, column.type, column.enum)
-        ]:
+        if not any(
+            (new.name, new.enum) == (column.name, column.enum)
+            and (new.type is column.type or (not has_users and _is_same_numeric(column, new)))
+            for new in view.columns[at : at + 1]
+        ):
             kind = column.enum.name if column.enum else column.type.value
             raise StatementError(
                 f"view {old.name!r} must keep {column.name!r} ({kind}) as column {at + 1}; "
@@ -168,6 +178,8 @@ def _replacement(old: TableSchema, view: TableSchema) -> TableSchema:
             )
     kept = (replace(x, declared=new.declared) for x, new in zip(old.columns, view.columns, strict=False))
     columns = (*kept, *view.columns[len(old.columns) :])
+    if any(x.type is not new.type for x, new in zip(columns, view.columns, strict=True)):
+        columns = view.columns  # Another type needs a new id, and ids must ascend.
     return replace(old, columns=columns, view=view.view, view_sources=view.view_sources)
 
 

@@ -37,7 +37,9 @@ def read_declared_type(cursor: TokenCursor) -> tuple[DataType, str]:
         word = "varchar"
     elif cursor.accept("blob sub_type text"):
         word = "text"
-    elif not cursor.accept("double precision"):
+    elif cursor.accept("double precision"):
+        cursor.accept("precision")  # Released programs may repeat the word.
+    else:
         cursor.take()
     name, sizes = _TYPES[word], list[int]()
     while cursor.accept(",") if sizes else not cursor.accept("( )") and cursor.accept("("):

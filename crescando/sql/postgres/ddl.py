@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from msgspec.structs import replace
 
 from crescando.errors import PostgresError
-from crescando.schema import sources_of
+from crescando.schema import ColumnDef, DataType, sources_of
 from crescando.sql.postgres.alter import bind_alteration
 from crescando.sql.postgres.elements import bind_element, stored
 from crescando.sql.postgres.literals import unsupported
@@ -80,11 +82,13 @@ def _require_analyzed(table: Node, binder: Binder) -> None:
             raise PostgresError("42703", f'column "{name}" of relation "{table.name}" does not exist')
 
 
-def _stored_query(node: Node, binder: Binder) -> tuple[Node, list[Value]]:
+def _stored_query(node: Node, binder: Binder, replaced: Sequence[ColumnDef] = ()) -> tuple[Node, list[Value]]:
     """Bind a query whose outputs become columns. The store would make a bigint of a computed integer."""
 
-    def convert(_: int, value: Value) -> Value:
+    def convert(index: int, value: Value) -> Value:
         value = named(value)
+        if index < len(replaced) and _was_stored_as(value, replaced[index]):
+            return cast(value.node, type_of(replaced[index]))
         if value.type.category == "array" and value.type.is_stored_as_string:
             raise unsupported(f"a column of type {value.type}", "Cast it to text.")
         if value.type.name in ("name", "char"):
@@ -95,6 +99,15 @@ def _stored_query(node: Node, binder: Binder) -> tuple[Node, list[Value]]:
         return cast(value.node, value.type) if is_narrow else value
 
     return binder.query(node).converted(convert)
+
+
+def _was_stored_as(value: Value, column: ColumnDef) -> bool:
+    """Return whether 0.2.0 chose this column's type for such an output. A replacement must keep the type."""
+    if column.declared or any(value.origin) or value.type.category != "number":
+        return False
+    if value.type.name == "numeric":
+        return not value.type.length and column.type is DataType.FLOAT64
+    return value.type.is_integer and value.type != INT8 and column.type is DataType.INT64
 
 
 def _bind_copy(node: Node, binder: Binder) -> None:
@@ -128,8 +141,9 @@ def _bind_view(node: Node, binder: Binder) -> None:
         name: replace(schema, columns=tuple(replace(each, nullable=True) for each in schema.columns))
         for name, schema in schemas.items()
     }
+    old = schemas.get(node.name)
     try:
-        query, outputs = _stored_query(node.expression, binder)
+        query, outputs = _stored_query(node.expression, binder, old.columns if old else ())
     finally:
         binder.schemas = schemas
         binder.used.update({name: schemas.get(name) for name in binder.used})

@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from crescando.engine.functions.registry import NAMES
-from crescando.errors import PostgresError
+from crescando.errors import PostgresError, ReadFailedError, RowsRejectedError, TypeMismatchError
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.postgres.oids import type_name
 from crescando.sql.postgres.reader import Reader
@@ -59,6 +59,9 @@ class Diagnosis(Binder):
         self._targets: list[tuple[ColumnDef, Node]] = []
         self._types: dict[Node, Type] = {}
         self._read: list[str] = []
+        self._placeholders: list[int] = []
+        self._parameters_in: dict[Node, list[int]] = {}
+        self._destinations: dict[int, ColumnDef] = {}
         self._seen: set[Node] = set()
         self._table = ""
         with suppress(PostgresError, RecursionError):
@@ -81,13 +84,25 @@ class Diagnosis(Binder):
 
     def explain_parameter(self, error: PostgresError, index: int) -> None:
         """Name a parameter that was rejected, and the first column that it is assigned to."""
-        error.context, seen = f"parameter ${index + 1}", set[Node]()
-        for column, tree in self._targets:
-            if any(each.key == "placeholder" and each.value == index for each in _unseen(tree, seen)):
-                self._locate(error, error.context, column)
+        error.context = f"parameter ${index + 1}"
+        if column := self._destinations.get(index):
+            self._locate(error, error.context, column)
+
+    def explain(self, error: Exception, report: PostgresError, parameters: Sequence[object]) -> None:
+        """Add the context to the `report` of an error that occurred during execution."""
+        if isinstance(error, ReadFailedError | RowsRejectedError):
+            self._explain_row(report)
+        for column, _ in self._targets:
+            if isinstance(error, TypeMismatchError) and error.column == column.name:
+                self._locate(report, "value", column)
+                return
+        for index, column in self._destinations.items():
+            labels = value if isinstance(value := parameters[index], list) else [value]
+            if column.enum and report.message in map(column.enum.rejection, map(str, labels)):
+                self.explain_parameter(report, index)
                 return
 
-    def explain_row(self, error: PostgresError) -> None:
+    def _explain_row(self, error: PostgresError) -> None:
         """Name the operations that can have failed on a row."""
         known = [each for each in self._operations if error.sqlstate in (each.sqlstates or ())]
         unknown = [each for each in self._operations if each.sqlstates is None]
@@ -110,10 +125,13 @@ class Diagnosis(Binder):
 
     def expression(self, node: Node) -> Value:
         """Bind an expression, and record it if it can fail."""
-        first = len(self._read)
+        first, n_placeholders = len(self._read), len(self._placeholders)
         value = super().expression(node)
         if node.key == "column":
             self._read.append(f'"{node.name}"')
+        elif node.key == "placeholder":
+            self._placeholders.append(node.value)
+        self._parameters_in[value.node] = self._placeholders[n_placeholders:]
         self._types[node] = value.type
         calls = [NAMES.get(x.name) for x in _unseen(value.node, self._seen) if x.key == "function"]
         if node.key == "cast":
@@ -132,6 +150,8 @@ class Diagnosis(Binder):
         result, kind = super()._assigned(value, schema, column), type_of(column)
         self._table = schema.name
         self._targets.append((column, result.bare or result.node))
+        for index in self._parameters_in.get(value.node, ()):
+            self._destinations.setdefault(index, column)
         source = result.type if value.type == UNKNOWN else value.type
         if not value.literal and (source != kind or value.is_wide):
             description = f"assignment to {_target(column)}"

@@ -43,7 +43,11 @@ def failure(connection, statement, parameters=None):
         ("UPDATE e SET d = n * 2 WHERE k = 2", None, f'operator * on column "n", or {DECIMAL}'),
         ("SELECT s::inet, k::int2 FROM e", None, 'cast on column "s" from text to inet'),
         ("SELECT s::inet, rank() OVER () FROM e", None, 'cast on column "s" from text to inet'),
-        ("SELECT (j->>'k')::numeric FROM e", None, 'cast on column "j" from text to numeric'),
+        (
+            "SELECT (j->>'k')::numeric FROM e",
+            None,
+            'cast on column "j" from text to numeric, or operator ->> on column "j"',
+        ),
         ("SELECT s::mood FROM e", None, 'cast on column "s" from text to mood'),
         ("SELECT ln(k - 1) FROM e", None, 'function ln on column "k"'),
         ("DELETE FROM e WHERE 'a' ~ s", None, 'operator ~ on column "s"'),

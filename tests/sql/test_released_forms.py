@@ -1,0 +1,36 @@
+"""Statements that 0.2.0 accepted, on definitions as it stored them."""
+
+from decimal import Decimal
+
+import pytest
+
+import crescando
+from crescando.errors import ConstraintError
+
+
+@pytest.fixture(scope="module")
+def store():
+    with crescando.open(dialect="postgres") as opened:
+        opened.sql("CREATE TABLE t (w numeric(18,4) PRIMARY KEY, i int)")
+        opened.sql("INSERT INTO t VALUES (7, 1)")
+        yield opened
+
+
+def test_concat_takes_any_separator_and_count(store):
+    values = ", ".join(["i"] * 100 + ["NULL"] * 100 + ["2"])
+    rows = store.sql(f"SELECT concat({values}), concat_ws(0, {values}) FROM t").rows()
+    assert rows == [("1" * 100 + "2", "10" * 100 + "2")]
+
+
+def test_view_can_be_replaced_by_its_original_query(store):
+    store.sql("CREATE VIEW v (q, r, n) AS SELECT w::float8 / 2, (w / 3)::numeric(18,2), i::int8 + 1 FROM t")
+    for _ in range(2):
+        store.sql("CREATE OR REPLACE VIEW v (q, r, n) AS SELECT w / 2, round(w / 3, 2), i + 1 FROM t")
+        assert store.sql("SELECT * FROM v").rows() == [(3.5, Decimal("2.33"), 2)]
+
+
+def test_wide_numeric_references_a_narrow_one(store):
+    store.sql("CREATE TABLE child (w numeric(30,4) REFERENCES t)")
+    store.sql("INSERT INTO child VALUES (7)")
+    with pytest.raises(ConstraintError):
+        store.sql("INSERT INTO child VALUES (8)")
