@@ -78,6 +78,8 @@ def _joined(name: str, arguments: Sequence[Value], call: rules.Call) -> Value | 
     if len(arguments) < 2:
         return None
     separator, *parts = map(_printed, arguments)
+    if arguments[0].type.category == "string":  # A char(n) separator loses its padding.
+        separator = converted(arguments[0], TEXT)
     if len(parts) < VARIADIC_MAX:
         return overloaded(name, [separator, *parts])
     groups = []
