@@ -168,6 +168,17 @@ class Node:
         node = self.unnest()
         return [x for each in node.expressions for x in each.conjuncts()] if node.key == "and" else [node]
 
+    def parts(self) -> set[Node]:
+        """Return the nodes of a bound tree, in which `walk` could visit one exponentially often."""
+        seen, pending = {self}, [self]
+        while pending:
+            for value in pending.pop().args.values():
+                for each in value if type(value) is list else (value,):
+                    if type(each) is Node and each not in seen:
+                        seen.add(each)
+                        pending.append(each)
+        return seen
+
     def walk(self, prune: Callable[[Node], bool] | None = None) -> Iterator[Node]:
         """Yield this node and those below it, in the order of their arguments; `prune` skips children."""
         pending = [self]

@@ -150,7 +150,7 @@ def for_each(
     def words(node: Node) -> list[str]:
         if node is _ELEMENT:
             return ["$0"]
-        if not any(each is _ELEMENT for each in node.walk()):
+        if not any(each is _ELEMENT for each in node.parts()):
             others.append(node)
             return [f"${len(others)}"]
         if node.key == "cast":

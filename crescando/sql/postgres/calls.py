@@ -157,7 +157,7 @@ class Calls(Expressions, ABC):
 
     def _require_arguments(self, order: Node, arguments: Sequence[Value]) -> None:
         def columns(given: Sequence[Value]) -> set[str]:
-            return {x.name for each in given for x in each.node.walk() if x.key == "column"}
+            return {x.name for each in given for x in each.node.parts() if x.key == "column"}
 
         if columns(self.listed([each.this for each in order.expressions])) - columns(arguments):
             message = "in an aggregate with DISTINCT, ORDER BY expressions must appear in argument list"

@@ -288,7 +288,7 @@ class Expressions(ABC):
         # A random subject must be evaluated once, so the CASE keeps its simple form.
         shared = (
             tests[0].this
-            if subject and any(x.key == "function" and x.this == "random" for x in subject.node.walk())
+            if subject and any(x.key == "function" and x.this == "random" for x in subject.node.parts())
             else None
         )
         tests = [each.expression for each in tests] if shared else tests

@@ -50,7 +50,7 @@ def quantified(
         tested = operators.operands((value, Value(NULL.node, kind, bare=NULL.node)), symbol)[0]
         return predicate(Node("in", this=tested, field=array.node), is_negated=is_all)
     array = arrays.whole(array)
-    if symbol in COMPARISON_SYMBOLS and any(each.key == "subquery" for each in array.node.walk()):
+    if symbol in COMPARISON_SYMBOLS and any(each.key == "subquery" for each in array.node.parts()):
         return _with_rows(value, symbol, array, "all" if is_all else "any")
     if value.type == UNKNOWN:
         value = converted(value, TEXT if kind.name == "varchar" else arrays.element_type(kind).base)

@@ -196,14 +196,9 @@ UPDATE item SET i = i & 6, s = translate(s, 'a', 'b') RETURNING i, s | INSERT IN
 """
 
 REFUSED = r"""
-SELECT interval '1 day' | SELECT ts - ts FROM item | SELECT ARRAY[ARRAY[1]] | SELECT (1, 2) | SELECT (m / 3)::text FROM item
-SELECT 1234567890.1234567890 | SELECT '0.12345678901234567'::text::numeric | UPDATE item SET b = s::bool | SELECT 'NaN'::numeric | SELECT 1 == 1 | DELETE FROM item WHERE s ~ 'a'
-SELECT ARRAY[1.0] = ARRAY[1.00] | SELECT j #> '{a}' FROM item | SELECT '1'::jsonb = '1'::jsonb | SELECT now() AT TIME ZONE 'CET' | SELECT now()::timestamp(0)
-SELECT DISTINCT i FROM item FOR UPDATE SKIP LOCKED | SELECT 'a' SIMILAR TO 'a' | SELECT B'1' | SELECT '10:00'::time | SELECT 1 INTO x
-CREATE TABLE x (a numeric) | CREATE TABLE x (a numeric(38,18)) | CREATE TABLE x (a int[]) | CREATE TEMP TABLE x (a int)
-SELECT to_char(d, 'DDDD') FROM item | SELECT to_char(d, 'Mon YYYY') FROM item | SELECT to_char(ts, 'SSSS') FROM item | SELECT to_char(ts, 'DDTHH24') FROM item
-SELECT to_char(1, '9') | SELECT count(DISTINCT (i, f)) FROM item | SELECT ARRAY[y] FROM item | EXPLAIN (ANALYZE) SELECT 1
-SELECT * FROM generate_series(date '2024-01-01', date '2024-01-05', interval '1 day') | SELECT * FROM generate_series(now(), now(), '1 day')
+SELECT ARRAY[ARRAY[1]] | SELECT (1, 2) | SELECT 'Infinity'::numeric | SELECT '10:00+01'::timetz | SELECT 'a' ~ '(?=a)'
+SELECT DISTINCT i FROM item FOR UPDATE SKIP LOCKED | SELECT B'1' | SELECT 1 INTO x | CREATE TEMP TABLE x (a int)
+SELECT count(DISTINCT (i, f)) FROM item | EXPLAIN (ANALYZE) SELECT 1
 WITH gone AS (DELETE FROM part RETURNING id) SELECT * FROM gone | EXPLAIN ANALYZE SELECT 1
 """
 

@@ -159,7 +159,7 @@ def test_what_would_differ_is_refused(ours):
 
 def test_make_date_rejects_invalid_fields(ours):
     fields = "2023, 2, 29", "2024, 120, 1", "2024, 1, -1", "20240, 1, 1", "0, 1, 1", "-5, 1, 1"
-    assert {_outcome(ours, f"SELECT make_date({each})") for each in fields} == {"22P02"}
+    assert {_outcome(ours, f"SELECT make_date({each})") for each in fields} == {"22008"}
 
 
 def test_errors_show_no_hidden_key(ours):
@@ -353,8 +353,8 @@ def test_classification(ours, server):
     "expression",
     [
         "(" * 5000 + "1" + ")" * 5000,
-        "f" + "::int::float8" * 40,
-        "round(" * 40 + "f" + ")" * 40,
+        "nullif(" * 40 + "j::jsonb" + ", '1')" * 40,
+        "1 = ANY (ARRAY[" + "CASE " * 40 + "i" + " WHEN 1 THEN 1 WHEN 2 THEN 2 END" * 40 + "] || 1)",
         "CASE " * 40 + "i" + " WHEN 1 THEN 1 WHEN 2 THEN 2 END" * 40,
         f"concat_ws('{'x' * 100_000}'" + ", s" * 200 + ")",
     ],

@@ -166,7 +166,7 @@ def _total(name: str, arguments: Sequence[Value], call: rules.Call) -> Value | N
 
 
 def _has_sum(node: Node) -> bool:
-    return any(_is_call(each, "add_intervals", "subtract_intervals") for each in node.walk())
+    return any(_is_call(each, "add_intervals", "subtract_intervals") for each in node.parts())
 
 
 @rules.CALLS.on("min", "max")
