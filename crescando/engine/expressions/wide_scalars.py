@@ -48,7 +48,7 @@ def cast(source: DataType, target: DataType, stored: Any) -> Any:
         if target.descriptor.pack:
             return target.descriptor.pack(value)
         if value.is_nan():
-            return Cause.UNSUPPORTED
+            return Cause.NAN_NUMERIC
         if target.is_decimal:
             return int(fitted(value, target.precision, target.scale).scaleb(target.scale, UNROUNDED))
     except DataError as error:

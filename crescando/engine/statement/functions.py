@@ -64,6 +64,7 @@ class Cause(IntEnum):
     FLOAT_RANGE = 38
     OUTSIDE_DOMAIN = 39
     INTERNAL = 40
+    NAN_NUMERIC = 41
 
     @property
     def message(self) -> str:
@@ -128,6 +129,7 @@ _CAUSES = {
     Cause.FLOAT_RANGE: ("22003", "floating-point overflow or underflow"),
     Cause.OUTSIDE_DOMAIN: ("22003", "input is out of range for the function"),
     Cause.INTERNAL: ("XX000", "internal error in a function"),
+    Cause.NAN_NUMERIC: ("0A000", "NaN is supported only in a numeric without a precision"),
 }
 _BY_SQLSTATE = {cause.sqlstate: cause for cause in reversed(Cause) if cause is not Cause.NAN_KEY}
 BY_MESSAGE = {cause.message: cause for cause in Cause}
