@@ -14,6 +14,7 @@ from crescando.errors import CrescandoError, TableChangedError, TableInUseError
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.parser.control import Control
+from crescando.sql.postgres.diagnosis import concerns_value
 from crescando.sql.printer import quoted_name
 from crescando_postgres import catalog, messages
 from crescando_postgres.advisory import AdvisoryLocks
@@ -21,7 +22,7 @@ from crescando_postgres.errors import PgError, concurrent_ddl, from_exception, w
 from crescando_postgres.output import Output
 from crescando_postgres.session import commands
 from crescando_postgres.session.interrupts import Interrupts
-from crescando_postgres.session.planner import Planner, Shared
+from crescando_postgres.session.planner import Planner, Shared, diagnosis
 from crescando_postgres.session.settings import Settings, display_name
 from crescando_postgres.session.statements import (
     Fields,
@@ -202,6 +203,8 @@ class Executor:
                     error, plan.schemas.get(translated.target) if translated.is_write else None
                 )
                 if not await self.planner.may_be_outdated(plan, report):
+                    if concerns_value(report.sqlstate) and not report.table:
+                        self.settings.clock.run(diagnosis, plan).explain(error, report, parameters)
                     raise report from None
             plan, parameters = await self._renewed(plan, parameters, replan)
         raise concurrent_ddl()
