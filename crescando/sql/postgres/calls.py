@@ -110,6 +110,14 @@ class Calls(Expressions, ABC):
         index = self.inputs.derive(lambda _, session: entry.evaluate(session, strings))
         return replace(values.cast(Node("placeholder", -1, index), entry.result), name=name)
 
+    def _counted_row(self, row: Value, *, is_distinct: bool) -> Value:
+        """Return what to count for a table's row, which is NULL where an outer join found no match."""
+        if not is_distinct and (known := next((each for each in row.items if each.is_required), None)):
+            return known
+        if any(each.has_null_rows for each in self.scope.levels()):
+            raise unsupported("this count of whole rows in an outer join", "Count the join column.")
+        return row
+
     def _called(self, name: str, node: Node) -> Value:
         args = node.args
         is_star = name == "count" and [each.key for each in node.expressions] == ["star"]
@@ -118,6 +126,8 @@ class Calls(Expressions, ABC):
         clauses: dict[str, Any] = {}
         if "filter" in args:
             clauses["filter"] = Node("where", this=self.condition(args["filter"].this, "FILTER"))
+        if name == "count" and [x.type for x in arguments] == [RECORD] and nodes[0].unnest().key == "column":
+            arguments = [self._counted_row(arguments[0], is_distinct="distinct" in args)]
         if ("within" in args) != (name in SIGNATURES and SIGNATURES[name].is_ordered_set):
             problem = "cannot have" if "within" in args else "requires"
             raise PostgresError("42809", f"{name} {problem} WITHIN GROUP")

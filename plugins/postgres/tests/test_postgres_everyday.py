@@ -85,3 +85,10 @@ def test_json_is_still_grouped_as_a_string(ours):  # noqa: F811
         "SELECT j FROM {} UNION SELECT '1'",
     ):
         assert sorted(outcome(ours, each.format(rows))[1]) == [[b"1"], [b"1.0"]]
+
+
+def test_the_missing_row_of_an_outer_join_is_not_counted(ours):  # noqa: F811
+    ours.execute("CREATE TABLE counted (id int PRIMARY KEY); INSERT INTO counted VALUES (1), (2)")
+    query = "SELECT count(b.*), count(a) FROM counted a LEFT JOIN {} b ON a.id = b.id + 1"
+    assert ours.execute(query.format("counted")).fetchall() == [(1, 2)]
+    assert outcome(ours, query.format("(SELECT 1 AS id)")).sqlstate == "0A000"
