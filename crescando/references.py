@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from crescando.constraints import Check, Constraint, ForeignKey, Reference, Unique
 from crescando.errors import Refused, RefusedError
-from crescando.schema import DataType, TableSchema
+from crescando.schema import DIGITS_MAX, DataType, TableSchema
 
 _SUFFIXES = {Unique: "key", Check: "check", ForeignKey: "fkey"}
 
@@ -108,4 +108,7 @@ def _check_target(table: TableSchema, key: ForeignKey, target: TableSchema) -> N
 
 def _are_comparable(first: DataType, second: DataType) -> bool:
     """Return whether equal values of two types have equal physical values."""
-    return first is second or (first.is_exact and second.is_exact and first.scale == second.scale)
+    are_alike = (
+        all(x.is_exact for x in (first, second)) or min(first.precision, second.precision) > DIGITS_MAX
+    )
+    return first is second or (are_alike and first.scale == second.scale)

@@ -29,6 +29,19 @@ def test_view_can_be_replaced_by_its_original_query(store):
         assert store.sql("SELECT * FROM v").rows() == [(3.5, Decimal("2.33"), 2)]
 
 
+@pytest.mark.parametrize(("key", "column"), [(20, 9), (9, 20), (20, 30)])
+def test_foreign_key_of_another_precision_can_be_added(store, key, column):
+    store.sql(f"CREATE TABLE a{column} (k numeric({key}) PRIMARY KEY)")
+    store.sql(f"CREATE TABLE b{column} (k numeric({column}))")
+    for table in "ab":
+        store.sql(f"INSERT INTO {table}{column} VALUES (7)")
+    store.sql(f"ALTER TABLE b{column} ADD FOREIGN KEY (k) REFERENCES a{column} ON UPDATE CASCADE")
+    store.sql(f"UPDATE a{column} SET k = 8")
+    assert store.sql(f"SELECT k FROM b{column}").rows() == [(8,)]
+    with pytest.raises(ConstraintError):
+        store.sql(f"INSERT INTO b{column} VALUES (7)")
+
+
 def test_wide_numeric_references_a_narrow_one(store):
     store.sql("CREATE TABLE child (w numeric(30,4) REFERENCES t)")
     store.sql("INSERT INTO child VALUES (7)")

@@ -11,11 +11,11 @@ from msgspec.structs import replace
 from crescando.client.alteration import alter_table, definitions
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.expression import ColumnName, Identifier, resolve
-from crescando.constraints import Constraint, Identity
+from crescando.constraints import Constraint, ForeignKey, Identity
 from crescando.errors import RefusedError, SpecError
 from crescando.query.running import StatementRun
 from crescando.query.translate import find_table
-from crescando.schema import ColumnDef, TableSchema
+from crescando.schema import DIGITS_MAX, ColumnDef, DataType, TableSchema
 from crescando.sql.tree import Node
 
 
@@ -113,3 +113,22 @@ def index_name(schema: TableSchema, columns: Sequence[str]) -> str:
     """Choose the name of an index, as PostgreSQL does."""
     stem = "_".join((schema.name, *columns, "idx"))
     return next(name for n in count() if (name := f"{stem}{n or ''}") not in schema.constraint_names)
+
+
+def with_referenced_widths(schema: TableSchema, catalog: Catalog, known: Collection[str] = ()) -> TableSchema:
+    """Store each column of a foreign key, other than the `known` keys, as narrow or wide as its target.
+
+    Keys match by their stored values. 0.2.0 stored every precision in 18 digits, and so accepted any mixture.
+    """
+    for key in schema.enforced:
+        if not isinstance(key, ForeignKey) or key.name in known:
+            continue
+        if parent := schema if key.table == schema.name else catalog.get(key.table):
+            targets = {x.name: x.type for x in parent.columns}
+            for name, other in zip(key.columns, key.references or parent.primary_key, strict=False):
+                own = schema.column(name).type
+                narrow, wide = sorted((own, targets.get(other, own)), key=lambda kind: kind.precision)
+                if narrow.is_exact and wide.precision > DIGITS_MAX and narrow.scale == wide.scale:
+                    kind = DataType.decimal(DIGITS_MAX, own.scale) if own is wide else wide
+                    schema = with_column_changed(schema, name, type=kind)
+    return schema

@@ -24,7 +24,6 @@ from crescando.query.running import StatementRun, verified
 from crescando.query.select import plan_query
 from crescando.schema import (
     COLUMNS_MAX,
-    DIGITS_MAX,
     ColumnDef,
     DataType,
     HashPartition,
@@ -107,7 +106,7 @@ def _schema(node: Node, name: str, outputs: tuple[ColumnDef, ...], catalog: Cata
             identity = structs.replace(column.identity, start=node.args["restart"].value)
             schema = changes.with_identity(schema, column.name, identity)
     require_own_sequences(schema, catalog)
-    schema = _with_narrow_references(schema, catalog)
+    schema = changes.with_referenced_widths(schema, catalog)
     # As in PostgreSQL, an unnamed UNIQUE that repeats a key adds nothing; here it would slow every write.
     keys = [each for each in schema.enforced if isinstance(each, Unique)]
     constraints = list(schema.constraints)
@@ -116,22 +115,6 @@ def _schema(node: Node, name: str, outputs: tuple[ColumnDef, ...], catalog: Cata
         if not unique.name and unique.columns in others:
             constraints = [each for each in constraints if each is not unique]
     return prepared_schema(structs.replace(schema, constraints=tuple(constraints)).with_domain_rules())
-
-
-def _with_narrow_references(schema: TableSchema, catalog: Catalog) -> TableSchema:
-    """Give a wide decimal the representation of a narrow one that it references.
-
-    0.2.0 stored every precision in 18 digits, so the two columns may have the same declaration.
-    """
-    for key in schema.constraints:
-        if isinstance(key, ForeignKey) and (parent := catalog.get(key.table)):
-            scales = {x.name: x.type.scale for x in parent.columns if x.type.is_exact}
-            for name, other in zip(key.columns, key.references or parent.primary_key, strict=False):
-                kind = schema.column(name).type
-                if kind.precision > DIGITS_MAX and scales.get(other) == kind.scale:
-                    narrow = DataType.decimal(DIGITS_MAX, kind.scale)
-                    schema = changes.with_column_changed(schema, name, type=narrow)
-    return schema
 
 
 def _resolve_references(run: StatementRun, catalog: Catalog, new: TableSchema) -> None:

@@ -14,6 +14,7 @@ from crescando.client.expressions.expression import Expr
 from crescando.client.integrity.checks import canonical_check
 from crescando.constraints import Check
 from crescando.errors import NotSupportedError, TypeMismatchError
+from crescando.query.ddl.changes import with_referenced_widths
 from crescando.query.ddl.sequences import require_own_sequences
 from crescando.schema import ColumnDef, TableSchema
 
@@ -70,7 +71,8 @@ class Draft:
         """Return the alteration, or raise if the definition is invalid."""
         require_own_sequences(self.table, self.catalog)
         self._require_valid_checks()
-        table = prepared_schema(self.table.with_domain_rules())
+        table = with_referenced_widths(self.table, self.catalog, self.old.constraint_names)
+        table = prepared_schema(table.with_domain_rules())
         added = {x.name: self._filler(x) for x in table.columns if x.id in self.added}
         return with_fields(
             self.alteration,
