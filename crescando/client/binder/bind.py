@@ -436,9 +436,9 @@ class Binder:
         if op == "nullif" and isinstance(bound[1], _Untyped) and not isinstance(bound[0], _Untyped):
             bound[1] = bound[1].converted(partial(compared, bound[0].type))
         terms = self._arguments(op, list(map(self._as_string, bound)) if op == "concat" else bound)
-        if op == "nullif" and terms != (sides := tuple(map(canonical_term, _comparable(*terms)))):
+        if op == "nullif" and terms != (keys := tuple(map(canonical_term, _comparable(*terms)))):
             null = self._typed(Literal(None), terms[0].type)
-            return _apply("case", _apply("=", *sides), null, terms[0])
+            return _apply("case", _apply("=", *keys), null, terms[0])
         if op == "date_diff":
             terms = tuple(_cast(term, DataType.DATE) if term.type.is_timestamp else term for term in terms)
         if op == "-" and all(term.type.is_timestamp for term in terms):

@@ -144,7 +144,7 @@ def _split_answer(answer: Answer, schema: TableSchema | None) -> Mapping[str, ob
     # Arrow cannot hold every value of the types that have a string form.
     return {
         name: column
-        if column.type is kinds.get(name) and column.type.descriptor.parse
+        if column.type.descriptor.parse and column.type is kinds.get(name)
         else result_array(name, column)
         for name, column in columns.items()
     }

@@ -170,7 +170,7 @@ def trailing_zeros(x: Limbs, most: int) -> I64:
     counts, x = np.zeros(len(x[-1]), np.int64), spread(x)
     for place in range(0, most, 3):
         n, digit = divmod(place, DIGITS)
-        more = _ZEROS[_divmod(x[n] // 10**digit, 1000)[1]] if n < len(x) else 3
+        more = np.take(_ZEROS, _divmod(x[n] // 10**digit, 1000)[1]) if n < len(x) else 3
         counts += (counts == place) * more
     return np.minimum(counts, most)
 

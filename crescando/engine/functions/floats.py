@@ -84,9 +84,11 @@ def _round(x: float) -> float:
     return float(np.rint(x))
 
 
-@define(
-    "mathematics", "dsign", "dsign: float8 -> float8", can_fail=False, vector=lambda x: (_sign(x.data), None)
-)
+def _signs(x: Value) -> Computed:
+    return _sign(x.data), None
+
+
+@define("mathematics", "dsign", "dsign: float8 -> float8", can_fail=False, vector=_signs)
 def _sign(x: Any) -> Any:
     """-1, 0 or 1; 0 for NaN."""
     return 1.0 * (x > 0) - (x < 0)
