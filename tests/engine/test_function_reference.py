@@ -9,8 +9,8 @@ import pytest
 
 import crescando
 from crescando import agg, col, functions
-from crescando.engine.functions import NAMES
-from crescando.engine.functions.registry import reference_table
+from crescando.engine.functions import registry
+from crescando.engine.functions.reference import reference_table
 from crescando.schema import DataType
 from crescando.spec import ClusterSpec
 
@@ -53,7 +53,9 @@ def table(request):
 
 
 def test_spellings_agree(table):
-    assert {sql.partition("(")[0] for sql, _ in SPELLINGS} > {x for x in NAMES if NAMES[x].parameters}
+    assert {sql.partition("(")[0] for sql, _ in SPELLINGS} > {
+        x for x, y in registry.NAMES.items() if y.parameters
+    }
     for spellings in SPELLINGS:
         for optional in ("", r"\1"):
             sql, python = (re.sub(r"\[(.*?)\]", optional, each) for each in spellings)

@@ -48,7 +48,8 @@ def _function(
 
     name, parameters = body.__name__.lstrip("_"), list(signature(body).parameters)
     return Function(
-        name, ", ".join(parameters), body.__doc__ or "", takes(*[_FLOAT] * len(parameters), returns=_FLOAT), scalar,
+        name, ", ".join(parameters), body.__doc__ or "", takes(*[_FLOAT] * len(parameters), returns=_FLOAT),
+        scalar,
         postgres=(name, *alias.split()), can_fail=fails is not None, vector=vector, expects="numbers",
     )  # fmt: skip
 

@@ -17,6 +17,7 @@ from crescando.datatypes.floats import float4_text, float8_text, parse_float
 from crescando.engine.expressions.arithmetic import Checked
 from crescando.engine.expressions.values import Value, errors_where, merge_errors
 from crescando.engine.functions.registry import define
+from crescando.engine.functions.vectors import Computed
 from crescando.engine.statement.functions import Cause
 from crescando.schema import DataType
 
@@ -54,7 +55,8 @@ def _define_operator(name: str, symbol: str, apply: Callable[[Any, Any], Any]) -
     is_lost = f"(isinf({result}) OR {result} = 0)" if can_underflow else f"isinf({result})"
     body = (
         f"CASE {'WHEN isnan(a) THEN a + b ' * divides}"
-        f"WHEN {is_lost} AND a <> 0 AND b <> 0 AND isfinite(a) AND isfinite(b) THEN {DUCKDB_FAILURE} ELSE {result} END"
+        f"WHEN {is_lost} AND a <> 0 AND b <> 0 AND isfinite(a) AND isfinite(b) "
+        f"THEN {DUCKDB_FAILURE} ELSE {result} END"
     )
     duckdb = f"invoke(lambda a, b: {body}, CAST({{}} AS DOUBLE), CAST({{}} AS DOUBLE))"
     define("mathematics", name, f"{name}: float8 float8 -> float8", vector=vector, duckdb=duckdb)(scalar)

@@ -151,6 +151,7 @@ register(
     ),
     _bitwise("and", operator.and_, "({} & {})"),
     _bitwise("or", operator.or_, "({} | {})"),
-    _bitwise("xor", operator.xor, "xor({}, {})", *(Overload("#", (x, x), x) for x in ("int2", "int4", "int8"))),
+    _bitwise("xor", operator.xor, "xor({}, {})",
+             *(Overload("#", (x, x), x) for x in ("int2", "int4", "int8"))),
 )
 # fmt: on
