@@ -59,6 +59,8 @@ def test_spellings_agree(table):
     for spellings in SPELLINGS:
         for optional in ("", r"\1"):
             sql, python = (re.sub(r"\[(.*?)\]", optional, each) for each in spellings)
+            if sql.startswith(("acos(", "acosd", "asin(", "asind", "atanh")):  # Defined from -1 to 1.
+                sql, python = sql.replace("(x)", "(x - 2)"), python.replace("(x)", "(x - 2)")
             ((first, second),) = table.select([f"{sql} AS a", eval(python, NAMES).alias("b")]).rows()
             assert first is not None, sql
             assert first == second, sql

@@ -183,7 +183,7 @@ def test_every_operator_refuses_types_it_does_not_take() -> None:
         least, _ = operator.arity
         with pytest.raises(TypeMismatchError):
             result_type(name, [])
-        kinds = [DataType.TIMESTAMP, STRING, BOOL, INT64][: max(least, 1)]
+        kinds = [BOOL, DataType.TIMESTAMP, STRING, INT64][: max(least, 1)]
         if name not in takes_anything and len(kinds) > 1:
             with pytest.raises(TypeMismatchError):
                 result_type(name, kinds)

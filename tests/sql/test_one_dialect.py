@@ -59,7 +59,7 @@ def test_same_expression(predicate):
         "a ^& b",
         "a = 1 ^2",
         "abs(1,^) = 1",
-        "^cosh(a) = 1",
+        "^coth(a) = 1",
         "a::^money = 1",
         "? = ^:x",
         "a = ^x'0'",

@@ -11,6 +11,7 @@ from crescando.client.data.column_rows import ColumnRows
 from crescando.client.expressions.expression import Expr, col
 from crescando.engine.expressions.python_values import python_value
 from crescando.engine.expressions.values import to_column
+from crescando.engine.functions import OVERLOADS
 from crescando.engine.statement.functions import TEMPORAL, Cause
 from crescando.engine.statement.row_errors import read_failed, sqlstate_of
 from crescando.engine.statement.shape import Apply
@@ -47,7 +48,8 @@ def _error(
     for argument, value in zip(term.args, arguments, strict=True):
         if isinstance(argument, Apply) and value.error is not None and value.error[0] == cause:
             return _error(table, column, argument, row, constants, cause)
-    if term.op != "cast":
+    is_cast = term.op == "cast" or any(x.operator == term.op for _, x in OVERLOADS["cast"])
+    if not is_cast or term.type is DataType.STRING:
         return read_failed(cause.message, f" in the new value of column {column!r} of table {table!r}")
     source, sqlstate = arguments[0], sqlstate_of(cause.message)
     if source.type is DataType.STRING and term.type in TEMPORAL:

@@ -44,8 +44,9 @@ def test_a_planted_bug_is_found(ours, referee, family_of, monkeypatch):  # noqa:
 def test_every_function_is_compared():
     words = set(re.findall(r"\w+", " ".join(x for each in FAMILIES for x in Family(each).forms).lower()))
     names = {each for each in (*OVERLOADS, *rules.CALLS, *rules.SETS) if re.fullmatch(r"[a-z]\w*", each)}
+    internal = {"cast", "dsign", "dtof", "dtoi8"}  # The binder calls these for sign and for casts.
     refused = re.compile(r"current_time|jsonb?_(path_|populate_record).*")
-    assert not sorted(each for each in names - words - {"cast"} if not refused.fullmatch(each))
+    assert not " ".join(sorted(each for each in names - words - internal if not refused.fullmatch(each)))
 
 
 KEYS = """

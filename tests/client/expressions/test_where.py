@@ -122,7 +122,7 @@ def test_text_means_what_sql_means(text: str, meant: Expr | None) -> None:
         ("a = (SELECT 1)", None, "."),
         ("EXISTS (SELECT 1)", None, "."),
         ("nextval() = 1", 0, "no function"),
-        ("cosh(a, 2) = 1", 0, "no function"),
+        ("coth(a, 2) = 1", 0, "no function"),
         ("abs(a, 2) = 1", 0, "expected 1, got 2"),
         ("count(*) > 1", None, "."),
         ("CAST(a AS money) = 1", 10, "the types are"),

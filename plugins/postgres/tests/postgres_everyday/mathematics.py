@@ -274,3 +274,9 @@ for _name in ["sin", "cos", "tan", "cot", "asin", "acos", "atan"]:
     FORMS += f"{_name}(<x>)\n{_name}d(<x>)\n"
 for _name in ["cbrt", "log", "log10", "sinh", "cosh", "tanh", "asinh", "acosh", "atanh"]:
     FORMS += f"{_name}(<x>)::float4\n"
+FORMS += """
+float8pl(<x>, <x>) + float8mi(<x>, <x>) + float8mul(<x>, <x>) + float8up(<x>) + dround(<x>)
+float8div(<x>, <x>)
+dpow(<x>, 2)
+dsqrt(<x>)
+"""

@@ -93,3 +93,10 @@ substr(<text>, <int>, <int>)
 SELECT initcap(<text#1>), count(*) FROM <> GROUP BY 1 ORDER BY 1
 UPDATE <> SET <text#1> = format('%L', <text>), <bytea#1> = sha256(<bytea>) RETURNING <text#1>, <bytea#1>
 """
+FORMS += """
+ascii(<text>) + char_length(<text>) + character_length(<char(5)>) + strpos(<text>, <text>)
+chr(<count> + 1) || lower(<text>) || reverse(<text>) || repeat(<text>, <int>)
+lpad(<text>, <int>, <text>) || rpad(<text>, <int>) || right(<text>, <int>) || rtrim(<text>)
+split_part(<text>, <text>, <int>)
+starts_with(translate(<text>, <text>, <text>), <text>)
+"""
