@@ -75,6 +75,7 @@ _MESSAGES = (
         "2201B",
         r"invalid or unsupported regular expression: \1",
     ),
+    (r"[\w ]+ Error: interval cannot be 0", "22023", "step size cannot equal zero"),
     (r"Binder Error: (Nested )?UNNEST", "0A000", "a set-returning function is not supported in this place"),
     (r"Binder Error: ((window function calls|[\w ]+ clause cannot contain window) .*)", "42P20", r"\1"),
     (r"Binder Error: ([^']*(GROUP BY|aggregate function calls|contain aggregates).*)", "42803", r"\1"),

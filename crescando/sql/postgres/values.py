@@ -66,7 +66,11 @@ def string(literal: Literal) -> Value:
 
 def parameter(inputs: Inputs, index: int, kind: Type) -> Value:
     """Return the value of a parameter."""
-    return Value(Node("placeholder", -1, index), kind, parameter=(inputs, index))
+    node = Node("placeholder", -1, index)
+    if kind.data_type.is_packed and kind.category not in ("array", "number"):
+        # Its value is a string, which another parameter would not make the store convert.
+        return Value(cast(node, kind).node, kind, bare=node, parameter=(inputs, index))
+    return Value(node, kind, parameter=(inputs, index))
 
 
 def cast(node: Node, kind: Type) -> Value:
@@ -154,7 +158,7 @@ def _typed(value: Value, kind: Type) -> Value:
         known = inputs.parameters[index] = (
             Type(kind.name, is_array=kind.is_array, enum=kind.enum) if known == UNKNOWN else known
         )
-        return converted(replace(value, type=known), kind)
+        return converted(parameter(inputs, index, known), kind)
     if (literal := value.literal) is None:
         if kind.category == "record":
             raise unsupported(f"NULL of type {kind}")

@@ -93,3 +93,23 @@ def test_the_missing_row_of_an_outer_join_is_not_counted(ours):  # noqa: F811
     query = "SELECT count(b.*), count(a) FROM counted a LEFT JOIN {} b ON a.id = b.id + 1"
     assert ours.execute(query.format("counted")).fetchall() == [(1, 2)]
     assert outcome(ours, query.format("(SELECT 1 AS id)")).sqlstate == "0A000"
+
+
+@pytest.mark.parametrize(
+    ("kind", "small", "large"),
+    [
+        ("interval", "9 hours", "1 day"),
+        ("inet", "9.0.0.0", "10.0.0.0"),
+        ("int[]", "{9}", "{10}"),
+        ("numeric", "9", "10"),
+    ],
+)
+def test_parameters_compare_as_their_type(ours, referee, kind, small, large):  # noqa: F811
+    for each in (
+        "{} < {}",
+        "greatest({}, {})",
+        "max(x) FROM (VALUES ({}), ({})) v (x)",
+        "{} UNION SELECT {} ORDER BY 1",
+    ):
+        statement = "SELECT " + each.format(f"$1::{kind}", f"$2::{kind}"), [small, large]
+        assert outcome(ours, *statement) == outcome(referee, *statement)
