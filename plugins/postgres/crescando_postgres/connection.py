@@ -19,6 +19,7 @@ from crescando_postgres.errors import PgError, from_exception
 from crescando_postgres.limits import Limits
 from crescando_postgres.output import CHUNK_BYTES, Output
 from crescando_postgres.session import Session, Shared
+from crescando_postgres.turns import Turns
 
 if TYPE_CHECKING:
     import crescando
@@ -66,6 +67,7 @@ class Host(Protocol):
     shared: Shared
     buffered_bytes: int
     read_buffer: memoryview
+    turns: Turns
 
     def add_pending(self, connection: Connection) -> None:
         """Register a new connection."""
@@ -122,11 +124,16 @@ class Connection(asyncio.BufferedProtocol):
                 self._is_paused = True
                 self._output.transport.pause_reading()
         if self._reader.is_waiting:
-            self._reader.resume()
+            if self._session is None:
+                self._reader.resume()
+            else:
+                self._server.turns.received(self._reader)
 
     def eof_received(self) -> None:
         if self._is_at_eof:
             return
+        if self._input and self._reader.is_waiting:  # Its turn must precede the end.
+            self._reader.resume()
         self._is_at_eof = True
         if self._session is not None and self._input.endswith(_TERMINATE):
             # An orderly client may disconnect without waiting for its last statements.
@@ -391,7 +398,7 @@ class Connection(asyncio.BufferedProtocol):
                 continue
             if len(output.buffer) >= CHUNK_BYTES or output.is_blocked:
                 await output.drain()
-            elif kind in _FLUSHING_KINDS:
+            elif buffer and kind in _FLUSHING_KINDS:
                 output.flush()
             n_handled += 1
             if n_handled >= _TURN_MESSAGES and monotonic() > turn_ends_at:
@@ -432,7 +439,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def _wait_for_input(self) -> Awaitable[None]:
         if self._output.buffer:
-            self._output.flush()
+            self._server.turns.reply(self._output)
         if self._is_at_eof:
             raise EOFError
         if self._is_paused:
