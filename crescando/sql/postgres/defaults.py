@@ -25,6 +25,7 @@ from crescando.sql.postgres.types import (
     TIMESTAMP,
     TIMESTAMPTZ,
     UNKNOWN,
+    VARDECIMAL,
     Type,
     type_of,
 )
@@ -96,6 +97,9 @@ def _constant(node: Node, inputs: Inputs) -> Value | None:
     if digits := _digits(node):
         return number(Literal(inputs, digits.lstrip("-"), sign="-" * digits.startswith("-")))
     match node.key:
+        case "cast" if node.args["to"].value is VARDECIMAL.data_type and node.this.key == "literal":
+            digits = str(node.this.value)  # A number that is too long for a literal.
+            return number(Literal(inputs, digits.lstrip("-"), sign="-" * digits.startswith("-")))
         case "cast" if kind := _TYPED.get(node.args["to"].value):
             if digits := _digits(node.this):
                 return cast(literal(lexer.number(digits)), kind)
