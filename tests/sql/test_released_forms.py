@@ -5,7 +5,7 @@ from decimal import Decimal
 import pytest
 
 import crescando
-from crescando.errors import ConstraintError
+from crescando.errors import ConstraintError, ReadFailedError
 
 
 @pytest.fixture(scope="module")
@@ -47,3 +47,13 @@ def test_wide_numeric_references_a_narrow_one(store):
     store.sql("INSERT INTO child VALUES (7)")
     with pytest.raises(ConstraintError):
         store.sql("INSERT INTO child VALUES (8)")
+
+
+def test_view_under_another_keeps_its_digits_and_never_rounds(store):
+    store.sql("CREATE VIEW total AS SELECT sum(w)::numeric(18,4) AS s FROM t")
+    store.sql("CREATE VIEW report AS SELECT s FROM total")
+    store.sql("CREATE OR REPLACE VIEW total AS SELECT sum(w) AS s FROM t")
+    assert store.sql("SELECT s FROM report").rows() == [(7,)]
+    store.sql("CREATE OR REPLACE VIEW total AS SELECT sum(w) / 3 AS s FROM t")
+    with pytest.raises(ReadFailedError, match="out of range"):
+        store.sql("SELECT s FROM report").rows()

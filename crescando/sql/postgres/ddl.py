@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from crescando.errors import PostgresError
-from crescando.schema import ColumnDef, DataType, sources_of
+from crescando.schema import DIGITS_MAX, ColumnDef, DataType, dependent_views, sources_of
 from crescando.sql.postgres.alter import bind_alteration
 from crescando.sql.postgres.elements import bind_element, stored
 from crescando.sql.postgres.literals import unsupported
@@ -23,11 +23,11 @@ from crescando.sql.postgres.scope import (
 )
 from crescando.sql.postgres.sources import renamed
 from crescando.sql.postgres.type_ddl import bind_type_definition, require_no_type
-from crescando.sql.postgres.types import INT8, NUMERIC, TEXT, type_of
+from crescando.sql.postgres.types import INT8, NUMERIC, TEXT, VARDECIMAL, type_of
 from crescando.sql.postgres.user_types import column_of
 from crescando.sql.postgres.values import Value, cast, converted, named, scalar
 from crescando.sql.postgres.writes import Binder
-from crescando.sql.tree import Node, identifier, literal
+from crescando.sql.tree import Node, binary, identifier, literal
 
 
 def bind_definition(node: Node, binder: Binder) -> None:
@@ -82,13 +82,17 @@ def _require_analyzed(table: Node, binder: Binder) -> None:
             raise PostgresError("42703", f'column "{name}" of relation "{table.name}" does not exist')
 
 
-def _stored_query(node: Node, binder: Binder, replaced: Sequence[ColumnDef] = ()) -> tuple[Node, list[Value]]:
+def _stored_query(
+    node: Node, binder: Binder, replaced: Sequence[ColumnDef] = (), *, has_users: bool = False
+) -> tuple[Node, list[Value]]:
     """Bind a query whose outputs become columns. The store would make a bigint of a computed integer."""
 
     def convert(index: int, value: Value) -> Value:
         value = named(value)
         if index < len(replaced) and _was_stored_as(value, replaced[index]):
             return cast(value.node, type_of(replaced[index]))
+        if has_users and index < len(replaced) and (kept := _in_narrow_column(value, replaced[index])):
+            return kept
         if value.type.category == "array" and value.type.is_stored_as_string:
             raise unsupported(f"a column of type {value.type}", "Cast it to text.")
         if value.type.name in ("name", "char"):
@@ -108,6 +112,17 @@ def _was_stored_as(value: Value, column: ColumnDef) -> bool:
     if value.type.name == "numeric":
         return not value.type.length and column.type is DataType.FLOAT64
     return value.type.is_integer and value.type != INT8 and column.type is DataType.INT64
+
+
+def _in_narrow_column(value: Value, column: ColumnDef) -> Value | None:
+    """Keep a computed numeric in the 18 digits that 0.2.0 chose, on which other views depend."""
+    if column.declared or column.type.precision != DIGITS_MAX or value.type not in (NUMERIC, VARDECIMAL):
+        return None
+    # A value with further fractional digits must overflow instead of being rounded.
+    wide, kind = converted(value, VARDECIMAL).node, type_of(column)
+    is_rounded = binary(wide, "<>", cast(wide, kind).node)
+    too_large = cast(literal(10**DIGITS_MAX), VARDECIMAL).node
+    return cast(Node("case", ifs=[Node("if", this=is_rounded, true=too_large)], default=wide), kind)
 
 
 def _bind_copy(node: Node, binder: Binder) -> None:
@@ -142,8 +157,11 @@ def _bind_view(node: Node, binder: Binder) -> None:
         for name, schema in schemas.items()
     }
     old = schemas.get(node.name)
+    has_users = bool(dependent_views(schemas.values(), node.name))
     try:
-        query, outputs = _stored_query(node.expression, binder, old.columns if old else ())
+        query, outputs = _stored_query(
+            node.expression, binder, old.columns if old else (), has_users=has_users
+        )
     finally:
         binder.schemas = schemas
         binder.used.update({name: schemas.get(name) for name in binder.used})
