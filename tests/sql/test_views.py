@@ -426,7 +426,11 @@ def test_merged_views_and_with_queries_equal_duckdb():
             if seed % joins.STATEMENTS_PER_LOAD == 0:
                 joins.load(store, random.Random(seed))
             sql, is_ordered = joins.statement(seed)
-            sql = re.sub(r"(FROM|JOIN|,) ([fab])\b(?!\.)", r"\1 v\2 \2", sql)
+            sql = re.sub(
+                r"(FROM|JOIN|,) ([fab])\b(?!\.)(?: ([a-z]\w*))?",
+                lambda x: f"{x[1]} v{x[2]} {x[3] or x[2]}",
+                sql,
+            )
             views = definitions
             if (
                 seed % 2
