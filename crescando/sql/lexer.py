@@ -14,6 +14,8 @@ from decimal import Decimal
 from itertools import count
 from typing import Any
 
+from crescando.datatypes.registry import DataError
+from crescando.datatypes.unicode_escapes import decoded
 from crescando.errors import PredicateError, SqlError, StatementError
 from crescando.sql.constant import AssumedUtc, Numeral, parse_date, parse_datetime
 from crescando.sql.dialects import CRESCANDO, Dialect
@@ -82,6 +84,8 @@ def scan(text: str, dialect: Dialect, at: int = 0, stop: int = sys.maxsize) -> I
             if (at := comment_end(text, at)) < 0:
                 raise dialect.error("unterminated /* comment", text, start)
             continue
+        elif kind == "unicode":
+            kind, value = _unicode(found, dialect)
         elif kind in errors:
             sqlstate, message = errors[kind]
             raise dialect.error(message.format(source), text, start, sqlstate)
@@ -102,6 +106,18 @@ def _truncated(name: str) -> str:
     if len(name) <= NAME_BYTES_MAX // 4:
         return name
     return name.encode()[:NAME_BYTES_MAX].decode(errors="ignore")
+
+
+def _unicode(found: re.Match[str], dialect: Dialect) -> tuple[str, str]:
+    """Return the kind and the content of ``U&'string'`` or ``U&"name"``."""
+    body, mark, start = found["body"], (found["mark"] or "'\\'")[1:-1], found.start("unicode")
+    if not re.fullmatch(r"""[^0-9A-Fa-f+'"\s]""", mark):
+        raise dialect.error("invalid Unicode escape character", found.string, start)
+    try:
+        value = decoded(body[1:-1].replace(2 * body[0], body[0]), mark)
+    except DataError as error:
+        raise dialect.error(str(error), found.string, start) from None
+    return ("string", value) if body[0] == "'" else ("quoted", _truncated(value))
 
 
 def _string(source: str, dialect: Dialect, text: str, start: int) -> str:

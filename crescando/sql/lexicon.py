@@ -19,8 +19,8 @@ class Lexicon:
     Attributes
     ----------
     token : pattern
-        Matches space and one token. Its last group is named for the `Token.kind`, for one of `errors`, or
-        ``comment`` for the start of a block comment that can nest.
+        Matches space and one token. Its last group is named for the `Token.kind`, for one of `errors`,
+        ``unicode`` for a string or name after ``U&``, or ``comment`` for the start of a nesting comment.
     part : pattern
         Matches space and a part of a script: the groups ``end``, ``comment``, ``opaque`` or ``plain``.
     rows : pattern
@@ -131,7 +131,9 @@ POSTGRES_ROW = _row(rf"-?{NUMERAL}|[nN]?{STRING}|(?i:null|true|false)")
 
 POSTGRES_LEXICON = Lexicon(
     re.compile(
-        rf"""{_SPACE}*+(?:(?P<prefixed>(?:[bBxX]|[uU]&)['"])"""
+        rf"""{_SPACE}*+(?:(?P<prefixed>[bBxX]')"""
+        rf"""|(?P<unicode>[uU]&(?P<body>{STRING}|"(?:[^"]++|"")++")"""
+        rf"(?:{_SPACE}*+(?i:uescape){_SPACE}*+(?P<mark>{STRING}))?)"
         rf"|(?P<string>[nN]?{STRING}(?:{_CONTINUED})*+|{ESCAPED}|(?P<tag>{_TAG})[\s\S]*?(?P=tag))"
         rf"|(?P<word>{_LETTER}{_IN_WORD}*+)|(?P<number>{NUMERAL})(?!{_LETTER})"
         rf"""|(?P<parameter>\$[0-9]++)(?!{_LETTER})|(?P<quoted>"(?:[^"]++|"")++")"""

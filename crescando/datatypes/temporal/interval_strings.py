@@ -28,6 +28,9 @@ _ISO_NUMBER = r"-?(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d+)?"
 _ISO_UNITS = {"Y": "year", "M": "month", "D": "day", "W": "week"}, {"H": "hour", "M": "minute", "S": "second"}
 _DAYS = {"day": 1, "week": 7}
 
+_Part = tuple[int, int, int, int]
+"""Years, months, days and microseconds, each of which can overflow."""
+
 
 def parse_interval(string: str, fields: str = "") -> Span:
     """Parse an interval. `fields`, as in ``day to hour``, supplies the unit of a final number."""
@@ -35,18 +38,20 @@ def parse_interval(string: str, fields: str = "") -> Span:
         if len(string) > _LENGTH_MAX or not string.isascii():
             raise ValueError
         is_iso = string.startswith("P") and len(string) > 1
-        parts = [(0, 0, 0), *_iso_parts(string[1:])] if is_iso else list(_parts(string.lower(), fields))
-        months, days, micros = map(sum, zip(*parts, strict=True))
-        if not (-(1 << 31) <= days < 1 << 31 and -(1 << 63) <= micros < 1 << 63):
+        parts = [(0, 0, 0, 0), *_iso_parts(string[1:])] if is_iso else list(_parts(string.lower(), fields))
+        years, months, days, micros = map(sum, zip(*parts, strict=True))
+        if not (
+            all(-(1 << 31) <= x < 1 << 31 for x in (years, months, days)) and -(1 << 63) <= micros < 1 << 63
+        ):
             raise OverflowError
     except ValueError:
         raise DataError("22007", f'invalid input syntax for type interval: "{string:.100}"') from None
     except OverflowError:
         raise DataError("22015", f'interval field value out of range: "{string:.100}"') from None
-    return months, days, micros
+    return 12 * years + months, days, micros
 
 
-def _parts(string: str, fields: str) -> Iterator[Span]:
+def _parts(string: str, fields: str) -> Iterator[_Part]:
     tokens = ["".join(each.split()) for each in re.findall(_TOKEN, string)]
     unit, seen, sign = fields.rpartition(" ")[2] or "second", set[str](), -1 if "ago" in tokens else 1
     # A unit follows its number, and a bare number before hours counts days.
@@ -56,7 +61,7 @@ def _parts(string: str, fields: str) -> Iterator[Span]:
                 raise ValueError
             continue
         if clock := re.fullmatch(_CLOCK, token):
-            part, used = (0, 0, _clock(clock, has_hours=fields != "minute to second")), set(MICROS)
+            part, used = (0, 0, 0, _clock(clock, has_hours=fields != "minute to second")), set(MICROS)
         elif (number := re.fullmatch(_NUMBER, token)) and token not in "+-":
             whole, fraction = int(f"{number[1]}0{number[2]}"), float(f"{number[1]}0{number[3] or ''}")
             if number[4]:
@@ -71,7 +76,7 @@ def _parts(string: str, fields: str) -> Iterator[Span]:
             raise ValueError
         seen |= used
         unit = "day" if "hour" in used else unit
-        yield sign * part[0], sign * part[1], sign * part[2]
+        yield sign * part[0], sign * part[1], sign * part[2], sign * part[3]
 
 
 def _clock(found: re.Match[str], *, has_hours: bool) -> int:
@@ -84,7 +89,7 @@ def _clock(found: re.Match[str], *, has_hours: bool) -> int:
     return -micros if found[1] == "-" else micros
 
 
-def _iso_parts(string: str) -> Iterator[Span]:
+def _iso_parts(string: str) -> Iterator[_Part]:
     halves = string.partition("T")[::2]
     for half, units, mark, width in zip(halves, _ISO_UNITS, "-:", (8, 6), strict=True):
         if re.fullmatch(f"(?:(?>{_ISO_NUMBER})[{''.join(units)}])*", half):
@@ -99,19 +104,20 @@ def _iso_parts(string: str) -> Iterator[Span]:
             yield _amount(whole := int(float(number)), float(number) - whole, unit)
 
 
-def _amount(whole: int, fraction: float, unit: str) -> Span:
+def _amount(whole: int, fraction: float, unit: str) -> _Part:
     """Convert a number of units. A fraction passes to the smaller fields, but from years only to months."""
     if unit in MICROS:
-        return 0, 0, whole * MICROS[unit] + _nearest(fraction * MICROS[unit])
+        return 0, 0, 0, whole * MICROS[unit] + _nearest(fraction * MICROS[unit])
     if unit == "quarter" or not (unit in MONTHS or unit in _DAYS):
         raise ValueError
     years = MONTHS.get(unit, 0) // 12
     if not -(1 << 31) <= whole * (years or 1) < 1 << 31:
         raise OverflowError
     if years:
-        return whole * years * 12 + round(fraction * years * 12), 0, 0
+        return whole * years, round(fraction * years * 12), 0, 0
     days = fraction * _DAYS.get(unit, MONTH_DAYS)
     return (
+        0,
         whole * (unit == "month"),
         whole * _DAYS.get(unit, 0) + int(days),
         _nearest((days - int(days)) * DAY),

@@ -8,6 +8,7 @@ from functools import partial
 from typing import AnyStr
 
 from crescando.datatypes.registry import DataError
+from crescando.datatypes.unicode_escapes import decoded
 from crescando.engine.expressions import case
 from crescando.engine.functions.registry import define
 from crescando.engine.statement.functions import STRING_LENGTH_MAX
@@ -168,3 +169,9 @@ def _names(string: str, is_strict: bool = True) -> list[str]:
     if not found or (is_strict and at < len(string)):
         raise DataError("22023", "string is not a valid identifier")
     return names
+
+
+@_define("unistr", "unistr: text -> text")
+def _unistr(string: str) -> str:
+    """The string with its Unicode escapes resolved."""
+    return decoded(string, has_letters=True)

@@ -106,8 +106,9 @@ class Calls(Expressions, ABC):
     def ordered(self) -> Node:
         """Read a sort key. Its ``nulls_first`` is the dialect's default unless it is stated."""
         key = self.expression()
+        order = self.accept("asc", "desc") or (self.is_postgres and self.accept("using <", "using >"))
         self.refuse("using")
-        is_descending = self.accept("asc", "desc") == "desc"
+        is_descending = order in ("desc", "using >")
         nulls = self.accept("nulls first", "nulls last")
         is_first = nulls == "nulls first" if nulls else is_descending == self.is_postgres
         return Node("ordered", this=key, desc=is_descending, nulls_first=is_first)

@@ -115,6 +115,8 @@ j -> 'a' | to_json(tz)::text | to_json(m)::text | to_json(f)::text | to_json(c):
 """
 
 EQUAL_STATEMENTS = r"""
+SELECT U&'d\0061t\+000061\\' AS U&"n\00e4me", u&'!d83d!de00''\' UESCAPE '!' AS b
+SELECT x FROM (VALUES (1), (NULL), (2)) v (x) ORDER BY x USING > LIMIT 2
 SELECT count(*), count(i), count(DISTINCT b), sum(h), sum(i), sum(n), sum(m), sum(r), sum(f), sum(n) / 2 FROM item
 SELECT avg(i), avg(m), avg(r), round(avg(m), 2), min(h), max(m), min(v), max(c), max(d), stddev(i), variance(f) FROM item
 SELECT var_pop('inf'::float8), stddev_pop('nan'::float4), var_samp('inf'::float8), var_pop(-1.5::float8)

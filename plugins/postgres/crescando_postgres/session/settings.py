@@ -95,6 +95,8 @@ _IDLE_TIMEOUTS = ("idle_in_transaction_session_timeout", "idle_session_timeout",
 _SWITCHES = (
     "check_function_bodies enable_bitmapscan enable_hashagg enable_hashjoin enable_indexonlyscan "
     "enable_indexscan enable_material enable_mergejoin enable_nestloop enable_seqscan enable_sort "
+    "enable_async_append enable_gathermerge enable_incremental_sort enable_memoize enable_parallel_append "
+    "enable_parallel_hash enable_partition_pruning enable_tidscan geqo parallel_leader_participation "
     "escape_string_warning row_security"
 )
 _CONSTANTS = {
@@ -113,19 +115,36 @@ _CONSTANTS = {
 }
 _WITHOUT_EFFECT = {
     "client_min_messages": "notice",
+    "constraint_exclusion": "partition",
+    "cpu_index_tuple_cost": "0.005",
+    "cpu_operator_cost": "0.0025",
+    "cpu_tuple_cost": "0.01",
     "cursor_tuple_fraction": "0.1",
     "default_statistics_target": "100",
     "default_table_access_method": "heap",
     "default_tablespace": "",
     "effective_cache_size": "4GB",
+    "effective_io_concurrency": "1",
+    "from_collapse_limit": "8",
+    "geqo_threshold": "12",
+    "hash_mem_multiplier": "2",
+    "jit_above_cost": "100000",
+    "join_collapse_limit": "8",
     "lc_messages": "C",
     "lc_monetary": "C",
     "lc_numeric": "C",
     "lc_time": "C",
     "maintenance_work_mem": "64MB",
+    "max_parallel_maintenance_workers": "0",
+    "max_parallel_workers": "0",
     "max_parallel_workers_per_gather": "0",
+    "min_parallel_index_scan_size": "512kB",
+    "min_parallel_table_scan_size": "8MB",
+    "parallel_setup_cost": "1000",
+    "parallel_tuple_cost": "0.1",
     "plan_cache_mode": "auto",
     "random_page_cost": "4",
+    "seq_page_cost": "1",
     "synchronous_commit": "on",
     "tcp_keepalives_count": "0",
     "tcp_keepalives_idle": "0",

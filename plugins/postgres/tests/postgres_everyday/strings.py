@@ -29,6 +29,9 @@ SAMPLES = {
         "", "00ff", "0A 0b", "0 0", "abc", "YQ==", "YWI=", "YW\nJj", "YQ", "Y===", "=", r"\\a\001", r"\9",
         r"\x4142", r"\x4", r"\400", "日",
     ],
+    "escaped=text": [
+        "a", r"\0061\+01F600", r"\u00e4\U0001F600", r"a\\b", r"\d83d\de00", r"\d83d", r"\x", r"\+2FFFFF",
+    ],
     "encoding=text": ["UTF8", "utf-8", "LATIN1", "none"],
     "name=text": [
         "a", "A.b", ' "A b" . C ', '"a""b".c$', "a.", ".a", "", '""', '"a', "a b", "f(int)", "1a", "a.日",
@@ -37,6 +40,7 @@ SAMPLES = {
 # fmt: on
 
 FORMS = """
+unistr(<escaped>)
 format(<template>, <text>, <text>)
 format(<template>, <int>, <bool>, <char(5)>)
 format(<template>, <bytea>, <int>, <date>)
