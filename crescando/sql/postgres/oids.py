@@ -11,6 +11,7 @@ XID, OIDVECTOR, JSON, PG_NODE_TREE = 28, 30, 114, 194
 FLOAT4, FLOAT8, UNKNOWN, ACLITEM, BPCHAR, VARCHAR = 700, 701, 705, 1033, 1042, 1043
 DATE, TIME, TIMESTAMP, TIMESTAMPTZ, INTERVAL, NUMERIC = 1082, 1083, 1114, 1184, 1186, 1700
 REGCLASS, REGTYPE, VOID, UUID, JSONB, REGNAMESPACE, REGROLE = 2205, 2206, 2278, 2950, 3802, 4089, 4096
+REGPROCEDURE = 2202
 
 HEADER = 4
 """What PostgreSQL adds to a length or a precision to make a type modifier."""
@@ -18,6 +19,7 @@ HEADER = 4
 _WITHOUT_COLUMNS = (
     PostgresType("oid", OID, 1028, 4, "number", "oid"),
     PostgresType("regproc", REGPROC, 1008, 4, "number", "regproc"),
+    PostgresType("regprocedure", REGPROCEDURE, 2207, 4, "number", "regprocedure"),
     PostgresType("regclass", REGCLASS, 2210, 4, "number", "regclass"),
     PostgresType("regtype", REGTYPE, 2211, 4, "number", "regtype"),
     PostgresType("regnamespace", REGNAMESPACE, 4090, 4, "number", "regnamespace"),
@@ -40,7 +42,7 @@ TYPES = {each.oid: each for each in (*_WITHOUT_COLUMNS, *POSTGRES.values())}
 ELEMENTS = {kind.array_oid: oid for oid, kind in TYPES.items() if kind.array_oid}
 """The element type of each array type."""
 
-ALIASES = (REGPROC, REGCLASS, REGTYPE, REGNAMESPACE, REGROLE)
+ALIASES = (REGPROC, REGPROCEDURE, REGCLASS, REGTYPE, REGNAMESPACE, REGROLE)
 """The types whose binary form is an OID and whose text form is a name."""
 
 INTEGER_RANGES = {

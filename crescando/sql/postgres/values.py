@@ -332,6 +332,8 @@ def common_type(values: Sequence[Value], place: str) -> Type:
     if kinds[0].category in ("string", "array"):
         return kinds[0].base
     widest = max(kinds, key=lambda kind: RANKS[kind.name]).base
+    if widest.is_alias:  # An OID and its aliases convert both ways, so the first decides.
+        return next(each for each in kinds if each.is_alias or each.name == "oid")
     if widest != NUMERIC:
         return widest
     # Each value keeps its scale, so a decimal holds them only if they are known to have the same.

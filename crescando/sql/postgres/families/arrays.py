@@ -21,7 +21,7 @@ from crescando.sql.postgres.values import (
     invoked,
     required,
 )
-from crescando.sql.tree import literal
+from crescando.sql.tree import binary, function, literal
 
 _WITH_FIXED_TYPES: dict[str, tuple[list[Type], Type | None]] = {
     **dict.fromkeys(("cardinality", "array_ndims"), ([], INT4)),
@@ -61,6 +61,9 @@ def _index(value: Value) -> Value:
 
 @rules.CALLS.on("[]", "[:]")
 def _subscript(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
+    if name == "[]" and arguments[0].type == Type("name"):  # Its characters, counted from 0.
+        start = binary(_index(arguments[1]).node, "+", literal(1))
+        return Value(function("substr", arguments[0].node, start, literal(1)), Type("char"))
     if not is_array(arguments[0]):
         return None
     array, operator = whole(arguments[0]), "array_get" if name == "[]" else "array_slice"

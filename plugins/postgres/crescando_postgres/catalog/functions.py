@@ -217,3 +217,27 @@ def _size(_: Session, size: int) -> str:
     units = ("bytes", "kB", "MB", "GB", "TB", "PB")
     power = next((n for n in range(5) if abs(size) < 10_240 << 10 * n), 5)
     return f"{(size + (1 << 10 * power) // 2) >> 10 * power} {units[power]}"
+
+
+_PRIVILEGES = {
+    **dict.fromkeys("FS", ("", "U")),
+    **dict.fromkeys("lT", ("U", "U")),
+    "c": ("", ""),
+    "d": ("Tc", "CTc"),
+    "f": ("X", "X"),
+    "L": ("", "rw"),
+    "n": ("", "UC"),
+    "p": ("", "sA"),
+    "r": ("", "arwdDxt"),
+    "s": ("", "rwU"),
+    "t": ("", "C"),
+}
+"""The default privileges of PUBLIC and of the owner, by kind of object."""
+
+
+@_function("acldefault", "char oid -> _text")
+def _default_privileges(session: Session, kind: str, owner: int) -> list[str]:
+    if kind not in _PRIVILEGES:
+        raise PgError("22023", f"unrecognized object type abbreviation: {kind}")
+    name = session.name_of(owner, "regrole")
+    return [f"{x}={y}/{name}" for x, y in zip(("", name), _PRIVILEGES[kind], strict=True) if y]
