@@ -14,10 +14,10 @@ from crescando.schema import TableSchema
 from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.postgres.fields import table_oid
 from crescando.sql.postgres.literals import unsupported
-from crescando.sql.postgres.types import RECORD, UNKNOWN, type_of
+from crescando.sql.postgres.types import RECORD, UNKNOWN, Type, type_of
 from crescando.sql.postgres.values import NULL, Value, range_checked, resolved, scalar
 from crescando.sql.printer import printed
-from crescando.sql.tree import Node, column, identifier, start_of, table_alias
+from crescando.sql.tree import Node, column, identifier, literal, start_of, table_alias
 
 DATABASE = "crescando"
 """The name of the only database."""
@@ -48,6 +48,8 @@ class Scope:
     """For each column that the store's USING merged, the same value in terms of qualified columns."""
     functions: set[str] = field(default_factory=set)
     """The aliases of functions with one column, which stand for its value."""
+    catalogs: dict[str, int] = field(default_factory=dict)
+    """The OIDs of the system relations by alias, which are the values of their ``tableoid``."""
     has_null_rows: bool = False
     """Whether an outer join or grouping sets can put NULL into any column."""
     is_qualifying: bool = False
@@ -87,6 +89,8 @@ class Scope:
         """Resolve a column; `alias` is empty if the reference is unqualified."""
         for scope in [self.owner(alias, position)] if alias else self.levels():
             found = [x for x in (scope.tables[alias] if alias else scope.columns) if x.name == name]
+            if not found and name == "tableoid":
+                found = [scope._table_oid(each) for each in scope.catalogs if alias in ("", each)]
             if len(found) > 1:
                 raise PostgresError("42702", f'column reference "{name}" is ambiguous', position=position)
             if found:
@@ -101,6 +105,12 @@ class Scope:
             return self.row(name, position)
         shown = f"{alias}.{name}" if alias else f'"{name}"'
         raise PostgresError("42703", f"column {shown.replace(FIELD, '.')} does not exist", position=position)
+
+    def _table_oid(self, alias: str) -> Value:
+        # The first column of a catalog is NULL only where an outer join has found no match.
+        is_present = Node("not", this=Node("is", this=self.tables[alias][0].node, expression=NULL.node))
+        branch = Node("if", this=is_present, true=literal(self.catalogs[alias]))
+        return Value(Node("case", ifs=[branch]), Type("oid"), "tableoid")
 
     def row(self, alias: str, position: int) -> Value:
         """Return all columns of a table as one value."""

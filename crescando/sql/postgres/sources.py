@@ -144,6 +144,8 @@ class Sources(Calls, ABC):
         alias = node.alias or name
         names = [each.name for each in node.args["alias"].columns] if node.alias else []
         self.scope.add(alias, renamed(columns, names) if names else columns)
+        if item.this.key == "relation":
+            self.scope.catalogs[alias] = -item.this.value.id
         self.size += len(columns)
         if names or item.this.key != "identifier" or alias != name:
             item.args["alias"] = table_alias(alias, names)

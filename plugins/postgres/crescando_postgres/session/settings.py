@@ -97,7 +97,7 @@ _SWITCHES = (
     "enable_indexscan enable_material enable_mergejoin enable_nestloop enable_seqscan enable_sort "
     "enable_async_append enable_gathermerge enable_incremental_sort enable_memoize enable_parallel_append "
     "enable_parallel_hash enable_partition_pruning enable_tidscan geqo parallel_leader_participation "
-    "escape_string_warning row_security"
+    "escape_string_warning row_security synchronize_seqscans"
 )
 _CONSTANTS = {
     "block_size": "8192",
