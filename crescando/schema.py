@@ -28,6 +28,7 @@ from crescando.datatypes import DataType as DataType
 from crescando.datatypes.registry import DIGITS_MAX as DIGITS_MAX
 from crescando.datatypes.strings import StringType as StringType
 from crescando.errors import PluginError, SpecError, UnknownColumnError
+from crescando.names import ENTRY_KINDS, PUBLIC, Kind, Namespace, marker_of
 from crescando.registry import Choice, Plugin, select
 from crescando.types import HIDDEN, ProcessId
 from crescando.user_types import DOMAIN_CHECK, TYPE_ENTRY, VALUE, Domain, EnumType, enums_in
@@ -91,6 +92,8 @@ class ColumnDef(msgspec.Struct, frozen=True, array_like=True):
         Which of ``"default"`` and ``"nullable"`` the column has from its domain.
     is_canonical : bool
         Assigned by the catalog: the column is part of a key, and so stores equal values alike: 1.50 as 1.5.
+    generated : str
+        The SQL expression on the row's other columns that computes a stored generated column.
     """
 
     name: str
@@ -105,6 +108,7 @@ class ColumnDef(msgspec.Struct, frozen=True, array_like=True):
     domain: Domain | None = None
     inherited: tuple[str, ...] = ()
     is_canonical: bool = False
+    generated: str = ""
 
     @property
     def string_type(self) -> StringType:
@@ -259,6 +263,12 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         Assigned by the catalog: whether a write must observe more than the column types and the primary key.
     view_sources : tuple of ViewSource
         What the query of a view depends on.
+    namespace : Namespace
+        Assigned by the catalog: the ``database`` and ``schema``, whose ``prefix`` begins `name`.
+    temporary_of : ProcessId or None
+        Assigned by the catalog: the client with which a temporary object ends at the latest.
+    comments : tuple of (str, str, str)
+        Set by ``COMMENT``: the kind and the name of a part, and its comment.
     """
 
     name: str
@@ -276,6 +286,24 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     locked_by: ProcessId | None = None
     has_rules: bool = False
     view_sources: tuple[ViewSource, ...] = ()
+    namespace: Namespace = PUBLIC
+    temporary_of: ProcessId | None = None
+    comments: tuple[tuple[str, str, str], ...] = ()
+
+    @property
+    def kind(self) -> Kind:
+        """``"table"``, ``"view"``, or the kind of object without rows of which this is the catalog entry."""
+        return ENTRY_KINDS.get(marker_of(self.name), "view") if self.view else "table"
+
+    @property
+    def stored_name(self) -> str:
+        """`name` without the marker that begins it if this is neither a table nor a view."""
+        return self.name.removeprefix(marker_of(self.name))
+
+    @property
+    def local_name(self) -> str:
+        """The name within its schema."""
+        return self.stored_name.removeprefix(self.namespace.prefix)
 
     @property
     def column_names(self) -> tuple[str, ...]:
@@ -336,7 +364,7 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     @property
     def is_listed(self) -> bool:
         """Whether users see it as a table or view."""
-        return not (self.is_hidden or self.defined_type)
+        return not self.is_hidden and self.kind in ("table", "view")
 
     @property
     def is_constrained(self) -> bool:
@@ -346,7 +374,7 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     @property
     def key_name(self) -> str:
         """The name of the primary key constraint; empty if there is none."""
-        return (self.primary_key_name or f"{self.name}_pkey") if self.primary_key else ""
+        return (self.primary_key_name or f"{self.local_name}_pkey") if self.primary_key else ""
 
     @property
     def constraint_names(self) -> tuple[str, ...]:

@@ -1,4 +1,4 @@
-"""The time and the zone that a statement sees while it is planned and started."""
+"""The time, the zone and the search path that a statement sees while it is planned and started."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from time import time
 from typing import Any, NamedTuple, TypeVar
 
 from crescando.sql.constant import AssumedUtc
+from crescando.sql.search_path import SearchPath
 
 T = TypeVar("T")
 
@@ -17,17 +18,18 @@ T = TypeVar("T")
 class Clock(NamedTuple):
     """The start of the transaction, or 0 for the actual time, and the session's `postgres.zones` setting.
 
-    Only PostgreSQL's dialect sets a clock. Its translations, and so its plans, are cached per zone.
+    Only PostgreSQL's dialect sets a clock. Its translations, and so its plans, are cached per zone and path.
     """
 
     start_s: float = 0.0
     zone: str = ""
     statement_s: float = 0.0
+    path: SearchPath = SearchPath()
 
     def started(self) -> Clock:
         """Return the clock of a statement that starts now. Outside a transaction, it fixes both times."""
         now_s = time()
-        return Clock(self.start_s or now_s, self.zone, now_s)
+        return Clock(self.start_s or now_s, self.zone, now_s, self.path)
 
     def run(self, function: Callable[..., T], *arguments: Any) -> T:
         """Call a function with this clock."""

@@ -1,0 +1,62 @@
+"""The catalog entries of databases and schemas, and the catalog's rules for the objects in them."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Container, Mapping, Sequence
+
+from msgspec.structs import replace
+
+from crescando import names
+from crescando.errors import OUTDATED, RefusedError
+from crescando.names import Namespace, namespace_of
+from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.types import ProcessId
+from crescando.user_types import VALUE
+
+_COLUMN = ColumnDef(VALUE, DataType.STRING)
+
+
+def new_entry(name: str, namespace: Namespace, column: ColumnDef = _COLUMN) -> TableSchema:
+    """Return a catalog entry without rows."""
+    return TableSchema(name, (column,), "", view=f'SELECT NULL AS "{VALUE}" LIMIT 0', namespace=namespace)
+
+
+def located(table: TableSchema, catalog: Container[str]) -> TableSchema:
+    """Set the `namespace` of a new entry. The catalog then refuses it if that schema is dropped first."""
+    return replace(table, namespace=namespace_of(table.name, catalog))
+
+
+def databases_of(catalog: Mapping[str, TableSchema]) -> list[str]:
+    """Return the names of all databases."""
+    return sorted({*names.BUILT_IN_DATABASES, *(each.namespace.database for each in catalog.values())})
+
+
+def namespaces_of(catalog: Mapping[str, TableSchema], database: str = names.DATABASE) -> list[Namespace]:
+    """Return the schemas of a database, including the temporary ones that have objects."""
+    found = {x.namespace for x in catalog.values() if x.kind not in ("database", "tombstone")}
+    found |= {Namespace(database)} if Namespace(database).exists_in(catalog) else set()
+    return sorted(each for each in found if each.database == database)
+
+
+def placed(tables: Sequence[TableSchema], sender: ProcessId | None = None) -> list[TableSchema]:
+    """Derive `namespace` and `temporary_of` for all entries of a catalog, after a change by `sender`.
+
+    Raises `RefusedError` if an entry has lost its schema.
+    """
+    catalog, result = {each.name for each in tables}, []
+    for table in tables:
+        namespace, before = namespace_of(table.name, catalog), table.namespace
+        if namespace == names.PUBLIC != before and table.stored_name.startswith(before.prefix):
+            raise RefusedError(f"{OUTDATED}; {table.stored_name!r} needs the schema {before.schema!r}")
+        owner = (table.temporary_of or sender) if namespace.is_temporary else None
+        is_unchanged = namespace == before and owner == table.temporary_of
+        result.append(table if is_unchanged else replace(table, namespace=namespace, temporary_of=owner))
+    return result
+
+
+def require_room(catalog: Mapping[str, TableSchema], kind: names.Kind) -> None:
+    """Raise `RefusedError` unless the store can have another database or schema."""
+    limit = names.DATABASES_MAX if kind == "database" else names.SCHEMAS_MAX
+    if Counter(each.kind for each in catalog.values())[kind] >= limit:
+        raise RefusedError(f"a store can have at most {limit:,} {kind}s; drop one first", sqlstate="54000")

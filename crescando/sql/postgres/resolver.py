@@ -1,0 +1,134 @@
+"""Resolves the names of a session to stored names; see `crescando.names`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from crescando.constraints import Unique
+from crescando.errors import PostgresError
+from crescando.names import SCHEMA, SEQUENCE_ENTRY, TEMPORARY_MAX, Namespace, marker_of, namespace_of
+from crescando.schema import TableSchema
+from crescando.sql.clock import CLOCK
+from crescando.sql.dialects import SYSTEM_SCHEMAS
+from crescando.sql.search_path import TEMPORARY, Name, SearchPath
+from crescando.user_types import TYPE_ENTRY
+
+
+class NoTemporarySchemaError(PostgresError):
+    """The session must set `SearchPath.temporary`, and translate the statement again."""
+
+
+class Resolver:
+    """Looks names up in a catalog. `used` records hits and misses, so that shadowing invalidates a plan."""
+
+    def __init__(
+        self,
+        schemas: Mapping[str, TableSchema],
+        used: dict[str, TableSchema | None] | None = None,
+        path: SearchPath | None = None,
+    ) -> None:
+        self.schemas, self.used = schemas, {} if used is None else used
+        self.path = path or CLOCK.get().path
+
+    def searched(self, name: Name) -> list[Namespace]:
+        """Return the schemas in which to look for a name, in order and without the system's."""
+        path, found = self.path, []
+        self.check_database(name)
+        for each in (
+            [path.namespace(name.schema)] if name.schema else path.listed(implicit=True) + path.fallback
+        ):
+            if each.schema in (*SYSTEM_SCHEMAS, TEMPORARY):
+                continue
+            # The table API can create tables in a dropped public.
+            if each.schema == SCHEMA or path.has(each, self.schemas):
+                found.append(each)
+            elif each.is_temporary and name.schema:
+                raise PostgresError("0A000", "cannot access temporary tables of other sessions")
+            else:
+                self.used[each.entry] = None
+        return found
+
+    def check_database(self, name: Name) -> None:
+        """Raise if a name is qualified with another database."""
+        if name.database not in ("", self.path.database):
+            message = f'cross-database references are not implemented: "{name.database}.{name}"'
+            raise PostgresError("0A000", message, position=name.position)
+
+    def entry(self, namespace: Namespace, local: str, *markers: str) -> TableSchema | None:
+        """Return an object of one schema that has one of these markers; tables and views have none."""
+        for marker in markers:
+            key = marker + namespace.prefix + local
+            found = self.used[key] = self.schemas.get(key)
+            if found and found.namespace == namespace and marker_of(key) == marker:
+                return found
+        return None
+
+    def _find(self, name: Name, *markers: str) -> TableSchema | None:
+        return next(filter(None, (self.entry(x, name.local, *markers) for x in self.searched(name))), None)
+
+    def relation(self, name: Name) -> TableSchema | None:
+        """Return a table, a view or the entry of a sequence."""
+        return self._find(name, "", SEQUENCE_ENTRY)
+
+    def required(self, name: Name) -> TableSchema:
+        """Like `relation`, but raise if there is none."""
+        if found := self.relation(name):
+            return found
+        raise PostgresError("42P01", f'relation "{name}" does not exist', position=name.position)
+
+    def type(self, name: Name) -> TableSchema | None:
+        """Return the entry of an enum or a domain, or else the table whose row type has this name."""
+        return self._find(name, TYPE_ENTRY, "")
+
+    def index(self, name: Name) -> TableSchema | None:
+        """Return the table that has an index, a primary key or a unique constraint."""
+        for namespace in self.searched(name):
+            for table in (each for each in self.schemas.values() if each.namespace == namespace):
+                keys = (each.name for each in table.constraints if isinstance(each, Unique))
+                if name.local in (table.key_name, *keys, *(each.name for each in table.indexes)):
+                    return table
+        return None
+
+    def namespace(self, schema: str, position: int = 0) -> Namespace:
+        """Return a schema, or raise if there is none."""
+        namespace = self.path.namespace(schema)
+        self.used[namespace.entry] = self.schemas.get(namespace.entry)
+        if not self.path.has(namespace, self.schemas):
+            raise PostgresError("3F000", f'schema "{schema}" does not exist', position=position)
+        return namespace
+
+    def created(self, name: Name, *, is_temporary: bool = False) -> str:
+        """Return the stored name for a new object."""
+        self.check_database(name)
+        schema = name.schema or (TEMPORARY if is_temporary else self._current_schema(name))
+        if schema == TEMPORARY and not self.path.temporary:
+            raise NoTemporarySchemaError("3F000", f'schema "{schema}" does not exist')
+        namespace = self.namespace(schema, name.position)
+        if is_temporary and not namespace.is_temporary:
+            message = "cannot create temporary relation in non-temporary schema"
+            raise PostgresError("42P16", message, position=name.position)
+        if namespace.is_temporary:
+            own = [each.local_name for each in self.schemas.values() if each.namespace == namespace]
+            if len(own) >= TEMPORARY_MAX and name.local not in own:
+                message = f"a session can have at most {TEMPORARY_MAX} temporary objects"
+                raise PostgresError("54000", message, hint="Drop some, or use DISCARD TEMP.")
+        return self.stored(namespace, name.local)
+
+    def _current_schema(self, name: Name) -> str:
+        path = self.path
+        for each in path.listed() + path.fallback:
+            is_usable = each.schema == TEMPORARY or path.has(each, self.schemas)
+            if is_usable and each.schema not in SYSTEM_SCHEMAS:
+                return each.schema
+        raise PostgresError("3F000", "no schema has been selected to create in", position=name.position)
+
+    def stored(self, namespace: Namespace, local: str) -> str:
+        """Return the stored name that an object is to get, or raise if it cannot have that name."""
+        if namespace.schema in SYSTEM_SCHEMAS:
+            raise PostgresError("42501", f'permission denied to create "{namespace.schema}.{local}"')
+        name = namespace.prefix + local
+        if marker_of(name) or namespace_of(name, self.schemas) != namespace:
+            prefix = marker_of(name) or namespace_of(name, self.schemas).prefix
+            message = f'the name "{local}" begins with the reserved prefix "{prefix}"'
+            raise PostgresError("42939", message, hint="Choose another name.")
+        return name

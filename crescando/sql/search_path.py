@@ -1,0 +1,96 @@
+"""Names as PostgreSQL's clients write them, and where a session looks for them."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Container
+from typing import NamedTuple
+
+from msgspec import Struct
+
+from crescando.errors import PostgresError
+from crescando.names import DATABASE, SCHEMA, Namespace
+from crescando.sql.dialects import SYSTEM_SCHEMAS
+from crescando.sql.tree import Node, start_of
+
+DEFAULT_SETTING = '"$user", public'
+TEMPORARY = "pg_temp"
+"""Stands for the session's own temporary schema."""
+
+_IMPLY_PUBLIC = frozenset({SCHEMA, "$user", "pg_catalog", TEMPORARY, ""})
+
+
+def split_names(string: str, separator: str) -> list[str] | None:
+    """Return the identifiers of a list, or None if it is malformed."""
+    part = rf'"(?:[^"]|"")*+"|[^\s"{separator}][^\s{separator}]*+'
+    if not re.fullmatch(rf"\s*+(?:(?:{part})\s*+(?:[{separator}]\s*+(?:{part})\s*+)*+)?", string):
+        return None
+    return [
+        each[1:-1].replace('""', '"') if each[0] == '"' else re.sub("[A-Z]+", lambda x: x[0].lower(), each)
+        for each in re.findall(part, string)
+    ]
+
+
+class Name(NamedTuple):
+    """A name with the qualifiers that were written, and its position for errors."""
+
+    local: str
+    schema: str = ""
+    database: str = ""
+    position: int = 0
+
+    @classmethod
+    def of(cls, node: Node) -> Name:
+        """Return the name in a ``table`` or ``type`` node, or in a result of `Reader.relation`."""
+        return cls(node.name, node.db, node.text("catalog"), start_of(node) + 1)
+
+    @classmethod
+    def parse(cls, string: str) -> Name:
+        """Return the name in a string such as the input of ``regclass``."""
+        if not (parts := split_names(string, ".")):
+            raise PostgresError("42602", "invalid name syntax")
+        if len(parts) > 3:
+            raise PostgresError("42601", f"improper relation name (too many dotted names): {string:.200}")
+        database, schema, local = ["", "", *parts][-3:]
+        return cls(local, schema, database)
+
+    def __str__(self) -> str:
+        return f"{self.schema}.{self.local}" if self.schema else self.local
+
+
+class SearchPath(Struct, frozen=True, cache_hash=True):
+    """A session's database, and the items of its ``search_path``.
+
+    `temporary` is its temporary schema. It is empty until that is needed, so that sessions share their plans.
+    """
+
+    database: str = DATABASE
+    items: tuple[str, ...] = ("$user", SCHEMA)
+    user: str = DATABASE
+    temporary: str = ""
+
+    def namespace(self, schema: str) -> Namespace:
+        """Return the schema that a qualifier means, whether or not it exists."""
+        return Namespace(self.database, (self.temporary or schema) if schema == TEMPORARY else schema)
+
+    def listed(self, *, implicit: bool = False) -> list[Namespace]:
+        """Return the schemas in the order of search; `implicit` adds those that need not be listed."""
+        first = [each for each in (TEMPORARY, "pg_catalog") if implicit and each not in self.items]
+        schemas = (self.user if each == "$user" else each for each in (*first, *self.items) if each)
+        return list(dict.fromkeys(map(self.namespace, schemas)))
+
+    def has(self, namespace: Namespace, catalog: Container[str]) -> bool:
+        """Return whether a schema exists for this session."""
+        if namespace.is_temporary and namespace.schema != self.temporary:
+            return False
+        return namespace.schema in SYSTEM_SCHEMAS or namespace.exists_in(catalog)
+
+    def current_schemas(self, catalog: Container[str], *, implicit: bool = False) -> list[str]:
+        """Return the value of ``current_schemas()``."""
+        return [each.schema for each in self.listed(implicit=implicit) if self.has(each, catalog)]
+
+    @property
+    def fallback(self) -> list[Namespace]:
+        """``public``, if the path is one of those that meant it in 0.2.0, such as an empty one."""
+        is_implied = SCHEMA not in self.items and _IMPLY_PUBLIC.issuperset(map(str.lower, self.items))
+        return [Namespace(self.database)] * is_implied
