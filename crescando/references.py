@@ -52,31 +52,46 @@ def retargeted(tables: Iterable[TableSchema], old: TableSchema, new: TableSchema
             return key
         return replace(key, table=new.name, references=tuple(names.get(x, x) for x in key.references))
 
-    return [replace(each, constraints=tuple(map(followed, each.constraints))) for each in tables]
+    if old.name == new.name and all(name == after for name, after in names.items()):
+        return list(tables)
+    return [
+        x if (keys := tuple(map(followed, x.constraints))) == x.constraints else replace(x, constraints=keys)
+        for x in tables
+    ]
 
 
 def linked(tables: Sequence[TableSchema], before: Sequence[TableSchema]) -> list[TableSchema]:
     """Resolve all foreign keys, and set the fields that follow from them.
 
-    Raises `RefusedError` if an enforced one has no unique target, or its target in `before` is gone.
+    `before` is linked already; its objects are reused where the change does not affect them.
+    Raises `RefusedError` if an enforced key has no unique target, or its target in `before` is gone.
     """
-    by_name, existed = {each.name: each for each in tables}, {each.name for each in before}
-    references: dict[str, list[Reference]] = {}
+    by_name, old = {each.name: each for each in tables}, {each.name: each for each in before}
+    references: dict[str, tuple[Reference, ...]] = {}
     resolved = []
     for table in tables:
-        constraints = list(table.constraints)
-        for index, key in enumerate(constraints):
-            if not isinstance(key, ForeignKey):
+        constraints, is_new = table.constraints, old.get(table.name) is not table
+        for index, key in enumerate(table.constraints):
+            if type(key) is not ForeignKey:
                 continue
             if (target := by_name.get(key.table)) is not None:
-                constraints[index] = key = replace(key, references=key.references or target.primary_key)
+                if not key.references:
+                    key = replace(key, references=target.primary_key)
+                    constraints = (*constraints[:index], key, *constraints[index + 1 :])
                 if key.is_enforced:
-                    _check_target(table, key, target)
-                    references.setdefault(target.name, []).append(Reference(table.name, key))
-            elif key.is_enforced and key.table in existed:
+                    if is_new or old.get(key.table) is not target:
+                        _check_target(table, key, target)
+                    references[key.table] = (*references.get(key.table, ()), Reference(table.name, key))
+            elif key.is_enforced and key.table in old:
                 raise RefusedError(Refused.TABLE_REFERENCED(target=key.table, key=key.name, table=table.name))
-        resolved.append(replace(table, constraints=tuple(constraints)))
-    return [each.with_references(tuple(references.get(each.name, ()))) for each in resolved]
+        resolved.append(
+            table if constraints is table.constraints else replace(table, constraints=constraints)
+        )
+    for index, table in enumerate(resolved):
+        incoming = references.get(table.name, ())
+        if incoming != table.referenced_by or old.get(table.name) is not table:
+            resolved[index] = table.with_references(incoming)
+    return resolved
 
 
 def is_unique_key(table: TableSchema, columns: Sequence[str]) -> bool:

@@ -138,9 +138,17 @@ def table_of(schema: TableSchema, next_column: int) -> stored.Table:
     )
 
 
-def schemas_of(state: stored.State) -> dict[int, TableSchema]:
-    """Return the stored tables by id, with their derived fields and without locks."""
-    return {schema.id: schema for schema in linked(list(map(_schema, state.tables)), ())}
+def schemas_of(
+    state: stored.State, known: Iterable[tuple[stored.Table, TableSchema]] = ()
+) -> dict[int, TableSchema]:
+    """Return the stored tables by id, with their derived fields and without locks.
+
+    `known` pairs the tables of another state with their schemas, which saves converting them again.
+    """
+    tables = {each.id: each for each in state.tables}
+    reused = {each.id: schema for each, schema in known if tables.get(each.id) == each}
+    schemas = [reused.get(each.id) or _schema(each) for each in state.tables]
+    return {schema.id: schema for schema in linked(schemas, list(reused.values()))}
 
 
 def _schema(table: stored.Table) -> TableSchema:

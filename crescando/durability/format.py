@@ -270,12 +270,16 @@ class LoadEvent(Struct, frozen=True, omit_defaults=True):
 
 
 class Change(Struct, frozen=True, array_like=True, tag=3):
-    """A configuration change; `keeps` are the ranges whose writes this process still receives."""
+    """A configuration change; `keeps` are the ranges whose writes this process still receives.
+
+    On disk, `state` omits the tables with the ids `unchanged`, which the segment's previous change has.
+    """
 
     position: int
     state: State
     keeps: Ranges
     loads: tuple[LoadEvent, ...]
+    unchanged: tuple[int, ...] = ()
 
 
 class CounterChange(Struct, frozen=True, array_like=True, tag=4):

@@ -15,7 +15,7 @@ from operator import attrgetter
 from msgspec.structs import replace
 
 from crescando.durability import format as stored
-from crescando.durability.catalog import directory_of, state_of, with_counters
+from crescando.durability.catalog import directory_of, state_of, table_of, with_counters
 from crescando.durability.checkpoint import MANIFEST, CheckpointWriter, checkpoint_path, write_manifest
 from crescando.durability.disk import Disk
 from crescando.durability.entries import event_of, statement_of, values_of
@@ -156,8 +156,7 @@ class DiskJournal:
         return found
 
     def _log_config(self, step: LogConfig) -> None:
-        known = self._state.tables if step.config.tables is self._schemas else None
-        state, keeps = state_of(step.config, known), step.config.wanted(self._me)
+        state, keeps = state_of(step.config, self._stored_tables(step.config)), step.config.wanted(self._me)
         if self._manifest is None:  # This process has just joined and holds nothing.
             self._manifest = stored.Manifest(1, step.position, state, ())
             write_manifest(self._disk, self._folder, self._manifest)
@@ -171,6 +170,14 @@ class DiskJournal:
             )
         self._state, self._keeps, self._position = state, keeps, step.position
         self._schemas = step.config.tables
+
+    def _stored_tables(self, config: StoreConfig) -> tuple[stored.Table, ...]:
+        """Convert the definitions that have changed; the others keep their identity."""
+        if config.tables is self._schemas:
+            return self._state.tables
+        known = dict(zip(map(id, self._schemas), self._state.tables, strict=True))
+        pairs = zip(config.tables, config.catalog.next_columns, strict=True)
+        return tuple([known.get(id(each)) or table_of(each, next_column) for each, next_column in pairs])
 
     def _flush(self) -> int:
         record = self._record

@@ -6,19 +6,21 @@ Invariants:
   so a missing or truncated segment is detected.
 - A header's checksum covers its offset, so row data that resembles a frame is not taken for one.
 - An invalid frame is a torn write, and is skipped, only if nothing valid follows; otherwise reading fails.
+- The first configuration change of a segment has all tables, so reading can begin at any segment.
 """
 
 from __future__ import annotations
 
 import re
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from zlib import crc32
 
 import msgspec
+from msgspec.structs import replace
 
 from crescando.durability.disk import Disk, ReadableDisk, damaged
-from crescando.durability.format import Record
+from crescando.durability.format import Change, Entry, Record, Table
 
 SEGMENT_BYTES = 16 << 20
 """A segment is read into memory whole, so it ends at about this size."""
@@ -45,6 +47,33 @@ def _header_checksum(offset: int, length: int, checksum: int) -> int:
     return crc32(struct.pack("<QQI", offset, length, checksum))
 
 
+class _Definitions:
+    """The tables of a segment's latest configuration change, which the next one need not repeat."""
+
+    def __init__(self) -> None:
+        self._tables: dict[int, Table] = {}
+
+    def omitted(self, entry: Entry) -> Entry:
+        if type(entry) is not Change:
+            return entry
+        old, self._tables = self._tables, {x.id: x for x in entry.state.tables}
+        changed = {key: x for key, x in self._tables.items() if old.get(key) is not x}
+        unchanged = tuple([key for key in self._tables if key not in changed])
+        return replace(entry, state=replace(entry.state, tables=tuple(changed.values())), unchanged=unchanged)
+
+    def restored(self, entry: Entry) -> Entry:
+        if type(entry) is not Change:
+            return entry
+        self._tables = {x: self._tables[x] for x in entry.unchanged} | {x.id: x for x in entry.state.tables}
+        tables = tuple([self._tables[key] for key in sorted(self._tables)])
+        return replace(entry, state=replace(entry.state, tables=tables), unchanged=())
+
+
+def _converted(record: Record, convert: Callable[[Entry], Entry]) -> Record:
+    has_change = Change in map(type, record.entries)
+    return Record(record.statements, list(map(convert, record.entries))) if has_change else record
+
+
 class LogWriter:
     """Appends records to a new log."""
 
@@ -53,12 +82,13 @@ class LogWriter:
         self._disk = disk
         self._folder = folder
         self._size = 0
+        self._definitions = _Definitions()
         disk.write(segment_path(folder, 1), b"")
 
     def append(self, record: Record, *, sync: bool) -> int:
         """Append one record and return its size."""
         frame = bytearray(_HEADER.size)
-        _ENCODER.encode_into(record, frame, _HEADER.size)
+        _ENCODER.encode_into(_converted(record, self._definitions.omitted), frame, _HEADER.size)
         self._append(frame, sync=sync)
         if self._size >= SEGMENT_BYTES:
             self.roll()
@@ -73,7 +103,7 @@ class LogWriter:
         self.sync()
         self._disk.write(segment_path(self._folder, self.number + 1), b"")
         self._append(bytearray(_HEADER.size), sync=True)
-        self.number, self._size = self.number + 1, 0
+        self.number, self._size, self._definitions = self.number + 1, 0, _Definitions()
 
     def _append(self, frame: bytearray, *, sync: bool) -> None:
         length, checksum = len(frame) - _HEADER.size, crc32(memoryview(frame)[_HEADER.size :])
@@ -104,9 +134,9 @@ class LogReader:
             path = segment_path(self._folder, number)
             if number not in present:
                 raise damaged(source, path, "this log segment is missing")
-            data, offset = source.read(path), 0
+            data, offset, definitions = source.read(path), 0, _Definitions()
             while payload := _payload(data, offset):
-                yield _DECODER.decode(payload)
+                yield _converted(_DECODER.decode(payload), definitions.restored)
                 offset += _HEADER.size + len(payload)
             if payload is None:
                 break

@@ -8,7 +8,7 @@ all of them or none, even if the crash came before every owner had logged it. Re
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain
 
@@ -220,7 +220,7 @@ def _rebuild(engine: Engine, replica: StoredReplica, scope: Scope, tail: Stream,
     """Load a checkpoint, replay the log and `tail`, abort open loads, and adopt the tables of `final`."""
     manifest = replica.manifest
     engine.set_ranges(scope)
-    tables = schemas_of(manifest.state)
+    tables: Mapping[int, TableSchema] = schemas_of(manifest.state)
     for schema in tables.values():
         engine.create_table(schema)
     engine.import_chunk(load_records(manifest.loads))
@@ -228,10 +228,12 @@ def _rebuild(engine: Engine, replica: StoredReplica, scope: Scope, tail: Stream,
         engine.import_chunk(chunk)
     loads = {load.begin.load for load in manifest.loads}
     for step in reclaiming(engine, batches(chain(replica.since_checkpoint(), tail), tables)):
-        if isinstance(step, stored.Change):
-            engine.execute([step_of(event, step.position) for event in step.loads])
-            loads.update(event.load for event in step.loads)
-            tables = _change_tables(engine, tables, step.state)
+        if isinstance(step, tuple):
+            change, after = step
+            engine.execute([step_of(event, change.position) for event in change.loads])
+            loads.update(event.load for event in change.loads)
+            _change_tables(engine, tables, after)
+            tables = after
             continue
         for failed in (each for result in engine.execute(step) for each in result.failed if each.number > 0):
             raise damaged(
@@ -242,15 +244,13 @@ def _rebuild(engine: Engine, replica: StoredReplica, scope: Scope, tail: Stream,
     # The clients of uncommitted loads are gone. Aborting a finished load does nothing.
     engine.execute([step_of(stored.LoadEvent("abort", load), replica.position) for load in sorted(loads)])
     engine.import_chunk(load_records(()))
-    _change_tables(engine, tables, final)
+    _change_tables(engine, tables, schemas_of(final))
 
 
 def _change_tables(
-    engine: Engine, before: dict[int, TableSchema], state: stored.State
-) -> dict[int, TableSchema]:
-    """Create, alter and drop tables by id until they are those of a state, and return them."""
-    after = schemas_of(state)
+    engine: Engine, before: Mapping[int, TableSchema], after: Mapping[int, TableSchema]
+) -> None:
+    """Create, alter and drop tables by id."""
     for table in sorted(before.keys() | after.keys()):
         if before.get(table) != after.get(table):
             TableChange(before.get(table), after.get(table)).apply(engine)
-    return after

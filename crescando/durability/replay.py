@@ -83,8 +83,9 @@ def _keyed(log: Stream) -> Iterator[tuple[tuple[int, int], Replayed | None]]:
 
 def batches(
     entries: Stream, tables: Mapping[int, TableSchema]
-) -> Iterator[list[Operation | LoadStep] | stored.Change]:
-    """Yield batches to execute, and the configuration changes between them, starting from `tables`."""
+) -> Iterator[list[Operation | LoadStep] | tuple[stored.Change, Mapping[int, TableSchema]]]:
+    """Yield batches to execute and, between them, configuration changes with the tables that they leave."""
+    definitions: Sequence[stored.Table] = ()
     batch: list[Operation | LoadStep] = []
     n_rows = n_bytes = 0
     is_complete = False
@@ -103,8 +104,9 @@ def batches(
             n_rows += len(entry.parameters[0]) if entry.shape.columns else _cost(entry.shape, tables, costs)
             n_bytes += _size(entry.parameters)
         elif isinstance(entry, stored.Change):
-            tables = schemas_of(entry.state)
-            yield entry
+            tables = schemas_of(entry.state, [(each, tables[each.id]) for each in definitions])
+            definitions = entry.state.tables
+            yield entry, tables
         else:
             yield [entry]
     if batch:

@@ -91,14 +91,23 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
 
     def successors(self, after: Sequence[TableSchema]) -> dict[int, int]:
         """Map the id of each table that its hidden copy has replaced in `after` to the id of that copy."""
-        visible = {each.id for each in after if not each.is_hidden}
-        return {self.original(x).id: x.id for x in self.tables if x.is_hidden and x.id in visible}
+        changed = _difference(self.tables, after)
+        visible = {each.id for each in _difference(after, self.tables) if not each.is_hidden}
+        return {self.original(x).id: x.id for x in changed if x.is_hidden and x.id in visible}
 
     def after(self, message: CatalogMessage, sender: ProcessId | None = None) -> Catalog:
         """Return the catalog after a DDL message.
 
         Raises `Refusal` if a name is taken or unknown, a table is locked, or the resulting schema is invalid.
         """
+        # Every role validates a message and then applies it, and the roles of a process share catalogs.
+        before, key, after = _latest[0]
+        if before is not self or key != (message, sender):
+            after = self._after(message, sender)
+            _latest[0] = self, (message, sender), after
+        return after
+
+    def _after(self, message: CatalogMessage, sender: ProcessId | None) -> Catalog:
         released: set[int] = set()
         match message:
             case CreateTable(schema):
@@ -266,9 +275,28 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
 
 EMPTY_CATALOG = Catalog()
 
+_latest: list[tuple[Catalog, object, Catalog]] = [(EMPTY_CATALOG, None, EMPTY_CATALOG)]
+"""The arguments and the result of the latest `Catalog.after`."""
+
+_FIELDS = msgspec.msgpack.Decoder(list[msgspec.Raw])
+_TABLE = msgspec.msgpack.Decoder(TableSchema)
+_CATALOG = msgspec.msgpack.Decoder(Catalog)
+_decoded: list[dict[bytes, TableSchema]] = [{}]
+"""The tables of the latest `decode_catalog`, by their encodings."""
+
+
+def decode_catalog(data: msgspec.Raw) -> Catalog:
+    """Decode a catalog. Clients fetch one after each change, so the previous one's tables are reused."""
+    tables, *others = _FIELDS.decode(data)
+    known = _decoded[0]
+    _decoded[0] = found = {x: known.get(x) or _TABLE.decode(x) for x in map(bytes, _FIELDS.decode(tables))}
+    return replace(_CATALOG.decode(msgspec.msgpack.encode([(), *others])), tables=tuple(found.values()))
+
 
 def loads_after(loads: Loads, before: Catalog, after: Catalog) -> Loads:
     """Return the loads after a catalog change. Committed jobs stay with a table that is rewritten."""
+    if before.tables is after.tables or not (loads.open or loads.jobs):
+        return loads
     if successors := before.successors(after.tables):
         jobs = tuple((successors.get(table, table), job, epoch) for table, job, epoch in loads.jobs)
         loads = replace(loads, jobs=jobs)
@@ -277,6 +305,12 @@ def loads_after(loads: Loads, before: Catalog, after: Catalog) -> Loads:
 
 def _id_of(table: TableSchema) -> int:
     return table.id
+
+
+def _difference(tables: Sequence[TableSchema], others: Sequence[TableSchema]) -> list[TableSchema]:
+    """Return the tables that have no equal among `others`."""
+    by_id = {each.id: each for each in others}
+    return [each for each in tables if by_id.get(each.id) != each]
 
 
 def _copy_name(table: TableSchema) -> str:

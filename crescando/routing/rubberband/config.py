@@ -26,7 +26,7 @@ from crescando.errors import RemoteProtocolError, SpecError
 from crescando.registry import Plugin, select
 from crescando.routing.base import Refusal, Route, Routes, route_one
 from crescando.routing.batch import Message, Submission
-from crescando.routing.catalog import EMPTY_CATALOG, Catalog, loads_after
+from crescando.routing.catalog import EMPTY_CATALOG, Catalog, decode_catalog, loads_after
 from crescando.routing.control import (
     CatalogMessage,
     Command,
@@ -84,7 +84,7 @@ class _EncodedConfig(msgspec.Struct, frozen=True, array_like=True, tag="rubberba
     processes: tuple[ProcessId, ...]
     replication: int
     promised: int  # The configured replication; see `Ring`, also for `zones`.
-    catalog: Catalog
+    catalog: msgspec.Raw
     layout: MessageId | None
     changes: RingChanges
     loads: Loads
@@ -406,7 +406,7 @@ class Rubberband:
                     self.ring.processes,
                     self.ring.replication,
                     self.ring.promised,
-                    self.catalog,
+                    msgspec.Raw(_ENCODER.encode(self.catalog)),
                     self.layout,
                     self.changes,
                     self.loads,
@@ -426,6 +426,7 @@ class Rubberband:
             encoded = _DECODER.decode(data)
             ring = Ring(encoded.ids, encoded.processes, encoded.replication, encoded.promised, encoded.zones)
             target_of(ring, encoded.changes)
+            catalog = decode_catalog(encoded.catalog)
         except (msgspec.MsgspecError, SpecError, ValueError, RecursionError) as error:
             raise RemoteProtocolError(f"malformed configuration: {error}") from error
         membership = AppMembership(
@@ -437,7 +438,7 @@ class Rubberband:
         return cls(
             ring,
             membership,
-            encoded.catalog,
+            catalog,
             encoded.layout,
             encoded.changes,
             encoded.loads,
