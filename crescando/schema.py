@@ -269,6 +269,8 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         Assigned by the catalog: the client with which a temporary object ends at the latest.
     comments : tuple of (str, str, str)
         Set by ``COMMENT``: the kind and the name of a part, and its comment.
+    first_id : int
+        The `id` that the table had before its first rewrite, or -1.
     """
 
     name: str
@@ -289,6 +291,12 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     namespace: Namespace = PUBLIC
     temporary_of: ProcessId | None = None
     comments: tuple[tuple[str, str, str], ...] = ()
+    first_id: int = -1
+
+    @property
+    def stable_id(self) -> int:
+        """An id that a rewrite does not change."""
+        return self.id if self.first_id < 0 else self.first_id
 
     @property
     def kind(self) -> Kind:
@@ -460,7 +468,7 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     def with_ids(self, table_id: int) -> TableSchema:
         """Return the schema as the catalog stores it, with ids assigned and version 1."""
         columns = tuple(msgspec.structs.replace(each, id=index) for index, each in enumerate(self.columns))
-        return msgspec.structs.replace(self, columns=columns, id=table_id, version=1)
+        return msgspec.structs.replace(self, columns=columns, id=table_id, first_id=-1, version=1)
 
     def validate(self) -> None:
         """Check that the schema is consistent, without contacting a store.

@@ -38,7 +38,9 @@ def create_copy(change: SchemaChange, old: TableSchema, new: TableSchema) -> Tab
 def on_copy(new: TableSchema, copy: TableSchema) -> TableSchema:
     """Return the definition `new` with the ids and version of its copy."""
     columns = tuple(replace(x, id=stored.id) for x, stored in zip(new.columns, copy.columns, strict=True))
-    return replace(new, columns=columns, id=copy.id, version=copy.version, locked_by=None)
+    return replace(
+        new, columns=columns, id=copy.id, first_id=new.stable_id, version=copy.version, locked_by=None
+    )
 
 
 def with_identities(change: SchemaChange, new: TableSchema, copy: TableSchema) -> TableSchema:

@@ -34,7 +34,7 @@ class Field(NamedTuple):
 
 def table_oid(schema: TableSchema) -> int:
     """Return the OID of a table or view. Those below 16,384 belong to PostgreSQL's own objects."""
-    return 16_384 + schema.id
+    return 16_384 + schema.stable_id
 
 
 def oid_of(kind: DataType | None) -> int:
