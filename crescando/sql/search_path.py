@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Container
+import secrets
+from collections.abc import Container, Sequence
+from functools import lru_cache
 from typing import NamedTuple
 
 from msgspec import Struct
+from msgspec.structs import replace
 
+from crescando.constraints import quoted
 from crescando.errors import PostgresError
-from crescando.names import DATABASE, SCHEMA, Namespace
+from crescando.names import DATABASE, SCHEMA, TEMPORARY_NUMBERS, Namespace
 from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.tree import Node, start_of
 
@@ -29,6 +33,14 @@ def split_names(string: str, separator: str) -> list[str] | None:
         each[1:-1].replace('""', '"') if each[0] == '"' else re.sub("[A-Z]+", lambda x: x[0].lower(), each)
         for each in re.findall(part, string)
     ]
+
+
+def setting_of(items: Sequence[str]) -> str:
+    """Return the value that ``SET search_path`` assigns. Each of its items is one name."""
+    names = split_names(", ".join(items), ",")
+    if names and _IMPLY_PUBLIC.issuperset(names):  # 0.2.0 also took a list in one string.
+        items = names
+    return ", ".join(x if re.fullmatch("[a-z_][a-z0-9_]*", x) else quoted(x) for x in items)
 
 
 class Name(NamedTuple):
@@ -69,6 +81,16 @@ class SearchPath(Struct, frozen=True, cache_hash=True):
     user: str = DATABASE
     temporary: str = ""
 
+    def with_setting(self, setting: str) -> SearchPath:
+        """Return the path for a value of ``search_path``."""
+        if (items := split_names(setting, ",")) is None:
+            raise PostgresError("22023", f'invalid value for parameter "search_path": "{setting:.100}"')
+        return _interned(replace(self, items=tuple(items)))
+
+    def with_temporary(self) -> SearchPath:
+        """Return the path with a new temporary schema."""
+        return replace(self, temporary=f"{TEMPORARY}_{secrets.choice(TEMPORARY_NUMBERS)}")
+
     def namespace(self, schema: str) -> Namespace:
         """Return the schema that a qualifier means, whether or not it exists."""
         return Namespace(self.database, (self.temporary or schema) if schema == TEMPORARY else schema)
@@ -94,3 +116,9 @@ class SearchPath(Struct, frozen=True, cache_hash=True):
         """``public``, if the path is one of those that meant it in 0.2.0, such as an empty one."""
         is_implied = SCHEMA not in self.items and _IMPLY_PUBLIC.issuperset(map(str.lower, self.items))
         return [Namespace(self.database)] * is_implied
+
+
+@lru_cache(maxsize=1024)
+def _interned(path: SearchPath) -> SearchPath:
+    """Let caches compare the paths of different sessions by identity."""
+    return path

@@ -22,7 +22,11 @@ GROUPINGS = {"tuple": "", "rollup": "ROLLUP ", "cube": "CUBE ", "groupingsets": 
 WRITES = frozenset({"insert", "update", "delete"})
 DEFINITIONS = frozenset(
     {f"{verb} {kind}" for verb in ("create", "alter", "drop") for kind in ("table", "view", "index")}
-    | {f"{verb} {kind}" for verb in ("create", "alter", "drop") for kind in ("type", "domain")}
+    | {
+        f"{verb} {kind}"
+        for verb in ("create", "alter", "drop")
+        for kind in ("schema", "database", "type", "domain")
+    }
     | {"truncate", "comment", "owner", "analyze", "vacuum", "reindex", "set", "pragma"}
 )
 """DDL and the utility statements of scripts. The query of a table or view is their ``expression``."""

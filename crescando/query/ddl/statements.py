@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from crescando.client.binder.template import Params
 from crescando.query import views
-from crescando.query.ddl import alter, drop, ignored, indexes, user_types
+from crescando.query.ddl import alter, drop, ignored, indexes, schemas, user_types
 from crescando.query.ddl.changes import name_of
 from crescando.query.ddl.create import create_table
 from crescando.query.plans import PlanContext, SqlPlan
@@ -33,6 +33,9 @@ _CHANGES: dict[str, Callable[[StatementRun, Parsed], None]] = {
     **dict.fromkeys(("create type", "create domain"), user_types.create_type),
     **dict.fromkeys(("alter type", "alter domain"), user_types.alter_type),
     **dict.fromkeys(("drop type", "drop domain"), user_types.drop_types),
+    "alter schema": schemas.rename_schema,
+    "create schema": schemas.create_schema,
+    "drop schema": schemas.drop_schemas,
     "alter index": indexes.rename_index,
     "create index": indexes.create_index,
     "create view": _create_view,

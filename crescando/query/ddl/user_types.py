@@ -7,7 +7,7 @@ if the type has got another user meanwhile, and it is then prepared again.
 from __future__ import annotations
 
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace as with_fields
 from functools import partial
 from typing import Any
@@ -21,16 +21,16 @@ from crescando.client.alteration.dependents import dependents
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import require_unlocked
 from crescando.client.expressions.parser import parse_where
-from crescando.constraints import Check
+from crescando.constraints import Check, ForeignKey
 from crescando.errors import PostgresError, RefusedError
+from crescando.names import namespace_of
+from crescando.namespaces import new_entry
 from crescando.query.ddl.alter import without_column
 from crescando.query.running import StatementRun, verified
 from crescando.schema import ColumnDef, TableSchema, dependent_views, sources_of
 from crescando.sql.printer import quoted, quoted_name
 from crescando.sql.tree import Parsed, identifier
 from crescando.user_types import OIDS, TYPE_ENTRY, VALUE, Domain, EnumType, enums_in
-
-_QUERY = f'SELECT NULL AS "{VALUE}" LIMIT 0'
 
 
 def create_type(run: StatementRun, parsed: Parsed) -> None:
@@ -40,23 +40,29 @@ def create_type(run: StatementRun, parsed: Parsed) -> None:
     change = SchemaChange(run.dispatcher, run.left_s, f"the creation of type {name!r}")
 
     def attempt(catalog: Catalog) -> None:
-        taken = {x.defined_type.oid for x in verified(catalog, run.planned_for).values() if x.defined_type}
-        # A hash is unlikely to collide with the types of a store into which a backup is restored.
-        seed = zlib.crc32(name.encode())
-        while (oid := OIDS[2 * seed % len(OIDS)]) in taken:
-            seed += 1
+        oid = unused_oid(name, verified(catalog, run.planned_for).values())
         field = "domain" if column.domain else "enum"
         numbered = replace(column, **{field: replace(getattr(column, field), oid=oid)})
         run.check()
         try:
             run.wait(
-                change.backend.create_table(TableSchema(TYPE_ENTRY + name, (numbered,), "", view=_QUERY))
+                change.backend.create_table(
+                    new_entry(TYPE_ENTRY + name, namespace_of(name, catalog), numbered)
+                )
             )
         except RefusedError:
             verified(run.catalog(), run.planned_for)  # Another session may have taken the name.
             raise
 
     change.run(attempt)
+
+
+def unused_oid(name: str, entries: Iterable[TableSchema]) -> int:
+    """Choose a type's OID. A hash is unlikely to collide in a store into which a backup is restored."""
+    taken, seed = {x.defined_type.oid for x in entries if x.defined_type}, zlib.crc32(name.encode())
+    while (oid := OIDS[2 * seed % len(OIDS)]) in taken:
+        seed += 1
+    return oid
 
 
 def _validated(column: ColumnDef) -> ColumnDef:
@@ -106,6 +112,14 @@ def alter_type(run: StatementRun, parsed: Parsed) -> None:
             change.commit(list(tables.values()), [held[x] for x in held if needs[x].is_rewritten])
 
     change.run(attempt)
+
+
+def with_type_replaced(
+    catalog: Catalog, old: EnumType | Domain, new: EnumType | Domain
+) -> dict[str, TableSchema]:
+    """Return a catalog in which a type has another name or OID."""
+    entries = (_following(x, old, new).table if old in x.used_types else x for x in catalog.values())
+    return {each.name: each for each in entries}
 
 
 def _following(table: TableSchema, old: EnumType | Domain, new: EnumType | Domain) -> Alteration:
@@ -168,30 +182,47 @@ def drop_types(run: StatementRun, parsed: Parsed) -> None:
     def attempt(catalog: Catalog) -> None:
         verified(catalog, run.planned_for)
         oids = {own.oid for name in node.value if (own := catalog[name].defined_type)}
-        after = {name: each for name, each in catalog.items() if name not in node.value}
-        while users := _users(after, oids):
-            if not node.args["cascades"]:
-                raise _in_use(users[0], oids)
-            _cascade(after, users[0], oids)
-        touched = [each for name, each in catalog.items() if after.get(name) != each]
-        require_unlocked(touched)
-        change.announce([*(x.name for x in touched if not x.view), *sources_of(catalog, touched)])
-        run.check()
-        if touched:
-            change.commit(
-                [after[x.name] for x in touched if x.name in after],
-                [x for x in touched if x.name not in after],
-            )
+        for user in () if node.args["cascades"] else _users(catalog, oids):
+            if user.name not in node.value:
+                raise _in_use(user, oids)
+        commit_catalog(run, change, catalog, without_objects(catalog, [catalog[x] for x in node.value]))
 
     change.run(attempt)
 
 
+def without_objects(catalog: Catalog, dropped: Sequence[TableSchema]) -> Catalog:
+    """Return a catalog without some entries, and without whatever depends on them."""
+    names, oids = {x.name for x in dropped}, {x.defined_type.oid for x in dropped if x.defined_type}
+    after = {name: each for name, each in catalog.items() if name not in names}
+    for each in dropped:
+        tables, views = dependents(after, each, None)
+        after |= {table.name: table for table in tables}
+        for view in views:
+            del after[view.name]
+    while oids and (users := _users(after, oids)):
+        _cascade(after, users[0], oids)
+    return after
+
+
+def commit_catalog(run: StatementRun, change: SchemaChange, catalog: Catalog, after: Catalog) -> None:
+    """Replace the catalog at one log position by one that has no new entries and needs no validation."""
+    by_id = {each.id: each for each in after.values()}
+    touched = [each for each in catalog.values() if by_id.get(each.id) != each]
+    require_unlocked(touched)
+    referenced = (key.table for each in touched for key in each.enforced if isinstance(key, ForeignKey))
+    change.announce([*(x.name for x in touched if not x.view), *referenced, *sources_of(catalog, touched)])
+    run.check()
+    if touched:
+        change.commit(
+            [by_id[x.id] for x in touched if x.id in by_id], [x for x in touched if x.id not in by_id]
+        )
+
+
 def _in_use(user: TableSchema, oids: set[int]) -> PostgresError:
     name = next(each.name for each in user.used_types if each.oid in oids)
-    kind = "type" if user.defined_type else "view" if user.view else "table"
     return PostgresError(
         "2BP01",
-        f"cannot drop type {name} because {kind} {user.name.removeprefix(TYPE_ENTRY)} depends on it",
+        f"cannot drop type {name} because {user.kind} {user.stored_name} depends on it",
         hint="Drop that first, or use CASCADE.",
     )
 

@@ -18,7 +18,8 @@ _HINTS = {
         ("trigger", "procedure", "function", "aggregate", "rule"), "move its logic to the application"
     ),
     **dict.fromkeys(("type", "domain"), "enums and domains need PostgreSQL's dialect"),
-    **dict.fromkeys(("database", "schema"), "a store is one database with one schema; remove the statement"),
+    "schema": "use PostgreSQL's dialect",
+    "database": "send it to the PostgreSQL server",
     "sequence": "use an identity column, or run a dump with crescando sql",
     **dict.fromkeys(("table", "view", "index", "extension", "language", "role", "user", "policy"), ""),
 }
@@ -104,7 +105,10 @@ class Parser(Alterations):
         while self._accept_table_option(node):
             self.tolerate(",")
         if self.is_postgres:
-            self.refuse("partition by", "inherits", "on commit", "using")
+            if self.accept("on commit"):
+                args["on_commit"] = self.expect("preserve rows", "delete rows", "drop")
+                self.accept_storage_option()
+            self.refuse("partition by", "inherits", "using")
         if self.accept("as"):
             args["expression"] = self.query()
             args["is_empty"] = self.is_postgres and self.accept("with no data", "with data") == "with no data"

@@ -11,6 +11,8 @@ _SIDES = ("left", "right", "full")
 _JOIN_WORDS = frozenset({"join", "inner", "cross", "natural", "outer", "anti", "semi", "asof", *_SIDES})
 _LOCKS = ("for key share", "for share", "for no key update", "for update")
 
+TEMPORARY = tuple(scope + word for scope in ("", "local ", "global ") for word in ("temp", "temporary"))
+
 
 class Queries(Calls):
     """The part of the parser that reads queries."""
@@ -95,7 +97,7 @@ class Queries(Calls):
         is_empty = self.is_postgres and self.key() == "from" and self.key(-3) == "exists"
         args["expressions"] = [Node("null")] if is_empty else self.listed(self.output)
         if self.key() == "into":
-            raise self.unsupported("INTO", "use CREATE TABLE AS")
+            self.into(node)
         if self.accept("from"):
             args["from_"], args["joins"] = Node("from", this=self.table()), self.joins()
         if (where := self.clause("where")) is not None:
@@ -107,6 +109,10 @@ class Queries(Calls):
             args["windows"] = self.listed(self._named_window) if self.accept("window") else None
             args["qualify"] = None if self.is_postgres else self.clause("qualify")
         return node
+
+    def into(self, select: Node) -> None:
+        """Read the INTO clause of a SELECT."""
+        raise self.unsupported("INTO", "use CREATE TABLE AS")
 
     def clause(self, keyword: str) -> Node | None:
         """Read a clause that consists of a keyword and a condition, if there is one."""

@@ -68,9 +68,10 @@ class TypeParser(Parser):
         return Node("check", this=self.enclosed(self.expression), name=name, is_valid=True)
 
     def _type_action(self, kind: str) -> Node:
-        self.refuse("set schema")
+        if self.accept("set schema"):
+            return Node("rename", schema=self.label())
         if key := self.accept("rename to", "owner to"):
-            return Node(key, to=self.label())
+            return Node("rename" if key == "rename to" else "ignored", to=self.label())
         if kind == "domain":
             return self._domain_action()
         self.refuse("add attribute", "alter attribute", "drop attribute", "rename attribute", "set")

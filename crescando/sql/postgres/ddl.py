@@ -8,7 +8,9 @@ from msgspec.structs import replace
 
 from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, dependent_views, sources_of
+from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.postgres.alter import bind_alteration
+from crescando.sql.postgres.ddl_names import bind_schema_definition, resolve_names
 from crescando.sql.postgres.elements import bind_element, stored
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.reader import column_type_of, declared_of
@@ -17,7 +19,6 @@ from crescando.sql.postgres.scope import (
     is_column,
     numbered,
     position_of,
-    relation_name,
     selected_from,
     stored_sql,
 )
@@ -27,18 +28,24 @@ from crescando.sql.postgres.types import INT8, NUMERIC, TEXT, VARDECIMAL, type_o
 from crescando.sql.postgres.user_types import column_of
 from crescando.sql.postgres.values import Value, cast, converted, named, scalar
 from crescando.sql.postgres.writes import Binder
+from crescando.sql.search_path import Name
 from crescando.sql.tree import Node, binary, identifier, literal
 
 
 def bind_definition(node: Node, binder: Binder) -> None:
     """Replace the expressions and the query of a statement by their bound forms, in place."""
     binder.inputs.is_stored = True
+    if node.key == "create view" and _reads_temporary(node.expression, binder):
+        node.args["is_temporary"] = True
+    resolve_names(node, binder.names)
     for each in list(node.walk()):
         if each.key == "column type" and each.this:
             each.value = column_of(each.args.pop("this"), binder)
     if node.key in ("create table", "create view"):
         require_no_type(node.name, binder)
     match node.key:
+        case key if key.endswith(" schema"):
+            bind_schema_definition(node, binder.names)
         case key if key.endswith((" type", " domain")):
             bind_type_definition(node, binder)
         case "create table" if node.expression:
@@ -73,10 +80,10 @@ def _bind_index(node: Node, binder: Binder) -> None:
 
 
 def _require_analyzed(table: Node, binder: Binder) -> None:
-    is_system = table.name.startswith("pg_") and table.name not in binder.schemas
-    if is_system or table.db == "information_schema":
+    names, written = binder.names, Name.of(table)
+    if table.db in SYSTEM_SCHEMAS or (table.name.startswith("pg_") and not names.relation(written)):
         return
-    schema = binder.schema_of(relation_name(table))
+    schema = names.required(written)
     for name in (each.name for each in table.columns):
         if name not in schema.column_names:
             raise PostgresError("42703", f'column "{name}" of relation "{table.name}" does not exist')
@@ -147,6 +154,15 @@ def _bind_copy(node: Node, binder: Binder) -> None:
             if each.type in unenforced:
                 kind.value = replace(kind.value, max_length=0)
     node.args.update(expression=query, expressions=columns)
+
+
+def _reads_temporary(query: Node, binder: Binder) -> bool:
+    """Return whether a query uses a temporary object, which makes its view temporary too."""
+    if not binder.names.path.temporary:
+        return False
+    trial = Binder(binder.text, binder.schemas, (), binder.inputs.n_parameters, binder.system)
+    trial.query(query.copy())
+    return any(each and each.namespace.is_temporary for each in trial.used.values())
 
 
 def _bind_view(node: Node, binder: Binder) -> None:

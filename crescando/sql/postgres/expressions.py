@@ -14,7 +14,8 @@ from crescando.sql.postgres import arrays, operators, overloads, rules, values
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.operators import predicate
 from crescando.sql.postgres.quantifiers import quantified
-from crescando.sql.postgres.scope import FIELD, Query, Scope, check_qualifiers, position_of
+from crescando.sql.postgres.resolver import Resolver
+from crescando.sql.postgres.scope import FIELD, Query, Scope, position_of
 from crescando.sql.postgres.system import SystemCatalog
 from crescando.sql.postgres.types import BOOL, BPCHAR, BY_OID, INT8, NUMERIC, RECORD, TEXT, UNKNOWN
 from crescando.sql.postgres.user_types import cast_to_defined, declared_parameters
@@ -65,8 +66,13 @@ class Expressions(ABC):
     def call(self, node: Node) -> Value:
         """Bind a function call."""
 
+    @property
+    def names(self) -> Resolver:
+        """Resolves names in the session's search path."""
+        return Resolver(self.schemas, self.used)
+
     def schema_of(self, name: str, position: int = 0) -> TableSchema:
-        """Return a table or view."""
+        """Return a table or view by its stored name."""
         schema = self.used[name] = self.schemas.get(name)
         if schema is None:
             raise PostgresError("42P01", f'relation "{name}" does not exist', position=position)
@@ -92,12 +98,12 @@ class Expressions(ABC):
     def _bound(self, node: Node) -> Value:
         match key := node.key:
             case "column" | "star":
-                check_qualifiers(node)
+                alias = self.scope.qualifier(node)
                 if node.is_star:
-                    if not node.table:
+                    if not alias:
                         raise unsupported("*", "Qualify it with its table.", position_of(node))
-                    return self.scope.row(node.table, position_of(node))
-                return self.scope.column(node.table, node.name, position_of(node))
+                    return self.scope.row(alias, position_of(node))
+                return self.scope.column(alias, node.name, position_of(node))
             case "number":
                 return values.number(Literal(self.inputs, node.value, node.start))
             case "string":

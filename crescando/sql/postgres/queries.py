@@ -19,7 +19,6 @@ from crescando.sql.postgres.scope import (
     Scope,
     Stars,
     are_unchanged,
-    check_qualifiers,
     numbered,
     position_of,
     select_list,
@@ -38,7 +37,7 @@ from crescando.sql.postgres.values import (
     unified,
     widened,
 )
-from crescando.sql.tree import GROUPINGS, SET_OPERATIONS, Node, literal
+from crescando.sql.tree import GROUPINGS, SET_OPERATIONS, Node, identifier, literal
 
 UNNAMED = "?column?"
 
@@ -203,8 +202,7 @@ class Queries(Sources):
                     name, fields = value.name, fields + others
                 outputs.append(replace(value, name=name or UNNAMED))
                 continue
-            check_qualifiers(node)
-            alias, position = node.table, position_of(node)
+            alias, position = self.scope.qualifier(node), position_of(node)
             columns = self.scope.owner(alias, position).tables[alias] if alias else self.scope.columns
             if not columns:
                 raise PostgresError(
@@ -213,7 +211,7 @@ class Queries(Sources):
             stars.append(
                 (
                     len(outputs),
-                    Node("column", this=node.this, table=node.args["table"]) if alias else node,
+                    Node("column", this=node.this, table=identifier(alias)) if alias else node,
                     columns,
                 )
             )

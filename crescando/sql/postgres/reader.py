@@ -1,4 +1,4 @@
-"""The parser, set up for PostgreSQL's dialect, whose types and schemas it resolves."""
+"""The parser, set up for PostgreSQL's dialect, whose built-in types it resolves."""
 
 from __future__ import annotations
 
@@ -8,12 +8,14 @@ from crescando.datatypes import STORED_AS
 from crescando.datatypes.registry import PRECISION_MAX
 from crescando.datatypes.strings import StringType
 from crescando.errors import PostgresError
+from crescando.names import SCHEMA
 from crescando.schema import ColumnDef
-from crescando.sql.dialects import POSTGRES
+from crescando.sql.dialects import POSTGRES, SYSTEM_SCHEMAS
 from crescando.sql.lexer import Scanner
+from crescando.sql.parser.namespaces import SchemaParser
+from crescando.sql.parser.queries import TEMPORARY
 from crescando.sql.parser.user_types import TypeParser
 from crescando.sql.postgres.literals import unsupported
-from crescando.sql.postgres.scope import check_qualifiers
 from crescando.sql.postgres.types import FLOAT4, FLOAT8, SPELLINGS, WITH_PRECISION, Type
 from crescando.sql.tree import Node
 
@@ -31,7 +33,7 @@ _UNSUPPORTED = frozenset(
 """Built-in types of PostgreSQL, which are refused instead of reported as unknown."""
 
 
-class Reader(TypeParser):
+class Reader(SchemaParser, TypeParser):
     """Parses ``text[start:end]``. The `value` of a ``type`` node is its `Type`, if it is built in.
 
     In a long INSERT, consecutive rows of constants become one ``rows`` node, whose value is their span.
@@ -40,17 +42,23 @@ class Reader(TypeParser):
     def __init__(self, text: str, start: int = 0, end: int | None = None) -> None:
         scanner = Scanner(text, POSTGRES, start, end)
         self.n_parameters = max(map(int, scanner.keys), default=-1) + 1
+        self.creation: Node | None = None
+        """The CREATE TABLE for which an INTO clause stands. Its ``expression`` is that SELECT."""
         super().__init__(text, scanner.tokens, POSTGRES, scanner.values)
 
     def type_name(self) -> Node:
         """Read the name of a type, and resolve it."""
-        start, node = self.at, super().type_name()
-        word = node.this
+        qualifiers: list[str] = []
+        while self.key(1) == "." and len(qualifiers) < 2:
+            qualifiers.append(self.label())
+            self.take()
+        node = super().type_name()
+        word, (database, schema) = node.this, ["", "", *qualifiers][-2:]
         name = word if node.quoted and word == "char" else SPELLINGS.get(word)
-        if name is None or (node.quoted and name != word):
-            if word in _UNSUPPORTED and self.keys[start] != "public":
+        if name is None or (node.quoted and name != word) or schema not in ("", SCHEMA, *SYSTEM_SCHEMAS):
+            if word in _UNSUPPORTED and schema in ("", *SYSTEM_SCHEMAS):
                 raise unsupported(f'the type "{word}"', position=node.start + 1)
-            node.args["is_defined"] = True  # Only the binder has the catalog.
+            node.args.update(is_defined=True, db=schema, catalog=database)  # Only the binder has the catalog.
             return node
         node.value = _sized(word, name, node.value)._replace(is_array=node.args["is_array"])
         return node
@@ -70,10 +78,20 @@ class Reader(TypeParser):
         return column_type_of(kind)
 
     def relation(self) -> Node:
-        """See `Parser.relation`."""
-        check_qualifiers(table := self.table_name())
-        name: Node = table.this
-        return name
+        """Read a name with its qualifiers, for `resolve_names`."""
+        start, table = self.peek().start, self.table_name()
+        qualifiers = {"db": table.db, "catalog": table.text("catalog")}
+        return Node("identifier", start, this=table.name, quoted=True, role="relation", **qualifiers)
+
+    def into(self, select: Node) -> None:
+        """Record an INTO clause as `creation`."""
+        if self.creation:
+            raise self.error()
+        self.take()
+        is_temporary = self.key(1) != "from" and self.accept("unlogged", *TEMPORARY) in TEMPORARY
+        self.accept("table")
+        flags = {"is_temporary": is_temporary, "may_exist": False, "is_empty": False, "modifier": ""}
+        self.creation = Node("create table", select.start, this=self.relation(), expression=select, **flags)
 
 
 def column_type_of(kind: Type) -> Node:

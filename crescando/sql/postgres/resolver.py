@@ -18,6 +18,11 @@ class NoTemporarySchemaError(PostgresError):
     """The session must set `SearchPath.temporary`, and translate the statement again."""
 
 
+def missing_relation(name: Name) -> PostgresError:
+    """Return the error for a name that `Resolver.relation` does not find."""
+    return PostgresError("42P01", f'relation "{name}" does not exist', position=name.position)
+
+
 class Resolver:
     """Looks names up in a catalog. `used` records hits and misses, so that shadowing invalidates a plan."""
 
@@ -74,7 +79,7 @@ class Resolver:
         """Like `relation`, but raise if there is none."""
         if found := self.relation(name):
             return found
-        raise PostgresError("42P01", f'relation "{name}" does not exist', position=name.position)
+        raise missing_relation(name)
 
     def type(self, name: Name) -> TableSchema | None:
         """Return the entry of an enum or a domain, or else the table whose row type has this name."""

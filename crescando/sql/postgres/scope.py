@@ -10,13 +10,15 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from crescando.errors import PostgresError
+from crescando.names import SCHEMA
 from crescando.schema import TableSchema
 from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.postgres.fields import table_oid
-from crescando.sql.postgres.literals import unsupported
+from crescando.sql.postgres.resolver import Resolver
 from crescando.sql.postgres.types import RECORD, UNKNOWN, Type, type_of
 from crescando.sql.postgres.values import NULL, Value, range_checked, resolved, scalar
 from crescando.sql.printer import printed
+from crescando.sql.search_path import Name
 from crescando.sql.tree import Node, column, identifier, literal, start_of, table_alias
 
 DATABASE = "crescando"
@@ -38,6 +40,8 @@ class Scope:
 
     parent: Scope | None = None
     tables: dict[str, list[Value]] = field(default_factory=dict)
+    relations: dict[tuple[str, str], str] = field(default_factory=dict)
+    """The key in `tables` of each table that has no alias, by its schema and local name."""
     columns: list[Value] = field(default_factory=list)
     """What ``*`` selects; each is qualified unless USING merged it."""
     queries: dict[str, list[Value]] = field(default_factory=dict)
@@ -77,6 +81,29 @@ class Scope:
         self.tables[alias] = (_qualified_table if type(columns) is tuple else _qualified)(alias, columns)
         self.columns += self.tables[alias]
         return self.tables[alias]
+
+    def label(self, table: TableSchema) -> str:
+        """Choose the alias of a table that has none. Tables of two schemas can have the same name."""
+        schema, name = key = table.namespace.schema, table.local_name
+        is_shared = name in self.relations.values()
+        return self.relations.setdefault(key, f"{schema}.{name}" if is_shared else name)
+
+    def qualifier(self, node: Node) -> str:
+        """Return the alias that the qualifiers of a column mean."""
+        if not (name := node.table):
+            return name
+        if node.db:
+            names, position = Resolver({}), position_of(node)
+            names.check_database(Name(name, node.db, node.text("catalog"), position))
+            for scope in self.levels():
+                if alias := scope.relations.get((names.path.namespace(node.db).schema, name)):
+                    return alias
+            if node.db not in (SCHEMA, *SYSTEM_SCHEMAS):
+                raise PostgresError("42P01", f'invalid reference to table "{name}"', position=position)
+        owner = next((scope for scope in self.levels() if name in scope.tables), self)
+        if sum(local == name for _, local in owner.relations) > 1:
+            raise PostgresError("42P09", f'table reference "{name}" is ambiguous', position=position_of(node))
+        return name
 
     def owner(self, alias: str, position: int) -> Scope:
         """Return the innermost level that has a table."""
@@ -230,25 +257,8 @@ def position_of(node: Node) -> int:
     return start_of(node) + 1
 
 
-def check_qualifiers(node: Node, *, allows_system: bool = False) -> None:
-    """Check the database and schema before the name of a table or column."""
-    if (database := node.text("catalog")) and database != DATABASE:
-        raise unsupported(f'a reference to the database "{database}"', position=position_of(node))
-    if node.db in SYSTEM_SCHEMAS:
-        if node.key == "column" or allows_system:
-            return
-        raise unsupported(f"the schema {node.db} in this statement", position=position_of(node))
-    if node.db in ("", "public"):
-        return
-    if node.key == "column":
-        message = f'invalid reference to table "{node.table}"'
-        raise PostgresError("42P01", message, position=position_of(node))
-    raise PostgresError("3F000", f'schema "{node.db}" does not exist', position=position_of(node))
-
-
 def relation_name(node: Node) -> str:
-    """Return the name of a table, view or index without its qualifiers."""
-    check_qualifiers(node)
+    """Return the stored name of the target of a write; see `Statement`."""
     return node.name
 
 

@@ -9,13 +9,17 @@ from itertools import groupby
 from msgspec.structs import replace
 
 from crescando.errors import PostgresError
+from crescando.names import SCHEMA
+from crescando.schema import TableSchema
 from crescando.sql import information_schema
+from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.postgres import functions, json_records, operators, rules
 from crescando.sql.postgres.calls import Calls
+from crescando.sql.postgres.literals import unsupported
+from crescando.sql.postgres.resolver import missing_relation
 from crescando.sql.postgres.scope import (
     Scope,
     are_unchanged,
-    check_qualifiers,
     columns_of,
     numbered,
     position_of,
@@ -26,6 +30,7 @@ from crescando.sql.postgres.sets import as_value, ordinals, unnested
 from crescando.sql.postgres.system import needs_server
 from crescando.sql.postgres.types import INT4, INT8
 from crescando.sql.postgres.values import Value, common_type, converted, scalar, unified
+from crescando.sql.search_path import Name
 from crescando.sql.tree import Node, column, connected, function, identifier, literal, table_alias
 
 
@@ -140,34 +145,51 @@ class Sources(Calls, ABC):
             if len(columns) == 1 and inner.this.this not in json_records.NAMES:
                 self.scope.functions.add(name)
         else:
-            name, (item, columns) = inner.name, self._relation(inner)
+            name, item, columns = self._relation(inner, has_alias=bool(node.alias))
         alias = node.alias or name
         names = [each.name for each in node.args["alias"].columns] if node.alias else []
         self.scope.add(alias, renamed(columns, names) if names else columns)
         if item.this.key == "relation":
             self.scope.catalogs[alias] = -item.this.value.id
         self.size += len(columns)
-        if names or item.this.key != "identifier" or alias != name:
+        if names or item.this.key != "identifier" or alias != item.name:
             item.args["alias"] = table_alias(alias, names)
         return item
 
-    def _relation(self, node: Node) -> tuple[Node, Sequence[Value]]:
-        """Resolve a name to a WITH query, or else a table, or else a system relation."""
-        check_qualifiers(node, allows_system=True)
-        name, schema = node.name, node.db
-        if schema in ("", "public"):
-            own = self.scope.with_query(name)
-            if own and not schema:
-                return Node("table", this=node.this), own
-            if schema or name in self.schemas or not name.startswith("pg_"):
-                columns = columns_of(self.schema_of(name, position_of(node)))
-                return Node("table", this=node.this, db=own and identifier("public")), columns
-            self.used[name] = None
+    def _relation(self, node: Node, *, has_alias: bool) -> tuple[str, Node, Sequence[Value]]:
+        """Resolve a name to a WITH query, or else a table, or else a system relation, with its label."""
+        name, names = Name.of(node), self.names
+        if not name.schema and (own := self.scope.with_query(name.local)):
+            return name.local, Node("table", this=node.this), own
+        if found := names.relation(name):
+            table = self.schema_of(found.stored_name, name.position)
+            is_shadowed = any(table.name in each.queries for each in self.scope.levels())
+            item = Node("table", this=node.this.copy(this=table.name))
+            item.args["db"] = identifier(SCHEMA) if is_shadowed else None
+            return name.local if has_alias else self.scope.label(table), item, columns_of(table)
+        is_listed = information_schema.NAME in names.path.items
+        schema = name.schema or (
+            "pg_catalog" if name.local.startswith("pg_") else information_schema.NAME * is_listed
+        )
+        if schema not in SYSTEM_SCHEMAS:
+            raise missing_relation(name)
         if self.system:
-            return self._system_relation(f"{schema or 'pg_catalog'}.{name}", node)
-        if schema != information_schema.NAME or name not in information_schema.TABLES:
-            raise needs_server(f"{schema}.{name}".lstrip("."))
-        return Node("table", this=node.this, db=node.args["db"]), columns_of(information_schema.TABLES[name])
+            return name.local, *self._system_relation(f"{schema}.{name.local}", node)
+        if schema != information_schema.NAME or name.local not in information_schema.TABLES:
+            raise needs_server(str(name))
+        item = Node("table", this=node.this, db=identifier(schema))
+        return name.local, item, columns_of(information_schema.TABLES[name.local])
+
+    def target(self, node: Node) -> tuple[TableSchema, str, Node]:
+        """Return the table that a statement writes, its alias and its bound node."""
+        if (name := Name.of(node)).schema in SYSTEM_SCHEMAS:
+            raise unsupported(f"the schema {name.schema} in this statement", position=name.position)
+        if (found := self.names.required(name)).kind == "sequence":
+            raise PostgresError("42809", f'cannot change sequence "{name.local}"')
+        table = self.schema_of(found.name)
+        alias = node.alias or self.scope.label(table)
+        label = None if alias == table.name else table_alias(alias)
+        return table, alias, Node("table", this=node.this.copy(this=table.name), alias=label)
 
     def _system_relation(self, name: str, node: Node) -> tuple[Node, list[Value]]:
         if not (relation := self.system and self.system.relations.get(name)):

@@ -9,6 +9,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from crescando.errors import PostgresError
+from crescando.names import SCHEMA_ENTRY
 from crescando.schema import TableSchema
 from crescando.sql.bound import Bound, Source
 from crescando.sql.dialects import POSTGRES
@@ -25,7 +26,7 @@ from crescando.sql.postgres.user_types import names_unread_type
 from crescando.sql.postgres.values import Derivation, Value, named, scalar
 from crescando.sql.postgres.writes import Binder
 from crescando.sql.routines import SystemSession
-from crescando.sql.tree import Node
+from crescando.sql.tree import SET_OPERATIONS, Node
 
 _WRITES = ("insert", "update", "delete")
 _DEFINITIONS = ("create", "alter", "drop", "truncate", "vacuum", "analyze", "analyse", "reindex", "comment")
@@ -71,6 +72,10 @@ class Translated:
     """Whether the tree has system relations or functions."""
     needs_refresh: bool = False
     """Whether the schemas must be fetched first, because running it would not reveal a change."""
+    absent: tuple[str, ...] = ()
+    """The entries of the schemas in the search path that do not exist. Executions need not verify them."""
+    on_commit: str = ""
+    """The ON COMMIT action of a new temporary table."""
     is_write: bool = field(init=False)
     """Whether the statement can change the store."""
     is_direct: bool = field(init=False)
@@ -87,7 +92,7 @@ class Translated:
         for name, schema in self.used.items():
             if (current := schemas.get(name)) is not schema and current != schema:
                 return False
-        return True
+        return schemas.keys().isdisjoint(self.absent)
 
     @property
     def n_parameters(self) -> int:
@@ -165,6 +170,19 @@ class Statement:
                 raise PostgresError("42601", "cannot insert multiple commands into a prepared statement")
         if reader.peek().kind != "end":
             raise reader.error()
+        if reader.creation:
+            self._select_into(reader.creation)
+
+    def _select_into(self, creation: Node) -> None:
+        first = self._body
+        while first.key in (*SET_OPERATIONS, "subquery"):
+            first = first.this
+        if self.kind != "query" or first is not creation.expression:
+            raise PostgresError(
+                "42601", "SELECT ... INTO is not allowed here", position=creation.this.start + 1
+            )
+        creation.args["expression"] = self._body
+        self.kind, self._body = "ddl", creation
 
     def _read_data_statement(self) -> None:
         reader = self.reader
@@ -199,6 +217,7 @@ class Statement:
             raise needs_server("a type such as regclass")
         if binder.has_effects and self.kind not in ("query", "explain"):
             raise unsupported("a function with a side effect in a write", "Call it in a query of its own.")
+        absent = tuple(x for x, y in binder.used.items() if y is None and x.startswith(SCHEMA_ENTRY))
         translated = Translated(
             self.kind,
             self.tag,
@@ -212,12 +231,14 @@ class Statement:
             template.patterns,
             template.statement(has_escapes=False) if template.patterns else None,
             set(range(inputs.n_parameters + len(inputs.derived))) - set(template.keys),
-            binder.used,
+            {name: each for name, each in binder.used.items() if name not in absent},
             inputs.derived,
             is_locking,
-            body.this.name if body.this and (body.key in _WRITES or self.kind == "ddl") else "",
+            tree.this.name if body.this and (body.key in _WRITES or self.kind == "ddl") else "",
             SESSION_KEY in template.keys,
             self.kind == "ddl" or (self.kind == "query" and names_unread_type(binder.used)),
+            absent=absent,
+            on_commit=body.text("on_commit"),
         )
         return translated, None if self.kind == "ddl" else template
 

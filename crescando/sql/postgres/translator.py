@@ -56,16 +56,16 @@ class Translator:
         """Translate one statement, or raise `PostgresError`.
 
         `parameter_oids` are the types that the client declared, where 0 means none. The result holds
-        for the zone of the current `Clock`.
+        for the zone and the search path of the current `Clock`.
         """
-        oids, zone = tuple(parameter_oids), CLOCK.get().zone
+        oids, (_, zone, _, path) = tuple(parameter_oids), CLOCK.get()
         if len(text) <= CACHED_LENGTH_MAX:
-            found = self._exact.get((text, oids, zone))
+            found = self._exact.get((text, oids, zone, path))
             if found and found.is_current(schemas):
                 return found
         fragments = _LITERAL.split(text) if len(text) <= TEMPLATE_LENGTH_MAX else [text]
         sources = fragments[1::2]
-        shape = (oids, zone, *fragments[::2], *map(_class_of, sources)) if sources else None
+        shape = (oids, zone, path, *fragments[::2], *map(_class_of, sources)) if sources else None
         if (pinned := self._pinned.get(shape)) is not None:
             shared = self._shared.get((shape, pinned, *[sources[n] for n in pinned]))
             if shared and shared.translated.is_current(schemas) and (lifted := _lifted(shared, sources)):
@@ -83,7 +83,7 @@ class Translator:
         if template and shape and template.liftable and not translated.needs_refresh:
             self._share(translated, template, statement.reader.tokens, shape, fragments)
         if translated.kind != "ddl" and len(text) <= CACHED_LENGTH_MAX:
-            _keep(self._exact, (text, oids, zone), translated)
+            _keep(self._exact, (text, oids, zone, path), translated)
         return translated
 
     def _share(

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from crescando.constraints import Check
 from crescando.errors import PostgresError
+from crescando.names import local_name_of
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.sql.postgres.elements import bind_element, bound_default
 from crescando.sql.postgres.literals import unsupported
@@ -71,8 +72,8 @@ def _unused(name: str, binder: Binder) -> str:
 
 
 def _changed_enum(enum: EnumType, action: Node, binder: Binder) -> EnumType:
-    if action.key in ("rename to", "owner to"):
-        return enum if action.key == "owner to" else replace(enum, name=_unused(action.text("to"), binder))
+    if action.key in ("rename", "ignored"):
+        return enum if action.key == "ignored" else replace(enum, name=_unused(action.text("to"), binder))
     labels = action.value if action.key == "labels" else _changed_labels(enum, action)
     if len(labels) > LABELS_MAX:
         message = f'enum "{enum.name}" has more than {LABELS_MAX:,} labels'
@@ -101,9 +102,9 @@ def _changed_labels(enum: EnumType, action: Node) -> tuple[str, ...]:
 
 def _changed_domain(domain: Domain, column: ColumnDef, action: Node, binder: Binder) -> Domain:
     match action.key:
-        case "owner to":
+        case "ignored":
             return domain
-        case "rename to":
+        case "rename":
             return replace(domain, name=_unused(action.text("to"), binder))
         case "set default" | "drop default":
             sql = (
@@ -119,7 +120,8 @@ def _changed_domain(domain: Domain, column: ColumnDef, action: Node, binder: Bin
         raise PostgresError("42710", f'constraint "{new}" for domain "{domain.name}" already exists')
     if action.key == "check":
         bind_element(action, domain.name, binder)
-        name = name or next(x for n in count() if (x := f"{domain.name}_check{n or ''}") not in checks)
+        stem = local_name_of(domain.name, binder.schemas)
+        name = name or next(x for n in count() if (x := f"{stem}_check{n or ''}") not in checks)
         checks[name] = Check(action.this.value, name, is_valid=action.args["is_valid"])
     elif name not in checks:
         if not action.args["may_be_missing"]:

@@ -11,10 +11,12 @@ from crescando.errors import PostgresError
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.postgres.defaults import parse_stored
 from crescando.sql.postgres.literals import unsupported
+from crescando.sql.postgres.resolver import Resolver
 from crescando.sql.postgres.types import Type, type_of
 from crescando.sql.postgres.values import NULL, Value, explicitly, scalar
+from crescando.sql.search_path import Name
 from crescando.sql.tree import Node, connected, function, literal
-from crescando.user_types import OIDS, TYPE_ENTRY, Domain
+from crescando.user_types import OIDS, Domain
 
 
 class Lookup(Protocol):
@@ -26,11 +28,13 @@ class Lookup(Protocol):
 
 def column_of(node: Node, binder: Lookup) -> ColumnDef:
     """Return a column, without a name, of the enum or domain that a ``type`` node names."""
-    name, position = node.this, node.start + 1
-    entry = binder.used[TYPE_ENTRY + name] = binder.schemas.get(TYPE_ENTRY + name)
-    if entry is None:
-        if name in binder.schemas:
+    names, name, position = Resolver(binder.schemas, binder.used), Name.of(node), node.start + 1
+    entry = names.type(name)
+    if entry is None or not entry.defined_type:
+        if entry:
             raise unsupported(f'the row type "{name}"', position=position)
+        if name.schema:
+            names.namespace(name.schema, position)
         raise PostgresError("42704", f'type "{name}" does not exist', position=position)
     if node.args["is_sized"]:
         raise PostgresError("42601", f'type modifier is not allowed for type "{name}"', position=position)

@@ -37,7 +37,7 @@ _HEADER = struct.Struct(">20x6l")
 
 def within(setting: str, function: Callable[..., T], *arguments: Any) -> T:
     """Call a function that binds a statement or parses values, in a session's zone."""
-    return Clock(CLOCK.get().start_s, setting).run(function, *arguments)
+    return Clock(CLOCK.get().start_s, setting, 0.0, CLOCK.get().path).run(function, *arguments)
 
 
 def current() -> Zone:

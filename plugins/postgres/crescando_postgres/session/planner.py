@@ -12,8 +12,10 @@ from msgspec.structs import replace
 import crescando
 from crescando.errors import CrescandoError
 from crescando.sql.postgres.diagnosis import Diagnosis
+from crescando.sql.postgres.resolver import NoTemporarySchemaError
 from crescando.sql.postgres.translator import Translator
 from crescando.sql.scripts import Piece
+from crescando.sql.search_path import SearchPath
 from crescando_postgres.catalog import CATALOG, Snapshots
 from crescando_postgres.errors import PgError, within
 from crescando_postgres.session.commands import Declare, parse_command
@@ -30,7 +32,7 @@ SHORT_LENGTH = 4096
 
 PARAMETERS_MAX = 65_535
 
-_SCHEMA_DEPENDENT = ("0A", "21", "22", "23", "2B", "42", "55")
+_SCHEMA_DEPENDENT = ("0A", "21", "22", "23", "2B", "3F", "42", "55")
 """The classes of errors that leave no effect, and that another definition of a table could avoid."""
 
 _cached_command = lru_cache(maxsize=256)(parse_command)
@@ -41,7 +43,7 @@ class Shared:
 
     def __init__(self) -> None:
         self.translator, self.snapshots = Translator(CATALOG), Snapshots()
-        self.prepared: OrderedDict[tuple[str, tuple[int, ...], str], Plan] = OrderedDict()
+        self.prepared: OrderedDict[tuple[str, tuple[int, ...], str, SearchPath], Plan] = OrderedDict()
 
 
 class Planner:
@@ -68,6 +70,8 @@ class Planner:
             if len(text) <= SHORT_LENGTH:
                 return self._translate(text, declared, schemas)
             return await self._interrupts.run(asyncio.to_thread(self._translate, text, declared, schemas))
+        except NoTemporarySchemaError:
+            self._settings.use(self._settings.path.with_temporary())
         except PgError:
             if await self.refresh() is schemas:
                 raise
@@ -95,12 +99,17 @@ class Planner:
         return Plan(text, schemas, translated, (_cached_command if len(text) <= 100 else parse_command)(text))
 
     def is_current(self, plan: Plan) -> bool:
-        """Return whether a plan was made for the known schemas and the session's zone."""
-        return plan.schemas is self._store.schemas() and plan.zone == self._settings.zone
+        """Return whether a plan was made for the known schemas and the session's zone and path."""
+        settings = self._settings
+        return (
+            plan.schemas is self._store.schemas()
+            and plan.zone == settings.zone
+            and plan.path == settings.path
+        )
 
     def prepared(self, text: str, declared: tuple[int, ...]) -> Plan | None:
         """Return the result of `prepare` if it is cached."""
-        plan = self._shared.prepared.get((text, declared, self._settings.zone))
+        plan = self._shared.prepared.get((text, declared, self._settings.zone, self._settings.path))
         return plan if plan is not None and plan.schemas is self._store.schemas() else None
 
     async def prepare(self, text: str, declared: tuple[int, ...]) -> Plan:
@@ -118,7 +127,7 @@ class Planner:
                 known = (await self.prepare(plan.command.text, given)).parameter_oids
         plan.parameter_oids, plan.is_prepared = tuple(oid or oids.TEXT for oid in known), True
         if len(text) + len(declared) <= SHORT_LENGTH and plan.translated.kind != "ddl":
-            cache[text, declared, plan.zone] = plan
+            cache[text, declared, plan.zone, plan.path] = plan
             if len(cache) > CACHED_PLANS:
                 cache.popitem(last=False)
         return plan

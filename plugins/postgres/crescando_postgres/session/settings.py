@@ -10,6 +10,7 @@ import crescando
 from crescando.sql.clock import Clock
 from crescando.sql.parser.control import LEVELS
 from crescando.sql.postgres import zones
+from crescando.sql.search_path import DEFAULT_SETTING, SearchPath, split_names
 from crescando_postgres.errors import PgError
 
 SERVER_VERSION, SERVER_VERSION_NUMBER = "15.0", "150000"
@@ -77,9 +78,7 @@ def _interval_style(value: str) -> str:
 
 
 def _search_path(value: str) -> str | None:
-    # pg_dump sets an empty path, and then qualifies every name.
-    is_known = _items(value) <= {"public", "$user", "pg_catalog", "pg_temp", ""}
-    return re.sub(r'"?\$user"?', '"$user"', value) if is_known else None
+    return None if split_names(value, ",") is None else value
 
 
 class _Setting(NamedTuple):
@@ -175,7 +174,7 @@ _SETTINGS = {
         _Setting("IntervalStyle", "postgres", _interval_style),
         _Setting("jit", "off", boolean),
         _Setting("role", "none", _one_of("none"), "NONE"),
-        _Setting("search_path", '"$user", public', _search_path, "public"),
+        _Setting("search_path", DEFAULT_SETTING, _search_path),
         _Setting("session_authorization", "", None),
         _Setting("session_replication_role", "origin", _one_of("origin", "local"), "origin"),
         _Setting("standard_conforming_strings", "on", _always("on"), "on"),
@@ -224,6 +223,7 @@ class Settings:
         self, user: str, is_read_only: bool, warn: Callable[[PgError], None], locking: crescando.LockSettings
     ) -> None:
         self._locking, self.clock = locking, Clock()
+        self.path = SearchPath(user=user)
         self.user, self._is_read_only_login, self._warn = user, is_read_only, warn
         self._initial: Mapping[str, str] = {
             "session_authorization": user,
@@ -254,15 +254,21 @@ class Settings:
             for name in ("statement_timeout", "lock_timeout", LOCK_IDLE_TIMEOUT)
         )
         self.zone = zones.setting_of(self.get("timezone"))
-        self.clock = self.clock._replace(zone=self.zone)
+        self.path = self.path.with_setting(self.get("search_path"))
+        self.clock = self.clock._replace(zone=self.zone, path=self.path)
         self.has_iso_intervals = self.get("intervalstyle") == "iso_8601"
         self.default_isolation = self.get("default_transaction_isolation")
         self.default_deferrable = self.get("default_transaction_deferrable")
         self.default_read_only = self.get("default_transaction_read_only") == "on"
 
+    def use(self, path: SearchPath) -> None:
+        """Change the database or the temporary schema, which no rollback undoes."""
+        self.path = path
+        self.restore(self.state)
+
     def fix_time(self, start_s: float) -> None:
         """Set the start of the transaction; with 0, each statement reads the actual time."""
-        self.clock = Clock(start_s, self.zone)
+        self.clock = Clock(start_s, self.zone, 0.0, self.path)
 
     def end_transaction(self, is_commit: bool) -> None:
         """Keep or undo the changes of the transaction."""

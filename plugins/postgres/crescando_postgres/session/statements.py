@@ -27,9 +27,9 @@ Rows = crescando.Answer | Sequence[Sequence[Any]]
 
 
 class Plan:
-    """A statement translated for one version of the schemas and one zone. Sessions share prepared plans.
+    """A statement translated for one version of the schemas, one zone and one search path.
 
-    The client relies on the types of a plan that `is_prepared`.
+    Sessions share prepared plans. The client relies on the types of a plan that `is_prepared`.
     """
 
     __slots__ = (
@@ -37,6 +37,7 @@ class Plan:
         "fields",
         "is_prepared",
         "parameter_oids",
+        "path",
         "schemas",
         "text",
         "translated",
@@ -46,7 +47,7 @@ class Plan:
     def __init__(self, text: str, schemas: Schemas, translated: Translated, command: Command | None) -> None:
         self.text, self.schemas, self.translated, self.command = text, schemas, translated, command
         self.parameter_oids, self.fields = translated.parameter_oids, translated.outputs
-        self.is_prepared, self.zone = False, CLOCK.get().zone
+        self.is_prepared, (_, self.zone, _, self.path) = False, CLOCK.get()
 
     @property
     def size(self) -> int:
