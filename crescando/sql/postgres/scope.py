@@ -257,11 +257,6 @@ def position_of(node: Node) -> int:
     return start_of(node) + 1
 
 
-def relation_name(node: Node) -> str:
-    """Return the stored name of the target of a write; see `Statement`."""
-    return node.name
-
-
 def stored_sql(node: Node, level: int = 0) -> str:
     """Return a bound expression or query as the catalog stores it."""
     return printed(resolved(node), level)

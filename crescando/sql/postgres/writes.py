@@ -23,7 +23,6 @@ from crescando.sql.postgres.scope import (
     Scope,
     columns_of,
     position_of,
-    relation_name,
     select_list,
 )
 from crescando.sql.postgres.sources import set_calls
@@ -43,11 +42,9 @@ class Binder(Queries):
     def write(self, node: Node) -> tuple[Node, list[Value]]:
         """Bind a write, and return its tree and the returned columns."""
         ctes, table = self.with_clause(node), node.this
-        schema = self.schema_of(relation_name(table), position_of(table))
+        schema, alias, target = self.target(table)
         if table.alias and table.args["alias"].columns:
             raise PostgresError("42601", 'syntax error at or near "("', position=position_of(table))
-        alias = table.alias or schema.name
-        target = Node("table", this=table.this, alias=table.args.get("alias"))
         clauses = (self._insert if node.key == "insert" else self._change)(node, schema, alias)
         tree = Node(node.key, node.start, this=target, **clauses, with_=ctes)
         if "returning" not in node.args:
@@ -58,7 +55,7 @@ class Binder(Queries):
         return tree, outputs
 
     def _change(self, node: Node, schema: TableSchema, alias: str) -> dict[str, Any]:
-        self.scope = Scope(self.scope)
+        self.scope = Scope(self.scope, relations=self.scope.relations)
         self.scope.add(alias, columns_of(schema))
         sources = node.args["sources"] and self.joined(node.args["sources"])
         assignments = self._assignments(node, schema)

@@ -9,6 +9,7 @@ from crescando.sql.dialects import POSTGRES
 from crescando.sql.parser.control import Control, read_control, read_modes
 from crescando.sql.parser.copy import Copy, read_copy
 from crescando.sql.parser.cursor import Cursor
+from crescando.sql.search_path import setting_of
 from crescando_postgres.errors import PgError
 
 ALL = 1 << 62
@@ -151,7 +152,7 @@ def _set(cursor: Cursor, verb: str) -> Command:
         values.append(_value(cursor))
     if is_interval:
         values[0] = f"interval '{values[0]}' {cursor.accept('hour to minute', 'hour')}"
-    return Set("SET", ((name, ", ".join(values)),), local)
+    return Set("SET", ((name, setting_of(values) if name == "search_path" else ", ".join(values)),), local)
 
 
 def _value(cursor: Cursor) -> str:
