@@ -24,7 +24,7 @@ def with_names(table: TableSchema) -> TableSchema:
     for each in table.constraints:
         if not each.name:
             columns = () if isinstance(each, Check) and len(each.columns) > 1 else each.columns
-            stem = "_".join((table.name, *columns, _SUFFIXES[type(each)]))
+            stem = "_".join((table.local_name, *columns, _SUFFIXES[type(each)]))
             name = next(name for n in count() if (name := f"{stem}{n or ''}") not in taken)
             taken.add(name)
             each = replace(each, name=name)

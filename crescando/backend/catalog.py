@@ -23,8 +23,11 @@ from crescando.errors import (
     UnknownColumnError,
     UnknownTableError,
 )
+from crescando.hidden import without_hidden_columns
 from crescando.roles.client.core import Client
 from crescando.roles.client.tracking.records import Completion
+from crescando.routing.catalog import EMPTY_CATALOG
+from crescando.routing.catalog import Catalog as StoredCatalog
 from crescando.routing.control import (
     AddColumn,
     ColumnMessage,
@@ -52,11 +55,16 @@ class CatalogRequests(ConfigRequests):
     ) -> None:
         self.catalog_changes: set[Future[Any]] = set()  # DDL requests that have not completed.
         self._tables: Catalog = {}
+        self._stored = EMPTY_CATALOG
         super().__init__(core, loop, transport, ended)
 
     def catalog(self) -> Catalog:
         """Return the cached catalog."""
         return self._tables
+
+    def stored_catalog(self) -> StoredCatalog:
+        """Return the cached catalog as the store holds it, with hidden columns and drafts."""
+        return self._stored
 
     def refresh_catalog(self) -> Future[Catalog]:
         """Fetch the leader's catalog and cache it."""
@@ -189,14 +197,19 @@ class CatalogRequests(ConfigRequests):
         self._poll_config(done, update_and_check)
 
     def _set_catalog(self, config: StoreConfig) -> None:
+        before, self._stored = self._stored, config.catalog
+        if before.tables == config.tables:
+            return
         # An unchanged schema keeps its identity, by which plans are cached.
-        old = self._tables
-        self._tables = {new.name: old[new.name] if old.get(new.name) == new else new for new in config.tables}
+        old, tables = self._tables, [without_hidden_columns(x) if x.locked_by else x for x in config.tables]
+        self._tables = {new.name: old[new.name] if old.get(new.name) == new else new for new in tables}
 
     def _is_current(self, schema: TableSchema | None) -> bool:
         """Return whether a schema's ids still denote the same table, which may have been altered since."""
         if schema is None or (cached := self._tables.get(schema.name)) is schema or cached == schema:
             return True
+        if any(each.process == self.core.me and schema.id in each.held for each in self._stored.drafts):
+            return True  # Only the transaction knows its name.
         return cached is not None and _is_later_version(schema, cached)
 
     def _schedule_for_table(

@@ -8,6 +8,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 
+from crescando.backend.drafts import DraftRequests
 from crescando.backend.loads import LoadRequests
 from crescando.backend.sequences import SequenceRequests
 from crescando.backend.snapshots import SnapshotRequests
@@ -16,7 +17,7 @@ from crescando.errors import ClosedError
 from crescando.routing.control import Leave
 
 
-class LoopBackend(LoadRequests, SnapshotRequests, SequenceRequests):
+class LoopBackend(DraftRequests, LoadRequests, SnapshotRequests, SequenceRequests):
     """One client process on a store's event loop. The base classes provide one kind of request each."""
 
     def close(self, timeout_s: float) -> None:

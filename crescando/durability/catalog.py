@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from crescando.constraints import Action, Check, Constraint, ForeignKey, Identity, Index, Unique, ViewSource
 from crescando.durability import format as stored
 from crescando.errors import PluginError
+from crescando.namespaces import placed
 from crescando.references import linked
 from crescando.registry import Plugin
 from crescando.routing.catalog import Catalog
@@ -57,8 +58,8 @@ def state_of(config: StoreConfig, tables: tuple[stored.Table, ...] | None = None
     )
     if isinstance(config, Rubberband):
         ring = config.ring
-        placed = tuple((process.node, at) for process, at in zip(ring.processes, ring.ids, strict=True))
-        return state(placed, ring.promised, placement=stored_plugin(config.placement))
+        positions = tuple((process.node, at) for process, at in zip(ring.processes, ring.ids, strict=True))
+        return state(positions, ring.promised, placement=stored_plugin(config.placement))
     assert isinstance(config, TableConfig)
     return state(
         routing=stored_plugin(config.plugin),
@@ -88,23 +89,26 @@ def with_counters(state: stored.State, changed: Iterable[stored.Counter]) -> sto
 
 
 def settled(state: stored.State) -> stored.State:
-    """Return a state without locks and hidden tables.
+    """Return a state without locks, temporary entries, and hidden tables and columns.
 
     An unlocked table gets a new version, so that an owner that has outlived the restart cannot complete its
     change on the strength of an outdated validation.
     """
     hidden = {each.id for each in state.tables if each.is_hidden}
+    tables = tuple(_unlocked(x) if x.is_locked else x for x in state.tables if not x.is_hidden)
+    columns = {(table.id, column.id) for table in tables for column in table.columns}
     return replace(
         state,
-        tables=tuple(
-            replace(each, is_locked=False, version=each.version + 1) if each.is_locked else each
-            for each in state.tables
-            if not each.is_hidden
-        ),
+        tables=tables,
         jobs=tuple(job for job in state.jobs if job[0] not in hidden),
         holders={table: names for table, names in state.holders.items() if table not in hidden},
-        counters=tuple(each for each in state.counters if each.table not in hidden),
+        counters=tuple(each for each in state.counters if (each.table, each.column) in columns),
     )
+
+
+def _unlocked(table: stored.Table) -> stored.Table:
+    columns = tuple(each for each in table.columns if each.name != f"{HIDDEN}{each.id}")
+    return replace(table, columns=columns, is_locked=False, version=table.version + 1)
 
 
 def stored_plugin(plugin: Plugin | None) -> stored.Plugin | None:
@@ -134,7 +138,9 @@ def table_of(schema: TableSchema, next_column: int) -> stored.Table:
         schema.view,
         tuple(stored.ViewSource(x.table, x.columns, x.types) for x in schema.view_sources),
         is_locked=schema.locked_by is not None,
-        is_hidden=schema.name.startswith(HIDDEN),
+        is_hidden=schema.is_hidden or schema.temporary_of is not None,
+        comments=schema.comments,
+        first_id=schema.first_id,
     )
 
 
@@ -148,7 +154,7 @@ def schemas_of(
     tables = {each.id: each for each in state.tables}
     reused = {each.id: schema for each, schema in known if tables.get(each.id) == each}
     schemas = [reused.get(each.id) or _schema(each) for each in state.tables]
-    return {schema.id: schema for schema in linked(schemas, list(reused.values()))}
+    return {schema.id: schema for schema in linked(placed(schemas), list(reused.values()))}
 
 
 def _schema(table: stored.Table) -> TableSchema:
@@ -165,6 +171,8 @@ def _schema(table: stored.Table) -> TableSchema:
         primary_key_name=table.primary_key_name,
         view=table.view,
         view_sources=tuple(ViewSource(x.table, x.columns, x.types) for x in table.view_sources),
+        comments=table.comments,
+        first_id=table.first_id,
     ).without_length_checks()
 
 
@@ -177,7 +185,9 @@ def _field(column: ColumnDef) -> stored.Field:
         checks = tuple(stored.Check(y.name, y.expression, y.is_enforced, y.is_valid) for y in x.checks)
         domain = stored.Domain(x.oid, x.name, x.default, x.nullable, checks)
     rules = column.default, identity, column.declared, column.max_length, enum, domain, column.inherited
-    return stored.Field(column.id, column.name, column.type.value, column.nullable, *rules)
+    return stored.Field(
+        column.id, column.name, column.type.value, column.nullable, *rules, generated=column.generated
+    )
 
 
 def _column(field: stored.Field) -> ColumnDef:
@@ -189,7 +199,9 @@ def _column(field: stored.Field) -> ColumnDef:
         checks = tuple(Check(y.expression, y.name, y.is_enforced, y.is_valid) for y in x.checks)
         domain = Domain(x.oid, x.name, x.default, x.nullable, checks)
     rules = field.default, identity, field.declared, field.max_length, enum, domain, field.inherited
-    return ColumnDef(field.name, DataType(field.type), field.nullable, field.id, *rules)
+    return ColumnDef(
+        field.name, DataType(field.type), field.nullable, field.id, *rules, generated=field.generated
+    )
 
 
 def _stored_constraint(x: Constraint) -> stored.Constraint:

@@ -78,6 +78,7 @@ class Field(Struct, frozen=True, omit_defaults=True):
     enum: Enum | None = None
     domain: Domain | None = None
     inherited: tuple[str, ...] = ()
+    generated: str = ""
 
 
 class Unique(Struct, frozen=True, tag="unique"):
@@ -153,7 +154,7 @@ class Table(Struct, frozen=True, omit_defaults=True):
     """A table definition, or that of a view if `view` holds a query.
 
     A view named ``crescando$type$NAME`` defines the enum or domain of its only column.
-    `is_locked` and `is_hidden` mark an unfinished validation or rewrite, which recovery abandons.
+    `is_locked` marks unfinished DDL, and `is_hidden` its tables and temporary ones. Recovery abandons both.
     """
 
     id: int
@@ -171,6 +172,8 @@ class Table(Struct, frozen=True, omit_defaults=True):
     view_sources: tuple[ViewSource, ...] = ()
     is_locked: bool = False
     is_hidden: bool = False
+    comments: tuple[tuple[str, str, str], ...] = ()
+    first_id: int = -1
 
 
 class Counter(Struct, frozen=True, array_like=True):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Container
 
+from crescando.errors import OUTDATED
 from crescando.routing.base import Refusal
 from crescando.routing.batch import Message
 from crescando.routing.catalog import Catalog
@@ -18,6 +19,7 @@ from crescando.routing.control import (
     Follow,
     LoadMessage,
     Pin,
+    Publish,
     Suspect,
     Sync,
     Trust,
@@ -62,6 +64,9 @@ def check_control(
             if sender.role == "storage":
                 raise Refusal(f"{sender} may not change tables: only clients and supervisors may")
             catalog.after(body, sender)
+            # Keys reserved by a load would reject rows, which no read could foresee.
+            if isinstance(body, Publish) and any(x.is_sealed and x.table in body.written for x in loads.open):
+                raise Refusal(f"{OUTDATED}; a bulk load into a table that it writes is being committed")
         case Pin():
             _check_pin(sender, body, catalog)
         case Sync():

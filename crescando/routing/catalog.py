@@ -5,8 +5,9 @@ Invariants:
 - Table ids, and column ids within a table, are never reused, because a statement may have been bound against
   an older catalog.
 - Every change of a table's definition increments its version.
-- A locked table keeps its version until its owner's `Redefine` unlocks or drops it, or the owner is gone.
-- A hidden table exists only while the table that it is to replace is locked, and has the same column ids.
+- A locked table keeps its version until its owner changes, unlocks or drops it, or the owner is gone.
+- A hidden table exists only while a draft holds it, or the table that it is to replace is locked.
+- Only entries of the same process depend on a temporary one, so all can be dropped when it leaves.
 - Every copy of an enum or a domain equals the definition in its own entry.
 - Equal catalogs encode to equal bytes.
 - An invalid change raises `Refusal`.
@@ -14,23 +15,27 @@ Invariants:
 
 from __future__ import annotations
 
+import collections
 from bisect import bisect_left
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Container, Sequence
 from itertools import count, pairwise
 
 import msgspec
 from msgspec.structs import replace
 
+from crescando.constraints import ForeignKey
 from crescando.errors import (
     DROPPED,
-    LOCKED,
     OUTDATED,
     CrescandoError,
     Refused,
     RefusedError,
     UnknownTableError,
 )
-from crescando.references import has_same_layout, linked, retargeted, with_names
+from crescando.hidden import intended_name, without_hidden_columns
+from crescando.names import namespace_of
+from crescando.namespaces import placed
+from crescando.references import linked, retargeted, with_names
 from crescando.routing.base import Refusal
 from crescando.routing.control import (
     AddColumn,
@@ -38,27 +43,42 @@ from crescando.routing.control import (
     CreateTable,
     DropColumn,
     DropTable,
+    Publish,
     Redefine,
     RenameColumn,
     SetCounter,
     SetLock,
+    Stage,
 )
+from crescando.routing.definitions import canonical, check_layout, checked, locked, reserved
+from crescando.routing.drafts import Draft, published, released, staged
 from crescando.routing.loads import Loads
 from crescando.routing.named_locks import NamedLock, after_set_lock
 from crescando.routing.sequences import Counter, after_set, surviving
 from crescando.routing.views import check_views
-from crescando.schema import ColumnDef, RangePartition, TableSchema
+from crescando.schema import ColumnDef, TableSchema
 from crescando.types import HIDDEN, ProcessId
+from crescando.user_types import TYPE_ENTRY
 
 
 class Catalog(msgspec.Struct, frozen=True, array_like=True):
-    """The tables by ascending id, the next ids of their columns and of tables, counters and named locks."""
+    """The tables by ascending id, the next ids of their columns and of tables, counters, locks and drafts."""
 
     tables: tuple[TableSchema, ...] = ()
     next_columns: tuple[int, ...] = ()
     next_table: int = 0
     counters: tuple[Counter, ...] = ()
     locks: tuple[NamedLock, ...] = ()
+    drafts: tuple[Draft, ...] = ()
+
+    @property
+    def held(self) -> set[int]:
+        """The ids of the entries that drafts hold."""
+        return {key for draft in self.drafts for key in draft.held}
+
+    def draft(self, process: ProcessId, owner: int) -> Draft:
+        """Return a draft; an unknown one holds nothing."""
+        return next((x for x in self.drafts if x[:2] == (process, owner)), Draft(process, owner))
 
     def by_id(self, table_id: int) -> TableSchema | None:
         index = bisect_left(self.tables, table_id, key=_id_of)
@@ -81,25 +101,32 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
 
     def original(self, table: TableSchema) -> TableSchema:
         """Return the table that a hidden one is to replace; any other table is its own original."""
-        if not table.is_hidden:
+        if not table.is_hidden or intended_name(table):
             return table
         return next((each for each in self.tables if _copy_name(each) == table.name), table)
 
     def visible(self, table: TableSchema) -> TableSchema:
-        """Return a table as plug-ins see it: a hidden one has the name of its original."""
-        return replace(table, name=self.original(table).name)
+        """Return a table as plug-ins see it: a hidden one has the name that it is to get."""
+        if not table.is_hidden:
+            return table
+        name = intended_name(table) or self.original(table).name
+        return replace(table, name=name, namespace=namespace_of(name, {each.name for each in self.tables}))
 
     def successors(self, after: Sequence[TableSchema]) -> dict[int, int]:
         """Map the id of each table that its hidden copy has replaced in `after` to the id of that copy."""
-        changed = _difference(self.tables, after)
-        visible = {each.id for each in _difference(after, self.tables) if not each.is_hidden}
-        return {self.original(x).id: x.id for x in changed if x.is_hidden and x.id in visible}
+        old, new = difference(self.tables, after), {x.id: x for x in difference(after, self.tables)}
+        dropped = {x.stable_id: x.id for x in old if x.id not in new and not x.is_hidden}
+        copies = (x for x in old if x.is_hidden and x.id in new and not new[x.id].is_hidden)
+        found = {(new[x.id] if intended_name(x) else self.original(x)).stable_id: x.id for x in copies}
+        return {dropped[key]: copy for key, copy in found.items() if key in dropped}
 
     def after(self, message: CatalogMessage, sender: ProcessId | None = None) -> Catalog:
         """Return the catalog after a DDL message.
 
         Raises `Refusal` if a name is taken or unknown, a table is locked, or the resulting schema is invalid.
         """
+        if isinstance(message, Publish):
+            message = replace(message, writes=b"")
         # Every role validates a message and then applies it, and the roles of a process share catalogs.
         before, key, after = _latest[0]
         if before is not self or key != (message, sender):
@@ -108,7 +135,7 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
         return after
 
     def _after(self, message: CatalogMessage, sender: ProcessId | None) -> Catalog:
-        released: set[int] = set()
+        unlocked: set[int] = set()
         match message:
             case CreateTable(schema):
                 tables = [*self.tables, self._created(schema, sender)]
@@ -123,35 +150,66 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
                 tables = self._renamed(self._require(name), message)
             case Redefine():
                 tables = self._redefined(message, sender)
-                released = {*(each.id for each in message.tables), *(key for key, _ in message.dropped)}
+                unlocked = {*(each.id for each in message.tables), *(key for key, _ in message.dropped)}
+            case Stage() | Publish():
+                assert sender is not None
+                return self._drafted(message, self.draft(sender, message.owner))
             case SetCounter(table):
                 return replace(self, counters=after_set(self.counters, message, self.by_id(table)))
             case SetLock():
                 assert sender is not None
                 return replace(self, locks=after_set_lock(self.locks, message, sender))
-        after = self._changed(tables)
-        for each in self.tables:
-            if each.locked_by and each.id not in released and after.by_id(each.id) != each:
-                raise _locked(each)
+        return self._respecting_locks(self._changed(tables, sender), unlocked)
+
+    def _drafted(self, message: Stage | Publish, draft: Draft) -> Catalog:
+        drafts = tuple(each for each in self.drafts if each is not draft)
+        next_columns = dict(zip(map(_id_of, self.tables), self.next_columns, strict=True))
+        if isinstance(message, Stage):
+            tables, after = staged(self.tables, draft, message, next_columns, self.next_table)
+            drafts = (*drafts, after)
+        else:
+            tables = published(self.tables, draft, message, next_columns)
+        changed = replace(self, drafts=drafts)._changed(tables, draft.process)
+        return self._respecting_locks(changed, set(draft.held))
+
+    def _respecting_locks(self, after: Catalog, own: Container[int]) -> Catalog:
+        """Return the next catalog, unless it changes an entry that is locked or held, other than `own`."""
+        held = self.held
+        for each in difference(self.tables, after.tables):
+            if (each.locked_by or each.id in held) and each.id not in own:
+                raise locked(each)
         return after
 
     def among(self, members: Container[ProcessId]) -> Catalog:
-        """Return the catalog without the locks and hidden tables of processes that are not members."""
-        tables = [
-            replace(each, locked_by=None) if each.locked_by and each.locked_by not in members else each
-            for each in self.tables
-        ]
-        after = self if tuple(_without_abandoned(tables)) == self.tables else self._changed(tables)
+        """Return the catalog without the locks, drafts and temporary entries of non-members."""
         locks = tuple(each for each in self.locks if each.process in members)
-        return after if locks == self.locks else replace(after, locks=locks)
+        drafts = tuple(each for each in self.drafts if each.process in members)
+        after = (
+            self
+            if (locks, drafts) == (self.locks, self.drafts)
+            else replace(self, locks=locks, drafts=drafts)
+        )
+        ended = self.held - after.held | {
+            x.id for x in self.tables if x.locked_by and x.locked_by not in members
+        }
+        kept = [each for each in self.tables if each.temporary_of is None or each.temporary_of in members]
+        if not ended and len(kept) == len(self.tables):
+            return after
+        after = after._changed(released(kept, ended), None)
+        # A locked table may have lost a temporary dependent, but its version identifies the lock.
+        versions = {each.id: each.version for each in kept}
+        return replace(
+            after,
+            tables=tuple(replace(x, version=versions[x.id]) if x.locked_by else x for x in after.tables),
+        )
 
     def _created(self, schema: TableSchema, sender: ProcessId | None) -> TableSchema:
-        schema = _canonical(replace(schema, locked_by=None))
+        schema = canonical(replace(schema, locked_by=None, temporary_of=None))
         if not schema.is_hidden:
             return schema.with_ids(self.next_table)
         original = self.original(schema)
         if original.locked_by is None or original.locked_by != sender:
-            raise _reserved(schema)
+            raise reserved(schema)
         return replace(self._numbered(schema, original), id=self.next_table, version=1)
 
     def _numbered(self, new: TableSchema, old: TableSchema) -> TableSchema:
@@ -204,28 +262,30 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
 
     def _redefined(self, message: Redefine, sender: ProcessId | None) -> list[TableSchema]:
         current = {(each.id, each.version): each for each in self.tables}
+        held = self.held
         for key in (*message.dropped, *((each.id, each.version) for each in message.tables)):
             if key not in current:
                 raise Refusal(OUTDATED)
-            if self.original(current[key]).locked_by not in (None, sender):
-                raise _locked(self.original(current[key]))
+            if self.original(current[key]).locked_by not in (None, sender) or key[0] in held:
+                raise locked(self.original(current[key]))
         changes = []
         for new in message.tables:
             old = current[new.id, new.version]
             original = self.original(old)
             if new.locked_by and old.locked_by:
-                raise _locked(old)
+                raise locked(old)
             if new.is_hidden and (new.name != old.name or new.locked_by):
-                raise _reserved(new)
+                raise reserved(new)
             if old.is_hidden and not new.is_hidden and (original.id, original.version) not in message.dropped:
                 raise Refusal(f"the copy of table {original.name!r} can only replace that table")
-            new = _canonical(_checked(self._numbered(new, old)))
-            if not has_same_layout(old, new):
-                raise Refusal(f"the column types, keys and partitioning of table {old.name!r} cannot change")
+            new = canonical(checked(self._numbered(new, old)))
+            check_layout(old, new)
             changes.append(
                 (
                     old if new.is_hidden else original,
-                    replace(new, locked_by=sender if new.locked_by else None),
+                    replace(
+                        new, locked_by=sender if new.locked_by else None, temporary_of=original.temporary_of
+                    ),
                 )
             )
         replaced = self._replacing(*(new for _, new in changes))
@@ -238,32 +298,34 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
         by_id = {each.id: each for each in changed}
         return [by_id.get(each.id, each) for each in self.tables]
 
-    def _changed(self, tables: Sequence[TableSchema]) -> Catalog:
+    def _changed(self, tables: Sequence[TableSchema], sender: ProcessId | None) -> Catalog:
         """Return the catalog with these tables, validated and linked, and new versions where they differ."""
-        old, names = {each.id: each for each in self.tables}, set[str]()
-        for table in tables:
-            if table.name in names:
-                raise Refusal(Refused.TABLE_EXISTS(table=table.name))
-            names.add(table.name)
-        tables = [x if old.get(x.id) == x else with_names(_checked(x)) for x in _without_abandoned(tables)]
+        old, held = {each.id: each for each in self.tables}, self.held
+        for name, n in collections.Counter([each.name for each in tables]).most_common(1):
+            if n > 1:
+                raise Refusal(Refused.TABLE_EXISTS(table=name))
         try:
-            tables = linked(tables, self.tables)
+            tables = placed(_without_abandoned(tables, held), sender)
+            tables = linked(
+                [x if old.get(x.id) == x else with_names(checked(x)) for x in tables], self.tables
+            )
         except RefusedError as error:
             raise Refusal(error.reason) from error
-        _check_types(tables, old)
-        below_views = check_views(tables, self.tables)
+        changed = difference(tables, self.tables)
+        _check_types(tables, changed, difference(self.tables, tables))
+        _check_temporary(tables, changed)
+        # The end of its draft gives a held table a new version anyway.
+        outdated = check_views(tables, self.tables) - held | {x.id for x in changed if x.id in old}
         next_columns = dict(zip(old, self.next_columns, strict=True))
+        next_columns |= {x.id: max(next_columns.get(x.id, 0), x.columns[-1].id + 1) for x in changed}
+        ids = {each.id for each in tables}
         return Catalog(
-            tuple(
-                x
-                if old.get(x.id, x) == x and x.name not in below_views
-                else replace(x, version=x.version + 1)
-                for x in tables
-            ),
-            tuple(max(next_columns.get(each.id, 0), each.columns[-1].id + 1) for each in tables),
-            max([self.next_table, *(each.id + 1 for each in tables)]),
+            tuple([replace(x, version=x.version + 1) if x.id in outdated else x for x in tables]),
+            tuple([next_columns[each.id] for each in tables]),
+            max([self.next_table, *(each.id + 1 for each in changed)]),
             surviving(self._inherited_counters(tables), tables),
             self.locks,
+            tuple(x._replace(held=tuple(filter(ids.__contains__, x.held))) for x in self.drafts),
         )
 
     def _inherited_counters(self, tables: Sequence[TableSchema]) -> tuple[Counter, ...]:
@@ -307,7 +369,7 @@ def _id_of(table: TableSchema) -> int:
     return table.id
 
 
-def _difference(tables: Sequence[TableSchema], others: Sequence[TableSchema]) -> list[TableSchema]:
+def difference(tables: Sequence[TableSchema], others: Sequence[TableSchema]) -> list[TableSchema]:
     """Return the tables that have no equal among `others`."""
     by_id = {each.id: each for each in others}
     return [each for each in tables if by_id.get(each.id) != each]
@@ -317,30 +379,45 @@ def _copy_name(table: TableSchema) -> str:
     return f"{HIDDEN}{table.id}"
 
 
-def _without_abandoned(tables: Sequence[TableSchema]) -> list[TableSchema]:
+def _without_abandoned(tables: Sequence[TableSchema], held: Container[int]) -> list[TableSchema]:
     """Omit the hidden tables whose original is no longer locked."""
-    in_use = {_copy_name(each) for each in tables if each.locked_by}
-    return [each for each in tables if each.name in in_use or not each.is_hidden]
+    in_use = {_copy_name(each) for each in tables if each.locked_by and each.id not in held}
+    return [each for each in tables if each.id in held or each.name in in_use or not each.is_hidden]
 
 
-def _check_types(tables: Sequence[TableSchema], old: Mapping[int, TableSchema]) -> None:
-    """Refuse a change that was prepared before a type was altered or dropped, or got another user."""
-    before, after = ([x.defined_type for x in each if x.defined_type] for each in (old.values(), tables))
-    types, has_changed = {each.oid: each for each in after}, before != after
-    for table in (each for each in tables if has_changed or old.get(each.id) != each):
+def _check_temporary(tables: Sequence[TableSchema], changed: Sequence[TableSchema]) -> None:
+    """Refuse an entry that depends on a temporary one, unless they end together."""
+    temporary = {each.name: each for each in tables if each.temporary_of}
+    if not temporary:
+        return
+    uses = [(x, source.table) for x in tables for source in x.view_sources]
+    uses += [(x, key.table) for x in tables for key in x.constraints if type(key) is ForeignKey]
+    uses += [(x, TYPE_ENTRY + used.name) for x in changed if not x.is_hidden for used in x.used_types]
+    for user, name in uses:
+        if name in temporary and temporary[name].temporary_of != user.temporary_of:
+            raise Refusal(
+                f"{user.stored_name!r} cannot depend on the temporary {temporary[name].kind} "
+                f"{temporary[name].local_name!r}; make both temporary or both permanent"
+            )
+
+
+def _check_types(
+    tables: Sequence[TableSchema], new: Sequence[TableSchema], old: Sequence[TableSchema]
+) -> None:
+    """Refuse a change from `old` to `new` that was prepared before a type was altered, dropped or used."""
+    has_changed = {x.defined_type for x in old} - {None, *(x.defined_type for x in new)}
+    users = [
+        each
+        for each in (tables if has_changed else new)
+        if not each.is_hidden and without_hidden_columns(each).used_types
+    ]
+    types = {x.defined_type.oid: x.defined_type for x in tables if x.view and x.defined_type} if users else {}
+    for table in map(without_hidden_columns, users):
         for used in table.used_types:
             if types.get(used.oid) != used:
                 raise Refusal(
                     f"{OUTDATED}; {table.name!r} uses type {used.name!r}, which is missing or differs"
                 )
-
-
-def _locked(table: TableSchema) -> Refusal:
-    return Refusal(f"{LOCKED}: {table.name!r}, by {table.locked_by}; retry when that has ended")
-
-
-def _reserved(table: TableSchema) -> Refusal:
-    return Refusal(f"table name {table.name!r} begins with the reserved prefix {HIDDEN!r}; choose another")
 
 
 def _column(table: TableSchema, name: str) -> ColumnDef:
@@ -353,26 +430,3 @@ def _column(table: TableSchema, name: str) -> ColumnDef:
 def _check_unused(table: TableSchema, name: str) -> None:
     if name in table.column_names:
         raise Refusal(Refused.COLUMN_EXISTS(column=name, table=table.name))
-
-
-def _checked(schema: TableSchema) -> TableSchema:
-    try:
-        schema.validate()
-    except CrescandoError as error:
-        raise Refusal(Refused.INVALID_SCHEMA(problem=str(error))) from error
-    return schema
-
-
-def _canonical(schema: TableSchema) -> TableSchema:
-    # 0, 0.0 and -0.0 are equal but encode differently, so normalise the partition bounds.
-    partition = schema.partition
-    if not isinstance(partition, RangePartition):
-        return schema
-    low, high = _canonical_bound(partition.low), _canonical_bound(partition.high)
-    return replace(schema, partition=RangePartition(low, high, partition.version))
-
-
-def _canonical_bound(bound: int | float | str) -> int | float | str:
-    if isinstance(bound, float) and bound.is_integer() and -(1 << 63) <= bound < 1 << 64:
-        return int(bound)
-    return bound

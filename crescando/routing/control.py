@@ -114,6 +114,51 @@ class Redefine(msgspec.Struct, frozen=True, array_like=True, tag="redefine"):
     dropped: tuple[tuple[int, int], ...] = ()
 
 
+class Stage(msgspec.Struct, frozen=True, array_like=True, tag="stage"):
+    """Change what a draft of the sender holds; see `drafts`.
+
+    Attributes
+    ----------
+    owner, stamp : int
+        The draft among those of its process, and the number by which that recognises this message's effect.
+    locks : tuple of (int, int)
+        The id and version of each entry to lock.
+    tables : tuple of TableSchema
+        Hidden tables to create, with the id -1, or to redefine; locked tables with their hidden columns.
+    released : tuple of int
+        The entries to unlock, or to drop if they are hidden. Those that it does not hold are ignored.
+    """
+
+    owner: int
+    stamp: int
+    locks: tuple[tuple[int, int], ...] = ()
+    tables: tuple[TableSchema, ...] = ()
+    released: tuple[int, ...] = ()
+
+
+class Publish(msgspec.Struct, frozen=True, array_like=True, tag="publish"):
+    """End a draft: replace and drop entries that it holds, release the others, and then execute writes.
+
+    With only an `owner` it is a rollback, which is never refused.
+
+    Attributes
+    ----------
+    written : tuple of int
+        The tables of the writes, which the draft must hold too.
+    writes : bytes
+        See `protocol.commits.encode_writes`. Routers do not decode them.
+    may_grow : bool
+        Whether the writes may add data.
+    """
+
+    owner: int
+    tables: tuple[TableSchema, ...] = ()
+    dropped: tuple[int, ...] = ()
+    written: tuple[int, ...] = ()
+    writes: bytes = b""
+    may_grow: bool = False
+
+
 class SetCounter(msgspec.Struct, frozen=True, array_like=True, tag="set_counter"):
     """Set the last reserved value of an identity column; see `sequences`.
 
@@ -341,7 +386,7 @@ class Denied(msgspec.Struct, frozen=True, array_like=True, tag="denied"):
 
 
 ColumnMessage = AddColumn | DropColumn | RenameColumn
-CatalogMessage = CreateTable | DropTable | ColumnMessage | Redefine | SetCounter | SetLock
+CatalogMessage = CreateTable | DropTable | ColumnMessage | Redefine | Stage | Publish | SetCounter | SetLock
 LoadMessage = (
     BeginLoad
     | RenewLoad

@@ -52,6 +52,14 @@ class Headroom(msgspec.Struct, frozen=True, array_like=True):
                     return _refusal(process, n_bytes)
         return route
 
+    def require(self, route: Route, n_bytes: int) -> None:
+        """Raise the refusal, if any, of a configuration message with `n_bytes` of growing writes."""
+        if isinstance(route, Refusal):
+            raise Refusal(route.reason)
+        for process, limit in self._limits_of(route):
+            if n_bytes > max(limit, 0):
+                raise _refusal(process, limit)
+
     def filter_all(self, routes: Routes, batch: Submission, start: int, stop: int) -> Routes:
         """Apply `filter` to the routes of the data messages ``start:stop``."""
         if not self.limits:

@@ -8,9 +8,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from crescando.routing.batch import Message
+from crescando.routing.catalog import difference
 from crescando.routing.control import Leave, decode_control
+from crescando.routing.definitions import declared
 from crescando.routing.events import Available, EventBody, Failed, Joined, Left, TableChanged, Unavailable
-from crescando.routing.store import StoreConfig, declared, user_tables
+from crescando.routing.store import StoreConfig
+from crescando.schema import TableSchema
 from crescando.scopes import merged
 from crescando.types import ProcessId, Scope
 
@@ -42,12 +45,18 @@ def _availability(before: StoreConfig, after: StoreConfig) -> Iterator[EventBody
         yield Unavailable(process, unavailable_ranges(after, process))
 
 
+def _changed(config: StoreConfig, other: StoreConfig) -> list[TableSchema]:
+    return [
+        x for x in difference(config.tables, other.tables) if not (x.view or x.is_hidden or x.temporary_of)
+    ]
+
+
 def _tables(before: StoreConfig, after: StoreConfig) -> Iterator[EventBody]:
     if before.tables is after.tables:
         return
     successors = before.catalog.successors(after.tables)
-    old = {successors.get(table.id, table.id): table for table in user_tables(before)}
-    new = {table.id: table for table in user_tables(after)}
+    old = {successors.get(table.id, table.id): table for table in _changed(before, after)}
+    new = {table.id: table for table in _changed(after, before)}
     for table in sorted(old.keys() | new.keys()):
         if table not in new:
             yield TableChanged(old[table].name, "dropped")

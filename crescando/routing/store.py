@@ -10,7 +10,6 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol
 
 import msgspec
-from msgspec.structs import replace
 
 from crescando.errors import PluginError, RemoteProtocolError
 from crescando.registry import Choice, Plugin, select
@@ -213,11 +212,6 @@ def decode_config(data: bytes) -> StoreConfig:
 def user_tables(config: StoreConfig) -> list[TableSchema]:
     """Return the tables to report, which excludes views and the hidden copies of rewrites."""
     return [each for each in config.tables if not (each.view or each.is_hidden)]
-
-
-def declared(table: TableSchema) -> TableSchema:
-    """Return a schema without the fields that locks and the DDL of other tables change."""
-    return replace(table, version=0, referenced_by=(), locked_by=None, has_rules=False)
 
 
 def unsupported(config: StoreConfig, capability: str) -> PluginError:

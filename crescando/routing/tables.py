@@ -25,7 +25,7 @@ from crescando.registry import Plugin
 from crescando.routing.admission import check_control, check_join
 from crescando.routing.base import Refusal, Route, Routes
 from crescando.routing.batch import Message, Submission
-from crescando.routing.catalog import EMPTY_CATALOG, Catalog, loads_after
+from crescando.routing.catalog import EMPTY_CATALOG, Catalog, difference, loads_after
 from crescando.routing.control import (
     AddColumn,
     BeginLoad,
@@ -42,6 +42,7 @@ from crescando.routing.control import (
     Join,
     Leave,
     Pin,
+    Publish,
     PublishLoad,
     Ready,
     Redefine,
@@ -49,16 +50,18 @@ from crescando.routing.control import (
     SealLoad,
     SetCounter,
     SetLock,
+    Stage,
     Suspect,
     Sync,
     Trust,
     Votes,
     decode_control,
 )
+from crescando.routing.definitions import declared
 from crescando.routing.headroom import NO_SHORTAGE, Headroom, ReportHeadroom
 from crescando.routing.loads import NO_LOADS, LoadOrder, Loads
 from crescando.routing.membership import AppMembership
-from crescando.routing.store import Founding, ReplicaSet, Transfer, declared, unsupported
+from crescando.routing.store import Founding, ReplicaSet, Transfer, unsupported
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING, KeyRange, LoadId, MessageKind, ProcessId, Scope
 
@@ -408,15 +411,23 @@ class TableConfig:
                 return self._settled(members.expelled(processes))
             case Trust(accused):
                 return self._settled(members.withdrawn(accused, sender))
-            case CreateTable():
-                return self._with(catalog=self.catalog.after(body, sender))._with_newest_placed(is_strict)
+            case CreateTable() | Stage():
+                after = self._with_catalog(self.catalog.after(body, sender))
+                for schema in after.tables:
+                    if schema.id not in self._tables:
+                        after = after._placed(schema, is_strict)
+                return after._settled(members)
             case SetCounter() | SetLock():
                 return self._with(catalog=self.catalog.after(body, sender))
-            case DropTable() | AddColumn() | DropColumn() | RenameColumn() | Redefine():
+            case DropTable() | AddColumn() | DropColumn() | RenameColumn() | Redefine() | Publish():
                 after = self._with_catalog(self.catalog.after(body, sender))
                 if is_strict:
                     self._check_ddl(after.catalog)
                     after._check_references()
+                if is_strict and isinstance(body, Publish):
+                    for table in body.written:
+                        (route,) = self._choices(sender, table, is_read=False)
+                        state.headroom.require(route, body.may_grow * len(body.writes))
                 names = {each.id: each.name for each in self.tables}
                 renamed = [each for each in after.tables if each.name != names[each.id]]
                 try:
@@ -454,10 +465,10 @@ class TableConfig:
         return replace(self, _state=msgspec.structs.replace(self._state, **changes))
 
     def _with_catalog(self, catalog: Catalog) -> Self:
-        """Return the Config with a catalog that has no new tables."""
+        """Return the Config with another catalog, whose new tables are not placed yet."""
         if catalog is self.catalog:
             return self
-        tables = {each.id: self._tables[each.id] for each in catalog.tables}
+        tables = {each.id: self._tables[each.id] for each in catalog.tables if each.id in self._tables}
         loads = loads_after(self.loads, self.catalog, catalog)
         return self._with(catalog=catalog, tables=tables, loads=loads)
 
@@ -475,18 +486,18 @@ class TableConfig:
         is_same = (after.failed, after.pending) == (self.failed, self.pending)
         return after if is_same else after._routed(after.tables)
 
-    def _with_newest_placed(self, is_strict: bool) -> Self:
-        """Let the plug-in choose the newest table's holders among the responding founders."""
-        schema = self.tables[-1]
-        original = self.catalog.original(schema)
-        if original is not schema:
+    def _placed(self, schema: TableSchema, is_strict: bool) -> Self:
+        """Let the plug-in choose a new table's holders among the responding founders."""
+        name = self.catalog.visible(schema).name
+        original = next((x for x in self.tables if x.name == name and x.locked_by and not x.view), None)
+        if original is not None and not schema.view:
             # Rewriting or truncating a table writes to it.
             if is_strict and isinstance(reason := self._tables[original.id].write, str):
                 raise Refusal(reason)
             return self._with(tables=self._tables | {schema.id: self._tables[original.id]})
         live = tuple(each for each in self._state.founders if each in self.storages - self.pending)
         try:
-            table = _Table(live if schema.view else self._targets("create", schema.name, live))
+            table = _Table(live if schema.view else self._targets("create", name, live))
         except Refusal as refusal:
             if is_strict:
                 raise
@@ -498,9 +509,10 @@ class TableConfig:
 
     def _check_references(self) -> None:
         """Refuse foreign keys between tables on different nodes, since transactions enforce them."""
+        by_name = {each.name: each for each in self.tables}
         for parent in self.tables:
             for reference in parent.referenced_by:
-                child = self.catalog.table(reference.table)
+                child = by_name[reference.table]
                 if self._tables[child.id].holders != self._tables[parent.id].holders:
                     raise Refusal(
                         f"foreign key {reference.key.name!r} cannot be enforced, because {self.plugin} "
@@ -538,11 +550,17 @@ class TableConfig:
 
     def _check_ddl(self, after: Catalog) -> None:
         successors = self.catalog.successors(after.tables)
-        for schema in self.tables:
+        for schema in difference(self.tables, after.tables):
             changed = after.by_id(successors.get(schema.id, schema.id))
             is_same = changed is not None and declared(changed) == declared(schema)
-            # Dropping is the only remedy for a faulty table.
-            if not (is_same or schema.is_hidden or schema.view or self._tables[schema.id].fault):
+            # Dropping is the only remedy for a faulty table, and a temporary one must end with its session.
+            if not (
+                is_same
+                or schema.is_hidden
+                or schema.view
+                or schema.temporary_of
+                or self._tables[schema.id].fault
+            ):
                 action = "drop" if changed is None else "alter"
                 self._call("check_ddl", methodcaller("check_ddl", action, schema.name))
 

@@ -7,11 +7,12 @@ from collections.abc import Sequence
 from crescando.constraints import ViewSource
 from crescando.errors import Refused
 from crescando.routing.base import Refusal
+from crescando.routing.definitions import declared
 from crescando.schema import TableSchema, sources_of
 
 
-def check_views(tables: Sequence[TableSchema], before: Sequence[TableSchema]) -> set[str]:
-    """Check that a change leaves every view its sources, and return the tables that need a new version.
+def check_views(tables: Sequence[TableSchema], before: Sequence[TableSchema]) -> set[int]:
+    """Check that a change leaves every view its sources; return the ids of tables to give a new version.
 
     Those are the tables below each view that is replaced or dropped. A plan that has merged the view is valid
     for one version of them, so its next read makes the session plan again.
@@ -23,8 +24,9 @@ def check_views(tables: Sequence[TableSchema], before: Sequence[TableSchema]) ->
         for source in view.view_sources:
             if source.table in old and old[source.table] != new.get(source.table):
                 _check_source(view, source, old[source.table], new.get(source.table))
-    changed = (each for each in before if each.view and new.get(each.name) != each)
-    return {name for name in sources_of(old, changed) if not old[name].view}
+    touched = (each for each in before if each.view and new.get(each.name) != each)
+    changed = (x for x in touched if x.name not in new or declared(new[x.name]) != declared(x))
+    return {old[name].id for name in sources_of(old, changed) if not old[name].view}
 
 
 def _check_source(view: TableSchema, source: ViewSource, old: TableSchema, new: TableSchema | None) -> None:

@@ -157,6 +157,26 @@ class Backend(Protocol):
         """Replace and drop table definitions at once; refused if one is no longer at its `version`."""
         ...
 
+    def stored_catalog(self) -> Any:
+        """Return the cached `routing.catalog.Catalog`: unfiltered, and at least as new as `catalog`."""
+        ...
+
+    def stage(
+        self,
+        owner: int,
+        locks: Sequence[tuple[int, int]] = (),
+        tables: Sequence[TableSchema] = (),
+        released: Sequence[int] = (),
+    ) -> Future[Any]:
+        """Change what a draft holds, without waiting for locks; see `routing.control.Stage`."""
+        ...
+
+    def publish(
+        self, owner: int, tables: Sequence[TableSchema] = (), dropped: Sequence[int] = ()
+    ) -> Future[Any]:
+        """End a draft; see `routing.control.Publish`. A rollback is resent, so no `owner` may be reused."""
+        ...
+
     def take_values(
         self, schema: TableSchema, column: ColumnDef, n: int, beyond: int | None, *, is_exact: bool
     ) -> Promise[range]:

@@ -19,6 +19,7 @@ import numpy as np
 from crescando.engine.base import CapabilityError, Engine, Failed, Results, Rows, TransferChunk
 from crescando.engine.changes import ChangeCapture, Events
 from crescando.engine.statement.shape import Column
+from crescando.hidden import without_hidden_columns
 from crescando.protocol.feeds import FeedCut, row_layout
 from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.change_log import ChangeLog, Floors
@@ -199,7 +200,7 @@ class Feeds:
             self.followed.pop(table, None)
             self._layout_since.pop(table, None)
             return
-        self.schemas[table] = schema
+        schema = self.schemas[table] = without_hidden_columns(schema)
         if each is not None:
             each.log.schema = schema
         if old is None:  # A joining process receives the earlier events with its ranges.

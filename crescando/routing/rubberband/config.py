@@ -40,9 +40,11 @@ from crescando.routing.control import (
     Leave,
     MessageId,
     Pin,
+    Publish,
     PublishLoad,
     Ready,
     SealLoad,
+    Stage,
     Suspect,
     Sync,
     Trust,
@@ -498,12 +500,16 @@ class Rubberband:
         )
         if isinstance(body, Reconfigure) and (problem := self.violation(body.transformation)):
             raise Refusal(problem)
-        if (
-            isinstance(body, CreateTable)
-            and self.placement
-            and (problem := rule_of(self.placement).table_refusal(self.catalog.visible(body.schema)))
-        ):
-            raise Refusal(problem)
+        if self.placement and isinstance(body, CreateTable | Stage):
+            for table in (
+                [body.schema] if isinstance(body, CreateTable) else [x for x in body.tables if x.id < 0]
+            ):
+                if problem := rule_of(self.placement).table_refusal(self.catalog.visible(table)):
+                    raise Refusal(problem)
+        if isinstance(body, Publish) and body.written:
+            self.headroom.require(
+                self._cover().write(self.ring.mask((FULL_RING,))), body.may_grow * len(body.writes)
+            )
         if isinstance(body, CommitLoad | SealLoad | PublishLoad):
             outcome = self._cover().write(self.ring.mask((FULL_RING,)))
             if isinstance(outcome, Refusal):

@@ -29,6 +29,7 @@ from crescando.engine.base import (
 from crescando.engine.statement.operations import DataEntry, Entry, last_position
 from crescando.engine.statement.shape import Shape
 from crescando.errors import StatementError
+from crescando.hidden import without_hidden_columns
 from crescando.protocol.pins import FetchPinned, PinFault, PinHolding, PinId, PinnedRows, PinResponse
 from crescando.roles.storage.bulk.migration_worker import TimeBudget
 from crescando.types import ProcessId, Scope
@@ -137,7 +138,7 @@ class PinWorker:
         holding = PinHolding(
             step.at,
             step.owned,
-            pin.schemas,
+            tuple(map(without_hidden_columns, pin.schemas)),
             tuple(tuple(n_rows for n_rows, _ in of_table) for of_table in sizes),
             tuple(tuple(n_bytes for _, n_bytes in of_table) for of_table in sizes),
             is_readable=callable(getattr(pin, "execute", None)),

@@ -1,0 +1,68 @@
+"""Send the messages of a transaction's draft; see `routing.drafts`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from concurrent.futures import Future
+from contextlib import suppress
+from itertools import count
+
+from crescando.backend.catalog import LOCK_POLL_S, CatalogRequests
+from crescando.client.futures.promise import fail, resolve
+from crescando.errors import OUTDATED, ClosedError, RefusedError
+from crescando.routing.catalog import Catalog
+from crescando.routing.control import Publish, Stage
+from crescando.schema import TableSchema
+
+_STAMPS = count(1)
+
+
+class DraftRequests(CatalogRequests):
+    """The backend's methods for transactional DDL. They complete when the cached catalogs show the effect."""
+
+    def stage(
+        self,
+        owner: int,
+        locks: Sequence[tuple[int, int]] = (),
+        tables: Sequence[TableSchema] = (),
+        released: Sequence[int] = (),
+    ) -> Future[Catalog]:
+        """See `Backend.stage`."""
+        done: Future[Catalog] = Future()
+        message = Stage(owner, next(_STAMPS), tuple(locks), tuple(tables), tuple(released))
+
+        def is_staged(_: object, *, is_last: bool) -> bool:
+            if self._stored.draft(self.core.me, owner).stamp >= message.stamp:
+                resolve(done, self._stored)
+            elif is_last:
+                fail(done, RefusedError(OUTDATED))
+            return done.done()
+
+        self._change_catalog(message, done, is_staged, waits=False)
+        return done
+
+    def publish(
+        self, owner: int, tables: Sequence[TableSchema] = (), dropped: Sequence[int] = ()
+    ) -> Future[Catalog]:
+        """See `Backend.publish`."""
+        done: Future[Catalog] = Future()
+
+        def is_ended(_: object, *, is_last: bool) -> bool:
+            if is_last or not self._stored.draft(self.core.me, owner).stamp:
+                resolve(done, self._stored)
+            return done.done()
+
+        def roll_back() -> None:
+            with suppress(ClosedError):
+                self.publish(owner)
+
+        def repeat_if_lost(_: object) -> None:
+            # The session may outlast an outage, and its draft with it.
+            if done.exception() is not None and not isinstance(done.exception(), RefusedError | ClosedError):
+                with suppress(ClosedError):
+                    self.call_later(LOCK_POLL_S, roll_back)
+
+        self._change_catalog(Publish(owner, tuple(tables), tuple(dropped)), done, is_ended, waits=False)
+        if not (tables or dropped):
+            done.add_done_callback(repeat_if_lost)
+        return done

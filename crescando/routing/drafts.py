@@ -1,0 +1,132 @@
+"""Drafts: the catalog entries that a transaction holds while its DDL is uncommitted.
+
+The new definitions stay in the client until `Publish`. A draft only locks entries, and stores the new data in
+hidden tables and columns, so abandoning it needs no undo log.
+
+Invariants:
+
+- An entry belongs to at most one draft, and only that draft's messages change it.
+- A draft ends with its process, and at a restart.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from itertools import pairwise
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from crescando.errors import OUTDATED
+from crescando.hidden import hidden_columns, intended_name, without_hidden_columns
+from crescando.routing.base import Refusal
+from crescando.routing.control import Publish, Stage
+from crescando.routing.definitions import canonical, check_layout, checked, locked, reserved
+from crescando.schema import TableSchema
+from crescando.types import ProcessId
+
+
+class Draft(NamedTuple):
+    """The ascending ids of the entries that one transaction holds, and the stamp of its latest `Stage`."""
+
+    process: ProcessId
+    owner: int
+    held: tuple[int, ...] = ()
+    stamp: int = 0
+
+
+def released(tables: Iterable[TableSchema], ids: Collection[int]) -> list[TableSchema]:
+    """Unlock some of these entries, and remove what is hidden among them."""
+    return [
+        replace(without_hidden_columns(each), locked_by=None) if each.id in ids else each
+        for each in tables
+        if not (each.id in ids and each.is_hidden)
+    ]
+
+
+def staged(
+    tables: Iterable[TableSchema], draft: Draft, message: Stage, next_columns: Mapping[int, int], next_id: int
+) -> tuple[list[TableSchema], Draft]:
+    """Return the entries and the draft after a `Stage`."""
+    ended = set(draft.held).intersection(message.released)
+    by_id, held = {each.id: each for each in released(tables, ended)}, set(draft.held) - ended
+    for key, version in message.locks:
+        old = by_id.get(key)
+        if old is not None and old.locked_by:
+            raise locked(old)
+        if old is None or old.version != version or old.is_hidden:
+            raise Refusal(OUTDATED)
+        by_id[key] = replace(old, locked_by=draft.process)
+        held.add(key)
+    for new in message.tables:
+        if new.id < 0:
+            _check_column_ids(new, (), 0)
+            by_id[next_id] = replace(_storage(new), id=next_id, version=1)
+            held.add(next_id)
+            next_id += 1
+            continue
+        _require_held((new.id,), held)
+        old = by_id[new.id]
+        if old.is_hidden:
+            new = _storage(replace(new, name=old.name))
+        else:
+            added = (replace(each, nullable=True) for each in hidden_columns(new))
+            new = replace(old, columns=(*without_hidden_columns(old).columns, *added))
+        by_id[new.id] = _replacing(old, new, next_columns)
+    return list(by_id.values()), draft._replace(held=tuple(sorted(held)), stamp=message.stamp)
+
+
+def published(
+    tables: Iterable[TableSchema], draft: Draft, message: Publish, next_columns: Mapping[int, int]
+) -> list[TableSchema]:
+    """Return the entries after a `Publish`."""
+    held, dropped = set(draft.held), set(message.dropped)
+    final = {each.id: each for each in message.tables if each.id not in dropped}
+    _require_held((*final, *dropped, *message.written), held)
+    by_id = {each.id: each for each in released(tables, held - final.keys()) if each.id not in dropped}
+    for key, new in final.items():
+        if new.is_hidden:
+            raise reserved(new)
+        by_id[key] = _replacing(by_id[key], replace(new, locked_by=None), next_columns)
+    if any(key not in by_id or by_id[key].view for key in message.written):
+        raise Refusal("a commit cannot write to a view, or to a table that it drops")
+    _check_sources(final.values(), {each.name: each for each in by_id.values()})
+    return list(by_id.values())
+
+
+def _require_held(ids: Iterable[int], held: set[int]) -> None:
+    if not held.issuperset(ids):
+        raise Refusal(f"{OUTDATED}; the transaction has lost its locks")
+
+
+def _storage(table: TableSchema) -> TableSchema:
+    """Return a hidden table without anything that depends on other entries."""
+    if not intended_name(table):
+        raise Refusal(
+            f"table {table.name!r} is not hidden, so a transaction cannot create it before its commit"
+        )
+    return canonical(replace(table, constraints=(), view_sources=(), locked_by=None, temporary_of=None))
+
+
+def _replacing(old: TableSchema, new: TableSchema, next_columns: Mapping[int, int]) -> TableSchema:
+    new = canonical(checked(new))
+    _check_column_ids(new, [each.id for each in old.columns], next_columns.get(old.id, 0))
+    check_layout(old, new)
+    return replace(new, version=old.version, temporary_of=old.temporary_of)
+
+
+def _check_column_ids(table: TableSchema, known: Collection[int], unused: int) -> None:
+    ids = [each.id for each in table.columns]
+    if any(a >= b for a, b in pairwise(ids)) or any(not unused <= x < 1 << 31 for x in set(ids) - set(known)):
+        raise Refusal(f"the column ids of table {table.name!r} must ascend, and new ones begin at {unused}")
+
+
+def _check_sources(views: Iterable[TableSchema], catalog: Mapping[str, TableSchema]) -> None:
+    """Refuse a view whose source has changed since it was defined; a draft does not lock sources."""
+    for view in views:
+        for source in view.view_sources:
+            table = catalog.get(source.table)
+            if table is None or not set(source.columns) <= set(table.column_names):
+                raise Refusal(
+                    f"{OUTDATED}; view {view.name!r} uses {source.table!r}, which is missing or differs"
+                )
