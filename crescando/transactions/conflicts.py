@@ -17,6 +17,7 @@ from crescando.client.data.sources import is_generated
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.defaults import default_column, generated_after, placeholders
 from crescando.client.futures.waiting import Steps
+from crescando.constraints import Key
 from crescando.engine.statement.shape import Kind, Row
 from crescando.engine.write_results import Count
 from crescando.protocol.requests import Request
@@ -27,7 +28,7 @@ from crescando.transactions.layout import TableLayout, Values, excluding, projec
 from crescando.transactions.overlay import KeyedOverlay, Overlay
 from crescando.transactions.probes import probe_of
 
-_Keys = Sequence[tuple[str, ...]]
+_Keys = Sequence[Key]
 
 
 def depends_on_rows(write: Request) -> bool:
@@ -70,7 +71,7 @@ def write_resolving(
 
 def _proposed(layout: TableLayout, insert: Request, keys: _Keys) -> list[list[tuple[int, Values]]]:
     """Return, for each row, the number and the values of each key that has no NULL."""
-    projectors = [projector(layout, layout.indices_of(names)) for names in keys]
+    projectors = [projector(layout, layout.parts_of(names)) for names in keys]
     rows = ([project(row) for project in projectors] for row in layout.inserted_rows(insert))
     return [[(at, values) for at, values in enumerate(row) if None not in values] for row in rows]
 
@@ -135,7 +136,7 @@ def _make_room(overlay: Overlay, insert: Request, keys: _Keys) -> Steps[Request]
     for names, values in zip(keys, _by_key(rows, keys), strict=True):
         if values and (names != primary or len(values) > len(overwritten)):
             columns, seed = list(zip(*values, strict=True)), overlay.reads.seed()
-            delete = layout.delete(*layout.among(layout.indices_of(names), columns, seed))
+            delete = layout.delete(*layout.among(layout.parts_of(names), columns, seed))
             if overwritten:
                 delete = layout.delete(*excluding(delete, [layout.key_predicate(overwritten, seed)]))
             overlay.prefetch([delete])

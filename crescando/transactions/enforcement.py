@@ -8,23 +8,27 @@ from __future__ import annotations
 
 import weakref
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Protocol, TypeVar
 
-from crescando.client.data.lengths import fitted_value
+from msgspec.structs import replace
+
+from crescando.client.data.lengths import fitted_column, fitted_value
 from crescando.client.execution.batches import rows_of
+from crescando.client.execution.defaults import default_column, default_expression
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.violations import dangling, duplicate, failed, orphaned, violation
-from crescando.constraints import ForeignKey, Unique
+from crescando.constraints import ForeignKey, Key, Unique
 from crescando.engine.scalar.terms import cast_for_column, smallest_cause
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Kind
 from crescando.engine.write_results import Count
 from crescando.errors import RowsRejectedError, TransactionTooLargeError
 from crescando.protocol.requests import Request, SchemaChanged
-from crescando.schema import TableSchema
+from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.tree import LockStrength
+from crescando.transactions.deferral import ConstraintName, Deferral, current_keys
 from crescando.transactions.layout import FEW, TableLayout, Values, projector
 from crescando.transactions.overlay import Mark, Overlay, RowChange
 from crescando.transactions.probes import probe_of
@@ -68,8 +72,7 @@ class Enforcement:
     def __init__(self, tables: Tables) -> None:
         # Without a reference cycle, an abandoned transaction releases its locks at once.
         self._tables: Tables = weakref.proxy(tables)
-        self._deferred: dict[_Link, dict[Values, bool]] = {}
-        """For each deferred key, the values to verify, and whether the referencing row is the new one."""
+        self.deferred = Deferral()
         self._marks: dict[Overlay, Mark] = {}
 
     def write(
@@ -83,6 +86,7 @@ class Enforcement:
     ) -> Steps[list[Count]]:
         """Execute statements, each with its cascades, and verify them together; undo all if that fails."""
         schema, self._marks = overlay.layout.schema, {overlay: overlay.mark()}
+        deferred = self.deferred.mark()
         if self._tables.catalog().get(schema.name) != schema:
             raise SchemaChanged
         try:
@@ -107,6 +111,7 @@ class Enforcement:
                     raise SchemaChanged from None
                 raise
         except Exception as error:
+            self.deferred.revert(deferred)
             for table, mark in self._marks.items():
                 table.revert(mark)
                 table.is_used |= isinstance(error, RowsRejectedError)
@@ -115,14 +120,31 @@ class Enforcement:
             table.is_used = True
         return counts
 
-    def defer(self, table: str, key: ForeignKey, values: Values) -> None:
-        """Have the commit verify a new reference."""
-        self._deferred.setdefault((table, key), {})[values] = True
+    def has_pending(self, table: str) -> bool:
+        """See `Deferral.has_pending`."""
+        return self.deferred.has_pending(table)
 
     def verify_deferred(self) -> Steps[None]:
-        """Verify the foreign keys that wait for the commit."""
-        for link, values in self._deferred.items():
-            yield from self._verify_references(link, values)
+        """Verify the constraints that wait for the commit."""
+        return self.switch(None, False)
+
+    def switch(self, names: Collection[ConstraintName] | None, is_deferred: bool) -> Steps[None]:
+        """Execute SET CONSTRAINTS, where None means all. It has no effect if a verification fails."""
+        mark, self._marks = self.deferred.mark(), {}
+        try:
+            for table, key, values in self.deferred.switch(names, is_deferred):
+                if isinstance(key, ForeignKey):
+                    for link in current_keys(self._tables.catalog(), table, key):
+                        yield from self._verify_references(link, values, is_late=True)
+                else:
+                    yield from self._table(table).lock(key.key, values, LockStrength.NO_KEY_UPDATE)
+                    yield from _verify_unique(self._table(table), key, list(values))
+        except Exception:
+            self.deferred.revert(mark)
+            raise
+        finally:
+            for overlay in self._marks:
+                overlay.is_used = True
 
     def _table(self, name: str) -> Overlay:
         schema = self._tables.catalog().get(name)
@@ -167,24 +189,29 @@ class Enforcement:
         restricted = [old for old, action in actions.items() if action == "restrict"]
         if referenced := (yield from probe_of(child, key.columns).counts(restricted)):
             raise orphaned(layout.schema, key, next(iter(referenced)))
-        nulls = (None,) * len(key.columns)
         deleted = [old for old, action in actions.items() if action == "cascade" and moved[old] is None]
         updated = {old: new for old, new in moved.items() if new is not None and actions[old] == "cascade"}
-        updated.update((old, nulls) for old, action in actions.items() if action == "set null")
+        reset = [old for old, action in actions.items() if action in ("set null", "set default")]
         indices, changes = layout.indices_of(key.columns), []
         kinds = [parent.layout.types[index] for index in parent.layout.indices_of(key.references)]
         project = projector(layout, indices)
 
         def transform(row: Values) -> Values:
-            after = list(row)
-            for index, kind, value in zip(indices, kinds, updated[project(row)], strict=True):
-                column = layout.schema.columns[index]
-                after[index] = cast_for_column(column, fitted_value(table, column, value), kind)
+            after, old = list(row), project(row)
+            if old in updated:
+                for index, kind, value in zip(indices, kinds, updated[old], strict=True):
+                    column = layout.schema.columns[index]
+                    after[index] = cast_for_column(column, fitted_value(table, column, value), kind)
+            else:
+                for index in layout.indices_of(key.cleared) if key.cleared and not moved[old] else indices:
+                    column = layout.schema.columns[index]
+                    value = _default(table, column) if actions[old] == "set default" else None
+                    after[index] = cast_for_column(column, value, column.type)
             if cause := smallest_cause(after):
                 raise failed(layout.schema, key, project(row), "cannot be changed", cause)
             return tuple(after)
 
-        for values, is_delete in ((deleted, True), (list(updated), False)):
+        for values, is_delete in ((deleted, True), ([*updated, *reset], False)):
             if values:
                 columns = list(zip(*values, strict=True))
                 request = layout.delete(*layout.among(indices, columns, child.reads.seed()))
@@ -206,11 +233,16 @@ class Enforcement:
             _verify_checks(overlay, changes if is_batch else [(old, new) for _, old, new in rows])
             for each in schema.enforced:
                 if isinstance(each, Unique):
-                    unique.append((overlay, each, _new_values(overlay, each.columns, changes)))
+                    new_values = _new_values(overlay, each.key, changes)
                     if overlay.locker is not None:
-                        vacated = _moved(overlay, each.columns, changes)
-                        yield from overlay.lock(each.columns, vacated, LockStrength.UPDATE)
-                        yield from overlay.lock(each.columns, unique[-1][2], LockStrength.NO_KEY_UPDATE)
+                        yield from overlay.lock(
+                            each.key, _moved(overlay, each.key, changes), LockStrength.UPDATE
+                        )
+                    if self.deferred.applies_to(schema.name, each) and not _is_referenced(schema, each):
+                        self.deferred.add(schema.name, each, dict.fromkeys(new_values, True))
+                    else:
+                        unique.append((overlay, each, new_values))
+                        yield from overlay.lock(each.key, new_values, LockStrength.NO_KEY_UPDATE)
                 elif isinstance(each, ForeignKey):
                     new = dict.fromkeys(_new_values(overlay, each.columns, changes), True)
                     linked.setdefault((schema.name, each), {}).update(new)
@@ -220,18 +252,18 @@ class Enforcement:
                     values.setdefault(old, False)
         # Starting the reads first lets them share a round trip and a scan.
         for overlay, constraint, new_values in unique:
-            probe_of(overlay, constraint.columns).start(new_values)
+            probe_of(overlay, constraint.key).start(new_values)
         for link, values in linked.items():
-            if link[1].is_deferred:
-                self._deferred.setdefault(link, {}).update(values)
+            if values and self.deferred.applies_to(*link):
+                self.deferred.add(*link, values)
             elif values:
                 yield from self._verify_references(link, values)
         for overlay, constraint, new_values in unique:
-            counts = yield from probe_of(overlay, constraint.columns).counts(new_values)
-            if repeated := [each for each in new_values if counts[each] > 1]:
-                raise duplicate(overlay.layout.schema, constraint, repeated[0])
+            yield from _verify_unique(overlay, constraint, new_values)
 
-    def _verify_references(self, link: _Link, values: Mapping[Values, bool]) -> Steps[None]:
+    def _verify_references(
+        self, link: _Link, values: Mapping[Values, bool], *, is_late: bool = False
+    ) -> Steps[None]:
         """Raise an error if one of `values` is referenced but absent."""
         (table, key), missing = link, list(values)
         child = self._table(table)
@@ -243,7 +275,7 @@ class Enforcement:
             missing = probe.without_local(missing)
             yield from parent.lock(key.references, missing, LockStrength.KEY_SHARE)
             # A unique value that this statement has removed cannot be in another stored row.
-            found = yield from probe.counts([each for each in missing if values[each] or key.is_deferred])
+            found = yield from probe.counts([each for each in missing if values[each] or is_late])
             missing = [each for each in missing if each not in found]
         probe = probe_of(child, key.columns)
         unwritten = probe.without_local(missing)
@@ -255,6 +287,23 @@ class Enforcement:
         if key.table not in self._tables.catalog():
             raise violation(schema, key, broken, f"needs table {key.table!r}, which does not exist")
         raise (dangling if values[broken] else orphaned)(schema, key, broken)
+
+
+def _verify_unique(overlay: Overlay, unique: Unique, values: Sequence[Values]) -> Steps[None]:
+    counts = yield from probe_of(overlay, unique.key).counts(values)
+    if repeated := [each for each in values if counts[each] > 1]:
+        raise duplicate(overlay.layout.schema, unique, repeated[0])
+
+
+def _is_referenced(schema: TableSchema, unique: Unique) -> bool:
+    """Referential actions rely on such a key after every statement, so it is never deferred."""
+    return any({*each.key.references} == {*unique.columns} for each in schema.referenced_by)
+
+
+def _default(table: str, column: ColumnDef) -> Any:
+    """Return the physical value that SET DEFAULT assigns."""
+    default_expression(column)  # Refuses a value that needs a counter.
+    return fitted_column(table, column, default_column(replace(column, nullable=True), 1)).to_list()[0]
 
 
 def verify_inserted(layout: TableLayout, insert: Request) -> None:
@@ -300,18 +349,16 @@ def _net(changes: Iterable[RowChange]) -> list[_NetChange]:
     return net
 
 
-def _moved(
-    overlay: Overlay, names: Sequence[str], changes: Iterable[_NetChange]
-) -> dict[Values, Values | None]:
+def _moved(overlay: Overlay, names: Key, changes: Iterable[_NetChange]) -> dict[Values, Values | None]:
     """Map the values that rows had in some columns to their other new ones, or to None if they are gone."""
-    project = projector(overlay.layout, overlay.layout.indices_of(names))
+    project = projector(overlay.layout, overlay.layout.parts_of(names))
     pairs = ((project(before), after and project(after)) for before, after in changes if before is not None)
     return {old: new for old, new in pairs if old != new and None not in old}
 
 
-def _new_values(overlay: Overlay, names: Sequence[str], changes: Iterable[_NetChange]) -> list[Values]:
+def _new_values(overlay: Overlay, names: Key, changes: Iterable[_NetChange]) -> list[Values]:
     """Return the distinct values without NULL that rows have received in some columns."""
-    project = projector(overlay.layout, overlay.layout.indices_of(names))
+    project = projector(overlay.layout, overlay.layout.parts_of(names))
     pairs = ((before and project(before), project(after)) for before, after in changes if after is not None)
     return list(Counter(new for old, new in pairs if old != new and None not in new))
 

@@ -20,8 +20,9 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.inserts import place_rows
 from crescando.client.execution.local_rows import hashable
 from crescando.client.expressions.parameters import literal_type
-from crescando.client.integrity.checks import BoundCheck
-from crescando.constraints import Check, Unique
+from crescando.client.integrity.checks import BoundCheck, row_condition
+from crescando.client.integrity.keys import ComputedKey
+from crescando.constraints import Check, Key, Unique
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.row_hash import hash_rows
 from crescando.engine.statement.partition import carries_positions, position_of, with_positions
@@ -56,6 +57,9 @@ Values = tuple[Any, ...]
 
 Predicate = tuple[Term | None, Values]
 """A WHERE clause and its parameters."""
+
+Parts = tuple[int, ...] | ComputedKey
+"""A `Key` in one layout: the positions of its columns, or its computation."""
 
 FEW = 16
 """Above this many key lookups or writes on a table, `Overlay` combines them into bulk requests."""
@@ -99,8 +103,11 @@ class TableLayout:
         """The instances of `rounds.Lookup`."""
         self.row_statements: dict[int, Any] = {}
         """The plans of `row_statements`, by the identity of their shapes."""
-        self._lock_namers: dict[tuple[str, ...], Callable[[Values], Name]] = {}
-        self.checks = [BoundCheck(each, schema) for each in schema.enforced if isinstance(each, Check)]
+        self._lock_namers: dict[Key, Callable[[Values], Name]] = {}
+        self.checks = [BoundCheck(each, schema) for each in schema.enforced if row_condition(each)]
+        self._computed = {
+            x: ComputedKey(x, schema) for x in schema.enforced if isinstance(x, Unique) and x.key is x
+        }
 
     def shape(self, kind: Kind, where: Term | None = None, **clauses: Any) -> Shape:
         """Return a shape that is valid for this version of the table only."""
@@ -125,6 +132,10 @@ class TableLayout:
         """Return the positions of columns in a row."""
         return tuple(map(self.schema.column_names.index, names))
 
+    def parts_of(self, key: Key) -> Parts:
+        """Return the form of a key that `projector` and `among` take."""
+        return self._computed[key] if isinstance(key, Unique) else self.indices_of(key)
+
     def changes_keys(self, shape: Shape) -> bool:
         """Return whether an update or delete may change a key, a unique value or a reference."""
         if shape.kind is Kind.DELETE:
@@ -135,16 +146,19 @@ class TableLayout:
         """Return a row's primary key."""
         return hashable(map(row.__getitem__, self.key_indices))
 
-    def lock_namer(self, columns: Sequence[str]) -> Callable[[Values], Name]:
+    def lock_namer(self, columns: Key) -> Callable[[Values], Name]:
         """Return the function that names the lock on values. A foreign key may list columns in any order."""
-        if (namer := self._lock_namers.get(columns := tuple(columns))) is None:
+        if isinstance(columns, Unique):
+            table, number = self.schema.id, (-1 - self.schema.constraints.index(columns),)
+            return lambda values: (table, number, values)
+        if (namer := self._lock_namers.get(columns)) is None:
             table, ids = self.schema.id, [self.ids[index] for index in self.indices_of(columns)]
             ordered = tuple(sorted(ids))
             order = itemgetter(*map(ids.index, ordered)) if ids != sorted(ids) else None
             namer = self._lock_namers[columns] = lambda x: (table, ordered, order(x) if order else x)
         return namer
 
-    def lock_names(self, columns: Sequence[str], values: Iterable[Values]) -> list[Name]:
+    def lock_names(self, columns: Key, values: Iterable[Values]) -> list[Name]:
         """Return the names of the locks on some values."""
         return list(map(self.lock_namer(columns), values))
 
@@ -206,12 +220,14 @@ class TableLayout:
         where, parameters = self.among(self.key_indices, list(zip(*keys, strict=True)), seed)
         return self._by_keys.where if len(parameters) == len(self._key) else where, parameters
 
-    def among(self, indices: Sequence[int], columns: Sequence[Values], seed: int) -> Predicate:
+    def among(self, indices: Sequence[int] | ComputedKey, columns: Sequence[Values], seed: int) -> Predicate:
         """Return a predicate that selects distinct combinations of values, given as one tuple per column.
 
         One IN list per column matches every combination of their values. There is no IN for rows, so the
         unwanted combinations are excluded by a hash; a random `seed` makes collisions improbable.
         """
+        if isinstance(indices, ComputedKey):
+            return indices.among(columns, seed)
         refs = [self.refs[index] for index in indices]
         lists = tuple(tuple(dict.fromkeys(each)) for each in columns) if len(refs) > 1 else tuple(columns)
         if math.prod(map(len, lists)) == len(columns[0]):
@@ -248,7 +264,10 @@ class TableLayout:
             return len(keys) == 1
         fixed = fixed_columns(request.shape.where)
         return any(
-            isinstance(each, Unique) and fixed.issuperset(self.ids[x] for x in self.indices_of(each.columns))
+            isinstance(each, Unique)
+            and each.is_on_columns
+            and not each.is_deferrable
+            and fixed.issuperset(self.ids[x] for x in self.indices_of(each.columns))
             for each in self.schema.enforced
         )
 
@@ -311,11 +330,18 @@ def _tests(op: str, columns: Sequence[ColumnRef]) -> list[Term]:
     return [condition(op, x, Parameter(at, literal_type(x.type), op == "in")) for at, x in enumerate(columns)]
 
 
-def projector(layout: TableLayout, indices: Sequence[int]) -> Callable[[Values], Values]:
+def projector(layout: TableLayout, indices: Sequence[int] | ComputedKey) -> Callable[[Values], Values]:
     """Return the function that extracts some columns of a row as a dict key."""
+    if isinstance(indices, ComputedKey):
+        return indices.of_row
     if any(layout.types[index].is_float for index in indices):
         return lambda row: hashable(map(row.__getitem__, indices))
     return itemgetter(*indices) if len(indices) > 1 else itemgetter(slice(indices[0], indices[0] + 1))
+
+
+def inputs_of(parts: Parts) -> tuple[int, ...]:
+    """Return the positions of the columns that a key depends on."""
+    return parts.indices if isinstance(parts, ComputedKey) else parts
 
 
 def excluding(request: Request, others: Iterable[Predicate]) -> Predicate:

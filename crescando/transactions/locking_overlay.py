@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from crescando.client.execution.local_rows import hashable, outcome_of, physical_rows
 from crescando.client.futures.waiting import Steps
+from crescando.constraints import Key
 from crescando.engine.statement.ranges import key_ranges
 from crescando.engine.statement.shape import Kind, Projection, Term
 from crescando.engine.write_results import Count
@@ -43,7 +44,7 @@ class LockingOverlay(KeyedOverlay):
         self._locked: Found = {}
         self.found = {self._by_key: self._locked}
         """What the commit validates: the locked rows, and the results of probes."""
-        self._tentative: list[tuple[Sequence[str], Values, Name, LockStrength | None]] = []
+        self._tentative: list[tuple[Key, Values, Name, LockStrength | None]] = []
         """The locks of the current statement that it keeps only if it writes their values."""
         self._is_replayable = True
         """Whether the commit can run the current write again with the same effect."""
@@ -60,7 +61,8 @@ class LockingOverlay(KeyedOverlay):
         return found
 
     def _look_up_one(self, lookup: Lookup, values: Values) -> Steps[list[Values]]:
-        now = self._rounds.read_now(lookup.of_one, values, self.locker.read_after(self.layout.schema.id))
+        shape, after = lookup.of_one, self.locker.read_after(self.layout.schema.id)
+        now = None if shape is None else self._rounds.read_now(shape, values, after)
         if now is None:
             return (yield from self.look_up(lookup, [values])).get(values, [])
         self.reads.position = Position(now[0])
@@ -99,7 +101,7 @@ class LockingOverlay(KeyedOverlay):
 
     # Locks.
 
-    def lock(self, columns: Sequence[str], values: Iterable[Values], strength: LockStrength) -> Steps[None]:
+    def lock(self, columns: Key, values: Iterable[Values], strength: LockStrength) -> Steps[None]:
         """See `Overlay.lock`. The statement releases a new value that it does not store."""
         listed = list(values)
         for each, name in zip(listed, self.layout.lock_names(columns, listed), strict=True):
@@ -157,15 +159,15 @@ class LockingOverlay(KeyedOverlay):
             elif columns and self._is_unused(columns, values, name):
                 unused[name] = before
                 if before is None:
-                    self.probe(tuple(columns)).found.pop(values, None)
+                    self.probe(columns).found.pop(values, None)
         if unused:
             self.locker.weaken(unused)
 
-    def _is_unused(self, columns: Sequence[str], values: Values, name: Name) -> bool:
+    def _is_unused(self, columns: Key, values: Values, name: Name) -> bool:
         is_vacated = self.locker.held.get(name) is LockStrength.UPDATE
-        return not is_vacated and self.local_counts(self.layout.indices_of(columns)).get(values, 0) <= 0
+        return not is_vacated and self.local_counts(self.layout.parts_of(columns)).get(values, 0) <= 0
 
-    def probe(self, names: tuple[str, ...]) -> _LockedProbe:
+    def probe(self, names: Key) -> _LockedProbe:
         """Return the probe of some columns."""
         probe: _LockedProbe = self.probes.get(names) or self.probes.setdefault(
             names, _LockedProbe(self, names)
@@ -390,7 +392,7 @@ class _LockedProbe(Probe):
 
     _overlay: LockingOverlay
 
-    def __init__(self, overlay: LockingOverlay, names: Sequence[str]) -> None:
+    def __init__(self, overlay: LockingOverlay, names: Key) -> None:
         super().__init__(overlay, names)
         self.lookup = Lookup.probing(overlay.layout, self._indices)
         self.found = overlay.found.setdefault(self.lookup, {})
@@ -400,7 +402,7 @@ class _LockedProbe(Probe):
 
     def counts(self, values: Sequence[Values]) -> Steps[dict[Values, int]]:
         """See `Probe.counts`."""
-        overlay, width = self._overlay, len(self._indices)
+        overlay, width = self._overlay, self._width
         if unknown := [each for each in values if each not in self.found]:
             found = yield from overlay.look_up(self.lookup, unknown)
             for each in unknown:

@@ -21,6 +21,7 @@ from crescando.client.execution.claims import furthest_keys
 from crescando.client.execution.local_rows import columns_of, outcome_of, outputs_of, physical_rows
 from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.futures.waiting import Steps
+from crescando.constraints import Key
 from crescando.engine.scalar.terms import cast_for_column, compile_term, smallest_cause
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import read_failed, rows_rejected
@@ -30,7 +31,16 @@ from crescando.errors import ConflictError, TransactionTooLargeError
 from crescando.protocol.commits import CONFLICT_MESSAGE
 from crescando.protocol.requests import MultiPartRead, ReadOutcome, Request
 from crescando.sql.tree import LockStrength
-from crescando.transactions.layout import FEW, Predicate, TableLayout, Values, coalesced, excluding, projector
+from crescando.transactions.layout import (
+    FEW,
+    Parts,
+    Predicate,
+    TableLayout,
+    Values,
+    coalesced,
+    excluding,
+    projector,
+)
 from crescando.transactions.locks import Locker
 from crescando.transactions.reads import ReadSet, RecordedRead
 from crescando.transactions.sender import Sender
@@ -87,8 +97,8 @@ class Overlay:
         self._supplied: list[tuple[int, dict[int, int]]] = []
         """The successive values of `supplied_keys`, each with the length of the log at that time."""
         self.changes: list[RowChange] | None = None
-        self.probes: dict[tuple[str, ...], Any] = {}
-        self._counts: dict[tuple[int, ...], tuple[Callable[[Values], Values], Counter[Values]]] = {}
+        self.probes: dict[Key, Any] = {}
+        self._counts: dict[Parts, tuple[Callable[[Values], Values], Counter[Values]]] = {}
 
     @property
     def is_small(self) -> bool:
@@ -128,7 +138,7 @@ class Overlay:
     def prefetch(self, requests: Sequence[Request]) -> None:
         """Start the reads of a statement that do not depend on earlier statements."""
 
-    def lock(self, columns: Sequence[str], values: Iterable[Values], strength: LockStrength) -> Steps[None]:
+    def lock(self, columns: Key, values: Iterable[Values], strength: LockStrength) -> Steps[None]:
         """Lock values of a unique key, if the transaction takes locks."""
         if self.locker is not None:
             for name in self.layout.lock_names(columns, values):
@@ -158,7 +168,7 @@ class Overlay:
     def record_checks(self) -> None:
         """Complete `reads` for a commit that the transaction sends itself."""
 
-    def probe(self, names: tuple[str, ...]) -> Any:
+    def probe(self, names: Key) -> Any:
         """Return a `probes.Probe` of some columns, if the overlay has its own kind."""
         return None
 
@@ -324,7 +334,7 @@ class Overlay:
             if type(after) is tuple:
                 counts[project(after)] += 1
 
-    def local_counts(self, indices: tuple[int, ...]) -> Counter[Values]:
+    def local_counts(self, indices: Parts) -> Counter[Values]:
         """Return how many local rows have each combination of values in some columns."""
         if indices not in self._counts:
             project = projector(self.layout, indices)
@@ -600,7 +610,7 @@ class KeylessOverlay(Overlay):
     def _split_local(self) -> tuple[list[Predicate], LocalRows]:
         return self._fetched, self._local_rows()
 
-    def local_counts(self, indices: tuple[int, ...]) -> Counter[Values]:
+    def local_counts(self, indices: Parts) -> Counter[Values]:
         """See `Overlay.local_counts`."""
         self._local_rows()
         return super().local_counts(indices)

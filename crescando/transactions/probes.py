@@ -11,24 +11,28 @@ from collections.abc import Sequence
 
 from crescando.client.execution.local_rows import hashable, physical_rows
 from crescando.client.futures.waiting import Steps
+from crescando.client.integrity.keys import ComputedKey
+from crescando.constraints import Key
 from crescando.engine.statement.ranges import key_ranges
 from crescando.engine.statement.shape import Kind, Projection
 from crescando.errors import ConflictError
 from crescando.protocol.commits import CONFLICT_MESSAGE
 from crescando.protocol.requests import Request
-from crescando.transactions.layout import FEW, Values
+from crescando.transactions.layout import FEW, Values, inputs_of
 from crescando.transactions.overlay import Overlay
 from crescando.transactions.reads import RecordedRead
 
 
 class Probe:
-    """The rows of one overlay by their values in the columns `names`. Each stored value is read once."""
+    """The rows of one overlay by their values of the key `names`. Each stored value is read once."""
 
-    def __init__(self, overlay: Overlay, names: Sequence[str]) -> None:
+    def __init__(self, overlay: Overlay, names: Key) -> None:
         layout = overlay.layout
-        self._overlay, self._names, self._indices = overlay, names, layout.indices_of(names)
-        refs = [layout.refs[index] for index in (*self._indices, *layout.key_indices)]
-        self._outputs = tuple(Projection(str(number), ref) for number, ref in enumerate(refs))
+        self._overlay, self._names, self._indices = overlay, names, layout.parts_of(names)
+        inputs = inputs_of(self._indices)
+        self._width = len(inputs)
+        refs = [layout.refs[index] for index in (*inputs, *layout.key_indices)]
+        self._outputs = tuple(Projection(str(n), ref) for n, ref in enumerate(refs or layout.refs[:1]))
         self._stored: dict[Values, list[Values]] = {}
         """The primary keys of the stored rows that have each value."""
         self._finished: set[RecordedRead] = set()
@@ -62,14 +66,15 @@ class Probe:
     def counts(self, values: Sequence[Values]) -> Steps[dict[Values, int]]:
         """Return the number of rows for each of the distinct `values` that has any."""
         self.start(values)
-        overlay, width = self._overlay, len(self._indices)
+        overlay, width = self._overlay, self._width
         if self._started is not None:
             (unknown, read), self._started = self._started, None
             rows = physical_rows((yield from overlay.reads.finish(read)))
             self._finished.add(read)
             self._stored.update((each, []) for each in unknown)
+            values_of = self._indices.of_inputs if isinstance(self._indices, ComputedKey) else hashable
             for row in rows:
-                self._stored[hashable(row[:width])].append(hashable(row[width:]))
+                self._stored[values_of(row[:width])].append(hashable(row[width:]))
         return self._counted(values)
 
     def _counted(self, values: Sequence[Values]) -> dict[Values, int]:
@@ -94,7 +99,7 @@ class Probe:
         self._finished = current._finished
 
 
-def probe_of(overlay: Overlay, names: tuple[str, ...]) -> Probe:
+def probe_of(overlay: Overlay, names: Key) -> Probe:
     """Return the transaction's probe of some columns."""
     probe: Probe | None = overlay.probes.get(names) or overlay.probe(names)
     if probe is None:

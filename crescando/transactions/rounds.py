@@ -11,7 +11,7 @@ from __future__ import annotations
 import threading
 import time
 from asyncio import AbstractEventLoop, _get_running_loop
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain
@@ -23,6 +23,7 @@ from crescando.client.execution.local_rows import hashable, physical_rows
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
+from crescando.client.integrity.keys import ComputedKey
 from crescando.engine.expressions.row_hash import hash_each, hash_row
 from crescando.engine.statement.ranges import key_ranges
 from crescando.engine.statement.shape import Kind, Projection, Shape
@@ -36,7 +37,7 @@ from crescando.errors import (
 from crescando.protocol.commits import CONFLICT_MESSAGE, HeldLock
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.transactions.commit import commit_request, position_of
-from crescando.transactions.layout import FEW, TableLayout, Values, coalesced, projector
+from crescando.transactions.layout import FEW, Parts, TableLayout, Values, coalesced, inputs_of, projector
 from crescando.transactions.locks import LockTable
 from crescando.transactions.reads import RecordedRead, check_shape
 from crescando.types import FULL_RING, NO_POSITION, Position
@@ -52,22 +53,28 @@ Found = dict[Values, list[Values]]
 
 
 class Lookup:
-    """Finds the rows of one table by their values in the columns `indices`, and returns `outputs` of them."""
+    """Finds the rows of one table by their values of the key `indices`, and returns `outputs` of them."""
 
-    def __init__(self, layout: TableLayout, indices: Sequence[int], outputs: Sequence[int]) -> None:
-        self.layout, self.indices = layout, tuple(indices)
+    def __init__(self, layout: TableLayout, indices: Parts, outputs: Sequence[int]) -> None:
+        self.layout, self.indices = layout, indices
         self._terms = [layout.refs[index] for index in outputs]
         self._projections = tuple(Projection(str(n), term) for n, term in enumerate(self._terms))
-        project, self._positions = projector(layout, indices), list(map(outputs.index, indices))
-        self._project = project if list(outputs) == list(range(len(layout.ids))) else None
-        self._equal, self._nothing = layout.equal(indices), layout.nothing
-        self._resolver = RangeResolver(layout.schema, self._equal)
+        self._positions, self._nothing = list(map(outputs.index, inputs_of(indices))), layout.nothing
         self._shapes: dict[Any, Any] = {}
+        self._project: Callable[[Values], Values] | None = None
+        self.of_one: Shape | None = None
+        """The read of one combination of values, which are its parameters. A computed key has none."""
+        if isinstance(indices, ComputedKey):
+            self._project, self._equal = indices.of_inputs, None
+            return
+        if list(outputs) == list(range(len(layout.ids))):
+            self._project = projector(layout, indices)
+        self._equal = layout.equal(indices)
+        self._resolver = RangeResolver(layout.schema, self._equal)
         self.of_one = self.statement([(None,) * len(indices)], 0)[0]
-        """The read of one combination of values, which are its parameters."""
 
     @staticmethod
-    def of(layout: TableLayout, indices: tuple[int, ...], outputs: tuple[int, ...]) -> Lookup:
+    def of(layout: TableLayout, indices: Parts, outputs: tuple[int, ...]) -> Lookup:
         """Return the one instance for these columns, by which a round groups its lookups."""
         found: Lookup | None = layout.lookups.get((indices, outputs))
         return found or layout.lookups.setdefault((indices, outputs), Lookup(layout, indices, outputs))
@@ -81,9 +88,9 @@ class Lookup:
         return found
 
     @staticmethod
-    def probing(layout: TableLayout, indices: tuple[int, ...]) -> Lookup:
+    def probing(layout: TableLayout, indices: Parts) -> Lookup:
         """Return the lookup that returns only its columns, followed by the primary key."""
-        return Lookup.of(layout, indices, (*indices, *layout.key_indices))
+        return Lookup.of(layout, indices, (*inputs_of(indices), *layout.key_indices))
 
     def statement(
         self, values: Collection[Values], seed: int, *, is_check: bool = False
@@ -92,7 +99,7 @@ class Lookup:
         layout = self.layout
         if not values:
             return self._nothing.shape, self._nothing.parameters
-        if len(values) == 1:
+        if len(values) == 1 and self._equal is not None:
             (parameters,), where = values, self._equal
         else:
             where, parameters = layout.among(self.indices, list(zip(*values, strict=True)), seed)
@@ -113,7 +120,7 @@ class Lookup:
         (shape, parameters), schema = self.statement(values, seed, is_check=is_check), self.layout.schema
         if not is_routed:
             return Request(shape, parameters, (FULL_RING,), schema=schema)
-        if len(values) == 1:
+        if len(values) == 1 and self._equal is not None:
             return Request(shape, parameters, self._resolver.ranges_of(parameters), schema=schema)
         return Request(shape, parameters, key_ranges(schema, shape.where, parameters), schema=schema)
 

@@ -9,7 +9,7 @@ its locks and executes it on the `Overlay`, which alone reports errors.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from operator import itemgetter
 from typing import Any, NamedTuple
 
@@ -17,7 +17,7 @@ from crescando.client.execution.backend import Backend
 from crescando.client.execution.generation import with_value
 from crescando.client.execution.local_rows import hashable, outcome_of, outputs_of
 from crescando.client.futures.waiting import Steps
-from crescando.constraints import ForeignKey, Unique
+from crescando.constraints import ForeignKey, Key, Unique
 from crescando.engine.scalar.terms import prepare_assignment, prepare_term
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Kind, Row, Shape, column_of
@@ -48,8 +48,8 @@ class _Index(NamedTuple):
     lookup: Lookup
 
     @staticmethod
-    def of(project: Callable[[Values], Values], layout: TableLayout, names: Sequence[str]) -> _Index:
-        return _Index(project, layout.lock_namer(names), Lookup.probing(layout, layout.indices_of(names)))
+    def of(project: Callable[[Values], Values], layout: TableLayout, names: Key) -> _Index:
+        return _Index(project, layout.lock_namer(names), Lookup.probing(layout, layout.parts_of(names)))
 
 
 class _Statement:
@@ -60,7 +60,7 @@ class _Statement:
         affected = [x for x in schema.enforced if not assigned or assigned.intersection(x.columns)]
         self._checks = [each for each in layout.checks if each.check in affected]
         self._unique = [
-            _Index.of(projector(layout, layout.indices_of(each.columns)), layout, each.columns)
+            _Index.of(projector(layout, layout.parts_of(each.key)), layout, each.key)
             for each in affected
             if isinstance(each, Unique)
         ]
@@ -106,12 +106,12 @@ class _Statement:
         for at, (key, project) in enumerate(self._foreign):
             if not after or None in (new := project(after)) or (before and project(before) == new):
                 continue
-            if key.is_deferred:
+            if key.is_deferrable and tables.enforcement.deferred.applies_to(self._layout.schema.name, key):
                 deferred.append((key, new))
             elif not (yield from self._has_parent(at, new, tables)):
                 return False
         for key, new in deferred:
-            tables.enforcement.defer(self._layout.schema.name, key, new)
+            tables.enforcement.deferred.add(self._layout.schema.name, key, {new: True})
         return True
 
     def _has_parent(self, at: int, values: Values, tables: Tables) -> Steps[bool]:

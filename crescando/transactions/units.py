@@ -50,7 +50,7 @@ def _deletes_commute(schema: TableSchema, catalog: Catalog) -> bool:
     while pending:
         for each in pending.pop().referenced_by:
             action, child = each.key.on_delete, catalog.get(each.table)
-            if child is None or actions.get(each.table, action) != action:
+            if child is None or action == "set default" or actions.get(each.table, action) != action:
                 return False
             referenced = {name for other in child.referenced_by for name in other.key.references}
             if action == "set null" and referenced.intersection(each.key.columns):

@@ -9,7 +9,15 @@ from msgspec.structs import replace
 
 from crescando.client.binder.arguments import ExpressionLike
 from crescando.client.execution.dispatcher import Catalog
-from crescando.constraints import Check, Constraint, ForeignKey, Unique, with_columns_renamed
+from crescando.constraints import (
+    Check,
+    Constraint,
+    ForeignKey,
+    Unique,
+    columns_in,
+    expressions_of,
+    with_columns_renamed,
+)
 from crescando.engine.statement.partitioner import with_fingerprint
 from crescando.errors import Refused, RefusedError, SpecError, StatementError
 from crescando.references import has_same_layout, linked, retargeted
@@ -28,15 +36,17 @@ def prepared_schema(schema: TableSchema) -> TableSchema:
 
         for column in generated:
             check_default(column)
-    constraints = (_stored(x, schema) if isinstance(x, Check) else x for x in schema.constraints)
+    constraints = (_stored(x, schema) if expressions_of(x) else x for x in schema.constraints)
     return with_fingerprint(replace(schema, constraints=tuple(constraints)).without_length_checks())
 
 
-def _stored(check: Check, schema: TableSchema) -> Check:
-    from crescando.client.integrity.checks import canonical_check
+def _stored(check: Constraint, schema: TableSchema) -> Constraint:
+    from crescando.client.integrity.checks import canonical_check, canonical_unique
 
     try:
-        return replace(check, expression=canonical_check(check.expression, schema))
+        if isinstance(check, Check):
+            return replace(check, expression=canonical_check(check.expression, schema))
+        return canonical_unique(check, schema) if isinstance(check, Unique) else check
     except (SpecError, StatementError):
         if check.is_enforced:
             raise
@@ -158,7 +168,10 @@ def requirements(catalog: Catalog, old: TableSchema, alteration: Alteration) -> 
     added = [each for each in new.columns if each.name not in before]
     converted = {*computed, *(x.name for x in new.columns if _is_converted(before.get(x.name, x), x))}
     fillers = ((x, alteration.filler(x)) for x in added)
-    filled = converted | {x.name for x, own in fillers if own.default or own.identity or not x.nullable}
+    filled = converted | {
+        x.name for x, own in fillers if own.default or own.identity or own.generated or not x.nullable
+    }
+    filled |= {x.name for x in new.columns if filled.intersection(columns_in(x.generated))}
     empty = {each.name for each in added} - filled
 
     known = {_meaning(x, old) for x in retargeted([old], old, new)[0].enforced if _is_valid(x)}
@@ -167,7 +180,7 @@ def requirements(catalog: Catalog, old: TableSchema, alteration: Alteration) -> 
         for each in new.enforced
         if _is_valid(each)
         and (_meaning(each, new) not in known or filled.intersection(each.columns))
-        and (isinstance(each, Check) or empty.isdisjoint(each.columns))
+        and (not _exempts_nulls(each) or empty.isdisjoint(each.columns))
     ]
     constraints += [
         (after[each.table], each.key)
@@ -198,6 +211,13 @@ def _is_converted(old: ColumnDef, new: ColumnDef) -> bool:
     return old.type is not new.type or (new.max_length > 0 and not 0 < old.max_length <= new.max_length)
 
 
+def _exempts_nulls(constraint: Constraint) -> bool:
+    """Return whether every row with NULL in one of a constraint's columns satisfies it."""
+    if isinstance(constraint, ForeignKey):
+        return not constraint.is_match_full
+    return isinstance(constraint, Unique) and constraint.key is not constraint
+
+
 def _is_valid(constraint: Constraint) -> bool:
     return isinstance(constraint, Unique) or constraint.is_valid
 
@@ -206,5 +226,7 @@ def _meaning(constraint: Constraint, table: TableSchema) -> Hashable:
     """Return what a constraint states about rows, whatever it and its columns are called."""
     by_id = with_columns_renamed(constraint, {each.name: str(each.id) for each in table.columns})
     if isinstance(by_id, ForeignKey):
-        return by_id.columns, by_id.table, by_id.references
+        return by_id.columns, by_id.table, by_id.references, by_id.is_match_full
+    if isinstance(by_id, Unique) and by_id.key is by_id:
+        return by_id.index.keys, by_id.where, by_id.are_nulls_distinct
     return by_id.expression if isinstance(by_id, Check) else frozenset(by_id.columns)

@@ -16,8 +16,10 @@ from numpy.typing import NDArray
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.bulk.pin import Pinned
 from crescando.client.expressions.expression import col
-from crescando.client.integrity.violations import dangling, violation
-from crescando.constraints import Check, Constraint, ForeignKey, Unique
+from crescando.client.integrity.checks import BoundCheck, row_condition
+from crescando.client.integrity.keys import ComputedKey
+from crescando.client.integrity.violations import dangling, duplicate
+from crescando.constraints import Constraint, ForeignKey, Key, Unique
 from crescando.engine.expressions.row_hash import hash_rows
 from crescando.engine.expressions.values import Value, from_column
 from crescando.engine.statement.shape import Column
@@ -53,19 +55,24 @@ class Rows:
         return 1 + sum(part.n_rows for part in self.pinned.parts(self.stored.name)) // HASHES_MAX
 
     def keys(
-        self, names: Sequence[str], seed: int, residue: int, modulus: int
+        self, names: Key, seed: int, residue: int, modulus: int
     ) -> Iterator[tuple[list[Column], Hashes]]:
-        """Yield the keys without NULL whose hash is in a residue class, and those hashes."""
-        for page in self.pages(names):
+        """Yield the keys that are not exempt and whose hash is in a residue class, and those hashes."""
+        computed = ComputedKey(names, self.schema) if isinstance(names, Unique) else None
+        inputs = (names.columns or self.schema.column_names[:1]) if isinstance(names, Unique) else names
+        for read in self.pages(inputs):
+            page = computed.of_columns(dict(zip(inputs, read, strict=True))) if computed else read
+            if not len(page[0]):
+                continue
             values = [Value(DataType.INT64, np.array([seed], np.int64)), *map(from_column, page)]
             hashes = hash_rows(values).data.view(np.uint64)
             kept = hashes % np.uint64(modulus) == residue
             for column in page:
-                if column.valid is not None:
+                if column.valid is not None and not computed:
                     kept &= column.valid
             yield [column.keep(kept) for column in page], hashes[kept]
 
-    def sorted_hashes(self, names: Sequence[str], seed: int, residue: int, modulus: int) -> Hashes:
+    def sorted_hashes(self, names: Key, seed: int, residue: int, modulus: int) -> Hashes:
         """Return the hashes of `keys`, ascending."""
         found = np.concatenate(
             [np.zeros(0, np.uint64), *(x for _, x in self.keys(names, seed, residue, modulus))]
@@ -88,11 +95,11 @@ def verify_not_null(table: TableSchema, columns: Sequence[ColumnDef], page: Sequ
 
 def verify(rows: Rows, constraint: Constraint, referenced: Rows | None) -> None:
     """Raise `ConstraintError` if a row violates a constraint; a foreign key's table may be missing."""
-    if isinstance(constraint, Check):
+    if row_condition(constraint):
         _verify_check(rows, constraint)
-    elif isinstance(constraint, Unique):
+    if isinstance(constraint, Unique):
         _verify_unique(rows, constraint)
-    else:
+    elif isinstance(constraint, ForeignKey):
         _verify_reference(rows, constraint, referenced)
 
 
@@ -104,9 +111,7 @@ def extreme(rows: Rows, column: ColumnDef) -> int | None:
     return furthest((furthest(int(x.min()), int(x.max())) for x in pages if len(x)), default=None)
 
 
-def _verify_check(rows: Rows, check: Check) -> None:
-    from crescando.client.integrity.checks import BoundCheck
-
+def _verify_check(rows: Rows, check: Constraint) -> None:
     bound, ids = BoundCheck(check, rows.schema), [rows.schema.column(name).id for name in check.columns]
     for page in rows.pages(check.columns):
         bound.verify_columns(dict(zip(ids, page, strict=False)), len(page[0]))
@@ -115,15 +120,15 @@ def _verify_check(rows: Rows, check: Check) -> None:
 def _verify_unique(rows: Rows, unique: Unique) -> None:
     seed, n_passes = _seed(rows), rows.n_passes
     for residue in range(n_passes):
-        hashes = rows.sorted_hashes(unique.columns, seed, residue, n_passes)
+        hashes = rows.sorted_hashes(unique.key, seed, residue, n_passes)
         for repeated in hashes[1:][hashes[1:] == hashes[:-1]]:
             # Different keys may share a hash, so compare the values; repr makes NaN equal itself.
             seen = set()
-            for page, each in rows.keys(unique.columns, seed, residue, n_passes):
+            for page, each in rows.keys(unique.key, seed, residue, n_passes):
                 for at in np.flatnonzero(each == repeated):
                     key = _row(page, int(at))
                     if (text := repr([x + 0.0 if isinstance(x, float) else x for x in key])) in seen:
-                        raise violation(rows.schema, unique, key, DUPLICATED)
+                        raise duplicate(rows.schema, unique, key, DUPLICATED)
                     seen.add(text)
 
 

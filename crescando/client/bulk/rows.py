@@ -14,6 +14,7 @@ from crescando.client.execution.merge import merged_groups, rows_answer
 from crescando.client.expressions.expression import ColumnName, Expr, call, param
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
+from crescando.client.integrity.keys import ComputedKey
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.distinct import equality_keys, factorise
@@ -96,10 +97,12 @@ def stored_rows(
     matching: Rows | None = None,
     *,
     is_distinct: bool = False,
+    key: ComputedKey | None = None,
 ) -> Steps[Rows]:
     """Read columns of a table: all rows, or those whose first columns equal a row of `matching`.
 
-    `matching` must have no NULLs. With `is_distinct`, storage may omit repeated rows.
+    `matching` must have no NULLs. With `is_distinct`, storage may omit repeated rows. With `key`,
+    `matching` has values of that key instead, and further rows may be returned.
     """
     names = tuple(dict.fromkeys(names))
     parts = [Rows.empty(table, names)]
@@ -107,7 +110,10 @@ def stored_rows(
         return parts[0]
     outputs = tuple((name, ColumnName(name)) for name in names)
     bytes_max = dispatcher.backend.request_bytes_max
-    restricted, params = (None, []) if matching is None else _filter(names, matching, bytes_max)
+    terms = key.expressions if key else [term for _, term in outputs]
+    restricted, params = (None, []) if matching is None else _filter(terms, matching, bytes_max)
+    if key and key.where is not None:
+        restricted = key.where if restricted is None else key.where & restricted
     slices = [(0, 1)]
     while slices:
         number, n_slices = slices.pop()
@@ -129,20 +135,20 @@ def stored_rows(
         outcome = pending.result()
         columns = merged_groups(outcome) if is_distinct else rows_answer()(outcome)._columns
         part = Rows(dict(zip(names, columns, strict=True)))
-        if matching is not None:
+        if matching is not None and key is None:
             part = part.keep(part.only(names[: len(matching.columns)]).find_in(matching) >= 0)
         parts.append(part)
     return Rows.join(parts)
 
 
-def _filter(names: Sequence[str], matching: Rows, bytes_max: int) -> tuple[Expr | None, list[object]]:
+def _filter(terms: Sequence[Expr], matching: Rows, bytes_max: int) -> tuple[Expr | None, list[object]]:
     """Return a predicate, with its parameters, that holds for at least the matching rows."""
     where: Expr | None = None
     params: list[object] = []
-    for name, column in zip(names, matching.columns.values(), strict=False):
-        term, first = ColumnName(name), len(params)
-        if column.type.is_float:
-            continue  # NaN equals NaN in a constraint.
+    for term, column in zip(terms, matching.columns.values(), strict=False):
+        first = len(params)
+        if column.type.is_float or not (column.valid is None or column.valid.all()):
+            continue  # NaN equals NaN in a constraint, and NULL may equal NULL.
         if len(column) <= LISTED_MAX and _listed_bytes(column) <= bytes_max // 4:
             condition = term.isin(param(first))
             params.append(python_values(column))

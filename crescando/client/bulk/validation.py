@@ -16,9 +16,10 @@ from crescando.client.bulk.rows import Rows, stored_rows
 from crescando.client.data.columns import null_column
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import Steps
-from crescando.client.integrity.checks import BoundCheck
-from crescando.client.integrity.violations import dangling, duplicate, orphaned, violation
-from crescando.constraints import Check, ForeignKey, Reference, Unique
+from crescando.client.integrity.checks import BoundCheck, row_condition
+from crescando.client.integrity.keys import ComputedKey
+from crescando.client.integrity.violations import dangling, duplicate, orphaned
+from crescando.constraints import ForeignKey, Reference, Unique
 from crescando.engine.statement.shape import Column, Kind, Shape, decode_parameters, encode_parameters
 from crescando.errors import ConflictError, ConstraintError, StatementError
 from crescando.load_rules import load_rules
@@ -63,7 +64,7 @@ class LoadPlan:
         self.staged = tuple(name for name in table.column_names if name in columns or name in self.filled)
         self.rules = rules = load_rules(table, write, rule, self.staged)
         known = set(table.column_names if self.is_whole_rows else self.staged)
-        checks = [each for each in rules.constraints if isinstance(each, Check)]
+        checks = [each for each in rules.constraints if row_condition(each)]
         self.worker_checks = [each for each in checks if known.issuperset(each.columns)]
         self.driver_checks = [each for each in checks if each not in self.worker_checks]
         self.uniques = [each for each in rules.constraints if isinstance(each, Unique)]
@@ -72,7 +73,7 @@ class LoadPlan:
             x for x in table.columns if write == "upsert" and not (x.nullable or x.name in known)
         ]
 
-        needed = set(self.preserved).union(*(each.columns for each in self.uniques))
+        needed = set(self.preserved).union(*(x.columns or self.staged[:1] for x in self.uniques))
         needed = needed.union(*(each.columns for each in self.driver_checks))
         needed = needed.union(*(each.key.references for each in rules.references))
         for key in (*self.foreign_keys, *(x.key for x in rules.references if x.table == table.name)):
@@ -109,7 +110,7 @@ class LoadPlan:
             if self.write != "delete" and set(key.references) != set(self.table.primary_key):
                 actions["UPDATE"] = key.on_update
             for event, action in actions.items():
-                if action in ("cascade", "set null"):
+                if action in ("cascade", "set null", "set default"):
                     raise StatementError(
                         f"a load with write={self.write!r} can remove values of table {self.table.name!r} "
                         f"that foreign key {key.name!r} of table {reference.table!r} references, and loads "
@@ -252,26 +253,39 @@ class Validation:
                 "or include those columns"
             )
 
-    def _remaining(self, table: TableSchema, names: Sequence[str], values: Rows) -> Steps[Rows]:
-        """Return those of `values` that occur in stored rows which the commit leaves alone."""
+    def _remaining(
+        self, table: TableSchema, names: Sequence[str], values: Rows, computed: ComputedKey | None = None
+    ) -> Steps[Rows]:
+        """Return those of `values` that occur in stored rows which the commit leaves alone.
+
+        For a `computed` key, return the columns `names` of at least the rows that have them.
+        """
         is_own = table.id == self._table.id
         if is_own and self._plan.write == "overwrite":
             return Rows.empty(table, names)
         if not (is_own and self._plan.is_by_key and len(self._replaced)):
             # A table can have far more referencing rows than values.
             is_distinct = any(isinstance(x, ForeignKey) and x.columns == names for x in table.constraints)
-            return (yield from stored_rows(self._dispatcher, table, names, values, is_distinct=is_distinct))
+            return (
+                yield from stored_rows(
+                    self._dispatcher, table, names, values, is_distinct=is_distinct, key=computed
+                )
+            )
         key = table.primary_key
-        rows = yield from stored_rows(self._dispatcher, table, (*names, *key), values)
+        rows = yield from stored_rows(self._dispatcher, table, (*names, *key), values, key=computed)
         return rows.keep(rows.only(key).find_in(self._replaced.only(key)) < 0).only(names)
 
     def _check_unique(self, unique: Unique) -> Steps[None]:
-        values = self._written.only(unique.columns).without_nulls()
+        computed = ComputedKey(unique, self._table) if unique.key is unique else None
+        names = unique.columns or self._plan.needed
+        values = _key_values(self._written.only(names), computed)
         first, groups = values.groups()
         if len(first) < len(values):
             row = values.row(int((first[groups] != np.arange(len(values))).argmax()))
-            raise violation(self._table, unique, row, "occurs more than once in the load")
-        taken = yield from self._remaining(self._table, unique.columns, values)
+            raise duplicate(self._table, unique, row, "occurs more than once in the load")
+        taken = yield from self._remaining(self._table, names, values, computed)
+        if computed:
+            taken = values.keep(values.find_in(_key_values(taken, computed)) >= 0)
         if len(taken):
             raise duplicate(self._table, unique, taken.row(0))
 
@@ -299,6 +313,13 @@ class Validation:
             left = Rows.join([left, own.keep(own.find_in(lost) >= 0)])
         if len(left):
             raise orphaned(child, key, left.row(0))
+
+
+def _key_values(rows: Rows, computed: ComputedKey | None) -> Rows:
+    """Return the values of a unique key in those rows that are not exempt."""
+    if computed is None:
+        return rows.without_nulls()
+    return Rows({str(at): each for at, each in enumerate(computed.of_columns(rows.columns))})
 
 
 def _with_nulls(table: TableSchema, rows: Rows, names: Iterable[str]) -> Rows:

@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
+from msgspec.structs import replace
+
 from crescando.client.binder.bind import Binder
 from crescando.client.data.column_rows import ColumnRows
 from crescando.client.expressions.expression import (
@@ -17,7 +19,7 @@ from crescando.client.expressions.expression import (
 from crescando.client.expressions.parameters import NOW, placeholders
 from crescando.client.expressions.parser import ExpressionLexer, parse_where
 from crescando.client.integrity.violations import unsatisfied
-from crescando.constraints import Check, quoted
+from crescando.constraints import Check, Constraint, ForeignKey, Unique, quoted
 from crescando.engine.expressions.evaluate import matches
 from crescando.engine.scalar.terms import compile_term
 from crescando.engine.statement.shape import Apply, Column, Term
@@ -32,13 +34,32 @@ def canonical_check(sql: str, schema: TableSchema) -> str:
     Raises `StatementError` unless it is a predicate on the table's columns, and `SpecError` if it depends on
     anything else.
     """
+    Binder(schema.with_ids(0), {}).predicate(parse_where(sql))
+    return canonical_expression(sql, schema, "CHECK")
+
+
+def canonical_unique(unique: Unique, schema: TableSchema) -> Unique:
+    """Like `canonical_check`, for the keys and the predicate of a unique index."""
+    elements = tuple(
+        canonical_expression(key, schema, "the index key", "42P17") + element.removeprefix(key)
+        for key, element in zip(unique.index.keys, unique.elements, strict=True)
+    )
+    where = unique.where and canonical_check(
+        canonical_expression(unique.where, schema, "WHERE", "42P17"), schema
+    )
+    return replace(unique, elements=elements, where=where)
+
+
+def canonical_expression(sql: str, schema: TableSchema, clause: str, sqlstate: str | None = None) -> str:
+    """Like `canonical_check`, for an expression of any type. `sqlstate` is that of the `SpecError`."""
     expression, names = parse_where(sql), schema.column_names
     binder = Binder(schema.with_ids(0), {})
-    binder.predicate(expression)
+    binder.projection(expression)
     if placeholders([expression]) or any(slot.source is NOW for slot in binder.slots):
         raise SpecError(
-            f"CHECK ({sql}) cannot use a random value, a parameter or the current time; "
-            "use only the row's values"
+            f"{clause} ({sql}) cannot use a random value, a parameter or the current time; "
+            "use only the row's values",
+            sqlstate=sqlstate,
         )
     n_references = len(references(expression))
     used = {each.name for each in references(expression) if isinstance(each, Identifier)}
@@ -53,7 +74,7 @@ def canonical_check(sql: str, schema: TableSchema) -> str:
     stored = Check(sql).columns
     found = references(parse_where(sql))
     if _n_unquoted(found) or set(stored) != {each.name for each in found}:
-        raise PredicateError(f"in CHECK ({sql}), write the column names, and only those, in double quotes")
+        raise PredicateError(f"in {clause} ({sql}), write the column names, and only those, in double quotes")
     return sql.strip()
 
 
@@ -65,8 +86,22 @@ def _n_unquoted(references: Sequence[ColumnName]) -> int:
     return sum(isinstance(each, Identifier) for each in references)
 
 
+def row_condition(constraint: Constraint) -> str:
+    """Return the SQL of what a constraint requires of each row by itself, if anything."""
+    if isinstance(constraint, Check):
+        return constraint.expression
+    if isinstance(constraint, ForeignKey):
+        first, *others = (f"({quoted(name)} IS NULL)" for name in constraint.columns)
+        return " AND ".join(f"{first} = {each}" for each in others) if constraint.is_match_full else ""
+    if constraint.is_on_columns:
+        return ""
+    # This is true unless a part of the key fails.
+    computes = " AND ".join(f"(({each}) IS NULL) IS NOT NULL" for each in constraint.index.keys)
+    return f"CASE WHEN {constraint.where} THEN {computes} ELSE TRUE END" if constraint.where else computes
+
+
 class BoundCheck:
-    """A CHECK constraint bound to one version of its table. A row on which it fails violates it.
+    """A `row_condition` bound to one version of its table. A row on which it fails violates it.
 
     Attributes
     ----------
@@ -76,10 +111,10 @@ class BoundCheck:
         The positions of its columns in a row.
     """
 
-    def __init__(self, check: Check, schema: TableSchema) -> None:
+    def __init__(self, check: Constraint, schema: TableSchema) -> None:
         self.check, self._schema = check, schema
         binder = Binder(schema, {})
-        term = binder.predicate(parse_where(check.expression))
+        term = binder.predicate(parse_where(row_condition(check)))
         self.is_violated: Term = Apply("is_false", (term,), DataType.BOOL)
         self.parameters = tuple(slot.stored for slot in binder.slots)
         self.indices = list(map(schema.column_names.index, check.columns))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from crescando.client.integrity.keys import ComputedKey, with_nulls
 from crescando.constraints import Check, Constraint, ForeignKey, Unique
 from crescando.engine.expressions.python_values import python_value
 from crescando.engine.statement.functions import Cause
@@ -35,17 +36,28 @@ def failed(
     return error
 
 
-def unsatisfied(schema: TableSchema, check: Check, values: Sequence[Any], outcome: object) -> ConstraintError:
+def unsatisfied(
+    schema: TableSchema, check: Constraint, values: Sequence[Any], outcome: object
+) -> ConstraintError:
     """Return the error for a row on which a check is false, or fails with the `Cause` in `outcome`."""
-    problem = f"does not satisfy {check.expression:.200}"
+    if isinstance(check, ForeignKey):
+        return violation(schema, check, values, "mixes NULL with other values, which MATCH FULL forbids")
+    problem = f"does not satisfy {check.expression:.200}" if isinstance(check, Check) else "has no key"
     if isinstance(outcome, Cause):
         return failed(schema, check, values, problem, outcome)
     return violation(schema, check, values, problem)
 
 
-def duplicate(schema: TableSchema, constraint: Unique, values: Sequence[Any]) -> ConstraintError:
-    """Return the error for values that would occur twice."""
-    return violation(schema, constraint, values, "already exists")
+def duplicate(
+    schema: TableSchema, constraint: Unique, values: Sequence[Any], cause: str = "already exists"
+) -> ConstraintError:
+    """Return the error for values of a key that occur twice."""
+    if constraint.key is not constraint:
+        return violation(schema, constraint, values, cause)
+    index, kinds = constraint.index, ComputedKey(constraint, schema).types
+    parts = tuple(name or sql for name, sql in zip(index.key_columns, index.keys, strict=True))
+    key = tuple(map(python_value, kinds, with_nulls(values)))
+    return ConstraintError("unique", schema.name, constraint.name, parts, key, cause)
 
 
 def dangling(schema: TableSchema, key: ForeignKey, values: Sequence[Any]) -> ConstraintError:

@@ -1,4 +1,4 @@
-"""Parses transaction control: BEGIN, COMMIT, ROLLBACK, savepoints and SET TRANSACTION."""
+"""Parses transaction control: BEGIN, COMMIT, ROLLBACK, savepoints, SET TRANSACTION and SET CONSTRAINTS."""
 
 from __future__ import annotations
 
@@ -11,7 +11,9 @@ from crescando.errors import NotSupportedError, SqlError
 from crescando.sql.dialects import CRESCANDO, Dialect
 from crescando.sql.parser.cursor import Cursor
 
-Verb = Literal["begin", "commit", "rollback", "set transaction", "savepoint", "release", "rollback to"]
+Verb = Literal[
+    "begin", "commit", "rollback", "set transaction", "set constraints", "savepoint", "release", "rollback to"
+]
 Modes = tuple[tuple[str, str], ...]
 """The options of a transaction, as the names and values of PostgreSQL's settings."""
 
@@ -26,6 +28,7 @@ _VERBS: dict[str, Verb] = {
     "rollback": "rollback",
     "abort": "rollback",
     "set transaction": "set transaction",
+    "set constraints": "set constraints",
     "savepoint": "savepoint",
     "release": "release",
 }
@@ -39,6 +42,19 @@ _CACHED_LENGTH_MAX = 100
 
 
 @dataclass(frozen=True, slots=True)
+class ConstraintRef:
+    """A name in SET CONSTRAINTS. Unless it `is_exact`, it matches in any case."""
+
+    schema: str
+    name: str
+    is_exact: bool
+
+    def matches(self, name: str) -> bool:
+        """Return whether it means a constraint with this name."""
+        return name == self.name or (not self.is_exact and name.lower() == self.name.lower())
+
+
+@dataclass(frozen=True, slots=True)
 class Control:
     """A parsed statement. `name` is that of a savepoint, and `chains` stands for AND CHAIN."""
 
@@ -46,6 +62,9 @@ class Control:
     name: str = ""
     modes: Modes = ()
     chains: bool = False
+    constraints: tuple[ConstraintRef, ...] = ()
+    """Those that SET CONSTRAINTS names; empty for ALL."""
+    defers: bool = False
 
     @property
     def level(self) -> str | None:
@@ -79,6 +98,8 @@ def _parsed(text: str, dialect: Dialect) -> Control | None:
     try:
         control = read_control(cursor)
     except SqlError as error:
+        if cursor.keys[:2] == ["set", "constraints"]:
+            raise
         if verb in ("savepoint", "release") or "to" in cursor.keys[: cursor.at]:
             what = "ROLLBACK TO" if verb == "rollback" else verb.upper()
             raise cursor.error(f"{what} takes the name of one savepoint") from None
@@ -104,6 +125,11 @@ def read_control(cursor: Cursor) -> Control | None:
         verb = "rollback to"
     if verb in ("begin", "set transaction"):
         control = Control(verb, modes=read_modes(cursor, is_required=verb != "begin"))
+    elif verb == "set constraints":
+        names = () if cursor.accept("all") else tuple(cursor.listed(lambda: _constraint(cursor)))
+        control = Control(
+            verb, constraints=names, defers=cursor.expect("deferred", "immediate") == "deferred"
+        )
     elif verb in ("commit", "rollback"):
         control = Control(verb, chains=cursor.accept("and chain", "and no chain") == "and chain")
     else:
@@ -113,6 +139,15 @@ def read_control(cursor: Cursor) -> Control | None:
         control = Control(verb, cursor.label().lower() if is_folded else cursor.label())
     cursor.finish()
     return control
+
+
+def _constraint(cursor: Cursor) -> ConstraintRef:
+    schema = ""
+    if cursor.key(1) == ".":
+        schema = cursor.label()
+        cursor.expect(".")
+    is_exact = cursor.is_postgres or cursor.peek().kind != "word"
+    return ConstraintRef(schema, cursor.label(), is_exact)
 
 
 def read_modes(cursor: Cursor, *, is_required: bool = False) -> Modes:

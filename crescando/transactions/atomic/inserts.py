@@ -7,7 +7,7 @@ from typing import Any
 
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.local_rows import hashable
-from crescando.constraints import ForeignKey, Unique
+from crescando.constraints import ForeignKey, Key, Unique
 from crescando.engine.statement.ranges import key_ranges
 from crescando.engine.statement.shape import Kind, Row
 from crescando.errors import ConstraintError
@@ -15,7 +15,7 @@ from crescando.protocol.requests import Request
 from crescando.transactions.enforcement import verify_inserted
 from crescando.transactions.guarded import Guard
 from crescando.transactions.infallible import has_invalid_values
-from crescando.transactions.layout import TableLayout, layout_of
+from crescando.transactions.layout import TableLayout, layout_of, projector
 from crescando.types import FULL_RING
 
 _ROUTED_MAX = 64
@@ -28,8 +28,12 @@ class _Inserted:
     def __init__(self, layout: TableLayout, inserts: Sequence[Request]) -> None:
         self._layout, self._inserts = layout, inserts
 
-    def values(self, names: Sequence[str]) -> list[Any]:
-        """Return each row's values in these columns unless one is NULL; as tuples if there are several."""
+    def values(self, names: Key) -> list[Any]:
+        """Return each row's values of a key unless one is NULL; as tuples unless the key is one column."""
+        if isinstance(names, Unique):
+            project = projector(self._layout, self._layout.parts_of(names))
+            rows = (row for each in self._inserts for row in self._layout.inserted_rows(each))
+            return [each for each in map(project, rows) if None not in each]
         columns = [self._layout.schema.column(name) for name in names]
         lists = [self._column(column.id) for column in columns]
         if any(column.type.is_float for column in columns):
@@ -74,7 +78,7 @@ def insert_guards(
     if not rows.satisfy_checks():
         return None
     is_unique = all(each.shape.kind is Kind.INSERT for each in inserts) and not skips_duplicates
-    keys = [each.columns for each in schema.enforced if isinstance(each, Unique)]
+    keys = [each.key for each in schema.enforced if isinstance(each, Unique)]
     guards = []
     for names in [schema.primary_key, *keys] if schema.primary_key and is_unique else keys:
         values = rows.values(names)
@@ -94,12 +98,13 @@ def insert_guards(
 
 
 def _guard(
-    dispatcher: Dispatcher, layout: TableLayout, names: Sequence[str], values: list[Any], *, must_exist: bool
+    dispatcher: Dispatcher, layout: TableLayout, names: Key, values: list[Any], *, must_exist: bool
 ) -> list[Guard]:
     if not values:
         return []
-    columns = list(zip(*values, strict=True)) if len(names) > 1 else [tuple(values)]
-    seed = int.from_bytes(dispatcher.nonce()[:7], "little") if len(names) > 1 else 0
-    where, parameters = layout.among(layout.indices_of(names), columns, seed)
+    are_tuples = isinstance(names, Unique) or len(names) > 1
+    columns = list(zip(*values, strict=True)) if are_tuples else [tuple(values)]
+    seed = int.from_bytes(dispatcher.nonce()[:7], "little") if are_tuples else 0
+    where, parameters = layout.among(layout.parts_of(names), columns, seed)
     ranges = key_ranges(layout.schema, where, parameters) if len(values) <= _ROUTED_MAX else (FULL_RING,)
     return [Guard(layout, where, parameters, ranges, len(values) if must_exist else 0)]
