@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Container, Mapping, Sequence
 
 from msgspec.structs import replace
 
 from crescando import names
-from crescando.errors import OUTDATED, RefusedError
+from crescando.errors import OUTDATED, PostgresError, RefusedError
 from crescando.names import Namespace, namespace_of
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import ProcessId
 from crescando.user_types import VALUE
+
+ON_COMMIT = "on commit"
+"""Among the `options` of a temporary table, with the value ``drop`` or ``delete rows``."""
+
+INCOMPLETE = "copy of template", "incomplete"
+"""Among the `options` of a database until its template has been copied."""
 
 _COLUMN = ColumnDef(VALUE, DataType.STRING)
 
@@ -25,6 +30,20 @@ def new_entry(name: str, namespace: Namespace, column: ColumnDef = _COLUMN) -> T
 def located(table: TableSchema, catalog: Container[str]) -> TableSchema:
     """Set the `namespace` of a new entry. The catalog then refuses it if that schema is dropped first."""
     return replace(table, namespace=namespace_of(table.name, catalog))
+
+
+def database_entry(catalog: Mapping[str, TableSchema], name: str) -> TableSchema:
+    """Return the entry of a database, or else a new one."""
+    return catalog.get(key := names.DATABASE_ENTRY + name) or new_entry(key, Namespace(name))
+
+
+def require_database(catalog: Mapping[str, TableSchema], name: str) -> None:
+    """Raise unless a database can be used."""
+    if not names.has_database(catalog, name):
+        raise PostgresError("3D000", f'database "{name:.63}" does not exist')
+    if INCOMPLETE in database_entry(catalog, name).options:
+        hint = "Wait for its CREATE DATABASE, or drop it if that was interrupted."
+        raise PostgresError("55000", f'database "{name}" is incomplete', hint=hint)
 
 
 def databases_of(catalog: Mapping[str, TableSchema]) -> list[str]:
@@ -55,8 +74,8 @@ def placed(tables: Sequence[TableSchema], sender: ProcessId | None = None) -> li
     return result
 
 
-def require_room(catalog: Mapping[str, TableSchema], kind: names.Kind) -> None:
-    """Raise `RefusedError` unless the store can have another database or schema."""
+def require_room(catalog: Mapping[str, TableSchema], kind: names.Kind, n_new: int = 1) -> None:
+    """Raise `RefusedError` unless the store can have further databases or schemas."""
     limit = names.DATABASES_MAX if kind == "database" else names.SCHEMAS_MAX
-    if Counter(each.kind for each in catalog.values())[kind] >= limit:
+    if sum(each.kind == kind for each in catalog.values()) + n_new > limit:
         raise RefusedError(f"a store can have at most {limit:,} {kind}s; drop one first", sqlstate="54000")

@@ -271,6 +271,8 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         Set by ``COMMENT``: the kind and the name of a part, and its comment.
     first_id : int
         The `id` that the table had before its first rewrite, or -1.
+    options : tuple of (str, str)
+        Set by SQL: the settings of a database, or the ``ON COMMIT`` action of a temporary table.
     """
 
     name: str
@@ -292,6 +294,7 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     temporary_of: ProcessId | None = None
     comments: tuple[tuple[str, str, str], ...] = ()
     first_id: int = -1
+    options: tuple[tuple[str, str], ...] = ()
 
     @property
     def stable_id(self) -> int:

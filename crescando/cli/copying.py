@@ -10,10 +10,12 @@ from crescando import DataType, Session, TableSchema
 from crescando.client.expressions.expression import ColumnName, Identifier
 from crescando.constraints import quoted
 from crescando.errors import NotSupportedError, PostgresError, StatementError
+from crescando.names import DATABASE, SCHEMA, Namespace
 from crescando.query.ddl.changes import base_table, find_column
 from crescando.schema import ColumnDef
 from crescando.sql.dialects import CRESCANDO
 from crescando.sql.lexicon import QUOTED, unescaped
+from crescando.sql.parser import SCHEMAS
 from crescando.sql.parser.copy import Copy, read_copy
 from crescando.sql.parser.cursor import Cursor
 from crescando.sql.postgres import inputs
@@ -56,11 +58,13 @@ def copy(
 def _target(header: str, schemas: dict[str, TableSchema]) -> tuple[str, list[ColumnDef]]:
     cursor = Cursor.of(header, CRESCANDO)
     parsed = read_copy(cursor)
-    if parsed != Copy(True, parsed.table, parsed.columns):
+    if parsed != Copy(True, parsed.table, parsed.columns, schema=parsed.schema, database=parsed.database):
         raise NotSupportedError("COPY with options is not supported; use crescando load for CSV")
     words = {each.text for each in cursor.tokens if each.kind == "word"}
     table, *names = [(Identifier if x in words else ColumnName)(x) for x in (parsed.table, *parsed.columns)]
-    schema = base_table(table, schemas)
+    own = parsed.schema if parsed.schema.lower() not in ("", *SCHEMAS) else SCHEMA
+    prefix = Namespace(parsed.database or DATABASE, own).prefix
+    schema = base_table(type(table)(prefix + table.name), schemas)
     return schema.name, [find_column(schema, each) for each in names] or list(schema.columns)
 
 

@@ -112,7 +112,7 @@ class Interpreter:
     def schemas(self, timeout_s: float | None = None) -> dict[str, TableSchema]:
         """Return the current tables and views by name, including changes by other sessions."""
         catalog = self.session._fetch_catalog(dict, "the request to list tables").result(timeout_s)
-        return {name: catalog[name] for name in sorted(catalog) if catalog[name].is_listed}
+        return {name: x for name, x in sorted(catalog.items()) if x.is_listed and not x.temporary_of}
 
     def roll_back(self) -> bool:
         """Roll back the open transaction, and return whether there was one."""

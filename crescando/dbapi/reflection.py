@@ -16,6 +16,8 @@ from crescando.constraints import _QUOTED, Check, Constraint, ForeignKey, Index,
 from crescando.dbapi import column_types
 from crescando.dbapi.connection import Connection
 from crescando.dbapi.errors import translated
+from crescando.names import PUBLIC, Namespace, namespace_of
+from crescando.namespaces import namespaces_of
 from crescando.schema import ColumnDef, TableSchema
 
 COUNTER_TABLE = "crescando_sequences"
@@ -34,9 +36,15 @@ class ReflectingDialect(default.DefaultDialect):
         return "public"
 
     @cache
-    def _catalog(self, connection: Any, schema: str | None, **kw: Any) -> Mapping[str, TableSchema]:
+    def _entries(self, connection: Any, **kw: Any) -> Mapping[str, TableSchema]:
         with translated():
-            return current_catalog(driver_of(connection)) if schema in _SCHEMAS else {}
+            return current_catalog(driver_of(connection))
+
+    @cache
+    def _catalog(self, connection: Any, schema: str | None, **kw: Any) -> Mapping[str, TableSchema]:
+        """Return the tables and views of a schema by their local names."""
+        entries, namespace = self._entries(connection, **kw).values(), _namespace(schema)
+        return {each.local_name: each for each in entries if each.namespace == namespace and each.is_listed}
 
     def _table(self, connection: Any, name: str, schema: str | None, kw: Any) -> TableSchema:
         catalog = self._catalog(connection, schema, info_cache=kw.get("info_cache"))
@@ -48,17 +56,18 @@ class ReflectingDialect(default.DefaultDialect):
 
     def _listed(self, connection: Any, schema: str | None, kw: Any) -> list[TableSchema]:
         catalog = self._catalog(connection, schema, info_cache=kw.get("info_cache"))
-        return [catalog[x] for x in sorted(catalog) if x != COUNTER_TABLE and catalog[x].is_listed]
+        return [catalog[x] for x in sorted(catalog) if x != COUNTER_TABLE]
 
     # Names.
     def get_schema_names(self, connection: Any, **kw: Any) -> list[str]:
-        return ["public"]
+        entries = self._entries(connection, info_cache=kw.get("info_cache"))
+        return [each.schema for each in namespaces_of(entries) if not each.is_temporary]
 
     def get_table_names(self, connection: Any, schema: str | None = None, **kw: Any) -> list[str]:
-        return [each.name for each in self._listed(connection, schema, kw) if not each.view]
+        return [each.local_name for each in self._listed(connection, schema, kw) if not each.view]
 
     def get_view_names(self, connection: Any, schema: str | None = None, **kw: Any) -> list[str]:
-        return [each.name for each in self._listed(connection, schema, kw) if each.view]
+        return [each.local_name for each in self._listed(connection, schema, kw) if each.view]
 
     def get_sequence_names(self, connection: Any, schema: str | None = None, **kw: Any) -> list[str]:
         return []
@@ -92,7 +101,8 @@ class ReflectingDialect(default.DefaultDialect):
 
     def get_foreign_keys(self, connection: Any, table_name: str, schema: str | None = None, **kw: Any) -> Any:
         keys = _constraints(self._table(connection, table_name, schema, kw), ForeignKey)
-        return [_foreign_key(each, schema) for each in keys]
+        entries = self._entries(connection, info_cache=kw.get("info_cache"))
+        return [_foreign_key(each, schema, entries) for each in keys]
 
     def get_unique_constraints(
         self, connection: Any, table_name: str, schema: str | None = None, **kw: Any
@@ -184,7 +194,13 @@ def _unique(unique: Unique) -> dict[str, Any]:
     return found if unique.is_enforced else found | {"dialect_options": _options(unique)}
 
 
-def _foreign_key(key: ForeignKey, schema: str | None) -> dict[str, Any]:
+def _namespace(schema: str | None) -> Namespace:
+    return PUBLIC if schema in _SCHEMAS else Namespace(schema=str(schema))
+
+
+def _foreign_key(key: ForeignKey, schema: str | None, entries: Mapping[str, TableSchema]) -> dict[str, Any]:
+    if (target := namespace_of(key.table, entries)) != _namespace(schema):
+        schema = None if target == PUBLIC else target.schema
     actions = {"ondelete": key.on_delete, "onupdate": key.on_update}
     options = _options(key) | {name: x.upper() for name, x in actions.items() if x != "no action"}
     if key.is_deferred:
@@ -193,7 +209,7 @@ def _foreign_key(key: ForeignKey, schema: str | None) -> dict[str, Any]:
         "name": key.name,
         "constrained_columns": list(key.columns),
         "referred_schema": schema,
-        "referred_table": key.table,
+        "referred_table": key.table.removeprefix(target.prefix),
         "referred_columns": list(key.references),
         "options": options,
     }

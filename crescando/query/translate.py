@@ -20,10 +20,13 @@ from crescando.client.expressions.translate import (
     name_of,
 )
 from crescando.errors import UnknownColumnError, UnknownTableError
+from crescando.names import DATABASE, PUBLIC, SCHEMA, Namespace
+from crescando.namespaces import namespaces_of
 from crescando.query.expansion import visible_names
 from crescando.schema import TableSchema
 from crescando.sql import information_schema
 from crescando.sql.aggregates import AGGREGATES
+from crescando.sql.parser import SCHEMAS
 from crescando.sql.tree import COMPARISONS, WRITES, Node, Parsed
 
 __all__ = ["AGGREGATES", "COMPARISONS", "StatementTranslator", "TableScope", "check_args", "name_of"]
@@ -31,7 +34,7 @@ __all__ = ["AGGREGATES", "COMPARISONS", "StatementTranslator", "TableScope", "ch
 NAME_MAX = 200
 """Characters of an output name that is taken from the statement's source."""
 
-_NAMESPACE = {"current_schema": information_schema.SCHEMA, "current_database": information_schema.DATABASE}
+_NAMESPACE = {"current_schema": SCHEMA, "current_database": DATABASE}
 
 
 def output_name(item: Node) -> str:
@@ -49,15 +52,25 @@ def find_table(name: ColumnName, catalog: Catalog) -> TableSchema:
     return schema
 
 
+def named_schema(parsed: Parsed, identifier: Node, catalog: Catalog) -> Namespace:
+    """Return the schema of the default database that a qualifier names."""
+    if identifier.name.lower() in SCHEMAS:
+        return PUBLIC
+    known = tuple(each.schema for each in namespaces_of(catalog) if not each.is_temporary)
+    if (name := resolve(name_of(parsed, identifier), known)) not in known:
+        problem = f"the schema name {name!r:.200} is unknown; use CREATE SCHEMA in PostgreSQL's dialect"
+        raise parsed.unsupported(identifier, problem)
+    return Namespace(DATABASE, name)
+
+
 def named_table(parsed: Parsed, table: Node, catalog: Catalog) -> TableSchema:
     """Return the table or view that a table node names, which may be one of ``information_schema``."""
     name, namespace = name_of(parsed, table.this), table.db.lower()
-    if namespace in ("", information_schema.SCHEMA, "main"):
+    if namespace in ("", *SCHEMAS):
         return find_table(name, catalog)
     if namespace != information_schema.NAME:
-        raise parsed.unsupported(
-            table, f"the schema name {table.db!r} is not supported; all tables are in public"
-        )
+        prefix = named_schema(parsed, table.args["db"], catalog).prefix
+        return find_table(type(name)(prefix + name.name), catalog)
     if (exact := resolve(name, tuple(information_schema.TABLES))) not in information_schema.TABLES:
         known = ", ".join(information_schema.TABLES)
         raise parsed.unsupported(table, f"information_schema.{exact} is not supported; it has {known}")
@@ -66,7 +79,7 @@ def named_table(parsed: Parsed, table: Node, catalog: Catalog) -> TableSchema:
 
 def label_of(schema: TableSchema) -> str:
     """Return the name that qualifies the columns of a table without an alias."""
-    return schema.name.partition(".")[2] if information_schema.is_system_table(schema) else schema.name
+    return schema.name.partition(".")[2] if information_schema.is_system_table(schema) else schema.local_name
 
 
 def check_column(parsed: Parsed, node: Node) -> None:

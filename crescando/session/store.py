@@ -41,6 +41,7 @@ from crescando.client.execution.dispatcher import Catalog, Dispatcher, LockSetti
 from crescando.client.execution.handles import ControlHandle, WriteBatchHandle, WriteHandle
 from crescando.client.execution.sql_types import SqlHandle, SqlResult, SqlRunner
 from crescando.client.execution.subsessions import ReadOnlyDispatcher, SubsessionDispatcher, refuse_change
+from crescando.client.execution.temporary import drop_temporary
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.client.futures.workers import in_thread
 from crescando.client.prepared import BoundOperation, submit_many
@@ -82,7 +83,9 @@ def _is_table(schema: TableSchema) -> bool:
 
 
 def _names(catalog: Catalog, is_listed: Callable[[TableSchema], bool]) -> tuple[str, ...]:
-    return tuple(sorted(name for name, schema in catalog.items() if is_listed(schema)))
+    return tuple(
+        sorted(name for name, schema in catalog.items() if is_listed(schema) and not schema.temporary_of)
+    )
 
 
 class Session:
@@ -336,7 +339,7 @@ class Session:
 
     # Tables.
     def table(self, name: str, *, timeout_s: float | None = None) -> Table:
-        """Return the table called `name`.
+        """Return the table called `name`, which is ``schema.table`` outside the default schema.
 
         Raises
         ------
@@ -364,7 +367,7 @@ class Session:
         return self._fetch_catalog(found, f"the lookup of table {name!r}")
 
     def tables(self, *, timeout_s: float | None = None) -> tuple[str, ...]:
-        """Return the names of all tables, sorted. Views are not included."""
+        """Return the names of all tables, sorted. Views and temporary tables are not included."""
         return self.tables_nowait().result(timeout_s)
 
     def tables_nowait(self) -> ControlHandle[tuple[str, ...]]:
@@ -385,7 +388,7 @@ class Session:
 
         The result is the same object until a definition changes, and must not be modified. After BEGIN, it
         has the definitions that the transaction sees. It may lack a change that another connection has just
-        made; `schemas_nowait` does not. Enums and domains have entries too; see `TableSchema.defined_type`.
+        made; `schemas_nowait` does not. Other objects have entries too; see `TableSchema.kind`.
         """
         native = self._executors.native
         return self._visible.of((self._dispatcher if native is None else native.dispatcher).catalog())
@@ -1022,6 +1025,7 @@ class _Subsession(Session):
         if self._dispatcher.refuse_new_work():
             self._close_subsessions(end_s)
             self._dispatcher.order.end_backoff()
+            drop_temporary(self._dispatcher)
             self._parent._subsessions.discard(self)
 
     def __repr__(self) -> str:

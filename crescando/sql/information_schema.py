@@ -10,12 +10,11 @@ from typing import Any
 
 from crescando.constraints import Check, ForeignKey, Unique
 from crescando.engine.columns.dtypes import PHYSICAL
+from crescando.names import PUBLIC, Namespace, local_name_of, namespace_of
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.sql.postgres.types import WITH_PRECISION, type_of
 
 NAME = "information_schema"
-DATABASE, SCHEMA = "crescando", "public"
-"""The names of the only database and its only schema."""
 
 Catalog = Mapping[str, TableSchema]
 Row = dict[str, Any]
@@ -27,17 +26,26 @@ def yes(condition: object) -> str:
     return "YES" if condition else "NO"
 
 
-def named(prefix: str, name: str) -> Row:
+def named(prefix: str, name: str, namespace: Namespace = PUBLIC) -> Row:
     """Return the three columns that name an object, such as a ``table``."""
-    return {f"{prefix}_catalog": DATABASE, f"{prefix}_schema": SCHEMA, f"{prefix}_name": name}
+    return {
+        f"{prefix}_catalog": namespace.database,
+        f"{prefix}_schema": namespace.schema,
+        f"{prefix}_name": name,
+    }
 
 
-def _type_of(column: ColumnDef) -> Row:
+def _stored(prefix: str, name: str, catalog: Catalog) -> Row:
+    """Like `named`, for a stored name."""
+    return named(prefix, local_name_of(name, catalog), namespace_of(name, catalog))
+
+
+def _type_of(column: ColumnDef, table: TableSchema, catalog: Catalog) -> Row:
     kind, own = column.type, type_of(column)
-    row = named("udt", "_" * own.is_array + (own.enum or own).name)
-    row["domain_name"] = column.domain and column.domain.name
-    if not own.enum:
-        row["udt_schema"] = "pg_catalog"
+    system = Namespace(table.namespace.database, "pg_catalog")
+    row = _stored("udt", own.enum.name, catalog) if own.enum else named("udt", own.name, system)
+    row["udt_name"] = "_" * own.is_array + row["udt_name"]
+    row |= _stored("domain", column.domain.name, catalog) if column.domain else {"domain_name": None}
     row["data_type"] = "ARRAY" if own.is_array else "USER-DEFINED" if own.enum else str(own)
     if own.category == "string":
         row["character_maximum_length"] = own.length or (1 if own.name == "bpchar" else None)
@@ -53,7 +61,7 @@ def _type_of(column: ColumnDef) -> Row:
 
 
 def _tables(table: TableSchema, catalog: Catalog) -> Iterator[Row]:
-    kind = "VIEW" if table.view else "BASE TABLE"
+    kind = "VIEW" if table.view else "LOCAL TEMPORARY" if table.namespace.is_temporary else "BASE TABLE"
     yield {"table_type": kind, "is_insertable_into": yes(not table.view), "is_typed": "NO"}
 
 
@@ -81,7 +89,7 @@ def _columns(table: TableSchema, catalog: Catalog) -> Iterator[Row]:
         if identity := column.identity:
             row["identity_generation"] = "ALWAYS" if identity.is_always else "BY DEFAULT"
             row["identity_start"], row["identity_increment"] = str(identity.start), str(identity.step)
-        yield row | _type_of(column)
+        yield row | _type_of(column, table, catalog)
 
 
 def _constraints_of(table: TableSchema) -> Iterator[tuple[str, Unique | Check | ForeignKey]]:
@@ -96,7 +104,7 @@ def _constraints_of(table: TableSchema) -> Iterator[tuple[str, Unique | Check | 
 def _table_constraints(table: TableSchema, catalog: Catalog) -> Iterator[Row]:
     for kind, each in _constraints_of(table):
         deferred = yes(isinstance(each, ForeignKey) and each.is_deferred)
-        yield named("constraint", each.name) | {
+        yield named("constraint", each.name, table.namespace) | {
             "constraint_type": kind,
             "is_deferrable": deferred,
             "initially_deferred": deferred,
@@ -120,7 +128,7 @@ def _key_column_usage(table: TableSchema, catalog: Catalog) -> Iterator[Row]:
             pairs = zip(each.columns, each.references, strict=False)
             places = {own: target.columns.index(other) + 1 for own, other in pairs}
         for position, name in enumerate(() if isinstance(each, Check) else each.columns, 1):
-            yield named("constraint", each.name) | {
+            yield named("constraint", each.name, table.namespace) | {
                 "column_name": name,
                 "ordinal_position": position,
                 "position_in_unique_constraint": places.get(name),
@@ -133,7 +141,11 @@ def _constraint_column_usage(table: TableSchema, catalog: Catalog) -> Iterator[R
             (each.table, each.references) if isinstance(each, ForeignKey) else (table.name, each.columns)
         )
         for name in names:
-            yield named("constraint", each.name) | {"table_name": owner, "column_name": name}
+            yield (
+                named("constraint", each.name, table.namespace)
+                | _stored("table", owner, catalog)
+                | {"column_name": name}
+            )
 
 
 def _referential_constraints(table: TableSchema, catalog: Catalog) -> Iterator[Row]:
@@ -141,8 +153,17 @@ def _referential_constraints(table: TableSchema, catalog: Catalog) -> Iterator[R
         if isinstance(each, ForeignKey):
             target = _target(each, catalog)
             rules = {"update_rule": each.on_update.upper(), "delete_rule": each.on_delete.upper()}
-            referenced = named("unique_constraint", target.name) if target and not target.is_index else {}
-            yield named("constraint", each.name) | referenced | rules | {"match_option": "NONE"}
+            referenced = (
+                named("unique_constraint", target.name, catalog[each.table].namespace)
+                if target and not target.is_index
+                else {}
+            )
+            yield (
+                named("constraint", each.name, table.namespace)
+                | referenced
+                | rules
+                | {"match_option": "NONE"}
+            )
 
 
 _TABLE = "table_catalog table_schema table_name"
@@ -189,4 +210,8 @@ def is_system_table(schema: TableSchema) -> bool:
 def rows_of(name: str, catalog: Catalog) -> list[Row]:
     """Return the rows of one of `TABLES`, in the order of table names."""
     tables = (catalog[each] for each in sorted(catalog) if catalog[each].is_listed)
-    return [named("table", table.name) | row for table in tables for row in _ROWS[name](table, catalog)]
+    return [
+        named("table", table.local_name, table.namespace) | row
+        for table in tables
+        for row in _ROWS[name](table, catalog)
+    ]

@@ -22,6 +22,7 @@ from crescando.client.execution.merge import rows_answer
 from crescando.client.expressions.expression import ColumnName, Expr, connect
 from crescando.engine.statement.shape import Column
 from crescando.errors import CrescandoError, ReadFailedError, ReadLostError
+from crescando.names import DATABASE
 from crescando.protocol.requests import ReadOutcome, Request, SchemaChanged
 from crescando.query.analytic.cancellation import Cancellation
 from crescando.query.plans import Binding
@@ -59,7 +60,10 @@ def system_columns(
     own = schema.name.partition(".")[2]
     if session and schema is not TABLES.get(own):
         return [column_from_list(session.column(schema, name), schema.column(name)) for name in names]
-    rows = rows_of(own, catalog)
+    rows = rows_of(
+        own,
+        {name: x for name, x in catalog.items() if x.namespace.database == DATABASE and not x.temporary_of},
+    )
     return [column_from_list([row.get(name) for row in rows], schema.column(name)) for name in names]
 
 

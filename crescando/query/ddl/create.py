@@ -14,6 +14,7 @@ from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.expression import Identifier, resolve
 from crescando.constraints import Constraint, ForeignKey, Unique
 from crescando.errors import CrescandoError, Refused, RefusedError, RowsRejectedError, StatementError
+from crescando.namespaces import ON_COMMIT, located
 from crescando.query.ddl import changes
 from crescando.query.ddl.elements import with_column, with_constraints
 from crescando.query.ddl.sequences import require_own_sequences
@@ -37,7 +38,7 @@ from crescando.sql.tree import Node, Parsed, identifier
 def create_table(run: StatementRun, context: PlanContext, params: ParamValues) -> None:
     """Execute CREATE TABLE. With AS, it runs the query, creates the table and then inserts the rows."""
     run.dispatcher.before_ddl(None)
-    context, node = replace(context, catalog=run.catalog()), context.parsed.tree
+    context, node = replace(context, catalog=verified(run.catalog(), run.planned_for)), context.parsed.tree
     name, answer = changes.resolved(node.this, context.catalog), None
     if name in context.catalog:
         if node.args["may_exist"]:
@@ -60,7 +61,7 @@ def create_table(run: StatementRun, context: PlanContext, params: ParamValues) -
     except RefusedError:
         if node.args["may_exist"] and name in run.catalog():
             return
-        if schema.used_types:
+        if schema.used_types or schema.namespace.prefix:
             verified(run.catalog(), run.planned_for)
         raise
     if answer is not None:
@@ -87,7 +88,8 @@ def _schema(node: Node, name: str, outputs: tuple[ColumnDef, ...], catalog: Cata
     ]
     if len(columns) > COLUMNS_MAX:
         TableSchema(name, tuple(types), "").validate()  # Resolving the names takes quadratic time.
-    schema = TableSchema(name, () if columns else outputs, "")
+    options = ((ON_COMMIT, action),) if (action := node.text("on_commit")) else ()
+    schema = located(TableSchema(name, () if columns else outputs, "", options=options), catalog)
     for each, typed in zip(columns, types, strict=True):
         schema = with_column(schema, each, typed)
     schema.validate()

@@ -6,10 +6,13 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from crescando.client.binder.template import Params
+from crescando.client.execution import temporary
+from crescando.names import namespace_of
 from crescando.query import views
-from crescando.query.ddl import alter, drop, ignored, indexes, schemas, user_types
+from crescando.query.ddl import alter, databases, drop, ignored, indexes, schemas, user_types
 from crescando.query.ddl.changes import name_of
 from crescando.query.ddl.create import create_table
+from crescando.query.ddl.qualifiers import with_stored_names
 from crescando.query.plans import PlanContext, SqlPlan
 from crescando.query.running import StatementRun
 from crescando.sql.tree import Parsed
@@ -33,6 +36,9 @@ _CHANGES: dict[str, Callable[[StatementRun, Parsed], None]] = {
     **dict.fromkeys(("create type", "create domain"), user_types.create_type),
     **dict.fromkeys(("alter type", "alter domain"), user_types.alter_type),
     **dict.fromkeys(("drop type", "drop domain"), user_types.drop_types),
+    "alter database": databases.alter_database,
+    "create database": databases.create_database,
+    "drop database": databases.drop_database,
     "alter schema": schemas.rename_schema,
     "create schema": schemas.create_schema,
     "drop schema": schemas.drop_schemas,
@@ -56,10 +62,17 @@ class _Definition(SqlPlan):
 
     def run(self, run: StatementRun, params: Params) -> None:
         values = self.values(params)
-        if self._key == "create table":
-            create_table(run, self._context, values)
-        elif self.is_write:
-            _CHANGES[self._key](run, self._context.parsed)
+        parsed = with_stored_names(run, self._context.parsed)
+        is_bound = parsed.source is not None and self._key.startswith("create ")
+        namespace = namespace_of(parsed.tree.name * is_bound, self._context.catalog)
+        try:
+            if self._key == "create table":
+                create_table(run, replace(self._context, parsed=parsed), values)
+            elif self.is_write:
+                _CHANGES[self._key](run, parsed)
+        finally:
+            if namespace.is_temporary:
+                temporary.register(run.dispatcher, namespace)
 
 
 def plan_ddl(context: PlanContext) -> SqlPlan:

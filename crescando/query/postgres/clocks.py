@@ -1,17 +1,22 @@
-"""The time zones of embedded sessions, and the start of their transactions."""
+"""The time zones and search paths of embedded sessions, and the start of their transactions."""
 
 from __future__ import annotations
 
+from threading import Lock
 from time import time
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
+
+from msgspec.structs import replace
 
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.errors import PostgresError
 from crescando.sql.clock import ACTUAL, Clock
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
+from crescando.sql.parser.cursor import Cursor
 from crescando.sql.postgres import zones
+from crescando.sql.search_path import DEFAULT_SETTING, setting_of
 from crescando.transactions.dispatcher import TransactionDispatcher
 
 
@@ -43,24 +48,61 @@ class SetZone(NamedTuple):
         return cls(zones.setting_of(checked), scope == "local")
 
 
+class SetPath(NamedTuple):
+    """SET or RESET of ``search_path``."""
+
+    setting: str
+    is_local: bool
+
+    @classmethod
+    def parse(cls, text: str) -> SetPath | None:
+        """Return the command, or None if the statement is another one."""
+        cursor, setting = Cursor.of(text, POSTGRES), DEFAULT_SETTING
+        verb = cursor.accept("set local", "set session", "set", "reset")
+        if not cursor.accept(
+            *(["search_path"] if verb == "reset" else ["search_path to", "search_path =", "schema"])
+        ):
+            return None
+        if verb != "reset" and not cursor.accept("default"):
+            setting = setting_of(cursor.listed(lambda: cursor.value_of("word", "quoted", "string")))
+        cursor.finish()
+        return cls(setting, verb == "set local")
+
+
 class Clocks:
     """The clocks of the sessions and transactions of one store."""
 
     def __init__(self) -> None:
         self._clocks = WeakKeyDictionary[Dispatcher, Clock]()
+        self._lock = Lock()
 
     def of(self, dispatcher: Dispatcher) -> Clock:
         """Return the clock for a statement. The first one of a transaction fixes its time."""
         if not isinstance(dispatcher, TransactionDispatcher):
             return self._clocks.get(dispatcher.home, ACTUAL)
         return self._clocks.get(dispatcher) or self._clocks.setdefault(
-            dispatcher, Clock(time(), self.of(dispatcher.home).zone)
+            dispatcher, self.of(dispatcher.home)._replace(start_s=time())
         )
 
-    def apply(self, dispatcher: Dispatcher, command: SetZone) -> None:
-        """Change a zone. A rollback does not undo the change to the session."""
+    def apply(self, dispatcher: Dispatcher, command: SetZone | SetPath) -> None:
+        """Change a zone or a path. A rollback does not undo the change to the session."""
         dispatcher.check_usable()
-        if isinstance(dispatcher, TransactionDispatcher):
-            self._clocks[dispatcher] = self.of(dispatcher)._replace(zone=command.setting)
-        if not command.is_local:
-            self._clocks[dispatcher.home] = Clock(zone=command.setting)
+        for each in _owners(dispatcher, command.is_local):
+            old = self.of(each)
+            if isinstance(command, SetZone):
+                self._clocks[each] = old._replace(zone=command.setting)
+            else:
+                self._clocks[each] = old._replace(path=old.path.with_setting(command.setting))
+
+    def add_temporary(self, dispatcher: Dispatcher) -> None:
+        """Give a session a temporary schema, unless it has one."""
+        with self._lock:
+            path = self.of(dispatcher.home).path
+            name = path.temporary or path.with_temporary().temporary
+            for each in _owners(dispatcher, False):
+                self._clocks[each] = self.of(each)._replace(path=replace(self.of(each).path, temporary=name))
+
+
+def _owners(dispatcher: Dispatcher, is_local: bool) -> list[Dispatcher]:
+    """Return the transaction, if there is one, and its session unless a change `is_local`."""
+    return [dispatcher] * isinstance(dispatcher, TransactionDispatcher) + [dispatcher.home] * (not is_local)

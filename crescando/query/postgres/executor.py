@@ -6,6 +6,7 @@ no effect, and the statement is translated again.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
@@ -30,7 +31,7 @@ from crescando.query.describe import ParameterTypes, given_types
 from crescando.query.description import Description
 from crescando.query.dialects import VisibleSchemas
 from crescando.query.executor import CACHED_LENGTH_MAX, Executor, UnbatchableError
-from crescando.query.postgres.clocks import Clocks, SetZone
+from crescando.query.postgres.clocks import Clocks, SetPath, SetZone
 from crescando.query.postgres.parameters import Parameters
 from crescando.query.postgres.results import presented
 from crescando.query.running import COMPLETED, PlannedFor, StatementHandle, StatementRun, verified
@@ -42,16 +43,18 @@ from crescando.sql.parser.control import Control, parse_control
 from crescando.sql.postgres.fields import data_type_of, oid_of
 from crescando.sql.postgres.statements import Translated
 from crescando.sql.postgres.translator import Translator
+from crescando.sql.search_path import TEMPORARY
 from crescando.transactions.dispatcher import TransactionDispatcher
 
 T = TypeVar("T")
 
+_TEMPORARY = re.compile(r"\b(?:temp|temporary|pg_temp)\b")
 _COMMANDS = frozenset(
     ("abort", "begin", "commit", "end", "release", "reset", "rollback", "savepoint", "set", "start")
 )
 
 
-def command_of(text: str) -> Control | SetZone | str | None:
+def command_of(text: str) -> Control | SetZone | SetPath | str | None:
     """Return a parsed command, or a setting for the store; None for a statement to translate."""
     if not isinstance(text, str):
         raise StatementError(f"a statement must be a str, not {type(text).__name__}")
@@ -59,7 +62,11 @@ def command_of(text: str) -> Control | SetZone | str | None:
     if first is None or first.kind != "word" or first.value not in _COMMANDS:
         return None
     # Leading comments are dropped, because the store's do not nest.
-    return parse_control(text, POSTGRES) or SetZone.parse(text) or text[first.start :]
+    return parse_control(text, POSTGRES) or SetZone.parse(text) or SetPath.parse(text) or text[first.start :]
+
+
+def _may_create_temporary(text: str) -> bool:
+    return "temp" in (lower := text.lower()) and _TEMPORARY.search(lower) is not None
 
 
 class _Bound(NamedTuple):
@@ -97,27 +104,32 @@ class PostgresExecutor:
         shared = executor.dispatcher.root.shared
         self._dialect: _Dialect = shared.get("postgres") or shared.setdefault("postgres", _Dialect())
 
-    @property
-    def _clock(self) -> Clock:
-        return self._dialect.clocks.of(self._executor.dispatcher).started()
+    def _clock(self, text: str) -> Clock:
+        clocks, dispatcher = self._dialect.clocks, self._executor.dispatcher
+        path = (clock := clocks.of(dispatcher)).path
+        # This cannot wait for the translation, since statements that are queued behind it need the schema.
+        if not path.temporary and (TEMPORARY in path.items or _may_create_temporary(text)):
+            clocks.add_temporary(dispatcher)
+            clock = clocks.of(dispatcher)
+        return clock.started()
 
     def run(self, text: str, params: Params, timeout_s: float | None, is_atomic: bool | None = None) -> Any:
         """Execute a statement; see `Session.sql`."""
         if isinstance(command := command_of(text), Control):
             return self._executor.run_control(command, params, timeout_s)
-        if isinstance(command, SetZone):
+        if isinstance(command, SetZone | SetPath):
             return self._dialect.clocks.apply(self._executor.dispatcher, command)
         if command is not None:
             return self._executor.run(command, params, timeout_s)
         run = self._executor.new_run(timeout_s, is_atomic=True)
         perform = partial(self._perform, run, text, Parameters.of(params))
-        return self._clock.run(self._executor.blocking, run, partial(self._translating, run, perform))
+        return self._clock(text).run(self._executor.blocking, run, partial(self._translating, run, perform))
 
     def run_many(self, text: str, params_list: Iterable[Params], timeout_s: float | None) -> int:
         """Execute a write for each set of parameters, atomically; see `Session.sql_many`."""
         command_of(text)
         sets = list(map(Parameters.of, params_list))
-        return self._clock.run(
+        return self._clock(text).run(
             self._executor.in_transaction,
             timeout_s,
             lambda run: self._translating(run, partial(self._write_many, run, text, sets)),
@@ -128,12 +140,12 @@ class PostgresExecutor:
         executor = self._executor
         if isinstance(command := command_of(text), Control):
             return executor.submit_control(command, params)
-        if isinstance(command, SetZone):
+        if isinstance(command, SetZone | SetPath):
             self._dialect.clocks.apply(executor.dispatcher, command)
             return StatementHandle(StatementRun(executor.dispatcher, 0.0), COMPLETED)
         if command is not None:
             return executor.submit(command, params)
-        return self._clock.run(self._submit, text, Parameters.of(params), planned_for)
+        return self._clock(text).run(self._submit, text, Parameters.of(params), planned_for)
 
     def _submit(self, text: str, parameters: Parameters, planned_for: PlannedFor | None) -> Any:
         executor, dispatcher = self._executor, self._executor.dispatcher
@@ -179,7 +191,7 @@ class PostgresExecutor:
         known = given_types(range(n_given), given)
         n_known = max(map(int, known), default=-1) + 1
         declared = [oid_of(known[n]) if n in known else 0 for n in range(n_known)]
-        translated = self._dialect.translate(text, declared, self._executor.catalog())
+        translated = self._clock(text).run(self._dialect.translate, text, declared, self._executor.catalog())
         types = [known.get(n) or data_type_of(oid) for n, oid in enumerate(translated.parameter_oids)]
         try:
             stored = self._executor.describe(translated.source, types)

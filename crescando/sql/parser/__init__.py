@@ -77,8 +77,15 @@ def parse(text: str) -> Parsed:
 
 
 def _drop_schemas(tree: Node) -> None:
-    for node in tree.walk():
-        if node.key == "column" and node.db.lower() in SCHEMAS and not node.args.get("catalog"):
+    nodes = [each for each in tree.walk() if "db" in each.args and not each.args.get("catalog")]
+    schemas: dict[str, set[str]] = {}
+    for node in (each for each in tree.walk() if each.key == "table" and not each.alias) if nodes else ():
+        schemas.setdefault(node.name.lower(), set()).add(
+            "" if node.db.lower() in SCHEMAS else node.db.lower()
+        )
+    for node in (each for each in nodes if each.key == "column"):
+        # If tables of two schemas have this name, the planner refuses the qualifier.
+        if schemas.get(node.table.lower(), {""}) == {"" if node.db.lower() in SCHEMAS else node.db.lower()}:
             del node.args["db"]
 
 

@@ -9,7 +9,6 @@ from dataclasses import dataclass
 from typing import Any
 
 from crescando.errors import PostgresError
-from crescando.sql.parser import SCHEMAS
 from crescando.sql.parser.cursor import Cursor
 
 ALL = ("",)
@@ -38,6 +37,8 @@ class Copy:
     force_quote: tuple[str, ...] = ()
     force_not_null: tuple[str, ...] = ()
     force_null: tuple[str, ...] = ()
+    schema: str = ""
+    database: str = ""
 
     @property
     def is_binary(self) -> bool:
@@ -60,7 +61,7 @@ def read_copy(cursor: Cursor) -> Copy:
     if cursor.accept("binary"):
         options["format"] = "binary"
     query = cursor.enclosed(lambda: cursor.source(";")) if cursor.key() == "(" else ""
-    table = "" if query else _table(cursor)
+    table, schema, database, *_ = *(() if query else _table(cursor)), "", "", ""
     columns = cursor.enclosed(lambda: _names(cursor)) if table and cursor.key() == "(" else ()
     is_in = (cursor.expect("from", "to") if table else cursor.expect("to")) == "from"
     if cursor.accept("program") or cursor.peek().kind == "string":
@@ -83,20 +84,15 @@ def read_copy(cursor: Cursor) -> Copy:
             "0A000", "COPY FROM with WHERE is not supported", hint="Filter the input instead."
         )
     cursor.finish()
-    return Copy(is_in, table, columns, query, **_checked(options, is_in))
+    return Copy(is_in, table, columns, query, schema=schema, database=database, **_checked(options, is_in))
 
 
-def _table(cursor: Cursor) -> str:
+def _table(cursor: Cursor) -> list[str]:
+    """Read a name, and return its parts from the last to the first."""
     parts = [cursor.label()]
-    while cursor.accept("."):
-        parts.append(cursor.label())
-    schema = ".".join(parts[:-1])
-    if schema not in ("", "public", "crescando.public") and (
-        cursor.is_postgres or schema.lower() not in SCHEMAS
-    ):
-        hint = "COPY names a table of the schema public; for a system catalog, copy a query."
-        raise PostgresError("42P01", f'relation "{".".join(parts)}" does not exist', hint=hint)
-    return parts[-1]
+    while len(parts) < 3 and cursor.accept("."):
+        parts.insert(0, cursor.label())
+    return parts
 
 
 def _names(cursor: Cursor) -> tuple[str, ...]:

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from crescando.errors import PostgresError
 from crescando.names import Namespace, marker_of, namespace_of
+from crescando.namespaces import ON_COMMIT
+from crescando.schema import TableSchema
 from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.resolver import Resolver
@@ -47,7 +49,7 @@ def resolve_names(node: Node, names: Resolver) -> None:
         if each.key == "column" and each.table == own.local and each.db in ("", namespace.schema):
             each.args.update(table=identifier(node.name), db=None)
         elif each.key == "foreign key" and each.table in names.schemas:
-            _require_same_lifetime(namespace, names.schemas[each.table].namespace)
+            _require_same_lifetime(node, namespace, names.schemas[each.table])
         elif each.key == "rename" and kind != "index":
             each.args["to"] = identifier(_renamed(each, namespace, own.local, names))
             if "schema" in each.args and each.text("to") == node.name:
@@ -76,8 +78,13 @@ def _renamed(action: Node, namespace: Namespace, local: str, names: Resolver) ->
     return names.stored(names.namespace(schema), local)
 
 
-def _require_same_lifetime(own: Namespace, referenced: Namespace) -> None:
-    if own.is_temporary != referenced.is_temporary:
+def _require_same_lifetime(node: Node, own: Namespace, referenced: TableSchema) -> None:
+    if (ON_COMMIT, "delete rows") in referenced.options and node.text("on_commit") not in (
+        "delete rows",
+        "drop",
+    ):
+        raise PostgresError("0A000", "unsupported ON COMMIT and foreign key combination")
+    if own.is_temporary != referenced.namespace.is_temporary:
         kind = "temporary" if own.is_temporary else "permanent"
         raise PostgresError("42P16", f"constraints on {kind} tables may reference only {kind} tables")
 
@@ -91,7 +98,8 @@ def bind_schema_definition(node: Node, names: Resolver) -> None:
     node.value = []
     for each in node.expressions or [node.this]:
         namespace = path.namespace(each.name)
-        if namespace.schema in SYSTEM_SCHEMAS or namespace.is_temporary:
+        is_discard = node.key == "drop schema" and each.name == path.temporary
+        if namespace.schema in SYSTEM_SCHEMAS or (namespace.is_temporary and not is_discard):
             raise PostgresError("2BP01", f"schema {each.name} is required by the database system")
         node.value.append(namespace if node.args.get("may_be_missing") else names.namespace(each.name))
     if "to" in node.args:

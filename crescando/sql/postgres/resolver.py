@@ -6,7 +6,15 @@ from collections.abc import Mapping
 
 from crescando.constraints import Unique
 from crescando.errors import PostgresError
-from crescando.names import SCHEMA, SEQUENCE_ENTRY, TEMPORARY_MAX, Namespace, marker_of, namespace_of
+from crescando.names import (
+    DATABASE_ENTRY,
+    SCHEMA,
+    SEQUENCE_ENTRY,
+    TEMPORARY_MAX,
+    Namespace,
+    marker_of,
+    namespace_of,
+)
 from crescando.schema import TableSchema
 from crescando.sql.clock import CLOCK
 from crescando.sql.dialects import SYSTEM_SCHEMAS
@@ -97,7 +105,8 @@ class Resolver:
     def namespace(self, schema: str, position: int = 0) -> Namespace:
         """Return a schema, or raise if there is none."""
         namespace = self.path.namespace(schema)
-        self.used[namespace.entry] = self.schemas.get(namespace.entry)
+        for key in (namespace.entry, DATABASE_ENTRY + namespace.database):
+            self.used[key] = self.schemas.get(key)
         if not self.path.has(namespace, self.schemas):
             raise PostgresError("3F000", f'schema "{schema}" does not exist', position=position)
         return namespace

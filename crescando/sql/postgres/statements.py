@@ -74,8 +74,6 @@ class Translated:
     """Whether the schemas must be fetched first, because running it would not reveal a change."""
     absent: tuple[str, ...] = ()
     """The entries of the schemas in the search path that do not exist. Executions need not verify them."""
-    on_commit: str = ""
-    """The ON COMMIT action of a new temporary table."""
     is_write: bool = field(init=False)
     """Whether the statement can change the store."""
     is_direct: bool = field(init=False)
@@ -153,6 +151,9 @@ class Statement:
         reader = self.reader = Reader(text)
         while reader.accept(";"):
             pass
+        if verb in ("create", "alter", "drop") and reader.key(1) == "database":
+            self.tag += " DATABASE"
+            return
         try:
             if verb in _DEFINITIONS:
                 node = self._body = reader.definition()
@@ -201,6 +202,8 @@ class Statement:
     ) -> tuple[Translated, Template | None]:
         """Return the translation, and the template of a query or write."""
         if self.kind in ("empty", "other"):
+            if self.tag.endswith(" DATABASE") and not system:
+                raise unsupported(f"{self.tag} outside the PostgreSQL server")
             return Translated(self.kind, self.tag), None
         binder = Binder(self.text, schemas, oids, self.reader.n_parameters, system)
         body, inputs = self._body, binder.inputs
@@ -238,12 +241,13 @@ class Statement:
             SESSION_KEY in template.keys,
             self.kind == "ddl" or (self.kind == "query" and names_unread_type(binder.used)),
             absent=absent,
-            on_commit=body.text("on_commit"),
         )
         return translated, None if self.kind == "ddl" else template
 
     def _definition(self, binder: Binder) -> tuple[Node, list[Value]]:
         bind_definition(self._body, binder)
+        if (action := self._body.text("on_commit")) in ("drop", "delete rows") and not binder.system:
+            raise unsupported(f"ON COMMIT {action.upper()} outside the PostgreSQL server")
         binder.size += len(self.reader.tokens)  # The columns and constraints are nodes too.
         if self.tag != "SELECT":  # The catalog would store the parameter.
             if self.reader.n_parameters:

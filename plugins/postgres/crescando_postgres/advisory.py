@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from hashlib import blake2b
 from typing import Any, NamedTuple, TypeVar
 
 import crescando
+from crescando.names import DATABASE
 from crescando_postgres.errors import PgError
 
 T = TypeVar("T")
@@ -20,6 +22,14 @@ class Request(NamedTuple):
     is_transactional: bool
 
 
+def key_in(database: str, key: tuple[int, ...]) -> tuple[int, ...]:
+    """Return the store's key for a lock within a database. An empty `key` stands for the database itself."""
+    if database == DATABASE and key:
+        return key
+    digest = blake2b(database.encode(), digest_size=8).digest()
+    return (int.from_bytes(digest, signed=True), len(key), *key, 0, 0)[:4]
+
+
 class AdvisoryLocks:
     """`lasting` lists the locks of the session and `transactional` those of its transaction, oldest first."""
 
@@ -27,6 +37,7 @@ class AdvisoryLocks:
         self._locks, self._warn, self._loop = store.advisory_locks(), warn, asyncio.get_running_loop()
         self.lasting: list[Request] = []
         self.transactional: list[Request] = []
+        self.database = DATABASE
         self.close = self._locks.close
 
     def call(self, operation: Coroutine[Any, Any, T]) -> T:
@@ -41,12 +52,14 @@ class AdvisoryLocks:
 
     async def acquire(self, request: Request) -> None:
         """Wait for a lock."""
-        await self._locks.acquire(request.key, shared=request.is_shared)
+        await self._locks.acquire(key_in(self.database, request.key), shared=request.is_shared)
         self._record(request)
 
     async def try_acquire(self, request: Request) -> bool:
         """Take a lock if it is free."""
-        if is_taken := await self._locks.try_acquire(request.key, shared=request.is_shared):
+        if is_taken := await self._locks.try_acquire(
+            key_in(self.database, request.key), shared=request.is_shared
+        ):
             self._record(request)
         return is_taken
 
@@ -60,7 +73,7 @@ class AdvisoryLocks:
             self._warn(PgError("01000", f"you don't own a lock of type {kind}", severity="WARNING"))
             return False
         self.lasting.remove(request)
-        return await self._locks.release(request.key, shared=request.is_shared)
+        return await self._locks.release(key_in(self.database, request.key), shared=request.is_shared)
 
     async def release_all(self) -> None:
         """Release the locks of the session, but not those of its transaction."""
@@ -73,4 +86,4 @@ class AdvisoryLocks:
     async def _release_after(self, requests: list[Request], n_kept: int) -> None:
         while len(requests) > n_kept:
             key, is_shared, _ = requests.pop()
-            await self._locks.release(key, shared=is_shared)
+            await self._locks.release(key_in(self.database, key), shared=is_shared)

@@ -219,7 +219,9 @@ class Connection(asyncio.BufferedProtocol):
             if parameters is not None:
                 await self._reader.run(self._authenticate(parameters["user"]))
                 session = self._open_session(parameters)
-                await session.start()
+                await session.start(
+                    await self._server.shared.databases.enter(parameters["database"], self.terminate)
+                )
                 await self._reader.run(self._serve(session))
         except (asyncio.CancelledError, EOFError):
             pass
@@ -239,6 +241,7 @@ class Connection(asyncio.BufferedProtocol):
             except Exception:  # noqa: BLE001 - the connection must close in any case
                 _log.exception("cannot close the session of %s", self._peer)
         self._output.transport.close()
+        await self._server.shared.databases.leave(self.terminate)
         if not self._lost.done():
             await asyncio.wait([self._lost], timeout=LINGER_S)
 
@@ -343,12 +346,6 @@ class Connection(asyncio.BufferedProtocol):
         server, output = self._server, self._output
         if server.store.stop_reason:
             raise PgError("57P03", "the store has stopped", hint="See the server's log.")
-        if parameters["database"] != auth.DATABASE:
-            raise PgError(
-                "3D000",
-                f'database "{parameters["database"]:.63}" does not exist',
-                hint=f'The only database is "{auth.DATABASE}".',
-            )
         output.process_id = server.admit(self)
         output.write(messages.backend_key_data(output.process_id, self._cancel_key))
         is_read_only = parameters["user"] == auth.READ_ONLY_USER

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
+import re
+from collections.abc import Container, Iterator
 from contextlib import contextmanager
 
 from crescando import errors
 from crescando.engine.functions import Cause
+from crescando.names import PUBLIC, SCHEMA, Namespace, namespace_of
 from crescando.schema import DataType, TableSchema
+from crescando.sql.search_path import SearchPath
 from crescando.user_types import DOMAIN_CHECK
 
 _log = logging.getLogger(__name__)
@@ -60,6 +63,23 @@ def from_exception(error: BaseException, written: TableSchema | None = None) -> 
         # The client must not take this for an ordinary failure and repeat the statement.
         return PgError("40003", str(error), detail=_OUTCOMES[error.applied])
     return _report(error, written)
+
+
+def localize(report: PgError, path: SearchPath, catalog: Container[str]) -> str:
+    """Replace the stored names in an error by those that its session uses; return the table's schema."""
+    namespace, default = namespace_of(report.table, catalog), Namespace(path.database).prefix
+    report.table = report.table.removeprefix(namespace.prefix)
+    meant = re.fullmatch(_nearest("(.*)"), report.hint)
+    if meant and report.sqlstate == "42P01" and (default or namespace_of(meant[1], catalog) != PUBLIC):
+        report.hint = ""
+    temporary = path.temporary and path.namespace(path.temporary).prefix
+    for prefix in filter(None, (namespace.prefix, temporary, default, default.removesuffix(f"{SCHEMA}."))):
+        # Only the word before it distinguishes a name from a value.
+        pattern = (
+            rf"""((?:relation|table|view|type|domain|enum|sequence|index|named) ["']?){re.escape(prefix)}"""
+        )
+        report.message, report.detail = (re.sub(pattern, r"\1", x) for x in (report.message, report.detail))
+    return namespace.schema
 
 
 def _report(error: errors.CrescandoError, written: TableSchema | None) -> PgError:

@@ -293,7 +293,7 @@ def copy_data(data: bytes) -> bytes:
     return message(b"d", data)
 
 
-def _report(kind: bytes, error: PgError, severity: str) -> bytes:
+def _report(kind: bytes, error: PgError, severity: str, schema: str = "public") -> bytes:
     fields = (
         (b"S", severity),
         (b"V", severity),
@@ -304,7 +304,7 @@ def _report(kind: bytes, error: PgError, severity: str) -> bytes:
         (b"P", str(error.position or "")),
         (b"W", error.context),
         (b"R", error.routine),
-        (b"s", "public" if error.table else ""),
+        (b"s", schema if error.table else ""),
         (b"t", error.table),
         (b"c", error.column),
         (b"n", error.constraint),
@@ -312,9 +312,9 @@ def _report(kind: bytes, error: PgError, severity: str) -> bytes:
     return message(kind, b"".join(code + _terminated(value) for code, value in fields if value) + b"\0")
 
 
-def error_response(error: PgError, severity: str = "") -> bytes:
-    """``severity`` overrides that of ``error``."""
-    return _report(b"E", error, severity or error.severity)
+def error_response(error: PgError, severity: str = "", schema: str = "public") -> bytes:
+    """``severity`` overrides that of ``error``, and ``schema`` is that of its table."""
+    return _report(b"E", error, severity or error.severity, schema)
 
 
 def notice_response(notice: PgError) -> bytes:

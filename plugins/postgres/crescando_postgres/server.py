@@ -70,7 +70,7 @@ class Server:
         self.password = auth.generate_password() if password is None else password
         self.logins = auth.Logins(self.password, read_only_password)
         self.limits = limits or Limits()
-        self.shared = Shared()
+        self.shared = Shared(store)
         self.on_store_stopped: Callable[[], object] | None = None
         self.buffered_bytes = 0
         # The loop fills and empties this within one callback, so all connections can share it.
@@ -143,6 +143,7 @@ class Server:
         now = monotonic()
         for connection in (*self._pending, *self._admitted.values()):
             connection.check(now)
+        self.shared.databases.end_orphans()
         # Statements such as SELECT 1 need no store, and would let a health check pass.
         if self.store.stop_reason:
             for connection in self._admitted.values():

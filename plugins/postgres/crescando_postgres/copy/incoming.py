@@ -71,7 +71,7 @@ class CopyIn:
 
     async def start(self) -> None:
         """Find the table. The COPY belongs to the transaction that is open now, if there is one."""
-        self._table, columns = await find_table(self._session, self._copy)
+        self._table, columns = await find_table(self._session, self._copy, self._clock.path)
         self._names, self.n_columns = [column.name for column in columns], len(columns)
         self._splitter = splitter(self._copy, self._names)
         self._converter = Converter(self._copy, self._table, columns)

@@ -12,7 +12,9 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from crescando import Answer, Pinned, Session, errors
+from crescando.sql.clock import ACTUAL
 from crescando.sql.parser.copy import Copy
+from crescando.sql.search_path import SearchPath
 from crescando_postgres import messages
 from crescando_postgres.copy.splitting import BINARY_SIGNATURE
 from crescando_postgres.copy.tables import LEASE_S, find_table, quoted_names
@@ -36,9 +38,9 @@ class CopyOut:
         self._is_closed = False
         self.n_columns = self.n_rows = 0
 
-    async def start(self) -> None:
+    async def start(self, path: SearchPath = ACTUAL.path) -> None:
         """Begin to read the table, from a pinned snapshot unless a transaction is open."""
-        table, columns = await find_table(self._session, self._copy)
+        table, columns = await find_table(self._session, self._copy, path)
         names = [column.name for column in columns]
         if self._session.in_transaction:
             answer = await self._session.sql_nowait(

@@ -6,25 +6,36 @@ from collections.abc import Iterable
 
 from crescando import ColumnDef, Session, TableSchema
 from crescando.constraints import quoted
+from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.parser.copy import Copy
+from crescando.sql.postgres.resolver import Resolver
+from crescando.sql.search_path import Name, SearchPath
 from crescando_postgres.errors import PgError
 
 LEASE_S = 600.0
 """The lease of a load or a pin, and so the longest pause that a client may make in a large COPY."""
 
 
-async def find_table(session: Session, copy: Copy) -> tuple[TableSchema, list[ColumnDef]]:
+async def find_table(session: Session, copy: Copy, path: SearchPath) -> tuple[TableSchema, list[ColumnDef]]:
     """Return the current definitions of the table and of the copied columns."""
-    table = (await session.schemas_nowait()).get(copy.table)
-    if table is None:
-        raise PgError("42P01", f'relation "{copy.table}" does not exist')
+    names, written = (
+        Resolver(await session.schemas_nowait(), path=path),
+        Name(copy.table, copy.schema, copy.database),
+    )
+    if copy.schema in SYSTEM_SCHEMAS:
+        raise PgError(
+            "42P01", f'relation "{written}" does not exist', hint="For a system catalog, copy a query."
+        )
+    table = names.required(written)
     if table.view:
         hint = "" if copy.is_in else "Try the COPY (SELECT ...) TO variant."
-        raise PgError("42809", f'cannot copy {"to" if copy.is_in else "from"} view "{table.name}"', hint=hint)
+        raise PgError(
+            "42809", f'cannot copy {"to" if copy.is_in else "from"} {table.kind} "{copy.table}"', hint=hint
+        )
     columns = {column.name: column for column in table.columns}
     for name in copy.columns:
         if name not in columns:
-            raise PgError("42703", f'column "{name}" of relation "{table.name}" does not exist')
+            raise PgError("42703", f'column "{name}" of relation "{copy.table}" does not exist')
     return table, [columns[name] for name in copy.columns or columns]
 
 

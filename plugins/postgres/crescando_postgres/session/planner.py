@@ -19,6 +19,7 @@ from crescando.sql.search_path import SearchPath
 from crescando_postgres.catalog import CATALOG, Snapshots
 from crescando_postgres.errors import PgError, within
 from crescando_postgres.session.commands import Declare, parse_command
+from crescando_postgres.session.databases import Databases
 from crescando_postgres.session.interrupts import Interrupts
 from crescando_postgres.session.scripts import check_script
 from crescando_postgres.session.settings import Settings
@@ -39,9 +40,10 @@ _cached_command = lru_cache(maxsize=256)(parse_command)
 
 
 class Shared:
-    """The caches of one server."""
+    """The state that the sessions of one server share."""
 
-    def __init__(self) -> None:
+    def __init__(self, store: crescando.Session) -> None:
+        self.databases = Databases(store)
         self.translator, self.snapshots = Translator(CATALOG), Snapshots()
         self.prepared: OrderedDict[tuple[str, tuple[int, ...], str, SearchPath], Plan] = OrderedDict()
 

@@ -26,7 +26,7 @@ from crescando.sql.parser.copy import Copy
 from crescando.sql.scripts import Piece, located_statements
 from crescando_postgres import messages
 from crescando_postgres.copy import CopyIn, CopyOut
-from crescando_postgres.errors import PgError, from_exception, within
+from crescando_postgres.errors import PgError, from_exception, localize, within
 from crescando_postgres.output import CHUNK_BYTES, Output
 from crescando_postgres.session.executor import Executor
 from crescando_postgres.session.interval_style import AS_STRINGS, iso_data_rows
@@ -84,9 +84,10 @@ class Session:
         """The current Query message, and its statements from the one that is running."""
         self._copy: CopyIn | None = None
 
-    async def start(self) -> None:
-        """Apply the startup parameters, and report that the session is ready."""
-        self._settings.start(self._parameters)
+    async def start(self, defaults: Mapping[str, str] | None = None) -> None:
+        """Apply the database's defaults and the startup parameters, and report that the session is ready."""
+        self._settings.start(self._parameters, defaults or {})
+        self._executor.locks.database = self._settings.path.database
         self._transaction.reset()
         self._ready()
 
@@ -268,6 +269,7 @@ class Session:
             raise report
         if report.position and self._script:
             report.position += self._script[0].start
+        schema = localize(report, self._settings.path, self._store.schemas())
         self._script.clear()
         with suppress(PgError):
             self._answer_describe()
@@ -277,7 +279,7 @@ class Session:
             await self._transaction.fail()
         else:
             await self._executor.end_transaction(is_commit=False)
-        self._output.write(messages.error_response(report))
+        self._output.write(messages.error_response(report, schema=schema))
         self._is_skipping = self._is_extended and kind != messages.SYNC
         if not self._is_skipping:
             self._ready()
@@ -285,7 +287,12 @@ class Session:
     def _commit_needs_store(self) -> bool:
         """End an implicit transaction that never reached the store; return True if it did."""
         transaction = self._transaction
-        if transaction.is_explicit or transaction.is_open or self._executor.locks.transactional:
+        if (
+            transaction.is_explicit
+            or transaction.is_open
+            or self._executor.locks.transactional
+            or self._settings.path.temporary
+        ):
             return not transaction.is_explicit
         transaction.reset()
         self._executor.close_portals(True)
@@ -573,7 +580,7 @@ class Session:
                 result = await self._executor.query(copy.query, is_last)
                 source.start_with(result.fields, result.rows)
             else:
-                await self._interrupts.run(source.start())
+                await self._interrupts.run(source.start(self._settings.path))
             output.write(messages.copy_out_response(source.n_columns, copy.is_binary))
             async for data in source.messages():
                 output.write(data)

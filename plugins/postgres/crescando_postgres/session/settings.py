@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 import crescando
+from crescando.names import DATABASE
 from crescando.sql.clock import Clock
 from crescando.sql.parser.control import LEVELS
 from crescando.sql.postgres import zones
@@ -234,10 +235,11 @@ class Settings:
         self.committed = State(self._initial, self._initial)
         self.restore(self.committed)
 
-    def start(self, parameters: Mapping[str, str]) -> None:
-        """Apply the parameters of a StartupMessage, to which RESET then returns."""
+    def start(self, parameters: Mapping[str, str], defaults: Mapping[str, str]) -> None:
+        """Apply the database's defaults and the parameters of a StartupMessage, to which RESET returns."""
+        self.use(SearchPath(parameters.get("database", DATABASE), user=self.user))
         given = [(name, value) for name, value in parameters.items() if name not in _NOT_SETTINGS]
-        for name, value in (*_options(parameters.get("options", "")), *given):
+        for name, value in (*defaults.items(), *_options(parameters.get("options", "")), *given):
             if name.lower() == "timezone" and not zones.checked(value):
                 # JDBC always sends the zone of its machine, and must be able to connect.
                 message = f'time zone "{value:.100}" is not recognized; the session uses UTC'
@@ -302,6 +304,12 @@ class Settings:
     def reset_all(self) -> None:
         """Return every setting to its value at the start of the session."""
         self.restore(State(self._initial, self._initial))
+
+    def checked_default(self, name: str, value: str) -> str:
+        """Return the value for ALTER DATABASE SET, which every login must be able to apply."""
+        if name in ("role", "session_authorization"):
+            raise _refusal(_SETTINGS[name], value)
+        return self._checked(name, value)
 
     def _checked(self, name: str, value: str) -> str:
         if len(value) > VALUE_LENGTH_MAX or len(name) > VALUE_LENGTH_MAX:

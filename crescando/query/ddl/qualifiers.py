@@ -1,0 +1,30 @@
+"""Resolves the schema names in DDL of the store's dialect."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from crescando.query.running import StatementRun
+from crescando.query.translate import named_schema
+from crescando.sql.tree import Node, Parsed
+
+
+def with_stored_names(run: StatementRun, parsed: Parsed) -> Parsed:
+    """Return a statement whose qualified names, outside its query, are stored names."""
+    if parsed.source is not None or not any(map(_is_qualified, parsed.tree.walk())):
+        return parsed
+    tree, catalog = parsed.tree.copy(), run.catalog()
+    for action in tree.expressions if tree.key in ("alter table", "alter view") else ():
+        if action.key == "rename":  # The table stays in its schema, unless another is named.
+            action.args["to"].args.setdefault("db", tree.this.args.get("db"))
+    for each in list(filter(_is_qualified, tree.walk())):
+        prefix = named_schema(parsed, each.args.pop("db"), catalog).prefix
+        if not (
+            tree.key.endswith(" index") and each.arg_key in ("name", "to")
+        ):  # It is in its table's schema.
+            each.args["this"] = prefix + each.name
+    return replace(parsed, tree=tree)
+
+
+def _is_qualified(node: Node) -> bool:
+    return node.key == "identifier" and bool(node.db)
