@@ -54,6 +54,12 @@ class LockingOverlay(KeyedOverlay):
         """See `Overlay.is_small`."""
         return len(self._locked) <= SHARED_MAX and super().is_small
 
+    def rebind(self, layout: TableLayout) -> None:
+        """See `Overlay.rebind`."""
+        super().rebind(layout)
+        self._by_key = Lookup.by_key(layout)
+        self.found = {self._by_key: self._locked}
+
     def look_up(self, lookup: Lookup, values: Sequence[Values]) -> Steps[Found]:
         """Read some rows in the next round, which can return further ones."""
         after = self.locker.read_after(self.layout.schema.id)

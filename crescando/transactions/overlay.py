@@ -135,6 +135,12 @@ class Overlay:
         while self._supplied and self._supplied[-1][0] > n_logged:
             self._supplied.pop()
 
+    def rebind(self, layout: TableLayout) -> None:
+        """Continue under a definition with the same columns. The caller has taken over the checks."""
+        self.layout = layout
+        self.probes.clear()
+        self._counts.clear()
+
     def prefetch(self, requests: Sequence[Request]) -> None:
         """Start the reads of a statement that do not depend on earlier statements."""
 

@@ -52,11 +52,12 @@ _CHANGES: dict[str, Callable[[StatementRun, Parsed], None]] = {
 }
 
 
-class _Definition(SqlPlan):
+class Definition(SqlPlan):
     """A statement that is neither a change nor CREATE TABLE has no effect."""
 
     def __init__(self, context: PlanContext) -> None:
         super().__init__(context)
+        self.parsed = context.parsed
         self._context, self._key = context, context.parsed.tree.key
         self.is_write = self._key in _CHANGES or self._key == "create table"
 
@@ -79,4 +80,4 @@ def plan_ddl(context: PlanContext) -> SqlPlan:
     """Plan one of the `DEFINITIONS`."""
     if context.parsed.tree.key in ("set", "pragma"):
         ignored.require_harmless(context.parsed)
-    return _Definition(context)
+    return Definition(context)
