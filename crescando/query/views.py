@@ -17,6 +17,7 @@ from crescando.client.execution.locks import require_unlocked
 from crescando.client.expressions.expression import ColumnName, resolve
 from crescando.datatypes import STORED_AS
 from crescando.errors import OUTDATED, RefusedError, StatementError, UnknownTableError, counted
+from crescando.originals import Original
 from crescando.query.analytic import Cancellation
 from crescando.query.analytic.compiler import QueryCompiler
 from crescando.query.analytic.database import database
@@ -50,6 +51,7 @@ def create_view(
     *,
     may_replace: bool = False,
     may_exist: bool = False,
+    originals: tuple[Original, ...] = (),
 ) -> None:
     """Create or replace a view of `parsed`, whose string is `query`; `columns` rename its first outputs."""
     run.dispatcher.before_ddl(None)
@@ -64,6 +66,7 @@ def create_view(
                 kind, hint = ("view", "; use CREATE OR REPLACE VIEW") if old.view else ("table", "")
                 raise RefusedError(f"a {kind} named {exact!r} already exists{hint}", sqlstate="42P07")
         view = _defined(PlanContext(run.dispatcher.home, parsed, catalog), exact, columns, query)
+        view = replace(view, originals=originals) if originals else view
         sources = [catalog[each] for each in sources_of(catalog, [view])]
         require_unlocked(sources)
         if old is not None:

@@ -1,0 +1,44 @@
+"""Turns the expressions and queries of DDL into the templates of `crescando.originals`.
+
+`tracer` binds a tree again to learn its names and types. `expressions` and `queries` then print it in the
+style of PostgreSQL's ``pg_get_expr`` and ``pg_get_viewdef``.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from crescando.sql.postgres.deparse.queries import Deparser
+from crescando.sql.postgres.deparse.tracer import Tracer
+from crescando.sql.postgres.types import Type
+from crescando.sql.postgres.values import assigned, scalar
+from crescando.sql.postgres.writes import Binder
+from crescando.sql.tree import Node
+
+
+def expression_template(node: Node, tracer: Tracer, kind: Type | None = None) -> str:
+    """Return the template of an expression, whose value is assigned to `kind` if that is given."""
+    value = tracer.expression(node)
+    if value.literal:
+        assigned(value, kind.base, "") if kind else scalar(value)
+    return Deparser(tracer).expression(node)
+
+
+def query_template(node: Node, tracer: Tracer) -> str:
+    """Return the template of a view's query."""
+    tracer.query(node).finished()
+    return Deparser(tracer).query(node, is_view=True)
+
+
+def recorded(binder: Binder, node: Node, stored: Node, kind: Type | None = None, column: str = "") -> Node:
+    """Record an expression of the current scope as the original of a ``stored`` node, and return that."""
+    with suppress(RecursionError):  # The definition is valid, and can be reflected without its original.
+        template = expression_template(node.copy(), Tracer.like(binder), kind)
+        binder.inputs.originals.append((column, stored.value, template))
+    return stored
+
+
+def record_query(binder: Binder, node: Node) -> None:
+    """Record the original of a view."""
+    with suppress(RecursionError):
+        binder.inputs.originals.append(("", "", query_template(node.copy(), Tracer.like(binder))))
