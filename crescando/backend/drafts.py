@@ -10,9 +10,12 @@ from itertools import count
 from crescando.backend.catalog import LOCK_POLL_S, CatalogRequests
 from crescando.client.futures.promise import fail, resolve
 from crescando.errors import OUTDATED, ClosedError, RefusedError
+from crescando.protocol.commits import encode_writes
+from crescando.protocol.requests import Request
 from crescando.routing.catalog import Catalog
-from crescando.routing.control import Publish, Stage
+from crescando.routing.control import Publish, Stage, encode_message
 from crescando.schema import TableSchema
+from crescando.types import FULL_RING
 
 _STAMPS = count(1)
 
@@ -66,3 +69,17 @@ class DraftRequests(CatalogRequests):
         if not (tables or dropped):
             done.add_done_callback(repeat_if_lost)
         return done
+
+    def publication(
+        self, owner: int, tables: Sequence[TableSchema], dropped: Sequence[int], writes: Sequence[Request]
+    ) -> Request:
+        """See `Backend.publication`."""
+        message = Publish(
+            owner,
+            tuple(tables),
+            tuple(dropped),
+            tuple(sorted({each.shape.table for each in writes})),
+            encode_writes((each.shape, each.parameters) for each in writes),
+            any(each.shape.may_grow for each in writes),
+        )
+        return Request(writes[0].shape, (), (FULL_RING,), entry=encode_message(message), is_config=True)

@@ -87,6 +87,7 @@ class DiskJournal:
     def take(self, step: JournalStep, engine: Engine, held: Scope) -> None:
         if isinstance(step, LogConfig):
             self._log_config(step)
+            self.record(step.writes, ())
         elif isinstance(step, Checkpoint):
             self._flush()
             self._log.roll()

@@ -9,13 +9,15 @@ commit's log position; unless the digests add up to `CommitCertificate.expected`
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections.abc import Iterable
+from typing import Any
 from zlib import crc32
 
 import msgspec
 
 from crescando.engine.base import Partials
 from crescando.engine.expressions.row_hash import WORD
-from crescando.engine.statement.shape import Kind, Shape
+from crescando.engine.statement.shape import Kind, Shape, encode_parameters
 from crescando.errors import LOCKED
 from crescando.schema import TableSchema
 from crescando.types import Scope
@@ -43,6 +45,24 @@ class CommitCertificate(msgspec.Struct, frozen=True, array_like=True):
 
 encode_certificate = msgspec.msgpack.Encoder().encode
 decode_certificate = msgspec.msgpack.Decoder(CommitCertificate).decode
+
+
+_WRITES = msgspec.msgpack.Decoder(tuple[list[bytes], list[tuple[int, bytes]]])
+
+
+def encode_writes(writes: Iterable[tuple[Shape, Any]]) -> bytes:
+    """Encode the shapes and parameters of the writes that commit together with DDL."""
+    shapes: dict[bytes, int] = {}
+    calls = [
+        (shapes.setdefault(shape.encode(), len(shapes)), encode_parameters(shape, x)) for shape, x in writes
+    ]
+    return msgspec.msgpack.encode((list(shapes), calls))
+
+
+def decode_writes(data: bytes) -> list[tuple[bytes, bytes]]:
+    """Return the encoded shape and parameters of each write."""
+    shapes, calls = _WRITES.decode(data)
+    return [(shapes[index], parameters) for index, parameters in calls]
 
 
 def lock_stamp(name: object, strength: int) -> int:

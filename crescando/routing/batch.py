@@ -48,6 +48,9 @@ FEW = 8
 NUMBER_MAX = (1 << 63) - 1
 """Sequence numbers are stored in int64 columns."""
 
+CONFIG_BYTES_MAX = 1 << 20
+"""The rest of a larger configuration message counts as data, so that it leaves the reserve to votes."""
+
 HEADER_BYTES = 64
 """Approximate overhead of each message and each submission, for flow control."""
 
@@ -137,7 +140,7 @@ class Submission(msgspec.Struct, frozen=True, array_like=True, tag="submission",
         if not self.has_config:
             return 0
         is_config = self.kind == CONFIG
-        payload = int(np.diff(self.payload_offsets)[is_config].sum())
+        payload = int(np.diff(self.payload_offsets)[is_config].clip(max=CONFIG_BYTES_MAX).sum())
         return payload + HEADER_BYTES * (int(is_config.sum()) + 1)
 
     def n_fitting(self, n_bytes: int) -> int:

@@ -93,7 +93,7 @@ def commit_request(
 ) -> Request:
     """Return the commit that applies some writes if the reads and the locks are still valid."""
     steps = [*(read.check for read in reads), *writes]
-    _check_size(steps, bytes_max)
+    check_size(steps, bytes_max)
     ranges = tuple([each.ranges for each in steps])
     expected = sum(read.digest or 0 for read in reads) & WORD
     return Request(
@@ -117,7 +117,8 @@ def position_of(commit: Pending) -> Position:
     return outcome.position
 
 
-def _check_size(steps: Sequence[Request], bytes_max: int) -> None:
+def check_size(steps: Sequence[Request], bytes_max: int) -> None:
+    """Raise `TransactionTooLargeError` unless these checks and writes fit into one message."""
     n_bytes = sum(bytes_of_all(getattr(each.parameters, "values", each.parameters)) for each in steps)
     n_bytes += STEP_BYTES * len(steps)
     if len(steps) > FEW:

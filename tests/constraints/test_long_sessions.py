@@ -42,7 +42,7 @@ def insert_one_by_one(store, table, suffix=""):
 @pytest.mark.parametrize(("table", "suffix"), [("keyed", "ON CONFLICT (u) DO NOTHING"), ("keyless", "")])
 def test_commit_has_few_checks_after_many_statements(store, monkeypatch, table, suffix):
     sizes = []
-    monkeypatch.setattr(commit, "_check_size", lambda steps, _: sizes.append(len(steps)))
+    monkeypatch.setattr(commit, "check_size", lambda steps, _: sizes.append(len(steps)))
     insert_one_by_one(store, table, suffix).commit()
     assert 0 < max(sizes) <= 4
     assert store.table(table).count() == N_ROWS

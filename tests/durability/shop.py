@@ -90,6 +90,7 @@ def definitions(store):
         name: replace(
             each,
             id=0,
+            first_id=0,
             version=0,
             referenced_by=frozenset(each.referenced_by),
             # The views of the fixtures have no declared types.

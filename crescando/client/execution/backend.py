@@ -177,6 +177,12 @@ class Backend(Protocol):
         """End a draft; see `routing.control.Publish`. A rollback is resent, so no `owner` may be reused."""
         ...
 
+    def publication(
+        self, owner: int, tables: Sequence[TableSchema], dropped: Sequence[int], writes: Sequence[Request]
+    ) -> Request:
+        """Return the request for `publish` together with writes to tables that the draft holds."""
+        ...
+
     def take_values(
         self, schema: TableSchema, column: ColumnDef, n: int, beyond: int | None, *, is_exact: bool
     ) -> Promise[range]:

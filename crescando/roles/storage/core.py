@@ -16,7 +16,7 @@ Invariants:
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -64,10 +64,11 @@ from crescando.roles.storage.bulk.pins import PinManager
 from crescando.roles.storage.bulk.staging import LoadStaging, work_of
 from crescando.roles.storage.certification import Certifier
 from crescando.roles.storage.cycles import CycleResult, Execution, ExplainJob, SizeJob, TransferWork
-from crescando.roles.storage.deliveries import DeliveryDecoder
+from crescando.roles.storage.deliveries import MALFORMED, DeliveryDecoder
 from crescando.roles.storage.feeds import Feeds, Gap, StartFollowing
 from crescando.roles.storage.leased_reads import NO_LEASE, LeasedReads
 from crescando.roles.storage.persistence import Journal, LogConfig, Persistence
+from crescando.roles.storage.publication import published_writes
 from crescando.roles.storage.reporting import Reporter
 from crescando.roles.storage.scheduler.admission import Admitted
 from crescando.roles.storage.scheduler.backpressure import Backpressure, MemoryGauge
@@ -75,7 +76,8 @@ from crescando.roles.storage.scheduler.budget import CycleBudget, CycleStats
 from crescando.roles.storage.scheduler.deferred import DeferredScans, SliceResult
 from crescando.routing.base import ExpelledEvent, Multicast, ReadsEvent, StableEvent
 from crescando.routing.batch import Delivery, Message
-from crescando.routing.control import Follow, Pin, Votes, decode_control
+from crescando.routing.catalog import difference
+from crescando.routing.control import Follow, Pin, Publish, Votes, decode_control
 from crescando.routing.ecast.messages import Deliver, DeliverRead, Lease, Pulse, ReadRefused
 from crescando.routing.headroom import ReportHeadroom
 from crescando.routing.loads import LoadOrder
@@ -619,7 +621,7 @@ class Storage:
         if isinstance(body, Votes):
             self.certifier.on_votes(body)
             return
-        before = {table.id: table for table in self.tables}
+        before = self.tables
         message, previous = self.follower.apply(part, index)
         at = self.follower.position
         if isinstance(body, Pin) and self.config is previous:
@@ -627,13 +629,18 @@ class Storage:
             self.pins.on_config(message, self.config, at, self._now_s)
             return
         orders = [] if previous is None else self._load_orders(message, previous)
+        writes = self._published_writes(body, message) if isinstance(body, Publish) and body.written else []
+        if isinstance(body, Publish):
+            # It only aborts loads. A cycle can end at those steps, so they must not follow the log entry.
+            self._apply_loads(message, orders)
         if self.persistence is not None:
             loads = tuple(work_of(order) for order in orders if order.kind != "repeat")
-            self.waiting.put(LogConfig(at, self.config, loads), at, 0)
-        if previous is not None:
-            self._apply_loads(message, orders)
-        else:
+            foreign = [each for each in writes if not self.config.stores(self.me, each.shape.table)]
+            self.waiting.put(LogConfig(at, self.config, loads, foreign), at, 0)
+        if previous is None:
             self.staging.begin(self.config)
+        elif not isinstance(body, Publish):
+            self._apply_loads(message, orders)
         if isinstance(body, Follow):
             self.waiting.put(StartFollowing(at, body), at, 0)
         for order in orders:
@@ -644,16 +651,31 @@ class Storage:
             if not self.config.is_member(client):
                 # A client that left voluntarily will not ask for its outcomes.
                 caches.depart(client, self._now_s, may_return=client != message.sender)
-        after = {table.id: table for table in self.tables}
-        self.arrivals.set_tables(self.tables, lambda table: self.config.stores(self.me, table))
-        for table in sorted(before.keys() | after.keys()):
-            if before.get(table) != after.get(table):
-                self.waiting.put(TableChange(before.get(table), after.get(table), at), at, 0)
-            if previous is not None and table not in before and isinstance(self.config, TableConfig):
-                submit_config(self.multicast, self.me, self.config.confirmation(table))
+        if self.tables is not before:
+            self._change_tables(before, at, is_joining=previous is None)
+        if own := [each for each in writes if self.config.stores(self.me, each.shape.table)]:
+            self.reporter.outcome_cache(message.sender).scopes[message.number] = (FULL_RING,), True
+            self.waiting.put(own, at, len(message.payload), is_attached=True)
         self.certifier.locks.set_ranges(self.config.wanted(self.me), at)
         self.transfers.on_config(self.config, at, self._now_s)
         self.pins.on_config(message, self.config, at, self._now_s)
+
+    def _change_tables(self, tables: Sequence[TableSchema], at: int, *, is_joining: bool) -> None:
+        """Queue the changes from `tables` to those of the Config."""
+        before = {each.id: each for each in difference(tables, self.tables)}
+        after = {each.id: each for each in difference(self.tables, tables)}
+        self.arrivals.set_tables(self.tables, partial(self.config.stores, self.me))
+        for table in sorted(before.keys() | after.keys()):
+            self.waiting.put(TableChange(before.get(table), after.get(table), at), at, 0)
+            if not is_joining and table not in before and isinstance(self.config, TableConfig):
+                submit_config(self.multicast, self.me, self.config.confirmation(table))
+
+    def _published_writes(self, body: Publish, message: Message) -> list[Operation]:
+        at = self.follower.position
+        writes = published_writes(body, message, at, self.config.catalog, self.arrivals.shapes)
+        if not writes:
+            self.reporter.refuse(message.sender, Failed(message.number, at, (), "invalid", (), MALFORMED))
+        return writes
 
     def _load_orders(self, message: Message, before: StoreConfig) -> list[LoadOrder]:
         # A process that does not store the table would report a commit of no rows.

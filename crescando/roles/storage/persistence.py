@@ -39,6 +39,8 @@ class LogConfig:
     position: int
     config: Any
     loads: tuple[LoadWork, ...]
+    writes: Sequence[Entry] = ()
+    """Its writes to tables that this process does not store, which are logged without being executed."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,7 @@ from collections import deque
 
 import numpy as np
 
-from crescando.routing.batch import CONFIG, Submission
+from crescando.routing.batch import CONFIG, CONFIG_BYTES_MAX, Submission
 from crescando.routing.ecast.limits import CONFIG_CREDIT_BYTES
 
 
@@ -68,6 +68,10 @@ class SendQueue:
             if head.last <= self.sent:
                 self._mark_sent(head)
                 continue
+            if self._config_bytes > CONFIG_BYTES_MAX and head.sender.role == "client":
+                # The leader accepts nothing behind an oversized message, such as DDL with its writes.
+                self.waiting.appendleft(head)
+                break
             is_within_credit = head.n_bytes <= self.credit - self._data_bytes
             if not is_within_credit and (n := self._n_allowed(head)) < len(head):
                 self.waiting.appendleft(head.slice(n, len(head)))

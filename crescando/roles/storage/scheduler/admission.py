@@ -72,6 +72,8 @@ class AtomicWork(msgspec.Struct, Generic[C], eq=False, gc=False):
         The estimated time on arrival, excluding scans.
     shape : Shape or None
         The placeholder shape under which the cost of a load step or commit is learned.
+    is_attached : bool
+        Whether it must run in the cycle of the steps before it, even if that is full.
     """
 
     work: tuple[Operation, ...] | LoadStep | PendingCommit | C
@@ -80,6 +82,7 @@ class AtomicWork(msgspec.Struct, Generic[C], eq=False, gc=False):
     expected_s: float = 0.0
     shape: Shape | None = None
     sender: ProcessId | None = None
+    is_attached: bool = False
 
     @property
     def weight(self) -> float:
@@ -203,12 +206,19 @@ class Admission(Generic[C]):
     def __len__(self) -> int:
         return self.n
 
-    def put(self, work: Operation | Sequence[Operation] | C, position: int, n_bytes: int) -> None:
+    def put(
+        self,
+        work: Operation | Sequence[Operation] | C,
+        position: int,
+        n_bytes: int,
+        *,
+        is_attached: bool = False,
+    ) -> None:
         """Queue an operation, a write batch or a step between operations."""
         if isinstance(work, Operation):
             self.put_batch(OperationBatch((work,), n_bytes, work.shape.kind is _READ))
             return
-        item: AtomicWork[C] = AtomicWork(cast("C", work), position, n_bytes)
+        item: AtomicWork[C] = AtomicWork(cast("C", work), position, n_bytes, is_attached=is_attached)
         if isinstance(work, (list, tuple)):
             item.work = tuple(work)
             item.expected_s = item.weight * self.costs.of(work[0].shape).each_s
@@ -442,7 +452,7 @@ def _split_admitted(
     shapes = [each.shape for each in item.entries] if item.shape is None else [item.shape]
     if not shapes:
         budget.on_barrier()
-    elif not budget.admit_atomic(shapes, item.weight):
+    elif not (budget.admit_atomic(shapes, item.weight) or item.is_attached):
         return None, item
     return item, None
 

@@ -1,0 +1,159 @@
+"""Commit a transaction that has a draft (`routing.drafts`): its DDL and its writes, at one log position.
+
+Routers apply a catalog change before storage processes could certify it, so the commit must be unconditional.
+The draft therefore locks the remaining tables of the transaction first, and the reads are validated then.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from crescando.client.execution.locks import pauses
+from crescando.client.futures.waiting import Steps
+from crescando.engine.statement.shape import Kind, Parameter, Shape
+from crescando.engine.validate import StaleShape, validate_shape
+from crescando.errors import (
+    ClosedError,
+    ConflictError,
+    CountUnknownError,
+    InvariantError,
+    RefusedError,
+    is_contention,
+)
+from crescando.protocol.commits import HeldLock
+from crescando.protocol.requests import BatchStep, Request
+from crescando.schema import DataType, TableSchema
+from crescando.transactions.commit import check_size, commit_request, position_of
+from crescando.transactions.reads import RecordedRead
+from crescando.transactions.sender import Sender
+from crescando.types import KeyRange
+
+LOCK_WAIT_S = 10.0
+"""How long a commit waits for another transaction's table lock. The limit also resolves deadlocks."""
+
+
+def publish_steps(
+    sender: Sender,
+    owner: int,
+    tables: Sequence[TableSchema],
+    dropped: Sequence[int],
+    reads: Sequence[RecordedRead],
+    writes: Sequence[Request],
+    locks: Sequence[HeldLock],
+    on_sent: Callable[[], None],
+) -> Steps[int | None]:
+    """Publish a draft with writes for its new definitions; return their position, if it is known.
+
+    Raises `ConflictError` if a read has changed. After any error, the caller must roll the draft back.
+    """
+    backend, position = sender.home.backend, None
+    writes = [each for each in writes if each.shape.table not in dropped]
+    catalog = backend.stored_catalog()
+    held = set(catalog.draft(backend.process, owner).held)
+    others = [x for x in (*(read.check for read in reads), *writes) if x.shape.table not in held]
+    is_temporary = all(x and x.namespace.is_temporary for x in (*tables, *map(catalog.by_id, dropped)))
+    is_temporary &= not any(x.view_sources or x.used_types for x in tables)  # These can be refused.
+    if writes and is_temporary and held.isdisjoint(each.shape.table for each in writes) and held:
+        # Temporary objects do not outlive a crash, so an ordinary commit suffices, and stops no other writer.
+        _current(sender, others)
+        position = yield from _certify(sender, reads, writes, locks, on_sent)
+    elif writes:
+        check_size(writes, backend.request_bytes_max)
+        _check_shapes(writes, tables)
+        yield from _lock(sender, owner, others)
+        yield from _validate(sender, reads, locks)
+        return (yield from _send(sender, backend.publication(owner, tables, dropped, writes), on_sent))
+    else:
+        _current(sender, others)
+        yield from _validate(sender, reads, locks)
+        sender.check_running()
+    done = backend.publish(owner, tables, dropped)
+    on_sent()
+    yield done
+    done.result()
+    return position
+
+
+def _check_shapes(writes: Sequence[Request], tables: Sequence[TableSchema]) -> None:
+    """Storage processes would find an invalid write only after the catalog has changed."""
+    final = {each.id: each for each in tables}
+    for shape in {id(each.shape): each.shape for each in writes if each.shape.table in final}.values():
+        try:
+            validate_shape(replace(shape, names=0), final[shape.table])
+        except StaleShape as error:
+            raise InvariantError(f"a write does not fit the new definition of its table: {error}") from None
+
+
+def _current(sender: Sender, requests: Sequence[Request]) -> list[TableSchema]:
+    """Return the tables of requests; raise `ConflictError` if more than a lock has changed one."""
+    by_id, found = {each.id: each for each in sender.home.backend.catalog().values()}, {}
+    for old in {id(each.schema): each.schema for each in requests if each.schema}.values():
+        new = by_id.get(old.id)
+        if new is None or (
+            new.version != old.version
+            and old != replace(new, version=old.version, locked_by=old.locked_by, has_rules=old.has_rules)
+        ):
+            raise ConflictError(
+                f"table {old.name!r}, which the transaction uses, was altered or dropped; run it again"
+            )
+        found[new.id] = new
+    return list(found.values())
+
+
+def _lock(sender: Sender, owner: int, requests: Sequence[Request]) -> Steps[None]:
+    backend, waits, end_s = sender.home.backend, pauses(sender.home), time.monotonic() + LOCK_WAIT_S
+    while tables := _current(sender, requests):
+        sender.check_running()
+        done = backend.stage(owner, [(each.id, each.version) for each in tables])
+        yield done
+        try:
+            done.result()
+            return
+        except RefusedError as error:
+            if not is_contention(error):
+                raise
+            if time.monotonic() >= end_s:
+                raise ConflictError(f"the transaction had no effect: {error.reason}") from None
+        yield next(waits)
+        yield backend.refresh_catalog()
+
+
+def _validate(sender: Sender, reads: Sequence[RecordedRead], locks: Sequence[HeldLock]) -> Steps[None]:
+    if reads:
+        never = Shape(Kind.DELETE, reads[0].check.shape.table, 0, Parameter(0, DataType.BOOL))
+        yield from _certify(sender, reads, [Request(never, (False,), (KeyRange(0, 0),))], locks, lambda: None)
+
+
+def _certify(
+    sender: Sender,
+    reads: Sequence[RecordedRead],
+    writes: Sequence[Request],
+    locks: Sequence[HeldLock],
+    on_sent: Callable[[], None],
+) -> Steps[int]:
+    """Submit an ordinary commit for the current versions of its tables."""
+    backend = sender.home.backend
+    request = commit_request(reads, writes, locks, backend.request_bytes_max)
+    versions = {each.id: each.version for each in backend.catalog().values()}
+    shapes = {id(each.shape): each.shape for each in request.steps}
+    shapes = {key: replace(x, schema_version=versions.get(x.table, 0)) for key, x in shapes.items()}
+    steps = tuple(BatchStep(shapes[id(x.shape)], x.parameters, x.schema) for x in request.steps)
+    (pending,) = sender.send([replace(request, steps=steps)])
+    on_sent()
+    yield pending
+    return position_of(pending)
+
+
+def _send(sender: Sender, request: Request, on_sent: Callable[[], None]) -> Steps[int | None]:
+    (pending,) = sender.send([request])
+    on_sent()
+    yield pending
+    # Unlike a certified commit, this one has taken effect once it is in the log.
+    position = None if isinstance(pending.exception(), CountUnknownError) else position_of(pending)
+    with suppress(ClosedError):
+        yield sender.home.backend.refresh_catalog()
+    return position
