@@ -7,8 +7,9 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from crescando.constraints import Check, Unique
-from crescando.originals import Mention, Original, mentions_in
+from crescando.originals import Mention, Original, after_type_change, mentions_in
 from crescando.schema import TableSchema
+from crescando.user_types import Domain, EnumType
 
 
 def parts_of(entry: TableSchema) -> set[tuple[str, str]]:
@@ -73,3 +74,14 @@ def with_comments_moved(entry: TableSchema, old: str, new: str) -> TableSchema:
         for kind, name, comment in entry.comments
     )
     return replace(entry, comments=tuple(comments))
+
+
+def with_type_changed(entry: TableSchema, old: EnumType | Domain, new: EnumType | Domain) -> TableSchema:
+    """Follow a new OID of a type, and the new name of one of its labels or checks."""
+    before, after = (
+        {*x.labels} if isinstance(x, EnumType) else {y.name for y in x.checks} for x in (old, new)
+    )
+    names = dict(zip(before - after, after - before, strict=False))
+    for name in names if entry.defined_type == old else ():
+        entry = with_comments_moved(entry, name, names[name])
+    return replace(entry, originals=after_type_change(entry.originals, old.oid, new.oid, names))
