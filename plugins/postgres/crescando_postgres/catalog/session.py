@@ -42,7 +42,7 @@ class Snapshots:
         self._lock = threading.Lock()
         self._recent: deque[Snapshot] = deque(maxlen=4)
 
-    def of(self, schemas: Mapping[str, TableSchema]) -> Snapshot:
+    def of(self, schemas: Mapping[str, TableSchema], database: str = "") -> Snapshot:
         """Return the snapshot of these schemas. Building one is too slow for the event loop."""
         with self._lock:
             found = next((x for x in self._recent if x.schemas is schemas or x.schemas == schemas), None)
@@ -62,6 +62,8 @@ class Session(SystemSession):
     is_read_only: bool
     take_snapshot: Callable[[], Snapshot]
     locks: AdvisoryLocks
+    store: Any = None
+    executor: Any = None
     assignments: list[tuple[str, str | None, bool]] = field(default_factory=list)
     """The name of each setting to change, its value (None to reset it) and whether the change is local."""
     sleep_s: float = 0.0
