@@ -14,6 +14,7 @@ from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.expression import Identifier, resolve
 from crescando.constraints import Constraint, ForeignKey, Unique
 from crescando.errors import CrescandoError, Refused, RefusedError, RowsRejectedError, StatementError
+from crescando.names import marker_of
 from crescando.namespaces import ON_COMMIT, located
 from crescando.query.ddl import changes
 from crescando.query.ddl.elements import with_column, with_constraints
@@ -38,7 +39,9 @@ from crescando.sql.tree import Node, Parsed, identifier
 def create_table(run: StatementRun, context: PlanContext, params: ParamValues) -> None:
     """Execute CREATE TABLE. With AS, it runs the query, creates the table and then inserts the rows."""
     run.dispatcher.before_ddl(None)
-    context, node = replace(context, catalog=verified(run.catalog(), run.planned_for)), context.parsed.tree
+    # Without its schema, the table would land in the default one.
+    entries = {name: each for name, each in (run.planned_for or {}).items() if marker_of(name)}
+    context, node = replace(context, catalog=verified(run.catalog(), entries)), context.parsed.tree
     name, answer = changes.resolved(node.this, context.catalog), None
     if name in context.catalog:
         if node.args["may_exist"]:
@@ -102,6 +105,9 @@ def _schema(node: Node, name: str, outputs: tuple[ColumnDef, ...], catalog: Cata
             partition=RangePartition(*bounds) if bounds else HashPartition(),
         )
     for each in node.expressions:  # A constraint can name a later column.
+        if each.key == "like":
+            schema = _with_copied(schema, each.value)
+            continue
         schema = with_constraints(schema, each.expressions if each.key == "add column" else [each], catalog)
     for column in schema.columns:
         if column.identity and "restart" in node.args:
@@ -117,6 +123,18 @@ def _schema(node: Node, name: str, outputs: tuple[ColumnDef, ...], catalog: Cata
         if not unique.name and unique.columns in others:
             constraints = [each for each in constraints if each is not unique]
     return prepared_schema(structs.replace(schema, constraints=tuple(constraints)).with_domain_rules())
+
+
+def _with_copied(schema: TableSchema, source: TableSchema) -> TableSchema:
+    """Add the constraints, indexes and comments of LIKE. Only checks keep their names."""
+    for each in source.constraints:
+        if isinstance(each, Unique):
+            each = structs.replace(each, name=changes.index_name(schema, each.columns) * each.is_index)
+        schema = changes.with_constraint(schema, each)
+    for index in source.indexes:
+        name = changes.index_name(schema, [column or "expr" for column in index.key_columns])
+        schema = structs.replace(schema, indexes=(*schema.indexes, structs.replace(index, name=name)))
+    return structs.replace(schema, comments=schema.comments + source.comments)
 
 
 def _resolve_references(run: StatementRun, catalog: Catalog, new: TableSchema) -> None:

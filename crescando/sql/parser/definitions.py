@@ -34,6 +34,10 @@ _OBJECTS = (
     "group", "large", "operator", "owned", "procedural", "publication", "routine", "server", "statistics",
     "subscription", "system", "tablespace", "text", "transform", "trusted",
 )
+_PROPERTIES = (
+    "comments", "compression", "constraints", "defaults", "generated", "identity", "indexes", "statistics",
+    "storage",
+)
 # fmt: on
 
 
@@ -116,8 +120,18 @@ class Parser(Alterations):
     def _table_element(self, has_query: bool) -> Node:
         if has_query and (self.is_postgres or self.key(1) in (",", ")")):
             return Node("add column", this=self.plain_name())  # The query supplies the type.
+        if self.is_postgres and self.accept("like"):
+            return self._like()
         self.refuse("like", hint="list the columns")
         return self.table_constraint() if self.is_table_constraint() else self.column_definition()
+
+    def _like(self) -> Node:
+        """Read what follows LIKE. The node's value is the included properties."""
+        node = Node("like", -1, set(), this=self.table_name())
+        while verb := self.accept("including", "excluding"):
+            named = {word} if (word := self.expect("all", *_PROPERTIES)) != "all" else set(_PROPERTIES)
+            node.value = node.value | named if verb == "including" else node.value - named
+        return node
 
     def _accept_table_option(self, node: Node) -> bool:
         self.tolerate("default")

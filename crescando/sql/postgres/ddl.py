@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, dependent_views, sources_of
 from crescando.sql.dialects import SYSTEM_SCHEMAS
+from crescando.sql.postgres import like
 from crescando.sql.postgres.alter import bind_alteration
 from crescando.sql.postgres.ddl_names import bind_schema_definition, resolve_names
 from crescando.sql.postgres.elements import bind_element, stored
@@ -51,6 +52,8 @@ def bind_definition(node: Node, binder: Binder) -> None:
         case "create table" if node.expression:
             _bind_copy(node, binder)
         case "create table":
+            elements = (like.expanded(x, binder.names) if x.key == "like" else [x] for x in node.expressions)
+            node.args["expressions"] = [each for group in elements for each in group]
             columns = (each for each in node.expressions if each.key == "add column")
             binder.scope.add(node.name, [Value.of(type_of(x.args["to"].value), x.name) for x in columns])
             for each in node.expressions:

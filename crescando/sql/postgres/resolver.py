@@ -102,6 +102,19 @@ class Resolver:
                     return table
         return None
 
+    def has_skipped_schema(self) -> bool:
+        """Return whether another client could shadow a found object, which using it would not reveal.
+
+        ``$user`` does not count, since every statement under the default path skips it.
+        """
+        listed = [Namespace(self.path.database, each) for each in self.path.items if each != "$user"]
+        return any(
+            earlier.entry in self.used or earlier.prefix + found.local_name in self.used
+            for found in self.used.values()
+            if found and found.namespace in listed
+            for earlier in listed[: listed.index(found.namespace)]
+        )
+
     def namespace(self, schema: str, position: int = 0) -> Namespace:
         """Return a schema, or raise if there is none."""
         namespace = self.path.namespace(schema)

@@ -108,6 +108,8 @@ class Translated:
             used=self.used,
             is_locking=self.is_locking,
             target=self.target,
+            needs_refresh=self.needs_refresh,
+            absent=self.absent,
         )
 
     def source_for(self, parameters: Sequence[Any]) -> Source:
@@ -239,7 +241,9 @@ class Statement:
             is_locking,
             tree.this.name if body.this and (body.key in _WRITES or self.kind == "ddl") else "",
             SESSION_KEY in template.keys,
-            self.kind == "ddl" or (self.kind == "query" and names_unread_type(binder.used)),
+            self.kind == "ddl"
+            or (self.kind == "query" and names_unread_type(binder.used))
+            or binder.names.has_skipped_schema(),
             absent=absent,
         )
         return translated, None if self.kind == "ddl" else template

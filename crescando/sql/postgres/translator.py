@@ -80,7 +80,7 @@ class Translator:
             if statement.kind in ("insert", "update") and concerns_value(error.sqlstate):
                 Diagnosis(text, schemas, oids, self._system).explain_literal(error)
             raise
-        if template and shape and template.liftable and not translated.needs_refresh:
+        if template and shape and template.liftable:
             self._share(translated, template, statement.reader.tokens, shape, fragments)
         if translated.kind != "ddl" and len(text) <= CACHED_LENGTH_MAX:
             _keep(self._exact, (text, oids, zone, path), translated)

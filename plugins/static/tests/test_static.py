@@ -68,6 +68,14 @@ def test_a_view_needs_none_of_its_original_nodes(tmp_path):
         assert store.sql("SELECT * FROM v").rows() == [("x",)]
 
 
+def test_a_table_in_a_schema_is_routed_by_its_stored_name():
+    with opened() as store:
+        store.subsession(dialect="postgres").sql("CREATE SCHEMA sales")
+        store.cluster.command("assign", "sales.x", "s3")
+        create(store, "sales.x")
+        assert nodes(store, "sales.x") == ["s3"]
+
+
 def test_flights_embedded():
     with opened() as store:
         with pytest.raises(PluginError, match="'static': table 'flights' has no nodes"):
