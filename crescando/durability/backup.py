@@ -38,11 +38,11 @@ from crescando.durability.recovery import generation_path
 from crescando.engine.base import TransferChunk
 from crescando.engine.statement.shape import Column
 from crescando.errors import CrescandoError, DiskError, LoadGoneError, MemoryFullError, SpecError
+from crescando.names import ENTRY_KINDS, marker_of
 from crescando.protocol.loads import RESTORE_JOB
 from crescando.schema import TableSchema
 from crescando.session.store import Session
 from crescando.types import FULL_RING
-from crescando.user_types import TYPE_ENTRY
 
 T = TypeVar("T")
 
@@ -52,6 +52,9 @@ MEMORY_RETRY_S = 10.0
 """How long a restore retries rows that are refused for lack of memory; queued rows cause brief refusals."""
 
 _RETRY_S = 0.05
+
+_BEFORE_TABLES = ("database", "schema", "sequence", "type")
+"""The kinds of entries on which tables depend, in the order of their creation."""
 
 _OLD_COUNTERS = "crescando_sequences"
 """The table in which the SQLAlchemy dialect of 0.1.0 keeps its counters, by table id."""
@@ -92,6 +95,8 @@ def backup(store: Session, path: str | os.PathLike[str]) -> Backup:
     with pin_all(store._dispatcher) as pinned, locked(path) as disk:
         # Counters are not pinned. If a table is gone by now, a restore derives its counters from its keys.
         state = _pinned_state(pinned, _counters(store))
+        if not state.tables:
+            raise SpecError("the store has only temporary or uncommitted tables, which a backup omits")
         found = read_marker(disk)
         if found is not None and (found.kind, found.generation) != ("backup", 0):
             raise DiskError(str(disk.root), "already holds a store or a backup; choose a new directory")
@@ -181,8 +186,7 @@ def restore(store: Session, path: str | os.PathLike[str]) -> Backup:
         raise _exists(min(x.name for x in schemas))
     created = []
     try:
-        # A domain can use an enum.
-        for schema in sorted((x for x in new if x.defined_type), key=lambda x: bool(x.columns[0].domain)):
+        for schema in sorted((x for x in new if x.kind in _BEFORE_TABLES), key=_rank):
             store.create_table(schema)
             created.append(schema.name)
         for schema in (x for x in new if not x.view):
@@ -197,7 +201,7 @@ def restore(store: Session, path: str | os.PathLike[str]) -> Backup:
             saved = {targets[schema.id].column(x.name).id for x in schema.columns if x.id in counted}
             _load(store, schema, saved, job, _rows(disk, manifest, schema, targets))
         _add_constraints(store, [x for x in schemas if not x.view], targets)
-        for schema in (x for x in new if x.view and not x.defined_type):
+        for schema in (x for x in new if x.view and x.kind not in _BEFORE_TABLES):
             store.create_table(schema)
             created.append(schema.name)
     except LoadGoneError:
@@ -207,6 +211,10 @@ def restore(store: Session, path: str | os.PathLike[str]) -> Backup:
             _drop(store, created)
         raise
     return summary
+
+
+def _rank(entry: TableSchema) -> tuple[int, bool]:
+    return _BEFORE_TABLES.index(entry.kind), bool(entry.columns[0].domain)  # A domain can use an enum.
 
 
 def _catalog(store: Session) -> Mapping[str, TableSchema]:
@@ -288,7 +296,7 @@ def _definition(schema: TableSchema) -> object:
 
 
 def _exists(table: str) -> SpecError:
-    kind, name = ("type" if table.startswith(TYPE_ENTRY) else "table"), table.removeprefix(TYPE_ENTRY)
+    kind, name = ENTRY_KINDS.get(marker_of(table), "table"), table.removeprefix(marker_of(table))
     return SpecError(f"{kind} {name!r} already exists; drop it, or restore into an empty store")
 
 

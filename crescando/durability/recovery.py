@@ -117,7 +117,8 @@ class Recovery:
         self.sources, self.generation = sources, generation
         root = generation_path(generation)
         folders = [(source, f"{root}/{name}") for source in sources for name in source.names(root)]
-        self._replicas = [StoredReplica.read(*each) for each in folders if _has_data(*each)]
+        found = [StoredReplica.read(*each) for each in folders if _has_data(*each)]
+        self._replicas = [each for each in found if not _has_joined_unseen(each, found)]
         latest = max(self._replicas, key=lambda replica: replica.position, default=None)
         self.position = -1 if latest is None else latest.position
         self.state = stored.State() if latest is None else settled(latest.state)
@@ -200,6 +201,21 @@ def _copy(source: Engine, scope: Scope, target: Engine) -> None:
     for index in range(snapshot.n_chunks):
         target.import_chunk(snapshot.chunk(index))
     snapshot.close()
+
+
+def _has_joined_unseen(replica: StoredReplica, found: Sequence[StoredReplica]) -> bool:
+    """Return whether a process joined after the logs of all holders of rows end.
+
+    Its first catalog may then have DDL whose writes are in no log. Nothing that it has logged was visible.
+    """
+    holders = [each for each in found if each.manifest.ranges]
+    return (
+        bool(holders)
+        and set(replica.state.members) <= {each.name for each in found}
+        and all(
+            replica.name not in x.state.members and x.position < replica.manifest.position for x in holders
+        )
+    )
 
 
 def _has_data(source: ReadableDisk, folder: str) -> bool:

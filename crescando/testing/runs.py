@@ -21,6 +21,7 @@ from crescando.testing.simulation.elastic import (
     run_elastic_seed,
 )
 from crescando.testing.simulation.locks import LOCK_SITUATIONS, run_lock_seed
+from crescando.testing.simulation.migrations import MIGRATION_SITUATIONS, run_migration_seed
 from crescando.testing.simulation.run import SPAN_S, run_seed
 from crescando.testing.simulation.session_runs import TRANSACTION_KINDS, draw_transaction_faults
 from crescando.testing.simulation.stages import STEPS
@@ -92,4 +93,7 @@ WORLDS: dict[str, WorldSpec] = {
         run_constraint_seed, draw_transaction_faults, TRANSACTION_KINDS, CONSTRAINT_SITUATIONS
     ),
     "locks": WorldSpec(run_lock_seed, draw_transaction_faults, TRANSACTION_KINDS, LOCK_SITUATIONS),
+    "migrations": WorldSpec(
+        run_migration_seed, draw_transaction_faults, TRANSACTION_KINDS, MIGRATION_SITUATIONS
+    ),
 }

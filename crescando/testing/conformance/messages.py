@@ -12,10 +12,12 @@ from collections.abc import Callable, Sequence
 from msgspec.structs import replace
 
 from crescando.constraints import ForeignKey, Identity, Unique
+from crescando.hidden import intended_name
 from crescando.routing.base import Config
 from crescando.routing.batch import Message
 from crescando.routing.control import (
     AddColumn,
+    CatalogMessage,
     Command,
     CreateTable,
     DropChange,
@@ -25,11 +27,13 @@ from crescando.routing.control import (
     Leave,
     MessageId,
     Pin,
+    Publish,
     Ready,
     Redefine,
     RenameColumn,
     SetCounter,
     SetLock,
+    Stage,
     Suspect,
     Trust,
     encode_message,
@@ -121,18 +125,20 @@ def _draw_body(rng: random.Random, config: Config, sender: ProcessId) -> ConfigM
     return _creation(name)
 
 
-def _redefinition(rng: random.Random, config: Config, sender: ProcessId) -> CreateTable | Redefine:
-    """Draw new constraints, a rename, a view, or the next step of a rewrite: lock, copy or swap."""
+def _redefinition(rng: random.Random, config: Config, sender: ProcessId) -> CatalogMessage:
+    """Draw new constraints, a rename, a view, or the next step of a rewrite or of a transaction's draft."""
     other = f"t{rng.randrange(TABLES)}"
     tables: Sequence[TableSchema] = getattr(config, "tables", ())  # A bare Config has no catalog.
     table = rng.choice(tables or [_creation(other).schema])
+    if name := intended_name(table):
+        return rng.choice((Publish(0), Publish(0, (replace(table, name=name),))))
     if table.locked_by:
         copy = next((each for each in tables if each.name == f"{HIDDEN}{table.id}"), None)
         if copy is None:
             return CreateTable(replace(table, name=f"{HIDDEN}{table.id}", constraints=()))
         return Redefine((replace(copy, name=table.name),), ((table.id, table.version),))
     key = ForeignKey(("k",), other, on_delete="cascade")
-    match rng.randrange(6):
+    match rng.randrange(7):
         case 0:
             return CreateTable(TableSchema("view", table.columns[:1], "", view="SELECT 1"))
         case 1:
@@ -141,6 +147,10 @@ def _redefinition(rng: random.Random, config: Config, sender: ProcessId) -> Crea
             return Redefine((replace(table, constraints=rng.choice(((), (Unique(("v",)),), (key,)))),))
         case 3:
             return Redefine((), ((table.id, table.version - rng.randrange(2)),))
+        case 4:
+            return Stage(
+                0, 1, ((table.id, table.version),), (replace(table, id=-1, name=f"{HIDDEN}x${other}"),)
+            )
     return Redefine((replace(table, locked_by=sender),))
 
 

@@ -63,9 +63,9 @@ class SimulatedBackend(ReconnectingBackend):
             self._new_core, self._find_cluster, cast("Any", self.loop), world.network, lambda: None
         )
 
-    def session(self, on_sent: Callable[[Pending], None], timeout_s: float) -> Session:
+    def session(self, on_sent: Callable[[Pending], None], timeout_s: float, **options: Any) -> Session:
         """Open a session on this connection that passes its operations to `on_sent`."""
-        session = Session(cast("Any", _RecordingBackend(self, on_sent)), self.name, timeout_s)
+        session = Session(cast("Any", _RecordingBackend(self, on_sent)), self.name, timeout_s, **options)
         session._dispatcher.nonce = partial(self.rng.randbytes, 16)  # type: ignore[method-assign]
         session._dispatcher.spawn = self._spawn  # type: ignore[method-assign]
         session.locking.is_default = self.takes_locks
