@@ -214,11 +214,21 @@ class Identity(Struct, frozen=True, array_like=True):
         The first value, and the difference between consecutive ones.
     is_always : bool
         Whether a supplied value is refused, as with ``GENERATED ALWAYS``.
+    minimum, maximum : int or None
+        Bounds on the generated values, besides those of the column's type.
+    cycles : bool
+        Whether the values continue at one bound after they have reached the other.
+    cache : int
+        The declared ``CACHE``. It is only recorded.
     """
 
     start: int = 1
     step: int = 1
     is_always: bool = False
+    minimum: int | None = None
+    maximum: int | None = None
+    cycles: bool = False
+    cache: int = 1
 
 
 class ViewSource(Struct, frozen=True, array_like=True):

@@ -388,6 +388,11 @@ class Refused(Enum):
         "table {target!r} cannot be dropped, because foreign key {key!r} of table {table!r} references it; "
         "drop that first, or use DROP TABLE ... CASCADE",
     )
+    SEQUENCE_IN_USE = (
+        "2BP01",
+        "sequence {sequence!r} cannot be dropped, because {user!r} uses it; drop that default or view first, "
+        "or use CASCADE",
+    )
     KEY_WITHOUT_TARGET = (
         "42830",
         "foreign key {key!r} of table {table!r} needs a primary key or an enforced unique constraint on "

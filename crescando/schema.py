@@ -80,7 +80,7 @@ class ColumnDef(msgspec.Struct, frozen=True, array_like=True):
         Generates the values of rows that omit the column.
     declared : str
         The type as SQL declared it, such as ``"varchar(20)"``, if that says more than `type`. It is only
-        recorded. For ``DEFAULT nextval('name')``, it is ``"nextval name"``.
+        recorded.
     max_length : int
         The most characters that a string may have, or 0 for no limit. Excess spaces at the end are removed;
         any other excess raises `ValueTooLongError`.
@@ -94,6 +94,12 @@ class ColumnDef(msgspec.Struct, frozen=True, array_like=True):
         Assigned by the catalog: the column is part of a key, and so stores equal values alike: 1.50 as 1.5.
     generated : str
         The SQL expression on the row's other columns that computes a stored generated column.
+    sequence : str
+        The local name of the identity's sequence, unless it is ``TABLE_COLUMN_seq``.
+    owns : tuple of str
+        Set by ``OWNED BY``: the stored names of further sequences that are dropped with the column.
+    sequence_id : int
+        Assigned by the catalog, with `identity`: the entry of the sequence that `default` names, or -1.
     """
 
     name: str
@@ -109,6 +115,14 @@ class ColumnDef(msgspec.Struct, frozen=True, array_like=True):
     inherited: tuple[str, ...] = ()
     is_canonical: bool = False
     generated: str = ""
+    sequence: str = ""
+    owns: tuple[str, ...] = ()
+    sequence_id: int = -1
+
+    @property
+    def has_sequence(self) -> bool:
+        """Whether it has an identity with a counter of its own."""
+        return self.identity is not None and self.sequence_id < 0
 
     @property
     def string_type(self) -> StringType:
@@ -118,8 +132,7 @@ class ColumnDef(msgspec.Struct, frozen=True, array_like=True):
     @property
     def is_serial(self) -> bool:
         """Whether it has an identity that SQL declared with SERIAL or ``nextval``."""
-        declared = self.declared.lower()
-        return self.identity is not None and ("serial" in declared or declared.startswith("nextval "))
+        return self.identity is not None and (self.sequence_id >= 0 or "serial" in self.declared.lower())
 
 
 def _has_redundant_digits(kind: DataType) -> bool:

@@ -35,12 +35,16 @@ class Marker(Struct, frozen=True):
     """The generation that recovery has read from this disk; the only one that may be deleted."""
 
 
-class Identity(Struct, frozen=True):
+class Identity(Struct, frozen=True, omit_defaults=True):
     """How an identity column generates its values."""
 
     start: int
     step: int
     is_always: bool
+    minimum: int | None = None
+    maximum: int | None = None
+    cycles: bool = False
+    cache: int = 1
 
 
 class Enum(Struct, frozen=True):
@@ -64,7 +68,8 @@ class Domain(Struct, frozen=True):
 class Field(Struct, frozen=True, omit_defaults=True):
     """A column of a table. `default` is a SQL expression, and `declared` the type as SQL spelled it.
 
-    Format 3 has no `max_length`, but a check named ``pg_length$COLUMN``.
+    Format 3 has no `max_length`, but a check named ``pg_length$COLUMN``. It has no `sequence`, but
+    declares ``nextval NAME``.
     """
 
     id: int
@@ -79,6 +84,8 @@ class Field(Struct, frozen=True, omit_defaults=True):
     domain: Domain | None = None
     inherited: tuple[str, ...] = ()
     generated: str = ""
+    sequence: str = ""
+    owns: tuple[str, ...] = ()
 
 
 class Unique(Struct, frozen=True, tag="unique"):
@@ -183,6 +190,7 @@ class Counter(Struct, frozen=True, array_like=True):
     column: int
     last: int
     stamp: int
+    is_called: bool = True
 
 
 class State(Struct, frozen=True):

@@ -170,6 +170,10 @@ class SetCounter(msgspec.Struct, frozen=True, array_like=True, tag="set_counter"
         If given, the counter's current value and stamp, or zeros if there is none. Any others are refused.
     version : int
         Unless 0, the table's current version. Any other is refused.
+    is_called : bool
+        If False, `last` is the next value instead.
+    holder : int or None
+        Unless None, the new `Counter.holder`.
     """
 
     table: int
@@ -177,6 +181,8 @@ class SetCounter(msgspec.Struct, frozen=True, array_like=True, tag="set_counter"
     last: int
     expected: tuple[int, int] | None = None
     version: int = 0
+    is_called: bool = True
+    holder: int | None = None
 
 
 class SetLock(msgspec.Struct, frozen=True, array_like=True, tag="set_lock"):
