@@ -43,7 +43,7 @@ from crescando.transactions.atomic.write import (
 
 _ORDERED = frozenset(
     {"add_column", "begin_load", "create_table", "drop_column", "drop_table", "follow", "pin"}
-    | {"redefine", "rename_column", "take_snapshot"}
+    | {"publish", "redefine", "rename_column", "stage", "take_snapshot"}
 )
 """The backend's methods, besides `submit_batch`, whose requests must follow the session's earlier writes."""
 
