@@ -140,6 +140,7 @@ def table_of(schema: TableSchema, next_column: int) -> stored.Table:
         is_locked=schema.locked_by is not None,
         is_hidden=schema.is_hidden or schema.temporary_of is not None,
         comments=schema.comments,
+        options=schema.options,
         first_id=schema.first_id,
     )
 
@@ -172,6 +173,7 @@ def _schema(table: stored.Table) -> TableSchema:
         view=table.view,
         view_sources=tuple(ViewSource(x.table, x.columns, x.types) for x in table.view_sources),
         comments=table.comments,
+        options=table.options,
         first_id=table.first_id,
     ).without_length_checks()
 

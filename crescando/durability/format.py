@@ -180,6 +180,7 @@ class Table(Struct, frozen=True, omit_defaults=True):
     is_locked: bool = False
     is_hidden: bool = False
     comments: tuple[tuple[str, str, str], ...] = ()
+    options: tuple[tuple[str, str], ...] = ()
     first_id: int = -1
 
 

@@ -17,6 +17,7 @@ from crescando.client.execution.locks import require_unlocked
 from crescando.client.expressions.expression import ColumnName, resolve
 from crescando.datatypes import STORED_AS
 from crescando.errors import OUTDATED, RefusedError, StatementError, UnknownTableError, counted
+from crescando.namespaces import located
 from crescando.originals import Original
 from crescando.query.analytic import Cancellation
 from crescando.query.analytic.compiler import QueryCompiler
@@ -79,7 +80,7 @@ def create_view(
             return
         run.check()
         try:
-            created = run.wait(run.dispatcher.backend.create_table(view))
+            created = run.wait(run.dispatcher.backend.create_table(located(view, catalog)))
         except RefusedError:
             if exact not in (catalog := run.catalog()):
                 raise

@@ -79,14 +79,13 @@ class Elements(Stored):
         return self.identifier()
 
     def relation(self) -> Node:
-        """Consume the name of a table, view or index, and return it without its schema."""
-        if self.key(1) == ".":
-            if (schema := self.content(self.peek())).lower() not in SCHEMAS:
-                raise self.unsupported(
-                    f"the schema name {schema[:80]!r}", "the only schema is public, or main"
-                )
-            self.at += 2
-        return self.plain_name()
+        """Consume the name of a table, view or index. Its schema, if it has one, becomes ``db``."""
+        if self.key(1) != ".":
+            return self.plain_name()
+        schema = self.identifier(is_label=True)
+        self.take()
+        (name := self.plain_name()).args["db"] = schema
+        return name
 
     def signed_integer(self) -> int:
         """Consume a 64-bit integer."""

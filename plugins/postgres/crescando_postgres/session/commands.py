@@ -11,6 +11,7 @@ from crescando.sql.parser.copy import Copy, read_copy
 from crescando.sql.parser.cursor import Cursor
 from crescando.sql.search_path import setting_of
 from crescando_postgres.errors import PgError
+from crescando_postgres.session.database_commands import Assignments, DatabaseCommand, read_database_command
 
 ALL = 1 << 62
 """The count of FETCH ALL."""
@@ -81,7 +82,20 @@ class Close:
     name: str | None
 
 
-Command = Control | Set | Show | Reset | Prepare | Execute | Deallocate | Declare | Fetch | Close | Copy
+Command = (
+    DatabaseCommand
+    | Control
+    | Set
+    | Show
+    | Reset
+    | Prepare
+    | Execute
+    | Deallocate
+    | Declare
+    | Fetch
+    | Close
+    | Copy
+)
 
 
 def parse_command(text: str) -> Command:
@@ -165,6 +179,16 @@ def _reset(cursor: Cursor, verb: str) -> Command:
     return Reset("RESET") if cursor.accept("all") else Set("RESET", ((_setting_name(cursor), None),))
 
 
+def _database(cursor: Cursor, verb: str) -> Command:
+    def read_set() -> Assignments:
+        command = _PARSERS[cursor.expect("set", "reset")](cursor, "")
+        if not isinstance(command, Set):
+            raise cursor.error()
+        return command.assignments
+
+    return read_database_command(cursor, verb, read_set)
+
+
 def _show(cursor: Cursor, verb: str) -> Command:
     return Show(None if cursor.accept("all") else _setting_name(cursor))
 
@@ -234,6 +258,7 @@ def _count(cursor: Cursor) -> int:
 
 _PARSERS: dict[str, Callable[[Cursor, str], Command]] = {
     **dict.fromkeys(("fetch", "move"), _fetch),
+    **dict.fromkeys(("create", "alter", "drop"), _database),
     "set": _set,
     "reset": _reset,
     "show": _show,

@@ -21,6 +21,7 @@ from crescando_postgres.advisory import AdvisoryLocks
 from crescando_postgres.errors import PgError, concurrent_ddl, from_exception, within
 from crescando_postgres.output import Output
 from crescando_postgres.session import commands
+from crescando_postgres.session.database_commands import DatabaseCommand
 from crescando_postgres.session.interrupts import Interrupts
 from crescando_postgres.session.planner import Planner, Shared, diagnosis
 from crescando_postgres.session.settings import Settings, display_name
@@ -33,6 +34,7 @@ from crescando_postgres.session.statements import (
     portal_registry,
     statement_registry,
 )
+from crescando_postgres.session.temporary import after_commit
 from crescando_postgres.session.transactions import Transaction
 from crescando_postgres.types import Field, oids
 
@@ -102,6 +104,8 @@ class Executor:
             raise
         finally:
             self.close_portals(is_commit)
+        if is_commit and self.settings.path.temporary:
+            await after_commit(self._store, self.settings.path)
 
     def close_portals(self, is_commit: bool) -> None:
         """Close the portals at the end of a transaction."""
@@ -316,6 +320,14 @@ class Executor:
                 self._reset(tag)
                 if tag == "DISCARD ALL":
                     await self.locks.release_all()
+                if tag in ("DISCARD ALL", "DISCARD TEMP"):
+                    await self._discard_temporary(is_last)
+                return Result(tag)
+            case DatabaseCommand():
+                transaction.check_writable(tag := plan.translated.tag)
+                if transaction.is_open or (is_in_block and command.action in ("create", "drop", "rename")):
+                    raise PgError("25001", f"{tag} cannot run inside a transaction block")
+                await self._shared.databases.execute(command, self._store, self.settings, self.interrupts)
                 return Result(tag)
             case commands.Prepare():
                 await self._prepare(command, plan.text)
@@ -395,6 +407,11 @@ class Executor:
             self.portals.discard_named()
         if tag in ("RESET", "DISCARD ALL"):
             self.settings.reset_all()
+
+    async def _discard_temporary(self, is_last: bool) -> None:
+        schema = self.settings.path.temporary
+        if schema and any(each.namespace.schema == schema for each in self._store.schemas().values()):
+            await self.run(await self.plan_alone(f"DROP SCHEMA {schema} CASCADE"), (), is_last)
 
     async def _prepare(self, command: commands.Prepare, text: str) -> None:
         declared: tuple[int, ...] = ()
