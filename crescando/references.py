@@ -96,7 +96,14 @@ def linked(tables: Sequence[TableSchema], before: Sequence[TableSchema]) -> list
 
 def is_unique_key(table: TableSchema, columns: Sequence[str]) -> bool:
     """Return whether a foreign key can reference these columns."""
-    keys = [table.primary_key, *(each.columns for each in table.enforced if isinstance(each, Unique))]
+    keys = [
+        table.primary_key,
+        *(
+            each.columns
+            for each in table.enforced
+            if isinstance(each, Unique) and each.is_on_columns and not each.is_deferred
+        ),
+    ]
     return bool(columns) and sorted(columns) in map(sorted, keys)
 
 

@@ -20,7 +20,12 @@ from crescando.constraints import (
     Identity,
     Index,
     Reference,
+    Unique,
     ViewSource,
+    columns_in,
+    expressions_of,
+    mentions,
+    renamed_in,
     with_columns_renamed,
 )
 from crescando.datatypes import TYPES
@@ -274,6 +279,8 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         Assigned by the catalog: the client that is validating or rewriting the table. Writes wait for it.
     has_rules : bool
         Assigned by the catalog: whether a write must observe more than the column types and the primary key.
+    has_generated : bool
+        Assigned by the catalog: whether a column is generated.
     view_sources : tuple of ViewSource
         What the query of a view depends on.
     namespace : Namespace
@@ -307,6 +314,7 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     temporary_of: ProcessId | None = None
     comments: tuple[tuple[str, str, str], ...] = ()
     first_id: int = -1
+    has_generated: bool = False
     options: tuple[tuple[str, str], ...] = ()
 
     @property
@@ -380,8 +388,8 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         domains = [each.domain for each in self.columns if each.domain]
         checks = (*self.constraints, *(check for each in domains for check in each.checks))
         expressions = [self.view, *(x.default for x in self.columns), *(x.default for x in domains)]
-        expressions += [each.expression for each in checks if isinstance(each, Check)]
-        expressions += [sql for each in self.indexes for sql in (*each.elements, each.where)]
+        expressions += [each.generated for each in self.columns]
+        expressions += [sql for each in (*checks, *self.indexes) for sql in expressions_of(each)]
         enums = [each.enum for each in self.columns if each.enum]
         return [*domains, *enums, *enums_in(" ".join(expressions))]
 
@@ -416,25 +424,51 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         names = {self.column(old).name: new}
         return msgspec.structs.replace(
             self,
-            columns=tuple(msgspec.structs.replace(x, name=names.get(x.name, x.name)) for x in self.columns),
+            columns=tuple(
+                msgspec.structs.replace(
+                    x,
+                    name=names.get(x.name, x.name),
+                    generated=x.generated and renamed_in(x.generated, names),
+                )
+                for x in self.columns
+            ),
             partition_key=names.get(self.partition_key, self.partition_key),
             primary_key=tuple(names.get(name, name) for name in self.primary_key),
             constraints=tuple(with_columns_renamed(each, names) for each in self.constraints),
             indexes=tuple(with_columns_renamed(each, names) for each in self.indexes),
         )
 
+    def without_column(self, name: str) -> TableSchema:
+        """Return the schema without a column and the constraints and indexes that mention it."""
+        return msgspec.structs.replace(
+            self,
+            columns=tuple(each for each in self.columns if each.name != name),
+            constraints=tuple(each for each in self.constraints if not mentions(each, name)),
+            indexes=tuple(each for each in self.indexes if not mentions(each, name)),
+        )
+
     def with_references(self, referenced_by: tuple[Reference, ...]) -> TableSchema:
         """Return the schema with these `referenced_by`, and derive `has_rules` and `is_canonical` again."""
-        has_defaults = any(column.default or column.identity for column in self.columns)
+        has_generated = any(column.generated for column in self.columns)
+        has_defaults = has_generated or any(column.default or column.identity for column in self.columns)
         has_rules = bool(has_defaults or self.enforced or referenced_by or self.view or self.locked_by)
-        keys = self.key_columns.union(*(x.columns for x in self.enforced if not isinstance(x, Check)))
+        plain = (
+            x
+            for x in self.enforced
+            if isinstance(x, ForeignKey) or (isinstance(x, Unique) and x.is_on_columns)
+        )
+        keys = self.key_columns.union(*(each.columns for each in plain))
         flags = (x.name in keys and _has_redundant_digits(x.type) for x in self.columns)
         columns = tuple(
             x if x.is_canonical == flag else msgspec.structs.replace(x, is_canonical=flag)
             for x, flag in zip(self.columns, flags, strict=True)
         )
         return msgspec.structs.replace(
-            self, columns=columns, referenced_by=referenced_by, has_rules=has_rules
+            self,
+            columns=columns,
+            referenced_by=referenced_by,
+            has_rules=has_rules,
+            has_generated=has_generated,
         )
 
     def without_length_checks(self) -> TableSchema:
@@ -471,7 +505,7 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
             if not (domain := column.domain):
                 continue
             rules: dict[str, Any] = {}
-            if domain.default and not (column.default or column.identity):
+            if domain.default and not (column.default or column.identity or column.generated):
                 rules["default"] = domain.default
             if column.nullable and not domain.nullable:
                 rules["nullable"] = False
@@ -550,10 +584,17 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
                 raise SpecError(f"{each!r:.200} is not a constraint; use Unique, Check or ForeignKey")
             subject = f"constraint {each.name or type(each).__name__!r} of table {self.name!r}"
             columns = list(map(self.column, each.columns))
-            if len(set(each.columns)) < len(columns) or not (columns or isinstance(each, Check)):
+            if len(set(each.columns)) < len(columns) or not (columns or expressions_of(each)):
                 raise SpecError(f"{subject} must name one or more columns, each once")
             if isinstance(each, ForeignKey) and not {each.on_delete, each.on_update} <= set(ACTIONS):
                 raise SpecError(f"the actions of {subject} must be among {', '.join(map(repr, ACTIONS))}")
+            if isinstance(each, ForeignKey) and not set(each.cleared) <= set(each.columns):
+                raise SpecError(f"the action of {subject} can set only columns of the key", sqlstate="42P10")
+        for column in (each for each in self.columns if each.generated):
+            if missing := [name for name in columns_in(column.generated) if name not in self.column_names]:
+                raise SpecError(
+                    f"generated column {column.name!r} needs column {missing[0]!r}", sqlstate="2BP01"
+                )
         names = self.constraint_names
         for name in names:
             if names.count(name) > 1:

@@ -5,12 +5,12 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Iterable
 from functools import partial
-from typing import Any, cast
+from typing import Any
 from urllib.parse import quote
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
-from crescando.constraints import Action, Check, Constraint, ForeignKey, Identity, Index, Unique, ViewSource
+from crescando.constraints import Check, Constraint, ForeignKey, Identity, Index, Unique, ViewSource
 from crescando.durability import format as stored
 from crescando.errors import PluginError
 from crescando.namespaces import placed
@@ -134,7 +134,7 @@ def table_of(schema: TableSchema, next_column: int) -> stored.Table:
         _partitioning(schema.partition),
         schema.primary_key_name,
         tuple(map(_stored_constraint, schema.constraints)),
-        tuple(stored.Index(x.name, x.elements, x.where) for x in schema.indexes),
+        tuple(stored.Index(**asdict(x)) for x in schema.indexes),
         schema.view,
         tuple(stored.ViewSource(x.table, x.columns, x.types) for x in schema.view_sources),
         is_locked=schema.locked_by is not None,
@@ -168,7 +168,7 @@ def _schema(table: stored.Table) -> TableSchema:
         table.id,
         table.version,
         constraints=tuple(map(_constraint, table.constraints)),
-        indexes=tuple(Index(x.name, x.elements, x.where) for x in table.indexes),
+        indexes=tuple(Index(**asdict(x)) for x in table.indexes),
         primary_key_name=table.primary_key_name,
         view=table.view,
         view_sources=tuple(ViewSource(x.table, x.columns, x.types) for x in table.view_sources),
@@ -208,21 +208,14 @@ def _column(field: stored.Field) -> ColumnDef:
 
 def _stored_constraint(x: Constraint) -> stored.Constraint:
     if isinstance(x, Unique):
-        return stored.Unique(x.name, x.columns, x.is_enforced, x.is_index)
-    if isinstance(x, Check):
-        return stored.Check(x.name, x.expression, x.is_enforced, x.is_valid)
-    flags = x.is_enforced, x.is_valid, x.is_deferred
-    return stored.ForeignKey(x.name, x.columns, x.table, x.references, x.on_delete, x.on_update, *flags)
+        return stored.Unique(**asdict(x))
+    return stored.Check(**asdict(x)) if isinstance(x, Check) else stored.ForeignKey(**asdict(x))
 
 
 def _constraint(x: stored.Constraint) -> Constraint:
     if isinstance(x, stored.Unique):
-        return Unique(x.columns, x.name, x.is_enforced, x.is_index)
-    if isinstance(x, stored.Check):
-        return Check(x.expression, x.name, x.is_enforced, x.is_valid)
-    actions = cast("tuple[Action, Action]", (x.on_delete, x.on_update))
-    flags = x.is_enforced, x.is_valid, x.is_deferred
-    return ForeignKey(x.columns, x.table, x.references, *actions, x.name, *flags)
+        return Unique(**asdict(x))
+    return Check(**asdict(x)) if isinstance(x, stored.Check) else ForeignKey(**asdict(x))
 
 
 def _partitioning(function: Partition) -> stored.Partitioning:

@@ -88,13 +88,21 @@ class Field(Struct, frozen=True, omit_defaults=True):
     owns: tuple[str, ...] = ()
 
 
-class Unique(Struct, frozen=True, tag="unique"):
+class Unique(Struct, frozen=True, omit_defaults=True, tag="unique"):
     """A unique constraint or index."""
 
     name: str
     columns: tuple[str, ...]
     is_enforced: bool
     is_index: bool
+    is_deferred: bool = False
+    is_deferrable: bool = False
+    are_nulls_distinct: bool = True
+    elements: tuple[str, ...] = ()
+    where: str = ""
+    method: str = ""
+    classes: tuple[str, ...] = ()
+    included: tuple[str, ...] = ()
 
 
 class Check(Struct, frozen=True, tag="check"):
@@ -106,7 +114,7 @@ class Check(Struct, frozen=True, tag="check"):
     is_valid: bool
 
 
-class ForeignKey(Struct, frozen=True, tag="foreign_key"):
+class ForeignKey(Struct, frozen=True, omit_defaults=True, tag="foreign_key"):
     """A foreign key; the actions are lower-case SQL, such as ``set null``."""
 
     name: str
@@ -118,17 +126,23 @@ class ForeignKey(Struct, frozen=True, tag="foreign_key"):
     is_enforced: bool
     is_valid: bool
     is_deferred: bool
+    is_deferrable: bool = False
+    is_match_full: bool = False
+    cleared: tuple[str, ...] = ()
 
 
 Constraint = Unique | Check | ForeignKey
 
 
-class Index(Struct, frozen=True):
+class Index(Struct, frozen=True, omit_defaults=True):
     """A recorded index, with its keys and predicate as SQL."""
 
     name: str
     elements: tuple[str, ...]
     where: str
+    method: str = ""
+    classes: tuple[str, ...] = ()
+    included: tuple[str, ...] = ()
 
 
 class ViewSource(Struct, frozen=True):

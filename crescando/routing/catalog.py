@@ -246,13 +246,7 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
             raise Refusal(
                 f"{dropped.name!r} is the only column of table {table.name!r}; drop the table instead"
             )
-        changed = replace(
-            table,
-            columns=tuple(column for column in table.columns if column.id != dropped.id),
-            constraints=tuple(each for each in table.constraints if dropped.name not in each.columns),
-            indexes=tuple(each for each in table.indexes if dropped.name not in each.columns),
-        )
-        return self._replacing(changed)
+        return self._replacing(table.without_column(dropped.name))
 
     def _renamed(self, table: TableSchema, message: RenameColumn) -> list[TableSchema]:
         old = _column(table, message.column)

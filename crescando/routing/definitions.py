@@ -21,6 +21,7 @@ def declared(table: TableSchema) -> TableSchema:
         referenced_by=(),
         locked_by=None,
         has_rules=False,
+        has_generated=False,
     )
 
 

@@ -157,12 +157,7 @@ def without_column(schema: TableSchema, name: Node) -> TableSchema:
         )
     if len(schema.columns) == 1:
         raise RefusedError(f"{dropped!r} is the only column of table {schema.name!r}; drop the table instead")
-    return replace(
-        schema,
-        columns=tuple(each for each in schema.columns if each.name != dropped),
-        constraints=tuple(each for each in schema.constraints if dropped not in each.columns),
-        indexes=tuple(each for each in schema.indexes if dropped not in each.columns),
-    )
+    return schema.without_column(dropped)
 
 
 def _without_constraint(schema: TableSchema, name: Node) -> TableSchema:

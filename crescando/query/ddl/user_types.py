@@ -21,7 +21,7 @@ from crescando.client.alteration.dependents import dependents
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import require_unlocked
 from crescando.client.expressions.parser import parse_where
-from crescando.constraints import Check, ForeignKey
+from crescando.constraints import Check, ForeignKey, columns_in, expressions_of, with_expressions
 from crescando.errors import PostgresError, RefusedError
 from crescando.names import namespace_of
 from crescando.namespaces import new_entry
@@ -152,23 +152,19 @@ def _with_expressions(table: TableSchema, change: Callable[[str], str]) -> Table
     """Apply a function to the stored SQL of an entry. An empty result drops the default, check or index."""
 
     def constraints(old: tuple[Any, ...]) -> tuple[Any, ...]:
-        new = (replace(x, expression=change(x.expression)) if isinstance(x, Check) else x for x in old)
-        return tuple(each for each in new if not isinstance(each, Check) or each.expression)
+        return tuple(with_expressions(x, change) for x in old if all(map(change, expressions_of(x))))
 
     def column(x: ColumnDef) -> ColumnDef:
         own = x.domain and replace(
             x.domain, default=change(x.domain.default), checks=constraints(x.domain.checks)
         )
-        return replace(x, default=change(x.default), domain=own)
+        return replace(x, default=change(x.default), generated=change(x.generated), domain=own)
 
-    indexes = (x for x in table.indexes if all(change(sql) for sql in (*x.elements, x.where) if sql))
     return replace(
         table,
         columns=tuple(map(column, table.columns)),
         constraints=constraints(table.constraints),
-        indexes=tuple(
-            replace(x, elements=tuple(map(change, x.elements)), where=change(x.where)) for x in indexes
-        ),
+        indexes=constraints(table.indexes),
         view=change(table.view),
     )
 
@@ -230,6 +226,9 @@ def _in_use(user: TableSchema, oids: set[int]) -> PostgresError:
 def _cascade(catalog: dict[str, TableSchema], user: TableSchema, oids: set[int]) -> None:
     """Remove from a catalog the parts of an entry that use one of the types, and what depends on those."""
     lost = [x.name for x in user.columns if any(own and own.oid in oids for own in (x.enum, x.domain))]
+    for each in (x for x in user.columns if x.generated and x.name not in lost):
+        if {*lost} & {*columns_in(each.generated)} or any(x.oid in oids for x in enums_in(each.generated)):
+            lost.append(each.name)
     if user.view and (lost or not user.defined_type):
         views = [user, *dependent_views(catalog.values(), user.name)]
     else:
