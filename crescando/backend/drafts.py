@@ -2,26 +2,61 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from itertools import count
+from typing import Any
 
 from crescando.backend.catalog import LOCK_POLL_S, CatalogRequests
 from crescando.client.futures.promise import fail, resolve
 from crescando.errors import OUTDATED, ClosedError, RefusedError
 from crescando.protocol.commits import encode_writes
 from crescando.protocol.requests import Request
+from crescando.routing.base import Refusal
 from crescando.routing.catalog import Catalog
-from crescando.routing.control import Publish, Stage, encode_message
+from crescando.routing.control import (
+    AddColumn,
+    CatalogMessage,
+    CreateTable,
+    DropColumn,
+    DropTable,
+    Publish,
+    Redefine,
+    RenameColumn,
+    Stage,
+    encode_message,
+)
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING
 
 _STAMPS = count(1)
 
+_MESSAGES: dict[str, Callable[..., CatalogMessage]] = {
+    "add_column": AddColumn,
+    "create_table": CreateTable,
+    "drop_column": DropColumn,
+    "drop_table": DropTable,
+    "redefine": lambda tables, dropped: Redefine(tuple(tables), tuple((x.id, x.version) for x in dropped)),
+    "rename_column": RenameColumn,
+}
+
 
 class DraftRequests(CatalogRequests):
     """The backend's methods for transactional DDL. They complete when the cached catalogs show the effect."""
+
+    def preview(
+        self, tables: Sequence[TableSchema], method: str, *arguments: Any
+    ) -> tuple[Sequence[TableSchema], dict[int, int]]:
+        """See `Backend.preview`."""
+        stored = self.stored_catalog()
+        unused = dict(zip((each.id for each in stored.tables), stored.next_columns, strict=True))
+        before = Catalog(tuple(tables), tuple(unused.get(each.id, 0) for each in tables), stored.next_table)
+        try:
+            after = before.after(_MESSAGES[method](*arguments), self.core.me).tables
+        except Refusal as refusal:
+            raise RefusedError(refusal.reason) from None
+        return after, before.successors(after)
 
     def stage(
         self,

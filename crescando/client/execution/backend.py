@@ -161,6 +161,15 @@ class Backend(Protocol):
         """Return the cached `routing.catalog.Catalog`: unfiltered, and at least as new as `catalog`."""
         ...
 
+    def preview(
+        self, tables: Sequence[TableSchema], method: str, *arguments: Any
+    ) -> tuple[Sequence[TableSchema], dict[int, int]]:
+        """Compute what a method such as `redefine` would make of a catalog with these tables, or refuse.
+
+        Return the tables afterwards, and the id of the copy for each table that one replaces.
+        """
+        ...
+
     def stage(
         self,
         owner: int,
