@@ -34,6 +34,7 @@ from crescando.datatypes.registry import DIGITS_MAX as DIGITS_MAX
 from crescando.datatypes.strings import StringType as StringType
 from crescando.errors import PluginError, SpecError, UnknownColumnError
 from crescando.names import ENTRY_KINDS, PUBLIC, Kind, Namespace, marker_of
+from crescando.originals import Original, after_column_rename
 from crescando.registry import Choice, Plugin, select
 from crescando.types import HIDDEN, ProcessId
 from crescando.user_types import DOMAIN_CHECK, TYPE_ENTRY, VALUE, Domain, EnumType, enums_in
@@ -291,6 +292,8 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         Set by ``COMMENT``: the kind and the name of a part, and its comment.
     first_id : int
         The `id` that the table had before its first rewrite, or -1.
+    originals : tuple of (str, str, str)
+        Set by PostgreSQL's dialect: how its clients see the stored expressions and the query.
     options : tuple of (str, str)
         Set by SQL: the settings of a database, or the ``ON COMMIT`` action of a temporary table.
     """
@@ -314,6 +317,7 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     temporary_of: ProcessId | None = None
     comments: tuple[tuple[str, str, str], ...] = ()
     first_id: int = -1
+    originals: tuple[Original, ...] = ()
     has_generated: bool = False
     options: tuple[tuple[str, str], ...] = ()
 
@@ -436,6 +440,11 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
             primary_key=tuple(names.get(name, name) for name in self.primary_key),
             constraints=tuple(with_columns_renamed(each, names) for each in self.constraints),
             indexes=tuple(with_columns_renamed(each, names) for each in self.indexes),
+            comments=tuple(
+                (kind, names.get(part, part) if kind in ("column", "sequence") else part, comment)
+                for kind, part, comment in self.comments
+            ),
+            originals=after_column_rename(self.originals, names),
         )
 
     def without_column(self, name: str) -> TableSchema:

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from crescando.constraints import Identity
 from crescando.errors import Refused, RefusedError
 from crescando.names import SEQUENCE_ENTRY
+from crescando.originals import after_respelling, after_sequence_rename
 from crescando.schema import ColumnDef, DataType, TableSchema
 
 SERIALS = {DataType.INT16: "smallserial", DataType.INT32: "serial", DataType.INT64: "bigserial"}
@@ -177,7 +178,10 @@ def with_sequences_renamed(table: TableSchema, names: Mapping[str, str]) -> Tabl
 
     if names.keys().isdisjoint([*used_sequences(table), *_owned([table])]):
         return table
-    return replace(table, view=_USE.sub(call, table.view), columns=tuple(map(column, table.columns)))
+    originals = after_respelling(after_sequence_rename(table.originals, names), lambda x: _USE.sub(call, x))
+    return replace(
+        table, originals=originals, view=_USE.sub(call, table.view), columns=tuple(map(column, table.columns))
+    )
 
 
 def without_defaults(table: TableSchema, names: Collection[str]) -> TableSchema:

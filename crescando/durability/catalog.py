@@ -142,6 +142,7 @@ def table_of(schema: TableSchema, next_column: int) -> stored.Table:
         comments=schema.comments,
         options=schema.options,
         first_id=schema.first_id,
+        originals=schema.originals,
     )
 
 
@@ -175,6 +176,7 @@ def _schema(table: stored.Table) -> TableSchema:
         comments=table.comments,
         options=table.options,
         first_id=table.first_id,
+        originals=table.originals,
     ).without_length_checks()
 
 

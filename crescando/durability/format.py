@@ -196,6 +196,7 @@ class Table(Struct, frozen=True, omit_defaults=True):
     comments: tuple[tuple[str, str, str], ...] = ()
     options: tuple[tuple[str, str], ...] = ()
     first_id: int = -1
+    originals: tuple[tuple[str, str, str], ...] = ()
 
 
 class Counter(Struct, frozen=True, array_like=True):

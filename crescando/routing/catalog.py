@@ -36,6 +36,7 @@ from crescando.hidden import intended_name, without_hidden_columns
 from crescando.names import namespace_of
 from crescando.namespaces import placed
 from crescando.references import linked, retargeted, with_names
+from crescando.remarks import without_dropped
 from crescando.routing.base import Refusal
 from crescando.routing.control import (
     AddColumn,
@@ -301,7 +302,11 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
         try:
             tables = placed(_without_abandoned(tables, held), sender)
             tables = linked(
-                [x if old.get(x.id) == x else with_names(checked(x)) for x in tables], self.tables
+                [
+                    x if old.get(x.id) == x else without_dropped(old.get(x.id, x), with_names(checked(x)))
+                    for x in tables
+                ],
+                self.tables,
             )
         except RefusedError as error:
             raise Refusal(error.reason) from error

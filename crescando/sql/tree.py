@@ -27,7 +27,7 @@ DEFINITIONS = frozenset(
         for verb in ("create", "alter", "drop")
         for kind in ("schema", "database", "type", "domain")
     }
-    | {"truncate", "comment", "owner", "analyze", "vacuum", "reindex", "set", "pragma"}
+    | {"truncate", "comment", "set comment", "owner", "analyze", "vacuum", "reindex", "set", "pragma"}
 )
 """DDL and the utility statements of scripts. The query of a table or view is their ``expression``."""
 

@@ -22,6 +22,7 @@ from crescando.query.ddl.sequences import redeclared
 from crescando.query.running import StatementRun, verified
 from crescando.query.translate import find_table
 from crescando.references import with_names
+from crescando.remarks import with_originals, without_dropped, without_originals_on
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.parser.alterations import PASSES, is_rename
 from crescando.sql.tree import Node, Parsed
@@ -54,7 +55,10 @@ def alter(run: StatementRun, parsed: Parsed) -> None:
         def applied(steps: Sequence[tuple[int, Node]]) -> Alteration:
             draft = Draft(run.dispatcher, current, old, Alteration(old.without_domain_rules()))
             for number, action in steps:
+                before = draft.table
                 _apply(draft, action, -2 - number, parsed)
+                draft.table = without_dropped(before, draft.table)  # A later action may reuse a name.
+            draft.table = with_originals(draft.table, node.args.get("originals", ()))
             return draft.finished()
 
         if is_rename(in_passes[-1][1]) or in_passes == written:
@@ -94,7 +98,7 @@ def _apply(draft: Draft, action: Node, new_id: int, parsed: Parsed) -> None:
             draft.drop(after, f"{action.key.removeprefix('drop ')} {action.name!r}", args["behavior"])
         case "rename":
             others = [each for each in draft.catalog if each != table.name]
-            draft.table = replace(table, name=resolved(args["to"], others))
+            draft.table = replace(table, primary_key_name=table.key_name, name=resolved(args["to"], others))
         case "rename constraint" | "validate constraint" | "alter constraint":
             table = with_names(table) if action.key == "validate constraint" else table
             fields = {"name": args["to"].name} if "to" in args else action.value
@@ -139,6 +143,8 @@ def _with_type(draft: Draft, column: ColumnDef, action: Node, parsed: Parsed) ->
     default, declared = converted_default(column, kind), redeclared(column, kind, new.declared)
     fields = {"type": kind, "default": default, "declared": declared, "max_length": new.max_length}
     table = with_column_changed(draft.table, column.name, enum=new.enum, domain=new.domain, **fields)
+    if parsed.source is None:  # The store's dialect converts expressions by its own rules.
+        table = without_originals_on(table, column.name)
     if own := draft.added.get(column.id):
         draft.added[column.id] = replace(own, type=kind, default=converted_default(own, kind))
     if using:

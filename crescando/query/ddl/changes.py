@@ -15,6 +15,7 @@ from crescando.constraints import Constraint, ForeignKey, Identity
 from crescando.errors import RefusedError, SpecError
 from crescando.query.running import StatementRun
 from crescando.query.translate import find_table
+from crescando.remarks import with_comments_moved
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, TableSchema
 from crescando.sql.tree import Node
 
@@ -90,6 +91,7 @@ def with_constraint(schema: TableSchema, constraint: Constraint) -> TableSchema:
 
 def with_constraint_changed(schema: TableSchema, old: str, **fields: Any) -> TableSchema:
     """Replace fields of the constraint or index named `old`."""
+    schema = with_comments_moved(schema, old, fields.get("name", old))
     if old == schema.key_name and list(fields) == ["name"]:
         return replace(schema, primary_key_name=fields["name"])
     target = next((x for x in (*schema.constraints, *schema.indexes) if x.name == old), None)

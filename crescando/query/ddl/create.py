@@ -24,6 +24,7 @@ from crescando.query.insert import InsertPlan
 from crescando.query.plans import ParamValues, PlanContext
 from crescando.query.running import StatementRun, verified
 from crescando.query.select import plan_query
+from crescando.remarks import with_originals
 from crescando.schema import (
     COLUMNS_MAX,
     ColumnDef,
@@ -115,6 +116,7 @@ def _schema(node: Node, name: str, outputs: tuple[ColumnDef, ...], catalog: Cata
             schema = changes.with_identity(schema, column.name, identity)
     require_own_sequences(schema, catalog)
     schema = changes.with_referenced_widths(schema, catalog)
+    schema = with_originals(schema, node.args.get("originals", ()))
     # As in PostgreSQL, an unnamed UNIQUE that repeats a key adds nothing; here it would slow every write.
     keys = [each for each in schema.enforced if isinstance(each, Unique)]
     constraints = list(schema.constraints)

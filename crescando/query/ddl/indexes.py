@@ -15,6 +15,7 @@ from crescando.query.ddl.changes import name_of, resolved
 from crescando.query.ddl.expressions import with_names_quoted
 from crescando.query.running import StatementRun
 from crescando.references import linked
+from crescando.remarks import with_originals
 from crescando.schema import TableSchema
 from crescando.sql.tree import Node, Parsed
 
@@ -45,7 +46,11 @@ def create_index(run: StatementRun, parsed: Parsed) -> None:
         index = Index(name, elements, _sql(args["where"], schema) if args["where"] else "")
         return replace(schema, indexes=(*schema.indexes, index))
 
-    changes.change_table(run, changes.base_table(name_of(node.this), run.catalog()).name, change)
+    changes.change_table(
+        run,
+        changes.base_table(name_of(node.this), run.catalog()).name,
+        lambda schema: with_originals(change(schema), args.get("originals", ())),
+    )
 
 
 def _sql(node: Node, schema: TableSchema) -> str:

@@ -11,6 +11,7 @@ from crescando.names import namespace_of
 from crescando.query import views
 from crescando.query.ddl import alter, databases, drop, ignored, indexes, schemas, user_types
 from crescando.query.ddl.changes import name_of
+from crescando.query.ddl.comments import set_comment
 from crescando.query.ddl.create import create_table
 from crescando.query.ddl.qualifiers import with_stored_names
 from crescando.query.plans import PlanContext, SqlPlan
@@ -28,6 +29,7 @@ def _create_view(run: StatementRun, parsed: Parsed) -> None:
         node.value,
         may_replace=bool(node.args["modifier"]),
         may_exist=node.args["may_exist"],
+        originals=node.args.get("originals", ()),
     )
 
 
@@ -48,6 +50,7 @@ _CHANGES: dict[str, Callable[[StatementRun, Parsed], None]] = {
     "drop index": indexes.drop_index,
     "drop table": drop.drop_table,
     "drop view": drop.drop_view,
+    "set comment": set_comment,
     "truncate": drop.truncate,
 }
 

@@ -25,8 +25,10 @@ from crescando.constraints import Check, ForeignKey, columns_in, expressions_of,
 from crescando.errors import PostgresError, RefusedError
 from crescando.names import namespace_of
 from crescando.namespaces import new_entry
+from crescando.originals import after_respelling
 from crescando.query.ddl.alter import without_column
 from crescando.query.running import StatementRun, verified
+from crescando.remarks import with_originals, with_type_changed
 from crescando.schema import ColumnDef, TableSchema, dependent_views, sources_of
 from crescando.sql.printer import quoted, quoted_name
 from crescando.sql.tree import Parsed, identifier
@@ -47,7 +49,10 @@ def create_type(run: StatementRun, parsed: Parsed) -> None:
         try:
             run.wait(
                 change.backend.create_table(
-                    new_entry(TYPE_ENTRY + name, namespace_of(name, catalog), numbered)
+                    with_originals(
+                        new_entry(TYPE_ENTRY + name, namespace_of(name, catalog), numbered),
+                        parsed.tree.args["originals"],
+                    )
                 )
             )
         except RefusedError:
@@ -104,6 +109,7 @@ def alter_type(run: StatementRun, parsed: Parsed) -> None:
         change.announce([*needs, *sources_of(catalog, users)])
         run.check()
         tables = {table: each.table for table, each in changes.items()}
+        tables[TYPE_ENTRY + name] = with_originals(tables[TYPE_ENTRY + name], parsed.tree.args["originals"])
         if not (read := [catalog[table] for table, each in needs.items() if each.needs_rows]):
             change.commit(list(tables.values()))
             return
@@ -125,6 +131,7 @@ def with_type_replaced(
 def _following(table: TableSchema, old: EnumType | Domain, new: EnumType | Domain) -> Alteration:
     """Return the change that gives an entry the new definition of a type."""
     field, own, using = "domain" if isinstance(new, Domain) else "enum", table.without_domain_rules(), {}
+    own = with_type_changed(own, old, new)
     if isinstance(old, EnumType) and isinstance(new, EnumType):
         own = _with_expressions(own, partial(_respelled, old, new))
         if not set(old.labels) <= set(new.labels):
@@ -166,6 +173,7 @@ def _with_expressions(table: TableSchema, change: Callable[[str], str]) -> Table
         constraints=constraints(table.constraints),
         indexes=constraints(table.indexes),
         view=change(table.view),
+        originals=after_respelling(table.originals, change),
     )
 
 

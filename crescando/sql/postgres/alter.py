@@ -10,6 +10,7 @@ from collections.abc import Mapping
 
 from crescando.constraints import Check
 from crescando.errors import PostgresError
+from crescando.originals import template_for
 from crescando.schema import TableSchema, dependent_views
 from crescando.sql.parser.alterations import PASSES, is_rename
 from crescando.sql.postgres import literals
@@ -168,6 +169,8 @@ class _Table:
         if name in self.defaults and kind != column.type:
             default = default_of(written_default(self.defaults[name], self.binder.inputs), kind, name)
             self.actions.append(Node("set default", this=action.this, default=stored(default)))
+            if template := template_for(schema.originals, self.defaults[name].default, name):
+                self.binder.inputs.originals.append((name, stored(default).value, template))
 
     def _require_convertible(self, column: Value, kind: Type) -> None:
         """Raise if a view, an identity or a check keeps a column from getting a type."""

@@ -9,6 +9,7 @@ from typing import Any
 from msgspec import Struct
 
 from crescando.errors import PostgresError
+from crescando.originals import Original
 from crescando.sql.postgres.types import (
     Type,
 )
@@ -35,6 +36,9 @@ class Inputs:
     """Functions that validate or convert the parameter values in place."""
     is_stored: bool = False
     """Whether the catalog will store the expressions."""
+    originals: list[Original] = field(default_factory=list)
+    literal_types: dict[int, Type] = field(default_factory=dict)
+    """In stored expressions, the type that each string is read as, by its offset."""
 
     def derive(self, derivation: Derivation) -> int:
         """Add a parameter that is computed from the others or from the session, and return its index."""

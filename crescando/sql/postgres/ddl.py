@@ -11,7 +11,9 @@ from crescando.schema import DIGITS_MAX, ColumnDef, DataType, dependent_views, s
 from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.postgres import like
 from crescando.sql.postgres.alter import bind_alteration
+from crescando.sql.postgres.comments import bind_comment
 from crescando.sql.postgres.ddl_names import bind_schema_definition, resolve_names
+from crescando.sql.postgres.deparse import record_query, recorded
 from crescando.sql.postgres.elements import bind_element, stored
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.reader import column_type_of, declared_of
@@ -68,18 +70,25 @@ def bind_definition(node: Node, binder: Binder) -> None:
             node.key = "owner"  # pg_dump also writes ALTER TABLE for a view.
         case "alter table":
             bind_alteration(node, binder)
+        case "comment":
+            bind_comment(node, binder.names)
         case "analyze" | "vacuum":
             for each in node.expressions:
                 _require_analyzed(each, binder)
+    node.args["originals"] = tuple(binder.inputs.originals)
 
 
 def _bind_index(node: Node, binder: Binder) -> None:
     binder.scope.add(node.name, columns_of(binder.schema_of(node.name, position_of(node.this))))
     for key in node.expressions:
         value = scalar(binder.expression(key.this))
-        key.args["this"] = identifier(value.name) if is_column(value) else stored(value.node, "({})")
+        key.args["this"] = (
+            identifier(value.name)
+            if is_column(value)
+            else recorded(binder, key.this, stored(value.node, "({})"))
+        )
     if where := node.args["where"]:
-        node.args["where"] = stored(binder.condition(where, "WHERE"))
+        node.args["where"] = recorded(binder, where, stored(binder.condition(where, "WHERE")))
 
 
 def _require_analyzed(table: Node, binder: Binder) -> None:
@@ -193,4 +202,5 @@ def _bind_view(node: Node, binder: Binder) -> None:
         )
         columns[-1].args["enum"] = kind.enum
     node.value = stored_sql(query)
+    record_query(binder, node.expression)
     node.args.update(expression=query, columns=columns)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from crescando.sql.postgres.defaults import default_of
+from crescando.sql.postgres.deparse import recorded
 from crescando.sql.postgres.families.datetimes import clock_default
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.scope import Scope, position_of
@@ -23,7 +24,7 @@ def bind_element(node: Node, table: str, binder: Binder) -> None:
             bind_element(each, table, binder)
     elif node.key == "check":
         binder.is_check = True
-        args["this"] = stored(binder.condition(node.this, "CHECK"))
+        args["this"] = recorded(binder, node.this, stored(binder.condition(node.this, "CHECK")))
         binder.is_check = False
     elif node.key == "foreign key" and node.table != table:  # The store would accept a missing table.
         binder.schema_of(node.table, position_of(args["table"]))
@@ -32,11 +33,11 @@ def bind_element(node: Node, table: str, binder: Binder) -> None:
 def bound_default(node: Node, kind: Type, column: str, binder: Binder) -> Node:
     """Bind the default of a column, which can name no column."""
     if clock := clock_default(node, kind):
-        return stored(clock)
+        return recorded(binder, node, stored(clock), kind, column)
     scope, binder.scope = binder.scope, Scope()
     value = binder.expression(node)
     binder.scope = scope
-    return stored(default_of(value, kind, column))
+    return recorded(binder, node, stored(default_of(value, kind, column)), kind, column)
 
 
 def row_expression(node: Node) -> Node:

@@ -41,6 +41,7 @@ def bind_type_definition(node: Node, binder: Binder) -> None:
         elif column.enum:
             column = replace(column, enum=_changed_enum(column.enum, action, binder))
     node.value = column
+    binder.inputs.originals = [(own and VALUE, sql, x) for own, sql, x in binder.inputs.originals]
 
 
 def _find(name: str, binder: Binder) -> TableSchema | None:

@@ -180,6 +180,8 @@ def converted(value: Value, kind: Type) -> Value:
     """Convert a value as an assignment or a cast does. A string that is too long is left as it is."""
     source = value.type
     if source != kind:
+        if (written := value.literal) and written.inputs.is_stored and written.start >= 0:
+            written.inputs.literal_types.setdefault(written.start, kind)
         for category in dict.fromkeys((kind.category, source.category)):
             if found := rules.CASTS.apply(category, value, kind):
                 return typing.cast(Value, found)
