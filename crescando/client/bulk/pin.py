@@ -130,6 +130,16 @@ class Pinned:
             )
         return parts_of(self.ticket, self._ranges[self.ticket.schema(table).id], table, n)
 
+    def sizes(self) -> dict[str, tuple[int, int]]:
+        """Return the number of rows of each table, and the approximate bytes of one replica, by name."""
+        return {
+            table.name: (
+                sum(each.n_rows[at] for each in self._ranges[table.id]),
+                sum(each.n_bytes[at] for each in self._ranges[table.id]),
+            )
+            for at, table in enumerate(self.ticket.tables)
+        }
+
     def renew(self, lease_s: float | None = None, *, timeout_s: float | None = None) -> None:
         """Renew the lease for `lease_s` seconds from now; by default, for its original duration.
 

@@ -82,8 +82,10 @@ class Executor:
             self._all_settings(),
             self._output.process_id,
             self._is_read_only_login,
-            lambda: self._shared.snapshots.of(self._store.schemas()),
+            lambda: self._shared.snapshots.of(self._store.schemas(), self.settings.clock.path.database),
             self.locks,
+            self._store,
+            self,
         )
 
     # Transactions
@@ -346,7 +348,7 @@ class Executor:
                 if not (is_in_block or command.is_holdable):
                     raise _outside_block("DECLARE CURSOR", "ERROR")
                 with within(plan.text, command.text):
-                    await self._declare(command, plan.parameter_oids, parameters, is_last)
+                    await self._declare(command, plan, parameters, is_last)
                 return Result("DECLARE CURSOR")
             case commands.Fetch():
                 return await self._fetch(command)
@@ -423,7 +425,7 @@ class Executor:
             plan = await self.planner.prepare(command.text, declared)
         if plan.translated.kind not in ("query", *_WRITES):
             raise PgError("42601", "PREPARE takes SELECT, INSERT, UPDATE, DELETE or VALUES")
-        self.statements.add(command.name, plan)
+        self.statements.add(command.name, plan, text)
 
     async def _execute(self, command: commands.Execute, is_last: bool) -> Result:
         plan = await self.statement(command.name)
@@ -450,13 +452,13 @@ class Executor:
         return plan
 
     async def _declare(
-        self, command: commands.Declare, declared: tuple[int, ...], parameters: tuple[Any, ...], is_last: bool
+        self, command: commands.Declare, outer: Plan, parameters: tuple[Any, ...], is_last: bool
     ) -> None:
-        plan = _only_query(await self.planner.prepare(command.text, declared))
+        plan = _only_query(await self.planner.prepare(command.text, outer.parameter_oids))
         portal = Portal(plan, (), (int(command.is_binary),), plan.size)
         portal.is_holdable, portal.can_scroll = command.is_holdable, command.can_scroll
         portal.result = await self.run(plan, parameters, is_last)
-        self.portals.add(command.name, portal)
+        self.portals.add(command.name, portal, outer.text)
 
     def _cursor(self, name: str) -> Portal:
         if name not in self.portals.items:

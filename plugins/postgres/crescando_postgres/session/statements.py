@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from time import time
 from typing import Any, Generic, Protocol, TypeVar
 
 import msgspec
@@ -121,6 +122,8 @@ class Registry(Generic[T]):
         self._noun, self._missing, self._duplicate = noun, missing, duplicate
         self._count_max, self._size_max, self._size = count_max, size_max, 0
         self.items: dict[str, T] = {}
+        self.origins: dict[str, tuple[float, str]] = {}
+        """When each named item was created, and by which SQL command, if by any."""
 
     def get(self, name: str) -> T:
         try:
@@ -128,20 +131,20 @@ class Registry(Generic[T]):
         except KeyError:
             raise PgError(self._missing, f'{self._noun} "{name:.100}" does not exist') from None
 
-    def add(self, name: str, item: T) -> None:
+    def add(self, name: str, item: T, command: str = "") -> None:
         if name:
             if name in self.items:
                 raise PgError(self._duplicate, f'{self._noun} "{name:.100}" already exists')
-            size = self._size + len(name) + item.size
+            size = self._size + len(name) + max(item.size, len(command))
             if len(self.items) - ("" in self.items) >= self._count_max or size > self._size_max:
                 limit = f"{self._count_max:,} {self._noun}s of {self._size_max >> 20} MiB in total"
                 raise PgError("54000", f"a session can have at most {limit}", hint="Close unused ones.")
-            self._size = size
+            self._size, self.origins[name] = size, (time(), command)
         self.items[name] = item
 
     def discard(self, name: str) -> None:
         if (item := self.items.pop(name, None)) is not None and name:
-            self._size -= len(name) + item.size
+            self._size -= len(name) + max(item.size, len(self.origins.pop(name)[1]))
 
     def discard_named(self) -> None:
         for name in filter(None, list(self.items)):
