@@ -83,7 +83,8 @@ def _columns(table: TableSchema, catalog: Catalog) -> Iterator[Row]:
             "column_default": column.default or None,
             "is_nullable": yes(column.nullable),
             "is_identity": yes(column.identity),
-            "is_generated": "NEVER",
+            "is_generated": "ALWAYS" if column.generated else "NEVER",
+            "generation_expression": column.generated or None,
             "is_updatable": yes(not table.view),
         }
         if identity := column.identity:
@@ -103,13 +104,13 @@ def _constraints_of(table: TableSchema) -> Iterator[tuple[str, Unique | Check | 
 
 def _table_constraints(table: TableSchema, catalog: Catalog) -> Iterator[Row]:
     for kind, each in _constraints_of(table):
-        deferred = yes(isinstance(each, ForeignKey) and each.is_deferred)
+        is_distinct = isinstance(each, Unique) and each.are_nulls_distinct
         yield named("constraint", each.name, table.namespace) | {
             "constraint_type": kind,
-            "is_deferrable": deferred,
-            "initially_deferred": deferred,
+            "is_deferrable": yes(not isinstance(each, Check) and each.is_deferrable),
+            "initially_deferred": yes(not isinstance(each, Check) and each.is_deferred),
             "enforced": yes(each.is_enforced),
-            "nulls_distinct": "YES" if kind == "UNIQUE" else None,
+            "nulls_distinct": yes(is_distinct) if kind == "UNIQUE" else None,
         }
 
 
@@ -162,7 +163,7 @@ def _referential_constraints(table: TableSchema, catalog: Catalog) -> Iterator[R
                 named("constraint", each.name, table.namespace)
                 | referenced
                 | rules
-                | {"match_option": "NONE"}
+                | {"match_option": "FULL" if each.is_match_full else "NONE"}
             )
 
 
@@ -210,8 +211,10 @@ def is_system_table(schema: TableSchema) -> bool:
 def rows_of(name: str, catalog: Catalog) -> list[Row]:
     """Return the rows of one of `TABLES`, in the order of table names."""
     tables = (catalog[each] for each in sorted(catalog) if catalog[each].is_listed)
-    return [
-        named("table", table.local_name, table.namespace) | row
-        for table in tables
-        for row in _ROWS[name](table, catalog)
-    ]
+    return [row for table in tables for row in table_rows(name, table, catalog)]
+
+
+def table_rows(name: str, table: TableSchema, catalog: Catalog) -> list[Row]:
+    """Return those rows of one of `TABLES` that describe a table or view."""
+    own = named("table", table.local_name, table.namespace)
+    return [own | row for row in _ROWS[name](table, catalog)]

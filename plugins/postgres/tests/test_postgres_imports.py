@@ -9,6 +9,7 @@ import pytest
 import crescando
 
 PUBLIC_MODULES = {"crescando.constraints", "crescando.errors", "crescando.schema", "crescando.user_types"}
+PUBLIC_MODULES |= {"crescando.names", "crescando.namespaces", "crescando.originals", "crescando.sequences"}
 FRONT_END = ("crescando.sql.", "crescando.datatypes.", "crescando.engine.functions.")
 
 
