@@ -1,9 +1,10 @@
-"""Reserve the values of identity columns from their counters in the catalog.
+"""Reserve the values of sequences from their counters in the catalog.
 
 A counter advances by compare-and-set, outside any transaction, so a value is never issued twice and inserts
 do not conflict. A store that uses a column often reserves spare values, about as many as it has just used,
 and shares them among its sessions. It returns those that are left after `RESERVE_S`, or when the session that
 reserved them closes. That succeeds unless another store has advanced the counter, and so avoids most gaps.
+A store that sets a counter waits for the spare values of the others to expire.
 
 A claim (see `client.execution.claims`) extends the reserve without issuing its values. They stay reserved
 until it is settled, and those that were not stored are then returned at once.
@@ -11,6 +12,7 @@ until it is settled, and those that were not stored are then returned at once.
 
 from __future__ import annotations
 
+import secrets
 import threading
 from collections import deque
 from collections.abc import Callable
@@ -22,16 +24,17 @@ from typing import Any, cast
 
 from crescando.backend.catalog import CatalogRequests
 from crescando.client.execution.claims import Claim
-from crescando.client.futures.promise import Promise, then
+from crescando.client.futures.promise import Promise, fail, resolve, then
 from crescando.constraints import Identity
-from crescando.errors import ClosedError, RefusedError, StatementError
+from crescando.errors import ClosedError, CrescandoError, RefusedError, StatementError
 from crescando.protocol.requests import SchemaChanged
 from crescando.roles.client.core import Client
 from crescando.routing.control import SetCounter
-from crescando.routing.sequences import find
+from crescando.routing.sequences import SEVERAL, Counter, find
 from crescando.routing.store import StoreConfig
 from crescando.runtime.loop import LoopThread
 from crescando.schema import ColumnDef, TableSchema
+from crescando.sequences import Sequence, bounds_of
 from crescando.sql.constant import INTEGER_RANGE
 from crescando.transport.base import Transport
 
@@ -42,6 +45,18 @@ CALLS_MIN = 32
 """Requests within two periods from which spare values are reserved."""
 
 SPARE_MAX = 1 << 17
+
+_EXPIRY = 1.25
+"""The periods after which the reserves of other stores have expired, with a margin for their timers."""
+
+_Terms = tuple[int, Identity | None]
+
+
+def _counter_of(schema: TableSchema, column: ColumnDef) -> tuple[tuple[int, int], _Terms]:
+    """Return the ids of a column's counter, and the definition for which reserved values hold."""
+    if column.sequence_id >= 0:
+        return (column.sequence_id, 0), (0, column.identity)
+    return (schema.id, column.id), (schema.version, column.identity)
 
 
 @dataclass(slots=True, eq=False)
@@ -57,6 +72,13 @@ class _Want:
     is_exact: bool
     done: Promise[range]
     is_claim: bool = False
+    key: tuple[int, int] = field(init=False)
+    terms: _Terms = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.key, self.terms = _counter_of(self.schema, self.column)
+        if self.beyond is not None and self.room(self.beyond) < 0:
+            self.beyond = None  # The sequence never generates a value beyond its bound.
 
     def values(self, issued: int) -> range:
         """Return the values that follow `issued` and `beyond`."""
@@ -66,9 +88,23 @@ class _Want:
         return range(first, first + self.n * step, step)
 
     def room(self, value: int) -> int:
-        """Return how many values of the column's type follow `value`; negative if it is out of range."""
+        """Return how many values follow `value`; negative if it is out of range."""
         step = self.identity.step
-        return (INTEGER_RANGE[self.column.type][step > 0] - value) // step
+        bound = self.identity.maximum if step > 0 else self.identity.minimum
+        room = (INTEGER_RANGE[self.column.type][step > 0] - value) // step
+        return room if bound is None else min(room, (bound - value) // step)
+
+    def exhausted(self) -> StatementError:
+        """Return the error for a request that exceeds the bound."""
+        column, is_ascending = self.column, self.identity.step > 0
+        bound = bounds_of(self.identity, column.type)[is_ascending]
+        subject = f"identity column {column.name!r} of table {self.schema.name!r}"
+        problem = f"has no more values of type {column.type.value}; widen its type or restart it"
+        if self.schema.view or bound != INTEGER_RANGE[column.type][is_ascending]:
+            name = Sequence(self.schema, column).name
+            subject = f"sequence {name!r}" if column.has_sequence else column.default
+            problem = f"has reached its {'maximum' if is_ascending else 'minimum'} value {bound}; change that or restart it"
+        return StatementError(f"{subject} {problem}", sqlstate="2200H")
 
 
 @dataclass(slots=True)
@@ -79,8 +115,11 @@ class _Reserve:
     stamp: int = 0
     issued: int = 0
     last: int = 0
-    version: int = 0
-    """The table version for which the values may be issued; 0 once they have expired."""
+    restart: int | None = None
+    """The next value, if the counter has been set to one."""
+    holder: int = 0
+    terms: _Terms | None = None
+    """The definition for which the values may be issued; None once they have expired."""
     session: SequenceRequests | None = None
     waiting: deque[_Want] = field(default_factory=deque)
     claims: dict[_Want, range] = field(default_factory=dict)
@@ -89,6 +128,8 @@ class _Reserve:
     """The settlements that wait for the return of unused values."""
     is_busy: bool = False
     """Whether a message about the counter is in flight."""
+    is_overtaken: bool = False
+    """Whether this store has set the counter since it sent that message."""
     has_timer: bool = False
     calls: list[int] = field(default_factory=lambda: [0, 0])
     used: list[int] = field(default_factory=lambda: [0, 0])
@@ -97,7 +138,7 @@ class _Reserve:
     @property
     def expected(self) -> tuple[int, int]:
         """The counter as `SetCounter` compares it."""
-        return (self.last, self.stamp) if self.stamp else (0, 0)
+        return (self.last if self.restart is None else self.restart, self.stamp) if self.stamp else (0, 0)
 
     def past_claims(self, value: int) -> int:
         """Return the furthest of `value` and the claimed values."""
@@ -124,8 +165,10 @@ class _Reserve:
     def take(self, want: _Want) -> range | None:
         """Issue or claim values, if the reserve has enough."""
         values = self._values(want)
-        if self.version != want.schema.version or (self.last - _end(values)) * values.step < 0:
+        if self.terms != want.terms or (self.last - _end(values)) * values.step < 0:
             return None
+        if want.column.sequence_id >= 0 and want.n and want.room(_end(values)) < 0:
+            return None  # A wider column has reserved the values.
         self.calls[0] += 1
         if want.is_claim and values.start != self.issued + values.step:
             self.claims[want] = values
@@ -142,21 +185,32 @@ class _Reserve:
             self._issue((min if values.step > 0 else max)(stored, _end(values), self.last), values.step)
         return (_end(values) - self.issued) * values.step > 0
 
-    def proposal(self, want: _Want) -> SetCounter | None:
+    def proposal(self, want: _Want, store: int) -> SetCounter | None:
         """Return the message that extends the reserve for a request; None if the column is exhausted."""
         identity = want.identity
-        if not self.stamp:
-            self.issued = self.last = identity.start - identity.step
-        end = _end(self._values(want))
+        first = self.restart if self.stamp else identity.start
+        if first is not None:
+            self.issued = self.last = first - identity.step
+        end, version = _end(self._values(want)), want.terms[0] if want.is_exact else 0
         if (room := want.room(end)) < 0 and want.n:
-            return None
+            first = bounds_of(identity, want.column.type)[identity.step < 0]
+            if not identity.cycles or want.room(first) < want.n - 1:
+                return None
+            want.beyond = None
+            self.claims.clear()
+            return SetCounter(*self.key, first, self.expected, version, is_called=False)
         spare = sum(each.n for each in self.waiting) - want.n
         if sum(self.calls) + len(self.waiting) > CALLS_MIN:
             spare += sum(self.used)
         spare = min(spare, SPARE_MAX, room // 16)
-        version = want.schema.version if want.is_exact else 0
         last = self.past_claims(end + max(0, spare) * identity.step)
-        return SetCounter(*self.key, last, self.expected, version)
+        holder = self.holder if last == end else store if self.holder in (0, store) else SEVERAL
+        return SetCounter(*self.key, last, self.expected, version, holder=holder)
+
+    def adopt(self, counter: Counter) -> None:
+        """Continue from a state of the counter in which none of its values are the store's."""
+        self.stamp, self.issued, self.last = counter.stamp, counter.last, counter.last
+        self.restart, self.holder = None if counter.is_called else counter.last, counter.holder
 
 
 def _end(values: range) -> int:
@@ -169,11 +223,12 @@ class Reserves:
 
     def __init__(self) -> None:
         self.lock = threading.Lock()
+        self.store = 1 + secrets.randbits(62)
         self.by_key: dict[tuple[int, int], _Reserve] = {}
 
 
 class SequenceRequests(CatalogRequests):
-    """The backend's methods for identity columns; `Backend` specifies the public ones."""
+    """The backend's methods for sequences; `Backend` specifies the public ones."""
 
     def __init__(
         self, core: Client, loop: LoopThread, transport: Transport, ended: Callable[[], None]
@@ -195,12 +250,13 @@ class SequenceRequests(CatalogRequests):
         return Claim(want.done, partial(self._settle_claim, self._queue_want(want), want))
 
     def reserved(self, schema: TableSchema, column: ColumnDef) -> tuple[int, int] | None:
+        key, terms = _counter_of(schema, column)
         with self.reserves.lock:
-            reserve = self.reserves.by_key.get((schema.id, column.id))
-            return (reserve.issued, reserve.last) if reserve and reserve.version == schema.version else None
+            reserve = self.reserves.by_key.get(key)
+            return (reserve.issued, reserve.last) if reserve and reserve.terms == terms else None
 
     def _queue_want(self, want: _Want) -> _Reserve:
-        key, reserves = (want.schema.id, want.column.id), self.reserves
+        key, reserves = want.key, self.reserves
         with reserves.lock:
             reserve = reserves.by_key.get(key) or reserves.by_key.setdefault(key, _Reserve(key))
             reserve.waiting.append(want)
@@ -219,25 +275,65 @@ class SequenceRequests(CatalogRequests):
         want.done.add_done_callback(settle)
         return done
 
-    def last_values(self) -> Future[dict[tuple[int, int], int]]:
-        def exact(state: tuple[int, StoreConfig]) -> dict[tuple[int, int], int]:
+    def counter_states(self) -> Future[dict[tuple[int, int], tuple[int, bool]]]:
+        def exact(state: tuple[int, StoreConfig]) -> dict[tuple[int, int], tuple[int, bool]]:
             found = {}
             with self.reserves.lock:
-                for table, column, last, stamp in state[1].catalog.counters:
+                for table, column, last, stamp, is_called, _ in state[1].catalog.counters:
                     own = self.reserves.by_key.get((table, column))
-                    is_own = own is not None and own.expected == (last, stamp)
-                    found[table, column] = own.past_claims(own.issued) if own and is_own else last
+                    is_own = is_called and own is not None and own.expected == (last, stamp)
+                    found[table, column] = own.past_claims(own.issued) if own and is_own else last, is_called
             return found
 
         return then(self.layout(), exact)
 
-    def set_last_value(self, table: int, column: int, last: int) -> Future[None]:
-        def expire(_: None) -> None:
-            with self.reserves.lock:
-                if reserve := self.reserves.by_key.get((table, column)):
-                    reserve.version = 0
+    def last_values(self) -> Future[dict[tuple[int, int], int]]:
+        def plain(states: dict[tuple[int, int], tuple[int, bool]]) -> dict[tuple[int, int], int]:
+            steps = {(x.id, y.id): y.identity.step for x in self.catalog().values() for y in x.columns if y.identity}
+            return {key: last - steps.get(key, 1) * (not is_called) for key, (last, is_called) in states.items()}
 
-        return then(self.order(SetCounter(table, column, last)), expire)
+        return then(self.counter_states(), plain)
+
+    def set_last_value(self, table: int, column: int, last: int, is_called: bool = True) -> Future[None]:
+        done = Future[None]()
+
+        def on_set(reply: Future[None]) -> None:
+            if (error := reply.exception()) is not None:
+                fail(done, cast("Exception", error))
+            else:
+                self._expire((table, column), done)
+
+        self.order(SetCounter(table, column, last, is_called=is_called)).add_done_callback(on_set)
+        return done
+
+    def expire_reserves(self, table: int, column: int) -> Future[None]:
+        self._expire((table, column), done := Future[None]())
+        return done
+
+    def _expire(self, key: tuple[int, int], done: Future[None]) -> None:
+        with self.reserves.lock:
+            if reserve := self.reserves.by_key.get(key):
+                reserve.terms, reserve.is_overtaken = None, True
+
+        def on_config(reply: Future[tuple[int, StoreConfig]]) -> None:
+            try:
+                counter = find(reply.result()[1].catalog.counters, *key)
+                if counter is None or counter.holder in (0, self.reserves.store):
+                    resolve(done, None)
+                else:
+                    self.call_later(_EXPIRY * RESERVE_S, partial(on_expiry, counter))
+            except CrescandoError as error:
+                fail(done, error)
+
+        def on_expiry(counter: Counter) -> None:
+            # Spares the next call the wait. It is refused if a store has reserved values meanwhile.
+            cleared = SetCounter(*key, counter.last, (counter.last, counter.stamp), 0, counter.is_called, 0)
+            _when_done(partial(self.order, cleared), lambda _: resolve(done, None))
+
+        _when_done(self.layout, on_config)
+
+    def fix_start(self, table: int, column: int, start: int) -> Future[None]:
+        return self.order(SetCounter(table, column, start, (0, 0), is_called=False))
 
     def _serve(self, reserve: _Reserve) -> None:
         """Issue values to the waiting requests, in order, and extend the reserve when it runs out."""
@@ -248,8 +344,8 @@ class SequenceRequests(CatalogRequests):
                 if (values := reserve.take(waiting[0])) is not None:
                     served.append((waiting.popleft(), values))
                 else:
-                    want, message = waiting[0], reserve.proposal(waiting[0])
-                    reserve.is_busy, reserve.version = True, 0
+                    want, message = waiting[0], reserve.proposal(waiting[0], self.reserves.store)
+                    reserve.is_busy, reserve.is_overtaken, reserve.terms = True, False, None
         for each, values in served:
             each.done.set_result(values)
         if want is None:
@@ -259,14 +355,8 @@ class SequenceRequests(CatalogRequests):
                 partial(want.session.order, message), partial(want.session._on_set, reserve, want, message)
             )
             return
-        name, kind = f"{want.column.name!r} of table {want.schema.name!r}", want.column.type.value
-        error = StatementError(
-            f"identity column {name} has no more values of type {kind}; widen its type or restart it",
-            sqlstate="2200H",
-        )
-        want.session._look_up(
-            reserve, want, error
-        )  # The counter may have been restarted since it was last seen.
+        # The counter may have been restarted since it was last seen.
+        want.session._look_up(reserve, want, want.exhausted())
 
     def _on_set(self, reserve: _Reserve, want: _Want, message: SetCounter, reply: Future[None]) -> None:
         error = reply.exception()
@@ -278,7 +368,11 @@ class SequenceRequests(CatalogRequests):
             return
         with self.reserves.lock:
             reserve.stamp, reserve.last, reserve.session = reserve.stamp + 1, message.last, self
-            reserve.version = want.schema.version
+            if not message.is_called:
+                reserve.adopt(Counter(*reserve.key, message.last, reserve.stamp, False, reserve.holder))
+            else:
+                reserve.restart, reserve.holder = None, message.holder or 0
+                reserve.terms = None if reserve.is_overtaken else want.terms
             needs_timer, reserve.has_timer = not reserve.has_timer, True
         if needs_timer:
             self._start_period(reserve)
@@ -292,14 +386,14 @@ class SequenceRequests(CatalogRequests):
                 self._resume(reserve, failure)
                 return
             catalog = reply.result()[1].catalog
-            table, counter = catalog.by_id(want.schema.id), find(catalog.counters, *reserve.key)
-            column = None if table is None else table.column_by_id(want.column.id)
-            stamp, last = (0, 0) if counter is None else (counter.stamp, counter.last)
+            host, table = catalog.by_id(want.key[0]), catalog.by_id(want.schema.id)
+            column = None if host is None else host.column_by_id(want.key[1])
+            counter = find(catalog.counters, *want.key) or Counter(*want.key, 0, 0)
             with self.reserves.lock:
-                if is_changed := (last, stamp) != reserve.expected:
-                    reserve.stamp, reserve.issued, reserve.last = stamp, last, last
+                if is_changed := (counter.last, counter.stamp) != reserve.expected:
+                    reserve.adopt(counter)
             is_newer = want.is_exact and table is not None and table.version != want.schema.version
-            if column is None or column.identity is None or is_newer:
+            if column is None or not column.has_sequence or is_newer:
                 self._resume(reserve, SchemaChanged(f"table {want.schema.name!r} has changed"))
             else:
                 self._resume(reserve, None if is_changed else error)
@@ -334,12 +428,13 @@ class SequenceRequests(CatalogRequests):
 
     def _return_spare(self, reserve: _Reserve) -> None:
         with self.reserves.lock:
-            reserve.version = 0
+            reserve.terms = None
             if reserve.is_busy:
                 return
             settled, reserve.returning = reserve.returning, []
             kept = reserve.past_claims(reserve.issued)
             has_spare = reserve.is_busy = kept != reserve.last
+            holder = 0 if reserve.holder == self.reserves.store else reserve.holder
 
         def notify() -> None:
             for each in settled:
@@ -349,13 +444,14 @@ class SequenceRequests(CatalogRequests):
             with self.reserves.lock:
                 if reply.exception() is None:
                     reserve.stamp, reserve.last = reserve.stamp + 1, kept
+                    reserve.restart, reserve.holder = None, holder
                 else:
                     reserve.issued = reserve.last
             self._resume(reserve)
             notify()
 
         if has_spare:
-            _when_done(partial(self.order, SetCounter(*reserve.key, kept, reserve.expected)), on_reply)
+            _when_done(partial(self.order, SetCounter(*reserve.key, kept, reserve.expected, holder=holder)), on_reply)
         else:
             notify()
 

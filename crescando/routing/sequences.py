@@ -1,4 +1,4 @@
-"""The counters of identity columns, which the catalog holds separately from the schemas.
+"""The counters of sequences, which the catalog holds separately from the schemas.
 
 Advancing a counter therefore changes no table's version and invalidates no plan. A column has no counter
 until its first value is reserved.
@@ -13,14 +13,22 @@ from crescando.routing.base import Refusal
 from crescando.routing.control import SetCounter
 from crescando.schema import TableSchema
 
+SEVERAL = -1
+"""The `Counter.holder` after two stores have reserved spare values."""
+
 
 class Counter(NamedTuple):
-    """The last value reserved for a column, by catalog ids. `stamp` counts its changes."""
+    """The last value reserved for a column, by catalog ids, or its next value unless `is_called`.
+
+    `stamp` counts its changes. `holder` identifies the store that may have spare values; 0 means none.
+    """
 
     table: int
     column: int
     last: int
     stamp: int = 1
+    is_called: bool = True
+    holder: int = 0
 
 
 def after_set(
@@ -32,7 +40,7 @@ def after_set(
     if (
         table is None
         or column is None
-        or column.identity is None
+        or not column.has_sequence
         or message.version not in (0, table.version)
     ):
         raise Refusal("the table of the identity column was altered or dropped; retry")
@@ -42,9 +50,9 @@ def after_set(
     last, stamp = (0, 0) if old is None else (old.last, old.stamp)
     if message.expected not in (None, (last, stamp)):
         raise Refusal(f"the counter of column {column.name!r} was changed by another client; retry")
-    return tuple(
-        sorted([*(each for each in counters if each is not old), Counter(*key, message.last, stamp + 1)])
-    )
+    holder = (old.holder if old else 0) if message.holder is None else message.holder
+    new = Counter(*key, message.last, stamp + 1, message.is_called, holder)
+    return tuple(sorted([*(each for each in counters if each is not old), new]))
 
 
 def find(counters: Iterable[Counter], table: int, column: int) -> Counter | None:
@@ -54,5 +62,5 @@ def find(counters: Iterable[Counter], table: int, column: int) -> Counter | None
 
 def surviving(counters: tuple[Counter, ...], tables: Iterable[TableSchema]) -> tuple[Counter, ...]:
     """Return the counters whose columns still are identity columns of `tables`."""
-    columns = {(table.id, column.id) for table in tables for column in table.columns if column.identity}
+    columns = {(table.id, column.id) for table in tables for column in table.columns if column.identity and column.has_sequence}
     return tuple(each for each in counters if (each.table, each.column) in columns)
