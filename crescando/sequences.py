@@ -16,7 +16,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from crescando.constraints import Identity
-from crescando.errors import Refused, RefusedError
+from crescando.errors import Refused, RefusedError, SpecError
 from crescando.names import SEQUENCE_ENTRY
 from crescando.originals import after_respelling, after_sequence_rename
 from crescando.schema import ColumnDef, DataType, TableSchema
@@ -80,6 +80,21 @@ class Sequence(NamedTuple):
         """MINVALUE and MAXVALUE."""
         return bounds_of(self.options, self.column.type)
 
+    def state(self, counters: Mapping[tuple[int, int], tuple[int, bool]]) -> tuple[int, bool]:
+        """Return ``last_value`` and ``is_called``, given the result of `Backend.counter_states`."""
+        (low, high), step = self.bounds, self.options.step
+        last, is_called = counters.get(self.key, (self.options.start, False))
+        # A returned reserve can leave the counter before its bounds, and a restart just after them.
+        other = last + step if is_called else last - step
+        return (
+            (other, not is_called) if low <= other <= high and not low <= last <= high else (last, is_called)
+        )
+
+
+def counter_key(table: TableSchema, column: ColumnDef) -> tuple[int, int]:
+    """Return the ids of the counter from which a column with an identity takes its values."""
+    return (table.id, column.id) if column.sequence_id < 0 else (column.sequence_id, 0)
+
 
 def range_of(kind: DataType) -> tuple[int, int]:
     """Return the least and the greatest value of an integer type."""
@@ -95,6 +110,30 @@ def bounds_of(options: Identity, kind: DataType) -> tuple[int, int]:
         low if options.minimum is None else max(least, options.minimum),
         high if options.maximum is None else min(greatest, options.maximum),
     )
+
+
+def check_options(options: Identity, kind: DataType) -> None:
+    """Raise `SpecError` unless the options suit each other and an integer type."""
+    least, greatest = range_of(kind)
+    for name, bound in (("MAXVALUE", options.maximum), ("MINVALUE", options.minimum)):
+        if bound is not None and not (type(bound) is int and least <= bound <= greatest):
+            raise SpecError(f"{name} ({bound!r:.40}) is out of range for type {kind.value}", sqlstate="22023")
+    if not options.step:
+        raise SpecError("INCREMENT must not be zero", sqlstate="22023")
+    if type(options.cache) is not int or not 0 < options.cache < 1 << 63 or type(options.cycles) is not bool:
+        raise SpecError("CACHE must be greater than zero, and CYCLE a boolean", sqlstate="22023")
+    low, high = bounds_of(options, kind)
+    if low >= high:
+        raise SpecError(f"MINVALUE ({low}) must be less than MAXVALUE ({high})", sqlstate="22023")
+    check_within("START", options.start, options, kind)
+
+
+def check_within(what: str, value: int, options: Identity, kind: DataType) -> None:
+    """Raise `SpecError` unless a value lies between MINVALUE and MAXVALUE."""
+    low, high = bounds_of(options, kind)
+    if not low <= value <= high:
+        problem = f"less than MINVALUE ({low})" if value < low else f"greater than MAXVALUE ({high})"
+        raise SpecError(f"{what} value ({value}) cannot be {problem}", sqlstate="22023")
 
 
 def _default_name(table: str, column: str, suffix: str = "seq") -> str:

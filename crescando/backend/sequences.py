@@ -103,7 +103,8 @@ class _Want:
         if self.schema.view or bound != INTEGER_RANGE[column.type][is_ascending]:
             name = Sequence(self.schema, column).name
             subject = f"sequence {name!r}" if column.has_sequence else column.default
-            problem = f"has reached its {'maximum' if is_ascending else 'minimum'} value {bound}; change that or restart it"
+            which = "maximum" if is_ascending else "minimum"
+            problem = f"has reached its {which} value {bound}; change that or restart it"
         return StatementError(f"{subject} {problem}", sqlstate="2200H")
 
 
@@ -287,14 +288,9 @@ class SequenceRequests(CatalogRequests):
 
         return then(self.layout(), exact)
 
-    def last_values(self) -> Future[dict[tuple[int, int], int]]:
-        def plain(states: dict[tuple[int, int], tuple[int, bool]]) -> dict[tuple[int, int], int]:
-            steps = {(x.id, y.id): y.identity.step for x in self.catalog().values() for y in x.columns if y.identity}
-            return {key: last - steps.get(key, 1) * (not is_called) for key, (last, is_called) in states.items()}
-
-        return then(self.counter_states(), plain)
-
-    def set_last_value(self, table: int, column: int, last: int, is_called: bool = True) -> Future[None]:
+    def set_last_value(
+        self, table: int, column: int, last: int, is_called: bool = True, version: int = 0
+    ) -> Future[None]:
         done = Future[None]()
 
         def on_set(reply: Future[None]) -> None:
@@ -303,7 +299,7 @@ class SequenceRequests(CatalogRequests):
             else:
                 self._expire((table, column), done)
 
-        self.order(SetCounter(table, column, last, is_called=is_called)).add_done_callback(on_set)
+        self.order(SetCounter(table, column, last, None, version, is_called)).add_done_callback(on_set)
         return done
 
     def expire_reserves(self, table: int, column: int) -> Future[None]:
@@ -451,7 +447,9 @@ class SequenceRequests(CatalogRequests):
             notify()
 
         if has_spare:
-            _when_done(partial(self.order, SetCounter(*reserve.key, kept, reserve.expected, holder=holder)), on_reply)
+            _when_done(
+                partial(self.order, SetCounter(*reserve.key, kept, reserve.expected, holder=holder)), on_reply
+            )
         else:
             notify()
 

@@ -12,7 +12,7 @@ from typing import Any
 from crescando import Answer, DataType, Session, TableSchema
 from crescando.cli import copying
 from crescando.cli.output import count_rows, print_data, print_table, printable
-from crescando.cli.pg_dumps import Sequences, Views, depends_on_dialect, is_pg_dump
+from crescando.cli.pg_dumps import ON_SEQUENCE, SKIPPED, Views, depends_on_dialect, is_pg_dump
 from crescando.cli.scripts import keyword, read_script, script_name, split_commands
 from crescando.cli.sqlite_dumps import SqliteDump
 from crescando.client.data.columns import string_column
@@ -60,12 +60,10 @@ class Interpreter:
     dialect: str | None = None
     _is_pg_dump: bool = False
     _read_depth: int = 0
-    _sequences: Sequences = field(init=False)
     _views: Views = field(init=False)
     _dump: SqliteDump = field(init=False)
 
     def __post_init__(self) -> None:
-        self._sequences = Sequences(self.session, self.schemas, self._run_dumped)
         self._views = Views(self.session, self.schemas, self._run_dumped)
         self._dump = SqliteDump(self.session, self.schemas)
 
@@ -150,8 +148,11 @@ class Interpreter:
         return self._is_pg_dump if self.dialect is None else self.dialect == POSTGRES
 
     def _run(self, statement: str) -> Any:
-        if self._sequences.execute(statement):
+        if SKIPPED.fullmatch(statement):
             return None
+        if ON_SEQUENCE.match(statement):
+            result = self._sql(statement, POSTGRES)
+            return result if self.dialect == POSTGRES and not self._is_pg_dump else None
         if self._is_postgres and self._is_pg_dump:
             return None if self._views.execute(statement) else self._run_dumped(statement)
         if self._is_postgres:
@@ -160,8 +161,6 @@ class Interpreter:
 
     def _run_dumped(self, statement: str) -> Any:
         """Run a statement of a dump. The store's dialect accepts some that PostgreSQL's refuses."""
-        if not self._is_postgres:
-            return self._sql(statement, NATIVE)
         try:
             return self._sql(statement, POSTGRES)
         except StatementError as error:

@@ -41,6 +41,7 @@ from crescando.errors import CrescandoError, DiskError, LoadGoneError, MemoryFul
 from crescando.names import ENTRY_KINDS, marker_of
 from crescando.protocol.loads import RESTORE_JOB
 from crescando.schema import TableSchema
+from crescando.sequences import counter_key, sequences_of
 from crescando.session.store import Session
 from crescando.types import FULL_RING
 
@@ -115,20 +116,20 @@ def backup(store: Session, path: str | os.PathLike[str]) -> Backup:
     return _summary(manifest)
 
 
-def _counters(store: Session) -> dict[tuple[int, int], int]:
+def _counters(store: Session) -> dict[tuple[int, int], tuple[int, bool]]:
     store._dispatcher.check_usable()
-    return _result(store, store._dispatcher.backend.last_values(), "the request for the identity counters")
+    return _result(store, store._dispatcher.backend.counter_states(), "the request for the identity counters")
 
 
 def _result(store: Session, future: Future[T], what: str) -> T:
     return ControlHandle[T](store._dispatcher, future, lambda result: result, what).result()
 
 
-def _pinned_state(pinned: Pinned, counters: Mapping[tuple[int, int], int]) -> State:
+def _pinned_state(pinned: Pinned, counters: Mapping[tuple[int, int], tuple[int, bool]]) -> State:
     schemas = sorted(pinned.ticket.tables, key=lambda schema: schema.id)
     tables = tuple(table_of(each, max(column.id for column in each.columns) + 1) for each in schemas)
-    keys = ((schema.id, column.id) for schema in schemas for column in schema.columns if column.identity)
-    saved = tuple(Counter(*key, counters[key], 1) for key in keys if key in counters)
+    keys = (each.key for each in sequences_of(schemas))
+    saved = tuple(Counter(*key, counters[key][0], 1, counters[key][1]) for key in keys if key in counters)
     return settled(State(tables, schemas[-1].id + 1, counters=saved))
 
 
@@ -195,10 +196,14 @@ def restore(store: Session, path: str | os.PathLike[str]) -> Backup:
             created.append(schema.name)
         catalog = _catalog(store)
         targets = {x.id: catalog[x.name] for x in schemas if not x.view}
-        _restore_counters(store, manifest.state, targets)
+        _restore_counters(store, manifest.state, catalog)
         for schema in _parents_first([x for x in empty if not x.view], targets):
             counted = {each.column for each in manifest.state.counters if each.table == schema.id}
-            saved = {targets[schema.id].column(x.name).id for x in schema.columns if x.id in counted}
+            saved = {
+                targets[schema.id].column(x.name).id
+                for x in schema.columns
+                if x.id in counted or x.sequence_id >= 0
+            }
             _load(store, schema, saved, job, _rows(disk, manifest, schema, targets))
         _add_constraints(store, [x for x in schemas if not x.view], targets)
         for schema in (x for x in new if x.view and x.kind not in _BEFORE_TABLES):
@@ -229,16 +234,19 @@ def _drop(store: Session, names: list[str]) -> None:
         _result(store, store._dispatcher.backend.redefine((), dropped), "the removal of the restored tables")
 
 
-def _restore_counters(store: Session, state: State, targets: Mapping[int, TableSchema]) -> None:
-    """Advance the counters of `targets`, the store's tables by their ids in the backup."""
+def _restore_counters(store: Session, state: State, catalog: Mapping[str, TableSchema]) -> None:
+    """Advance the counters of the store's tables and sequences to those of the backup."""
     current, schemas = _counters(store), schemas_of(state)
     for counter in state.counters:
-        saved, table = schemas[counter.table].column_by_id(counter.column), targets[counter.table]
+        saved, table = (
+            schemas[counter.table].column_by_id(counter.column),
+            catalog[schemas[counter.table].name],
+        )
         assert saved is not None
         column = table.column(saved.name)
-        last = current.get((table.id, column.id))
+        last, _ = current.get(key := counter_key(table, column), (None, True))
         if column.identity and (last is None or (counter.last - last) * column.identity.step > 0):
-            done = store._dispatcher.backend.set_last_value(table.id, column.id, counter.last)
+            done = store._dispatcher.backend.set_last_value(*key, counter.last, counter.is_called)
             _result(store, done, f"the change of the counter of table {table.name!r}")
 
 

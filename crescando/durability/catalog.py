@@ -31,6 +31,7 @@ from crescando.schema import (
     RangePartition,
     TableSchema,
 )
+from crescando.sequences import SERIALS, with_sequence_rules
 from crescando.types import HIDDEN, KeyRange, ProcessId, Scope
 from crescando.user_types import Domain, EnumType
 
@@ -54,7 +55,9 @@ def state_of(config: StoreConfig, tables: tuple[stored.Table, ...] | None = None
         catalog.next_table,
         config.loads.jobs,
         tuple(sorted(map(directory_of, config.storages))),
-        counters=tuple(stored.Counter(x.table, x.column, x.last, x.stamp) for x in catalog.counters),
+        counters=tuple(
+            stored.Counter(x.table, x.column, x.last, x.stamp, x.is_called) for x in catalog.counters
+        ),
     )
     if isinstance(config, Rubberband):
         ring = config.ring
@@ -72,7 +75,7 @@ def with_state(genesis: StoreConfig, state: stored.State) -> StoreConfig:
     """Return an initial configuration with the stored tables, counters and committed jobs."""
     state = settled(state)
     next_columns = tuple(table.next_column for table in state.tables)
-    counters = tuple(Counter(x.table, x.column, x.last, x.stamp) for x in state.counters)
+    counters = tuple(Counter(x.table, x.column, x.last, x.stamp, x.is_called) for x in state.counters)
     catalog = Catalog(tuple(schemas_of(state).values()), next_columns, state.next_table, counters)
     loads = Loads(jobs=state.jobs)
     if isinstance(genesis, Rubberband):
@@ -156,7 +159,10 @@ def schemas_of(
     tables = {each.id: each for each in state.tables}
     reused = {each.id: schema for each, schema in known if tables.get(each.id) == each}
     schemas = [reused.get(each.id) or _schema(each) for each in state.tables]
-    return {schema.id: schema for schema in linked(placed(schemas), list(reused.values()))}
+    return {
+        schema.id: schema
+        for schema in linked(with_sequence_rules(placed(schemas), reused.values()), list(reused.values()))
+    }
 
 
 def _schema(table: stored.Table) -> TableSchema:
@@ -181,8 +187,8 @@ def _schema(table: stored.Table) -> TableSchema:
 
 
 def _field(column: ColumnDef) -> stored.Field:
-    own = column.identity
-    identity = None if own is None else stored.Identity(own.start, own.step, own.is_always)
+    own = column.identity if column.has_sequence else None
+    identity = None if own is None else stored.Identity(**asdict(own))
     enum = stored.Enum(column.enum.oid, column.enum.name, column.enum.labels) if column.enum else None
     domain = None
     if x := column.domain:
@@ -190,13 +196,23 @@ def _field(column: ColumnDef) -> stored.Field:
         domain = stored.Domain(x.oid, x.name, x.default, x.nullable, checks)
     rules = column.default, identity, column.declared, column.max_length, enum, domain, column.inherited
     return stored.Field(
-        column.id, column.name, column.type.value, column.nullable, *rules, generated=column.generated
+        column.id,
+        column.name,
+        column.type.value,
+        column.nullable,
+        *rules,
+        generated=column.generated,
+        sequence=column.sequence,
+        owns=column.owns,
     )
 
 
 def _column(field: stored.Field) -> ColumnDef:
+    if (sequence := field.declared.removeprefix("nextval ")) != field.declared:
+        declared = SERIALS.get(DataType(field.type), "") if field.identity else ""
+        field = replace(field, declared=declared, sequence=sequence)
     own = field.identity
-    identity = None if own is None else Identity(own.start, own.step, own.is_always)
+    identity = None if own is None else Identity(**asdict(own))
     enum = EnumType(field.enum.oid, field.enum.name, field.enum.labels) if field.enum else None
     domain = None
     if x := field.domain:
@@ -204,7 +220,14 @@ def _column(field: stored.Field) -> ColumnDef:
         domain = Domain(x.oid, x.name, x.default, x.nullable, checks)
     rules = field.default, identity, field.declared, field.max_length, enum, domain, field.inherited
     return ColumnDef(
-        field.name, DataType(field.type), field.nullable, field.id, *rules, generated=field.generated
+        field.name,
+        DataType(field.type),
+        field.nullable,
+        field.id,
+        *rules,
+        generated=field.generated,
+        sequence=field.sequence,
+        owns=field.owns,
     )
 
 

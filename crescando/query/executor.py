@@ -25,6 +25,7 @@ from crescando.client.binder.normalize import KEY_LENGTH_MAX
 from crescando.client.binder.template import Params
 from crescando.client.data.answer import Answer
 from crescando.client.data.columns import string_column
+from crescando.client.execution.current_values import CurrentValues
 from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.params import detached
@@ -235,6 +236,11 @@ class Executor:
     def transaction(self) -> TransactionDispatcher | None:
         """The transaction that BEGIN has opened, until COMMIT or ROLLBACK."""
         return self._transaction
+
+    @property
+    def current_values(self) -> CurrentValues:
+        """See `SqlRunner.current_values`."""
+        return self._home.current_values
 
     @property
     def is_idle(self) -> bool:
@@ -676,14 +682,14 @@ class UnbatchableError(StatementError):
 def _write_many(run: StatementRun, sets: list[Params], plan: SqlPlan) -> int:
     if isinstance(plan, _LiftedPlan):
         plan = plan.as_written(run.dispatcher)
-    if not isinstance(plan, WritePlan) or plan.returning or not plan.is_immediate:
+    if not isinstance(plan, WritePlan) or (batch := plan.batch(run, sets)) is None:
         raise UnbatchableError(
             "only an INSERT, UPDATE or DELETE without RETURNING or subqueries can take several sets of "
             "parameters; execute the statement once for each"
         )
     if not sets:
         return 0
-    requests = plan.requests(sets)
+    requests = plan.requests(batch)
     run.check()
     flights = run.dispatcher.send(requests, [_BatchSource(plan)] * len(requests), requests)
     handle = run.dispatcher.track(WriteHandle(run.dispatcher, plan.schema, (), flights))

@@ -18,6 +18,7 @@ from crescando.client.data.answer import Answer
 from crescando.client.data.coercion import coerced_column
 from crescando.client.data.columns import (
     column_from_list,
+    concatenate,
     null_column,
     take,
 )
@@ -26,7 +27,13 @@ from crescando.client.data.lengths import fitted_column
 from crescando.client.data.sources import is_generated
 from crescando.client.execution.batches import combine_writes
 from crescando.client.execution.clauses import BoundTerms
-from crescando.client.execution.defaults import default_expression, supplied_error, with_defaults
+from crescando.client.execution.defaults import (
+    default_expression,
+    needs_sequence,
+    sequence_defaults,
+    supplied_error,
+    with_defaults,
+)
 from crescando.client.execution.inserts import insert_shape, load_requests
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.expressions.expression import ColumnName, Placeholder
@@ -47,6 +54,7 @@ from crescando.query.conflict import ConflictScope, ConflictUpdate, Excluded
 from crescando.query.insert_row import DEFAULT, SingleRow, cell_value
 from crescando.query.plans import ParamValues, PlanContext
 from crescando.query.running import StatementRun
+from crescando.query.sequence_functions import SequenceFunctions
 from crescando.query.writes import WritePlan, WriteScope
 from crescando.sql.clock import current_time
 from crescando.sql.lexer import Parameter
@@ -55,6 +63,9 @@ from crescando.types import NAMELESS
 
 LEASE_S = 300.0
 """How long the staged rows of a client that has died stay in memory."""
+
+_NUMBERED = "\0numbered"
+"""The key of the result of `sequence_defaults` among the parameters."""
 
 
 class InsertPlan(WritePlan):
@@ -87,7 +98,13 @@ class InsertPlan(WritePlan):
         self._has_default = False
         self._source(WriteScope(context, None, self.subqueries), node)
         self._identities(node.text("overriding"))
-        self.is_immediate = len(self._rows) <= BATCH_ROWS_MAX
+        self._numbered = {
+            column: at
+            for column, at in zip(self._columns, self._indexes, strict=True)
+            if needs_sequence(column) and (at is None or any(row[at] is DEFAULT for row in self._rows))
+        }
+        """The columns whose defaults wait for a sequence, with their indexes in a row."""
+        self.is_immediate = len(self._rows) <= BATCH_ROWS_MAX and not self._numbered
         self._bytes_max = context.dispatcher.backend.request_bytes_max
         shape = insert_shape(self._kind, self.schema, self._columns, self.returning)
         # Any schema change alters a statement that refers to columns without naming them.
@@ -102,7 +119,7 @@ class InsertPlan(WritePlan):
     def _single_row(self) -> SingleRow | None:
         cells = [DEFAULT if index is None else self._rows[0][index] for index in self._indexes]
         omitted = {at: x for at, x in enumerate(self._columns) if cells[at] is DEFAULT and is_generated(x)}
-        if omitted and self._kind is not Kind.INSERT:
+        if self._numbered or (omitted and self._kind is not Kind.INSERT):
             return None
         for at, column in omitted.items():
             cells[at] = None if column.identity else default_expression(column)
@@ -195,7 +212,7 @@ class InsertPlan(WritePlan):
         if node.key == "default":
             self._has_default = True
             return DEFAULT
-        return scope.expression(node)
+        return scope.cell(node)
 
     def _mismatch(self, what: str, n_values: int) -> str:
         return (
@@ -291,7 +308,12 @@ class InsertPlan(WritePlan):
                     f"column {column.name!r} is the partition key and cannot take NaN", sqlstate="22000"
                 )
         rows = TypedRows(n_rows, tuple(definitions), tuple(columns), omitted)
-        return with_defaults(self.schema, rows, sets[0][NOW.key]) if self.schema.has_rules else rows
+        numbered = {x: concatenate([each[_NUMBERED][x] for each in sets]) for x in sets[0].get(_NUMBERED, ())}
+        return (
+            with_defaults(self.schema, rows, sets[0][NOW.key], numbered=numbered)
+            if self.schema.has_rules
+            else rows
+        )
 
     def run(self, run: StatementRun, params: Any) -> Any:
         """Run the query, if any, and write the rows."""
@@ -300,9 +322,30 @@ class InsertPlan(WritePlan):
         values = self.resolved(run, params)
         return self.specialized(values).write(run, values)
 
+    def batch(self, run: StatementRun, sets: Sequence[Params]) -> Sequence[Any] | None:
+        """See `WritePlan.batch`."""
+        if not self._numbered or self.subqueries.count or self.returning:
+            return super().batch(run, sets)
+        return [self._number(run, self.values(each), len(self._rows)) for each in sets]
+
+    def _number(self, run: StatementRun, values: ParamValues, n_rows: int) -> ParamValues:
+        """Add the values of the defaults that call ``nextval``."""
+        if self._numbered:
+            counts = {
+                column: n_rows if at is None else sum(row[at] is DEFAULT for row in self._rows)
+                for column, at in self._numbered.items()
+            }
+            dispatcher, functions = run.dispatcher, SequenceFunctions(run.dispatcher, run.left_s, run.check)
+            functions.require_writable("INSERT")
+            values[_NUMBERED] = functions.wait(
+                sequence_defaults(dispatcher.backend, counts, dispatcher.home.current_values)
+            )
+        return values
+
     def write(self, run: StatementRun, values: ParamValues) -> Any:
         """Write the rows, given the results of the subqueries."""
         answer = None if self._query is None else values[self._query.key]
+        self._number(run, values, len(self._rows if answer is None else answer))
         is_small = len(self._rows if answer is None else answer) <= BATCH_ROWS_MAX
         if is_small and (answer is None or 2 * bytes_of_all(answer._columns) <= self._bytes_max):
             return super().run(run, values)

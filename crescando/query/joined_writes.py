@@ -37,6 +37,7 @@ from crescando.engine.statement.partition import carries_positions
 from crescando.engine.statement.ranges import key_ranges
 from crescando.engine.statement.shape import Apply, Assignment, Column, ColumnRef, Kind, Parameter, Term
 from crescando.errors import (
+    NotSupportedError,
     ReadFailedError,
     SqlError,
     TableChangedError,
@@ -51,6 +52,8 @@ from crescando.query.locking import LockedSubqueries, locking_queries, rows_to_w
 from crescando.query.plans import Binding, ParamValues, PlanContext, SqlPlan, indented
 from crescando.query.running import StatementRun
 from crescando.query.select import plan_query
+from crescando.query.sequence_functions import has_sequence_call
+from crescando.query.sequence_outputs import SequenceOutputs
 from crescando.query.translate import AGGREGATES, TableScope, name_of
 from crescando.query.writes import (
     ReturningScope,
@@ -59,6 +62,7 @@ from crescando.query.writes import (
     WritePlan,
     WriteScope,
     failed_after_write,
+    with_sequence_defaults,
 )
 from crescando.schema import DataType
 from crescando.sql import tree
@@ -75,7 +79,8 @@ _END = "\0end"
 
 def plan_update_or_delete(context: PlanContext, node: Node) -> SqlPlan:
     """Plan an UPDATE or DELETE."""
-    is_joined = bool(node.args.get("sources"))
+    node = with_sequence_defaults(context, node)
+    is_joined = bool(node.args.get("sources")) or any(map(has_sequence_call, _inputs(node)))
     is_joined |= any(_is_row_subquery(each) for each in node.expressions)
     queries = [each for root in _inputs(node) for each in _own_nodes(root) if each.key in QUERIES]
     if queries and node.this and not is_joined:
@@ -212,11 +217,20 @@ class JoinedWrite(WritePlan):
         constants: dict[str, Expr] = {}
         self._selected: list[tuple[tuple[str, ...], Node]] = []
         for names, value in scope.set_list(node) if self._kind is Kind.UPDATE else ():
-            if len(names) > 1 or any(each.key in ("column", *QUERIES) for each in value.walk()):
+            if (
+                len(names) > 1
+                or has_sequence_call(value)
+                or any(each.key in ("column", *QUERIES) for each in value.walk())
+            ):
                 self._selected.append((names, value))
             else:
                 constants[names[0]] = scope.assigned(names[0], value)
-        self._identity = self.schema.primary_key or self._columns_read(node)
+        self._numbers_rows = any(
+            x.key == "function" and x.this == "nextval" for _, y in self._selected for x in _own_nodes(y)
+        )
+        self._identity = self.schema.primary_key or (
+            scope.names if self._numbers_rows else self._columns_read(node)
+        )
         foreign = self._prepare_returning(context, node)
         # The selected columns are bound as ``c = c``; `_request` substitutes their values.
         unchanged = tuple((name, ColumnName(name)) for names, _ in self._selected for name in names)
@@ -226,6 +240,9 @@ class JoinedWrite(WritePlan):
         self._binding = Binding(context.dispatcher, template, self.schema)
         self._tree = self._select(node, scope.label, foreign)
         self._query, self._join_keys = plan_query(context, self._tree), _JoinKeys.of(context, node, scope)
+        self._calls = self._query if isinstance(self._query, SequenceOutputs) else None
+        if self._calls:  # They run once, whereas the query is repeated until its rows are locked.
+            self._tree, self._query = self._calls.tree, self._calls.query
         self._is_bare_star = [each.key == "star" for each in foreign]
         self.subqueries.count = 1
 
@@ -339,6 +356,7 @@ class JoinedWrite(WritePlan):
                 f"a write with a join or a correlated subquery can change at most {CHANGED_MAX:,} rows of "
                 f"table {self.schema.name!r}; change them in parts"
             )
+        answer = self._calls.completed(run, params, answer) if self._calls else answer
         ends = [-1, *(at for at, name in enumerate(answer.names) if name == _END)]
         groups = [
             list(zip(answer.names[start + 1 : stop], answer._columns[start + 1 : stop], strict=True))
@@ -346,6 +364,11 @@ class JoinedWrite(WritePlan):
         ]
         identity, *assigned = ([each for _, each in group] for group in groups[: len(self._selected) + 1])
         seed = int.from_bytes(dispatcher.nonce()[:7])
+        if self._numbers_rows and len(np.unique(_hashes(seed, identity))) < len(answer):
+            raise NotSupportedError(
+                f"nextval() cannot number the equal rows of table {self.schema.name!r}; "
+                "add a serial column instead"
+            )
         request = self._request(values, seed, identity, list(self._new_values(assigned)))
         foreign = groups[len(self._selected) + 1 :]
 

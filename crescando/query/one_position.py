@@ -86,6 +86,9 @@ class _ReadCollector(_ReadInterceptor):
         self.requests += requests
         raise _Collected
 
+    def after_reads(self) -> None:
+        raise _Collected
+
 
 class _Replayer(_ReadInterceptor):
     """Returns the collected reads' outcomes in order, then restores the real dispatcher for the write."""

@@ -66,11 +66,14 @@ from crescando.query.plans import (
     constant,
 )
 from crescando.query.running import StatementHandle, StatementRun
+from crescando.query.sequence_functions import is_sequence_call
+from crescando.query.sequence_outputs import SequenceOutputs, can_postpone
+from crescando.query.syntax import is_analytic as is_analytic
 from crescando.query.translate import AGGREGATES, TableScope, name_of
 from crescando.schema import DataType, TableSchema
 from crescando.sql.constant import INT64_MAX, Numeral
 from crescando.sql.information_schema import is_system_table
-from crescando.sql.tree import COMPARISON_SYMBOLS, QUERIES, Node
+from crescando.sql.tree import COMPARISON_SYMBOLS, Node
 from crescando.types import Position
 
 _AGGREGATE = "aggregate_"
@@ -83,8 +86,6 @@ _MERGED_NODES_MAX, _MERGED_DEPTH_MAX = 512, 16
 
 S = TypeVar("S", bound="Select")
 
-_ANALYTIC = {"cube", "groupingsets", "join", "lateral", "qualify", "rollup", "window", "with", *QUERIES}
-_ANALYTIC |= {"relation", "routine"}
 _SUM_FORMS = {"widen": "wide", "float8up": "checked"}
 _MERGEABLE = ("select", "subquery", "with", "tablealias")
 
@@ -92,6 +93,10 @@ _MERGEABLE = ("select", "subquery", "with", "tablealias")
 def plan_query(context: PlanContext, node: Node) -> SqlPlan:
     """Plan a query. Only its syntax and that of its views select the path."""
     found = [each for each in node.walk() if each is not node and is_analytic(each)]
+    if any(map(is_sequence_call, found)):
+        return (
+            SequenceOutputs(context, node, plan_query) if can_postpone(node) else AnalyticPlan(context, node)
+        )
     is_one_row = not any(map(node.args.get, ("from_", "where"))) and all(map(is_draw, found))
     kinds = set() if is_one_row else {each.key for each in found}
     if node.key != "select" or not kinds.issubset(_MERGEABLE):
@@ -106,19 +111,6 @@ def plan_query(context: PlanContext, node: Node) -> SqlPlan:
 
 def _merged(context: PlanContext, node: Node) -> Select:
     return _single_table(context, with_anonymous_views(context.parsed, context.catalog, node))
-
-
-def is_analytic(node: Node) -> bool:
-    """Return whether a node is syntax that one read cannot evaluate."""
-    if node.key == "function":
-        if node.this in AGGREGATES:
-            return bool(
-                node.args.get("within") or (node.args.get("distinct") and node.this in ("sum", "avg"))
-            )
-        return node.this in analytic.FUNCTIONS or is_draw(node)
-    if node.key == "distinct":
-        return bool(node.args.get("on"))
-    return node.key in _ANALYTIC or (node.key == "tablealias" and bool(node.columns))
 
 
 def _is_single(select: Node) -> bool:

@@ -12,6 +12,7 @@ from typing import Any, Self
 
 import msgspec
 
+from crescando import sequences
 from crescando.client.binder.bind import Binder
 from crescando.client.binder.template import Params, ReturnedColumn, Template
 from crescando.client.data.answer import Answer
@@ -53,13 +54,36 @@ from crescando.query.plans import (
 )
 from crescando.query.quantified import LeftOperand, quantified
 from crescando.query.running import StatementRun
+from crescando.query.sequence_functions import has_sequence_call
 from crescando.query.translate import COMPARISONS, TableScope, is_constant_query
 from crescando.schema import DataType, TableSchema
+from crescando.sql.dialects import EXPRESSION
+from crescando.sql.parser import Parser
 from crescando.sql.tree import Node, literal
 from crescando.transactions.infallible import is_total
 from crescando.transactions.retry import retrying
 
 _PREDICATES = (*COMPARISONS, "where", "in", "between", "nullsafeeq", "nullsafeneq")
+
+DEFAULTED = object()
+"""The value of the parentheses that `with_sequence_defaults` has put in place of DEFAULT."""
+
+
+def with_sequence_defaults(context: PlanContext, update: Node) -> Node:
+    """Return an UPDATE in which each DEFAULT that takes values from a sequence is spelled out."""
+    if not any(each.expression.key == "default" for each in update.expressions):
+        return update
+    scope, items = TableScope(context.parsed, context.catalog, update.this), list(update.expressions)
+    for at, item in enumerate(items):
+        column = scope.schema.column(scope.column_name(item.columns[0].this))
+        own = column.has_sequence and sequences.Sequence(scope.schema, column).name
+        sql = sequences.nextval_sql(own) if own else column.default
+        if item.expression.key == "default" and sequences.sequences_in(sql):
+            value = Node("paren", -1, DEFAULTED, this=Parser.of(sql, EXPRESSION).expression())
+            for each in value.walk():
+                each.start = -1
+            items[at] = item.copy(expression=value)
+    return update if items == update.expressions else update.copy(expressions=items)
 
 
 @dataclass(slots=True)
@@ -96,6 +120,14 @@ class WriteScope(TableScope):
         if node.key == "subquery" and not is_constant_query(node):
             return self._scalar(node)
         return super().expression(node)
+
+    def cell(self, node: Node) -> Expr:
+        """Translate an item of VALUES. One that uses a sequence becomes a subquery, since it may block."""
+        if not (node.args and has_sequence_call(node)):
+            return self.expression(node)
+        query = Node("subquery", this=Node("select", expressions=[node])).copy()
+        query.parent = node.parent
+        return self._scalar(query)
 
     def _result(self, node: Node, width: int | None) -> tuple[Placeholder, Answer | None]:
         """Return a subquery's stand-in and its result. A `width` of None means EXISTS."""
@@ -176,7 +208,11 @@ class WriteScope(TableScope):
             for name, target in zip(names, targets, strict=True):
                 if name in seen:
                     raise self._error(target, f"column {name!r} is assigned twice")
-                if (identity := self.schema.column(name).identity) and identity.is_always:
+                if (
+                    (identity := self.schema.column(name).identity)
+                    and identity.is_always
+                    and right.value != DEFAULTED
+                ):
                     raise self._error(
                         target, f"column {name!r} is GENERATED ALWAYS and cannot be assigned", "428C9"
                     )
@@ -255,6 +291,10 @@ class WritePlan(RequestPlan):
     def requests(self, params_list: Sequence[Any]) -> list[Request]:
         """Return the requests for several sets of parameters."""
         return list(map(self.request, params_list))
+
+    def batch(self, run: StatementRun, sets: Sequence[Params]) -> Sequence[Any] | None:
+        """Return the argument of `requests`, or None if the write takes only one set of parameters."""
+        return sets if self.is_immediate and not self.returning else None
 
     def target(self, context: PlanContext, node: Node, table: Node) -> None:
         """Resolve the table and the RETURNING clause."""

@@ -58,6 +58,7 @@ from crescando.routing.named_locks import NamedLock, after_set_lock
 from crescando.routing.sequences import Counter, after_set, surviving
 from crescando.routing.views import check_views
 from crescando.schema import ColumnDef, TableSchema
+from crescando.sequences import with_sequence_rules
 from crescando.types import HIDDEN, ProcessId
 from crescando.user_types import TYPE_ENTRY
 
@@ -301,6 +302,7 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
                 raise Refusal(Refused.TABLE_EXISTS(table=name))
         try:
             tables = placed(_without_abandoned(tables, held), sender)
+            tables = with_sequence_rules(tables, self.tables)
             tables = linked(
                 [
                     x if old.get(x.id) == x else without_dropped(old.get(x.id, x), with_names(checked(x)))

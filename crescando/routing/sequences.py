@@ -62,5 +62,10 @@ def find(counters: Iterable[Counter], table: int, column: int) -> Counter | None
 
 def surviving(counters: tuple[Counter, ...], tables: Iterable[TableSchema]) -> tuple[Counter, ...]:
     """Return the counters whose columns still are identity columns of `tables`."""
-    columns = {(table.id, column.id) for table in tables for column in table.columns if column.identity and column.has_sequence}
+    columns = {
+        (table.id, column.id)
+        for table in tables
+        for column in table.columns
+        if column.identity and column.has_sequence
+    }
     return tuple(each for each in counters if (each.table, each.column) in columns)

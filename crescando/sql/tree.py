@@ -25,7 +25,7 @@ DEFINITIONS = frozenset(
     | {
         f"{verb} {kind}"
         for verb in ("create", "alter", "drop")
-        for kind in ("schema", "database", "type", "domain")
+        for kind in ("schema", "database", "type", "domain", "sequence")
     }
     | {"truncate", "comment", "set comment", "owner", "analyze", "vacuum", "reindex", "set", "pragma"}
 )

@@ -15,7 +15,13 @@ from crescando.client.data.columns import take
 from crescando.client.data.lengths import fitted_column
 from crescando.client.data.sources import is_generated
 from crescando.client.execution.backend import Backend
-from crescando.client.execution.defaults import default_column, generated_after, placeholders
+from crescando.client.execution.defaults import (
+    default_column,
+    generated_after,
+    needs_sequence,
+    placeholders,
+    sequence_defaults,
+)
 from crescando.client.futures.waiting import Steps
 from crescando.constraints import Key
 from crescando.engine.statement.shape import Kind, Row
@@ -156,7 +162,10 @@ def _with_defaults(overlay: Overlay, backend: Backend, write: Request) -> Steps[
     ids, columns = write.shape.columns, list(write.parameters)
     added = dict(zip(ids, columns, strict=False))
     for column in omitted:
-        if column.identity is None:
+        if needs_sequence(column):
+            numbered = yield from sequence_defaults(backend, {column: len(new)})
+            generated = fitted_column(layout.schema.name, column, numbered[column.name])
+        elif column.identity is None:
             generated = fitted_column(layout.schema.name, column, default_column(column, len(new), now))
         else:
             generated, beyond = placeholders(column, len(new)), overlay.supplied_keys.get(column.id)

@@ -174,7 +174,7 @@ class TransactionDispatcher(Dispatcher):
             raise StatementError(
                 "DDL cannot be rolled back or retried; run it outside run_transaction", sqlstate="25001"
             )
-        self._check_writable()
+        self.check_writable()
         super().before_ddl(table)
         if table in self._overlays or self._sender.snapshot is not None:
             wait(self._before_ddl(table), self.timeout_s, what="the transaction", flush=self.backend.flush)
@@ -210,7 +210,8 @@ class TransactionDispatcher(Dispatcher):
         if not self._has_begun:
             self.mode, self._needs_snapshot = mode, mode.reads_snapshot
 
-    def _check_writable(self) -> None:
+    def check_writable(self) -> None:
+        """See `Dispatcher.check_writable`."""
         if self._home.is_read_only:
             refuse_change()
         if self.mode.is_read_only:
@@ -219,7 +220,7 @@ class TransactionDispatcher(Dispatcher):
     @contextmanager
     def writing(self) -> Iterator[None]:
         """Mark the reads inside the block, such as subqueries, as ones on which a write depends."""
-        self._check_writable()
+        self.check_writable()
         self._n_writing += 1
         try:
             yield
@@ -299,7 +300,7 @@ class TransactionDispatcher(Dispatcher):
             return self.send((request,), (source,), (inputs,))[0]
         self.check_usable()
         if is_write := request.shape.kind is not Kind.READ:
-            self._check_writable()
+            self.check_writable()
         statement = QueuedStatement(self._with_locks(request, source, inputs), is_write)
         with self.lock:
             self._has_begun = True
@@ -340,7 +341,13 @@ class TransactionDispatcher(Dispatcher):
             else:
                 supplied: dict[int, int] | None = None
                 if plan.identities and has_keys:
-                    if (generated := (yield from plan.generated(overlay, request, self.backend))) is None:
+                    if (
+                        generated := (
+                            yield from plan.generated(
+                                overlay, request, self.backend, self._home.current_values
+                            )
+                        )
+                    ) is None:
                         return request
                     request, supplied = generated
                 if not (overlay.layout.key_indices or overlay.is_used):
@@ -363,7 +370,7 @@ class TransactionDispatcher(Dispatcher):
         parts = list(map(writes_of, requests))
         is_write = parts[0][0].shape.kind is not Kind.READ
         if is_write:
-            self._check_writable()
+            self.check_writable()
         with self.lock:
             self.has_written |= is_write
             is_recorded, repeats = self._begin_statement(is_write)
@@ -447,7 +454,7 @@ class TransactionDispatcher(Dispatcher):
         if strength is LockStrength.KEY_SHARE or not layout_of(self, schema).names_one_row(request):
             return None
         self.check_usable()
-        self._check_writable()
+        self.check_writable()
         with self.lock:
             self._has_begun = True
             self._queue.append(statement := QueuedStatement(self._lock_one(request, strength), False))
@@ -479,7 +486,7 @@ class TransactionDispatcher(Dispatcher):
         Each row consists of keys. With SKIP LOCKED, those that another transaction has locked do not count.
         """
         self.check_usable()
-        self._check_writable()
+        self.check_writable()
         return self._enqueue(self._lock_rows(rows, lock, n_wanted), False)
 
     def _lock_rows(
@@ -714,7 +721,9 @@ class TransactionDispatcher(Dispatcher):
     def _run_generating(self, parts: list[list[Request]], sources: Sequence[Rebindable]) -> Steps[list[Any]]:
         """Run a statement with identity columns. Its own keys move no counter until the commit."""
         home, writes = self._home, list(chain.from_iterable(parts))
-        generation = Generation(self.backend, writes, self._overlay(writes[0]).supplied_keys)
+        generation = Generation(
+            self.backend, home.current_values, writes, self._overlay(writes[0]).supplied_keys
+        )
         if generation.is_needed and home.backend is not home.unordered.backend:
             yield home.order.barrier()  # The session's undecided writes may supply keys.
         self._generation_in_progress = generation
@@ -826,7 +835,7 @@ class TransactionDispatcher(Dispatcher):
         No foreign key can then be violated, so none is checked. It may fail with `TableChangedError`.
         """
         self.check_usable()
-        self._check_writable()
+        self.check_writable()
         self.has_written = True
         return self._enqueue(self._truncate(tables), True)
 

@@ -14,6 +14,7 @@ from operator import itemgetter
 from typing import Any, NamedTuple
 
 from crescando.client.execution.backend import Backend
+from crescando.client.execution.current_values import CurrentValues
 from crescando.client.execution.generation import with_value
 from crescando.client.execution.local_rows import hashable, outcome_of, outputs_of
 from crescando.client.futures.waiting import Steps
@@ -245,7 +246,7 @@ class Insert(_Statement):
         self.identities = [(x, ids.index(x.id)) for x in schema.columns if x.identity and x.id in ids]
 
     def generated(
-        self, overlay: Overlay, request: Request, backend: Backend
+        self, overlay: Overlay, request: Request, backend: Backend, current: CurrentValues
     ) -> Steps[tuple[Request, dict[int, int]] | None]:
         """Return the request with all its identity values, and those that it has supplied; or None."""
         schema, supplied = self._layout.schema, {}
@@ -257,7 +258,8 @@ class Insert(_Statement):
                 return None
             else:
                 yield (values := backend.take_values(schema, column, 1, None, is_exact=True))
-                request = with_value(request, row, schema, column, values.result()[0])
+                current.record(schema, column, value := values.result()[0])
+                request = with_value(request, row, schema, column, value)
         return request, supplied
 
     def run(

@@ -82,7 +82,6 @@ def test_pg_dump(store, tmp_path):
         "\nCOPY b (a) FROM stdin;\n1\nx\n\\.\n": "line 2: row 2 of COPY: 'x' does not fit column 'a'",
         "COPY b (a) FROM stdin;\n1\n": "end with the line",
         "COPY b (a) FROM stdin;\n\\.\n\\c other": "line 3: .* --db",
-        "CREATE TABLE d (x INT DEFAULT nextval('s'), y INT DEFAULT nextval('s'))": "two columns",
     }.items():
         with pytest.raises(errors.StatementError, match=problem):
             load(store, tmp_path, script)

@@ -188,17 +188,14 @@ def test_a_view_is_checked_again_if_its_table_changes_meanwhile(store, monkeypat
     assert [rows(store, each) for each in store.views()] == [[(1,)]] * replaces
 
 
-def test_a_sequence_serves_one_column(store):
+def test_nextval_creates_a_missing_sequence(store):
     run(store, "CREATE TABLE u (k INT DEFAULT nextval('public.S')); ALTER TABLE u ALTER k TYPE BIGINT")
-    for statement in (
-        "CREATE TABLE w (k INT DEFAULT nextval('s'::regclass))",
-        "CREATE TABLE w (k INT DEFAULT nextval('t_id_seq'))",
-        "CREATE TABLE w (k INT DEFAULT nextval('q'), n INT DEFAULT nextval('q'))",
-        "ALTER TABLE t ADD k INT DEFAULT nextval('\"s\"')",
-        "ALTER TABLE t ALTER a SET DEFAULT nextval('s')",
-    ):
-        with pytest.raises(errors.NotSupportedError, match="cannot share"):
-            store.sql(statement)
-    assert "k BIGINT NOT NULL GENERATED" in create_table_statement(schema(store, "u")).replace('"', "")
+    store.sql("CREATE TABLE w (k INT DEFAULT nextval('s'::regclass), n INT DEFAULT nextval('\"s\"'))")
+    run(store, "INSERT INTO u DEFAULT VALUES; INSERT INTO w DEFAULT VALUES")
+    assert rows(store, "u") + rows(store, "w") == [(1,), (2, 3)]
+    with pytest.raises(errors.RefusedError, match="sequence 's' cannot be dropped"):
+        store.drop_table("u")
+    store.drop_table("w")
+    assert "k BIGSERIAL NOT NULL" in create_table_statement(schema(store, "u")).replace('"', "")
     run(store, "ALTER TABLE u ALTER k SET DEFAULT nextval('s'); ALTER TABLE u ALTER k DROP DEFAULT")
     store.sql("CREATE TABLE w (k INT DEFAULT nextval('s'))")

@@ -83,7 +83,7 @@ def _converted(
     change: SchemaChange, pinned: Pinned, old: TableSchema, alteration: Alteration
 ) -> Iterator[list[Column]]:
     """Yield the rows of `old` as pages with the new columns."""
-    from crescando.client.execution.defaults import default_column
+    from crescando.client.execution.defaults import default_column, needs_sequence, sequence_defaults
 
     new, using = alteration.table.with_references(()), alteration.using
     sources: dict[str, Expr] = {}
@@ -102,7 +102,9 @@ def _converted(
     n_before, now = 0, current_time()
     for page in _pages(change, pinned, old, sources):
         n, values = len(page[0]), dict(zip(sources, page, strict=False))
-        values |= {name: default_column(column, n, now) for name, column in defaults.items()}
+        counts = {replace(x, name=name): n for name, x in defaults.items() if needs_sequence(x)}
+        values |= change.wait(sequence_defaults(change.backend, counts, waits=False)) if counts else {}
+        values |= {name: default_column(x, n, now) for name, x in defaults.items() if name not in values}
         for name, identity in identities.items():
             numbers = identity.start + identity.step * np.arange(n_before, n_before + n)
             values[name] = Column(DataType.INT64, numbers)

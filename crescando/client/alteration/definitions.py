@@ -191,7 +191,9 @@ def requirements(catalog: Catalog, old: TableSchema, alteration: Alteration) -> 
     used = [each.columns for table, each in constraints if table is new]
     used += [x.references for _, x in constraints if isinstance(x, ForeignKey) and x.table == new.name]
     checks_added = any(map(empty.intersection, used))
-    identities = [x for x in new.columns if x.identity and not (x.name in before and before[x.name].identity)]
+    identities = [
+        x for x in new.columns if x.has_sequence and not (x.name in before and before[x.name].has_sequence)
+    ]
     return Requirements(
         new,
         bool(filled or identities or alteration.restarts) or checks_added or not has_same_layout(old, new),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import replace as with_fields
 
 from msgspec.structs import replace
@@ -12,6 +13,7 @@ from crescando.constraints import Constraint, ForeignKey
 from crescando.errors import RefusedError
 from crescando.references import is_unique_key
 from crescando.schema import TableSchema, dependent_views
+from crescando.sequences import owned_by, used_sequences, without_defaults
 
 
 def dependents(
@@ -38,7 +40,22 @@ def dependents(
         if any(map(is_lost, table.constraints))
     ]
     gone = None if new is None else set(old.column_names) - names.keys()
-    return changed, dependent_views(catalog.values(), old.name, gone)
+    after = {each.id: each for each in (*tables, *changed)}
+    sequences = {name for x in old.columns if x.name not in names for name in owned_by(old, x)}
+    users, views = sequence_dependents(after.values(), sequences)
+    views = dependent_views(catalog.values(), old.name, gone) + views
+    return list({x.id: x for x in (*changed, *users)}.values()), list({x.id: x for x in views}.values())
+
+
+def sequence_dependents(
+    entries: Collection[TableSchema], names: set[str]
+) -> tuple[list[TableSchema], list[TableSchema]]:
+    """Like `dependents`, for dropped sequences. The redefined entries lack the defaults that use them."""
+    users = [each for each in entries if names and names & used_sequences(each)]
+    views = {
+        x.id: x for each in users if each.kind == "view" for x in (each, *dependent_views(entries, each.name))
+    }
+    return [without_defaults(each, names) for each in users if each.id not in views], list(views.values())
 
 
 def cascaded(dispatcher: Dispatcher, catalog: Catalog, old: TableSchema, change: Alteration) -> Alteration:

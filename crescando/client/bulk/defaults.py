@@ -11,7 +11,12 @@ from crescando.client.bulk.validation import EXISTED, LoadPlan
 from crescando.client.data.columns import concatenate, take
 from crescando.client.data.intake import TypedRows
 from crescando.client.execution.claims import furthest_in, furthest_keys
-from crescando.client.execution.defaults import generated_after, with_defaults
+from crescando.client.execution.defaults import (
+    generated_after,
+    omitted_counts,
+    sequence_defaults,
+    with_defaults,
+)
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.shape import Column
@@ -40,7 +45,9 @@ def completed_rows(
     if extra := [name for name in plan.filled if name in given]:
         raise TypeMismatchError(f"column {extra[0]!r} is not part of the load; add it to the load's columns")
     if plan.defaulted:
-        rows = with_defaults(table, rows)
+        counts, current = omitted_counts(table, rows), dispatcher.home.current_values
+        numbered = yield from sequence_defaults(dispatcher.backend, counts, current)
+        rows = with_defaults(table, rows, numbered=numbered)
     columns = {
         each.name: values
         for each, values in zip(rows.definitions, rows.columns, strict=True)
@@ -64,4 +71,6 @@ def completed_rows(
                 if values.valid.all()
                 else (yield from generated_after(backend, table, column, values, supplied.get(column.id)))
             )
+            for last in columns[column.name].values[~values.valid][-1:]:
+                dispatcher.home.current_values.record(table, column, int(last))
     return columns

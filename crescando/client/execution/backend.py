@@ -202,12 +202,22 @@ class Backend(Protocol):
         """
         ...
 
-    def last_values(self) -> Future[dict[tuple[int, int], int]]:
-        """Fetch the counters of identity columns, by table and column id, less this store's spare values."""
+    def counter_states(self) -> Future[dict[tuple[int, int], tuple[int, bool]]]:
+        """Fetch `last` and `is_called` of each counter by its ids, less this store's spare values."""
         ...
 
-    def set_last_value(self, table: int, column: int, last: int) -> Future[None]:
-        """Make an identity column continue after `last`."""
+    def set_last_value(
+        self, table: int, column: int, last: int, is_called: bool = True, version: int = 0
+    ) -> Future[None]:
+        """Set a counter as `SetCounter` describes, and then `expire_reserves`."""
+        ...
+
+    def expire_reserves(self, table: int, column: int) -> Future[None]:
+        """Wait until no store issues values that it has reserved before this call."""
+        ...
+
+    def fix_start(self, table: int, column: int, start: int) -> Future[None]:
+        """Create the counter of an unused sequence; refused if there is one."""
         ...
 
     @property

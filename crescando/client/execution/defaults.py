@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import datetime as dt
 import re
+from collections.abc import Mapping
 from functools import lru_cache
 
 import numpy as np
+from msgspec.structs import replace
 
 from crescando.client.data.coercion import coerced, coerced_column
 from crescando.client.data.columns import check_nullable, column_from_list, concatenate, null_column, take
@@ -16,6 +18,8 @@ from crescando.client.data.sources import is_generated
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.claims import furthest_in
 from crescando.client.execution.clauses import RowEvaluator
+from crescando.client.execution.current_values import CurrentValues
+from crescando.client.execution.sequences import next_values
 from crescando.client.expressions.draws import has_draws
 from crescando.client.expressions.expression import (
     CLOCKS,
@@ -35,8 +39,16 @@ from crescando.client.futures.waiting import Steps
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.shape import Column
-from crescando.errors import CrescandoError, NotSupportedError, SpecError, StatementError, TypeMismatchError
+from crescando.errors import (
+    CrescandoError,
+    NotSupportedError,
+    SpecError,
+    StatementError,
+    TableChangedError,
+    TypeMismatchError,
+)
 from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.sequences import check_options, check_within, counter_key, sequences_in, with_calls_as_columns
 from crescando.sql.clock import CLOCK, current_time
 from crescando.sql.constant import INTEGER_RANGE
 
@@ -46,11 +58,15 @@ _NOW = re.compile(r"(?i)[\s(]*(?:current_timestamp|now\s*\(|datetime\s*\(\s*'now
 def check_default(column: ColumnDef) -> None:
     """Raise `SpecError` unless a column's default or identity yields values of its type."""
     identity, subject = column.identity, f"column {column.name!r}"
-    if identity is None:
+    if identity is None or not column.has_sequence:
         try:
-            if column.default:
+            if names := sequences_in(column.default):
+                _of_numbers(column, [[] for _ in names])
+            elif column.default:
                 _default(column, current_time())
         except CrescandoError as error:
+            if error.sqlstate == "0A000" and sequences_in(column.default):
+                raise
             raise SpecError(f"the default of {subject}, {column.default:.200}, is invalid: {error}") from None
         return
     if column.default:
@@ -68,12 +84,16 @@ def check_default(column: ColumnDef) -> None:
             "and the step cannot be 0",
             sqlstate="22023",
         )
+    if (identity.minimum, identity.maximum, identity.cycles, identity.cache) != (None, None, False, 1):
+        check_options(identity, column.type)
 
 
 def default_expression(column: ColumnDef) -> Expr:
     """Return the expression that ``SET column = DEFAULT`` assigns."""
-    if column.identity is not None:
-        raise NotSupportedError(f"identity column {column.name!r} cannot be set to DEFAULT; insert a new row")
+    if column.identity is not None or needs_sequence(column):
+        raise NotSupportedError(
+            f"column {column.name!r} uses a sequence and cannot be set to DEFAULT here; use UPDATE"
+        )
     return _parsed(column.default, column.type, CLOCK.get().zone)[0]
 
 
@@ -88,18 +108,35 @@ def default_column(column: ColumnDef, n: int, now: dt.datetime | None = None) ->
 
 
 def with_defaults(
-    schema: TableSchema, rows: TypedRows, now: dt.datetime | None = None, *, keys_only: bool = False
+    schema: TableSchema,
+    rows: TypedRows,
+    now: dt.datetime | None = None,
+    *,
+    keys_only: bool = False,
+    numbered: Mapping[str, Column] | None = None,
 ) -> TypedRows:
     """Return rows with the defaults of what they omit, and NULL for identity values; see `with_identity`.
 
     An upsert passes `keys_only`, since its other defaults apply only to the rows that prove to be new.
+    `numbered` is the result of `sequence_defaults`.
     """
     now, n = now or current_time(), rows.n_rows
     given = {each.name: values for each, values in zip(rows.definitions, rows.columns, strict=True)}
     omitted = dict(rows.omitted)
     for column in schema.columns:
         name = column.name
-        if name in omitted and name in given and column.identity is None:
+        if needs_sequence(column) and (is_omitted := _omissions(schema, rows, column, keys_only)) is not None:
+            if not numbered or name not in numbered:
+                raise TableChangedError(f"the default of column {name!r} has changed; retry")
+            both = concatenate(
+                [
+                    given[name] if name in given else null_column(replace(column, nullable=True), n),
+                    numbered[name],
+                ]
+            )
+            sources = np.where(is_omitted, n + np.cumsum(is_omitted) - 1, np.arange(n))
+            given[name], omitted[name] = check_nullable(take(both, sources), column), is_omitted
+        elif name in omitted and name in given and column.identity is None:
             both = concatenate([given[name], _default(column, now, n)])
             given[name] = check_nullable(take(both, np.arange(n) + n * omitted[name]), column)
         elif name not in given and is_generated(column) and (name in schema.key_columns or not keys_only):
@@ -109,6 +146,55 @@ def with_defaults(
             given[name] = fitted_column(schema.name, column, given[name])
     definitions = tuple(each for each in schema.columns if each.name in given)
     return TypedRows(n, definitions, tuple(given[each.name] for each in definitions), omitted)
+
+
+def needs_sequence(column: ColumnDef) -> bool:
+    """Return whether a column's default calls ``nextval`` and is not served by an identity."""
+    return bool(column.default and column.identity is None and _sequences_in(column.default))
+
+
+_sequences_in = lru_cache(maxsize=4096)(sequences_in)
+
+
+def _omissions(schema: TableSchema, rows: TypedRows, column: ColumnDef, keys_only: bool) -> np.ndarray | None:
+    """Mark the rows that take a column's default."""
+    if any(each.name == column.name for each in rows.definitions):
+        return rows.omitted.get(column.name)
+    return None if keys_only and column.name not in schema.key_columns else np.ones(rows.n_rows, np.bool_)
+
+
+def omitted_counts(schema: TableSchema, rows: TypedRows, *, keys_only: bool = False) -> dict[ColumnDef, int]:
+    """Return the argument of `sequence_defaults` for some rows."""
+    marks = ((x, _omissions(schema, rows, x, keys_only)) for x in filter(needs_sequence, schema.columns))
+    return {column: int(each.sum()) for column, each in marks if each is not None}
+
+
+def sequence_defaults(
+    backend: Backend,
+    counts: Mapping[ColumnDef, int],
+    current: CurrentValues | None = None,
+    *,
+    waits: bool = True,
+) -> Steps[dict[str, Column]]:
+    """Evaluate each default that `needs_sequence` a number of times. The holder of a lock must not wait."""
+    defaults = {}
+    for column, n in counts.items():
+        numbers = []
+        for name in _sequences_in(column.default):
+            sequence, values = yield from next_values(backend, name, n, waits=waits)
+            numbers.append(values)
+            if current and values:
+                current.record(*sequence, values[-1])
+        defaults[column.name] = _of_numbers(column, numbers)
+    return defaults
+
+
+def _of_numbers(column: ColumnDef, numbers: list[list[int]]) -> Column:
+    """Evaluate a default, given the results of each of its calls of ``nextval``."""
+    results = [Column(DataType.INT64, np.array(each, np.int64)) for each in numbers]
+    rows = RowEvaluator(list(map(str, range(len(numbers)))), results, "DEFAULT", {NOW.key: current_time()})
+    expression = parse_where(with_calls_as_columns(column.default))
+    return rows.compute(_at_local_time(expression, column.type, CLOCK.get().zone).cast(column.type))
 
 
 def check_not_supplied(schema: TableSchema, rows: TypedRows) -> None:
@@ -238,9 +324,9 @@ def placeholders(column: ColumnDef, n: int) -> Column:
 def next_value(backend: Backend, schema: TableSchema, column: ColumnDef) -> Steps[int]:
     """Return the value with which an identity column continues."""
     assert column.identity is not None
-    yield (fetched := backend.last_values())
-    last = fetched.result().get((schema.id, column.id))
-    return column.identity.start if last is None else last + column.identity.step
+    yield (fetched := backend.counter_states())
+    last, is_called = fetched.result().get(counter_key(schema, column), (column.identity.start, False))
+    return last + column.identity.step * is_called
 
 
 def restart(
@@ -253,10 +339,14 @@ def restart(
         )
     last = (column.identity.start if value is None else value) - column.identity.step
     low, high = INTEGER_RANGE[column.type]
-    if not (low <= last <= high or (low <= last + column.identity.step <= high and abs(last) < 1 << 63)):
+    if not (low <= last <= high or low <= last + column.identity.step <= high):
         raise SpecError(
             f"identity column {column.name!r} is {column.type.value} and cannot restart at {value}",
             sqlstate="22023",
         )
-    yield (done := backend.set_last_value(schema.id, column.id, last))
+    first = last + column.identity.step
+    if column.identity.minimum is not None or column.identity.maximum is not None:
+        check_within("RESTART", first, column.identity, column.type)
+    state = (first, False) if low <= first <= high else (last, True)
+    yield (done := backend.set_last_value(schema.id, column.id, *state))
     done.result()

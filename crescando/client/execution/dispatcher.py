@@ -31,6 +31,7 @@ from crescando.client.execution.backend import Backend, OperationFuture
 from crescando.client.execution.batches import BatchSource, combine_writes
 from crescando.client.execution.batches import Catalog as Catalog
 from crescando.client.execution.batches import Rebindable as Rebindable
+from crescando.client.execution.current_values import CurrentValues
 from crescando.client.execution.local_rows import outcome_of
 from crescando.client.execution.merge import Finish, Resent
 from crescando.client.execution.together import ConsistentReads
@@ -209,6 +210,17 @@ class Dispatcher:
     def root(self) -> Dispatcher:
         """The dispatcher of the session that owns the backend; it differs from `home` in a subsession."""
         return self if self.home is self else self.home.root
+
+    @cached_property
+    def current_values(self) -> CurrentValues:
+        """On `home`, the session's latest values of sequences."""
+        return CurrentValues()
+
+    def check_writable(self) -> None:
+        """Raise `ReadOnlyError` if this is a read-only transaction."""
+
+    def after_reads(self) -> None:
+        """Called by a query before its side effects; see `one_position`, which runs queries twice."""
 
     @cached_property
     def shared(self) -> dict[Hashable, Any]:

@@ -17,6 +17,7 @@ from crescando.client.execution.claims import (
     identities_of,
     values_of,
 )
+from crescando.client.execution.current_values import CurrentValues
 from crescando.client.execution.defaults import filled
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
@@ -43,13 +44,17 @@ class Generation:
     """
 
     def __init__(
-        self, backend: Backend, writes: Sequence[Request], earlier: Mapping[int, int] | None = None
+        self,
+        backend: Backend,
+        current: CurrentValues,
+        writes: Sequence[Request],
+        earlier: Mapping[int, int] | None = None,
     ) -> None:
         self._backend, self._writes = cast("ClaimingBackend", backend), writes
         self._wanted: list[tuple[int, TableSchema, ColumnDef, int, int | None]] = []
         self._promises: list[Promise[range]] | None = None
         self._claims: list[tuple[ColumnDef, Claim]] = []
-        self.has_keys = False
+        self.current, self.has_keys = current, False
         keys: dict[tuple[int, int], int | None] = {}
         for step, write in enumerate(writes):
             for column in identities_of(write):
@@ -83,6 +88,7 @@ class Generation:
         writes = list(self._writes)
         for (step, schema, column, _, _), promise in zip(self._wanted, self.start(), strict=True):
             write = writes[step]
+            self.current.record(schema, column, promise.result()[-1])
             if type(write.parameters) is Row:
                 writes[step] = with_value(write, write.parameters, schema, column, promise.result()[0])
                 continue

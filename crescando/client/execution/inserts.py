@@ -26,10 +26,16 @@ from crescando.client.data.columns import Mask, RowSplit, split_column, take
 from crescando.client.data.intake import TypedRows, convert_rows
 from crescando.client.data.lengths import fitted_column
 from crescando.client.data.precisions import precision_of
-from crescando.client.execution.defaults import check_not_supplied, with_defaults
+from crescando.client.execution.defaults import (
+    check_not_supplied,
+    omitted_counts,
+    sequence_defaults,
+    with_defaults,
+)
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.expressions.parameters import fit_column
+from crescando.client.futures.waiting import wait
 from crescando.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.datatypes.precisions import with_precision
 from crescando.engine.statement.partition import (
@@ -84,7 +90,12 @@ def submit_rows(
     rows, by_position = _peek_positional(rows)
     intake = convert_rows(schema, rows, fills_missing=kind is Kind.INSERT, nan_is_null=nan_is_null)
     if schema.has_rules:
-        intake = _completed(kind, schema, intake)
+        numbered = None
+        if counts := omitted_counts(schema, intake, keys_only=kind is Kind.UPSERT):
+            dispatcher.check_writable()
+            steps = sequence_defaults(dispatcher.backend, counts, dispatcher.home.current_values)
+            numbered = wait(steps, dispatcher.timeout_s, what="nextval()", flush=dispatcher.backend.flush)
+        intake = _completed(kind, schema, intake, numbered)
         if intake.omitted or any(each.identity and each.identity.is_always for each in schema.columns):
             key = None
     bytes_max = dispatcher.backend.request_bytes_max
@@ -100,9 +111,11 @@ def submit_rows(
     return dispatcher.track(WriteHandle(dispatcher.home, schema, shape.returning, operations))
 
 
-def _completed(kind: Kind, schema: TableSchema, rows: TypedRows) -> TypedRows:
+def _completed(
+    kind: Kind, schema: TableSchema, rows: TypedRows, numbered: Mapping[str, Column] | None = None
+) -> TypedRows:
     check_not_supplied(schema, rows)
-    return with_defaults(schema, rows, keys_only=kind is Kind.UPSERT)
+    return with_defaults(schema, rows, keys_only=kind is Kind.UPSERT, numbered=numbered)
 
 
 def _peek_positional(rows: Any) -> tuple[Any, bool]:

@@ -6,6 +6,7 @@ from collections.abc import Generator, Mapping
 from typing import TYPE_CHECKING, Any, Protocol
 
 from crescando.client.data.answer import Answer
+from crescando.client.execution.current_values import CurrentValues
 from crescando.client.execution.outcome import WriteResult
 from crescando.schema import TableSchema
 
@@ -46,6 +47,11 @@ class SqlHandle(Protocol):
 
 class SqlRunner(Protocol):
     """Runs the statements of a server's connection; see `Session.sql_runner`."""
+
+    @property
+    def current_values(self) -> CurrentValues:
+        """The session's state for the functions on sequences."""
+        ...
 
     def run_or_submit(
         self, text: Any, params: Any, planned_for: Mapping[str, TableSchema | None]

@@ -15,7 +15,7 @@ from crescando.protocol.requests import Request
 _CHANGING = frozenset(
     {"add_column", "create_table", "drop_column", "drop_table", "redefine", "rename_column"}
     | {"abort_load", "begin_load", "close_load", "renew_load", "set_last_value", "take_values"}
-    | {"publication", "publish", "stage", "claim_values"}
+    | {"publication", "publish", "stage", "claim_values", "expire_reserves", "fix_start"}
 )
 """The backend's methods, besides `submit_batch`, that change tables or their rows."""
 

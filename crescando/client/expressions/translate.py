@@ -10,6 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from crescando import sequences
 from crescando.client.expressions import functions as f
 from crescando.client.expressions.draws import DRAWS
 from crescando.client.expressions.exact import fold
@@ -236,6 +237,9 @@ class Translator:
             raise self._error(node, self._misplaced_aggregate.format(name), "42803")
         self._check_args(node, "this", "expressions")
         args = list(map(self.expression, node.expressions))
+        if len(args) in sequences.FUNCTIONS.get(name, ()):
+            places = "queries, VALUES, the SET of UPDATE and, for nextval('name'), defaults"
+            raise self.parsed.unsupported(node, f"{name}() is supported only in {places}")
         if name not in _FUNCTIONS and name not in NAMES:
             documented = (each for each, function in NAMES.items() if function.parameters)
             known = ", ".join(

@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection
 from functools import cached_property
 
 from crescando.client.expressions.draws import DRAWS, new_seed
+from crescando.query.analytic.routines import NAMES
 from crescando.query.analytic.scope import CompiledField
 from crescando.query.analytic.terms import Bindings, Callback
 from crescando.schema import DataType
@@ -15,7 +16,11 @@ _RANDOM = "random()"
 
 def is_random(sql: str) -> bool:
     """Return whether generated SQL has another value each time it is evaluated."""
-    return _RANDOM in sql
+    return _n_draws(sql) > 0
+
+
+def _n_draws(sql: str) -> int:
+    return sql.count(_RANDOM) + sql.count(NAMES[True])
 
 
 class Draws:
@@ -29,10 +34,15 @@ class Draws:
         """Make UUIDs unpredictable, which DuckDB's generator is not."""
         return new_seed(), new_seed()
 
+    def label(self, function: str, start: int = -1) -> str:
+        """Name a call of a volatile function. The copies of one have the same `start` in the statement."""
+        name = f"{function}() #{len(self._variables)}" if start < 0 else f"{function}() at {start}"
+        self._variables.setdefault(name, f"drawn{len(self._variables)}")
+        return name
+
     def field(self, function: str, bindings: Bindings) -> CompiledField:
         """Return a further call."""
-        name = f"{function}() #{len(self._variables)}"
-        self._variables[name] = f"drawn{len(self._variables)}"
+        name = self.label(function)
         if function == "random":
             return CompiledField(name, _RANDOM, DataType.FLOAT64)
         seeds = (bindings.constant(DataType.INT64, each) for each in self._seeds)
@@ -46,7 +56,7 @@ class Draws:
         if not self._variables or "SELECT " in sql:  # A lambda cannot contain a subquery.
             return sql
         drawn = {self._variables[x.name]: x.sql for x in operands if x.name in self._variables}
-        if not drawn or sql.count(_RANDOM) == sum(each.sql.count(_RANDOM) for each in operands):
+        if not drawn or _n_draws(sql) == sum(_n_draws(each.sql) for each in operands):
             return sql
         body = write([self._variables.get(each.name, each.sql) for each in operands])
         return f"invoke(lambda {', '.join(drawn)}: {body}, {', '.join(drawn.values())})"

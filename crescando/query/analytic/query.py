@@ -11,7 +11,7 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Future, wait
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from crescando.client.binder.template import Params
 from crescando.client.data.answer import Answer
@@ -35,6 +35,7 @@ from crescando.query.analytic.database import database
 from crescando.query.analytic.extracts import ExtractFetch, system_columns
 from crescando.query.analytic.shared_extracts import SharedExtracts
 from crescando.query.running import PlannedFor, verified
+from crescando.query.sequence_functions import FUNCTIONS_KEY, SequenceFunctions
 from crescando.sql.clock import carried
 from crescando.sql.information_schema import is_system_table
 from crescando.sql.tree import Node, Parsed
@@ -110,6 +111,7 @@ class AnalyticQuery:
                 fetched = SharedExtracts.of(dispatcher).fetch(dispatcher, fetch)
             elif stored:
                 fetched = dispatcher.fetch_tables(fetch)
+            dispatcher.after_reads()
             position, known = (
                 fetched[0][0].position if fetched else Position(0),
                 dict(zip(stored, fetched, strict=True)),
@@ -171,7 +173,8 @@ class AnalyticQuery:
         planned_for: PlannedFor | None = None,
     ) -> T:
         """Compile and use the query; start again if a table changes in between."""
-        values = bindings(self._parsed.keys, params)
+        functions: Any = SequenceFunctions(dispatcher, seconds, cancellation.check)
+        values = {**bindings(self._parsed.keys, params), FUNCTIONS_KEY: functions}
 
         def current() -> Catalog:
             ControlHandle(dispatcher, dispatcher.backend.refresh_catalog(), len, "the catalog").result(

@@ -44,6 +44,12 @@ from crescando.query.analytic.draws import Draws, is_random
 from crescando.query.analytic.pushdown import Pushdown, TableScan
 from crescando.query.analytic.scope import CompiledField, NameScope, Query, find
 from crescando.query.analytic.terms import Bindings, Callback, TermWriter, bounded, can_fail, sql_type
+from crescando.query.sequence_functions import (
+    FUNCTIONS_KEY,
+    is_sequence_call,
+    require_no_interleaving,
+    routine_of,
+)
 from crescando.query.translate import (
     AGGREGATES,
     COMPARISONS,
@@ -204,6 +210,8 @@ class ScalarCompiler(StatementTranslator):
             return self._leaf(value._replace(name="subquery", literal_scale=None))
         if key == "routine":
             return self._leaf(self._routine_call(node))
+        if is_sequence_call(node):
+            return self._leaf(self._sequence_call(node))
         if key == "exists":
             sql = self._context.query(node.this, self.scope).sql
             return self._leaf(CompiledField("EXISTS", f"(EXISTS ({sql}))", _BOOL))
@@ -241,6 +249,14 @@ class ScalarCompiler(StatementTranslator):
         arguments = [self.value(each).sql for each in node.expressions]
         sql = self._context.bindings.routine(node.value, self._context.session(node), arguments)
         return CompiledField(f"{node.value.name}()", sql, node.value.result)
+
+    def _sequence_call(self, node: Node) -> CompiledField:
+        context, routine = self._context, routine_of(self.parsed, node)
+        if FUNCTIONS_KEY in context.values:
+            require_no_interleaving(self.parsed, node)
+        arguments = [self.value(each).sql for each in node.expressions]
+        sql = context.bindings.routine(routine, context.values.get(FUNCTIONS_KEY), arguments)
+        return CompiledField(context.draws.label(routine.name, node.start), sql, routine.result)
 
     def _clock(self, name: str) -> Expr:
         return Literal(self._context.now.date() if name == "current_date" else self._context.now)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace as with_fields
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -15,15 +17,16 @@ from crescando.constraints import Identity
 from crescando.errors import CrescandoError, Refused, RefusedError
 from crescando.query.ddl import changes
 from crescando.query.ddl.changes import is_among, name_of, resolved, with_column_changed
-from crescando.query.ddl.elements import with_column, with_constraints
-from crescando.query.ddl.expressions import converted_default, default_of
+from crescando.query.ddl.elements import with_column, with_constraints, with_new_identity
+from crescando.query.ddl.expressions import converted_default, with_default
 from crescando.query.ddl.passes import Draft
-from crescando.query.ddl.sequences import redeclared
+from crescando.query.ddl.sequences import change_sequence, detach_sequence
 from crescando.query.running import StatementRun, verified
 from crescando.query.translate import find_table
 from crescando.references import with_names
 from crescando.remarks import with_originals, without_dropped, without_originals_on
 from crescando.schema import ColumnDef, TableSchema
+from crescando.sequences import SERIALS, sequences_in, sequences_of, unlinked, with_links
 from crescando.sql.parser.alterations import PASSES, is_rename
 from crescando.sql.tree import Node, Parsed
 
@@ -42,6 +45,9 @@ def alter(run: StatementRun, parsed: Parsed) -> None:
     target = (find_table if may_be_view else changes.base_table)(name_of(node.this), catalog)
     if node.key == "alter view" and not target.view:
         raise RefusedError(f"{target.name!r} is a table, not a view; use ALTER TABLE", sqlstate="42809")
+    if _alters_only_sequence(run, target, node.expressions):
+        return
+    _detach_sequences(run, target, node.expressions)
     written: list[tuple[int, Node]] = []
     for number, action in enumerate(node.expressions):
         written.append((number, action))
@@ -53,13 +59,18 @@ def alter(run: StatementRun, parsed: Parsed) -> None:
         current = verified(current, run.planned_for)  # It may have waited for the lock of another change.
 
         def applied(steps: Sequence[tuple[int, Node]]) -> Alteration:
-            draft = Draft(run.dispatcher, current, old, Alteration(old.without_domain_rules()))
+            draft = Draft(run.dispatcher, current, old, Alteration(unlinked(old).without_domain_rules()))
             for number, action in steps:
                 before = draft.table
                 _apply(draft, action, -2 - number, parsed)
+<<<<<<< HEAD
                 draft.table = without_dropped(before, draft.table)  # A later action may reuse a name.
             draft.table = with_originals(draft.table, node.args.get("originals", ()))
             return draft.finished()
+=======
+            alteration = draft.finished()
+            return with_fields(alteration, table=with_links(alteration.table, current))
+>>>>>>> 1a11c98f (Add sequences as objects)
 
         if is_rename(in_passes[-1][1]) or in_passes == written:
             return applied(written)
@@ -74,6 +85,38 @@ def alter(run: StatementRun, parsed: Parsed) -> None:
     apply_alteration(run.dispatcher, target.name, plan, run.left_s)
 
 
+def _identity_options(action: Node) -> dict[str, Any]:
+    return {"restart": action.value} if action.key == "restart" else dict(action.value)
+
+
+def _alters_only_sequence(run: StatementRun, table: TableSchema, actions: Sequence[Node]) -> bool:
+    """Apply identity options to the sequence that a column's default names, if there is no other action."""
+    if any(each.key not in ("set identity", "restart") for each in actions):
+        return False
+    columns = {changes.find_column(table, name_of(each.this)) for each in actions}
+    options = {name: value for each in actions for name, value in _identity_options(each).items()}
+    if len(columns) != 1 or (column := columns.pop()).sequence_id < 0 or "is_always" in options:
+        return False
+    change_sequence(run, sequences_in(column.default)[0], options)
+    return True
+
+
+def _detach_sequences(run: StatementRun, table: TableSchema, actions: Sequence[Node]) -> None:
+    """In PostgreSQL, a sequence outlasts the changes that end a serial column here."""
+    ended = {
+        x.name
+        for x in actions
+        if x.args.get("is_postgres")
+        and (
+            x.key in ("set default", "drop default", "drop not null")
+            or (x.key == "set type" and not x.args["to"].value.type.is_integer)
+        )
+    }
+    for each in sequences_of([table]):
+        if each.column.is_serial and each.column.name in ended:
+            detach_sequence(run, each.name)  # The statement is then translated again.
+
+
 def _apply(draft: Draft, action: Node, new_id: int, parsed: Parsed) -> None:
     """Apply one action. `new_id` identifies a column that it adds, until the catalog assigns an id."""
     table, args = draft.table, action.args
@@ -81,7 +124,7 @@ def _apply(draft: Draft, action: Node, new_id: int, parsed: Parsed) -> None:
         case "add column":
             if not (args["may_exist"] and is_among(action.this, table.column_names)):
                 _unused(table, action.this)
-                draft.table = with_column(table, action, replace(args["to"].value, id=new_id))
+                draft.table = with_column(table, action, replace(args["to"].value, id=new_id), draft.catalog)
                 draft.added[new_id] = draft.table.columns[-1]
         case "column constraints":
             if new_id in draft.added:
@@ -119,28 +162,42 @@ def _with_column_altered(draft: Draft, column: ColumnDef, action: Node, parsed: 
         case "set not null" | "drop not null":
             return with_column_changed(table, name, nullable=action.key == "drop not null")
         case "set default" | "drop default":
-            return _with_default(table, column, args["default"].value if "default" in args else "")
+            if column.identity and column.identity.is_always:
+                raise RefusedError(
+                    f"column {name!r} is GENERATED ALWAYS; use DROP IDENTITY first", sqlstate="428C9"
+                )
+            return with_default(table, name, action, draft.catalog)
         case "set type":
             return _with_type(draft, column, action, parsed)
         case "add identity":
-            return _with_new_identity(table, column, args["identity"].value)
+            if column.identity or column.default:
+                raise RefusedError(f"column {name!r} already has a default or an identity; drop it first")
+            if "serial" in column.declared.lower():
+                table = with_column_changed(table, name, declared="")
+            return with_new_identity(table, name, args["identity"], draft.catalog)
         case "drop identity":
             if not args["may_be_missing"]:
                 _identity_of(table, column)
             return with_column_changed(table, name, identity=None)
-        case "set identity":
-            return with_column_changed(
-                table, name, identity=replace(_identity_of(table, column), **action.value)
+        case "set identity" | "restart":
+            options = _identity_options(action)
+            identity = replace(
+                _identity_of(table, column), **{x: y for x, y in options.items() if x != "restart"}
             )
-        case "restart":
-            start = _identity_of(table, column).start
-            draft.restarts[column.id] = start if action.value is None else action.value
+            if "restart" in options:
+                draft.restarts[column.id] = (
+                    identity.start if options["restart"] is None else options["restart"]
+                )
+            return with_column_changed(table, name, identity=identity)
     return table
 
 
 def _with_type(draft: Draft, column: ColumnDef, action: Node, parsed: Parsed) -> TableSchema:
     new, kind, using = action.args["to"].value, action.args["to"].value.type, action.args["using"]
-    default, declared = converted_default(column, kind), redeclared(column, kind, new.declared)
+    default, declared = (
+        converted_default(column, kind),
+        (column.is_serial and SERIALS.get(kind)) or new.declared,
+    )
     fields = {"type": kind, "default": default, "declared": declared, "max_length": new.max_length}
     table = with_column_changed(draft.table, column.name, enum=new.enum, domain=new.domain, **fields)
     if parsed.source is None:  # The store's dialect converts expressions by its own rules.
@@ -183,25 +240,6 @@ def _unused(schema: TableSchema, name: Node) -> str:
     if (found := resolved(name, schema.column_names)) in schema.column_names:
         raise RefusedError(Refused.COLUMN_EXISTS(column=found, table=schema.name))
     return found
-
-
-def _with_default(schema: TableSchema, column: ColumnDef, sql: str) -> TableSchema:
-    """A default replaces an identity, since SERIAL declares one here and a default in PostgreSQL."""
-    name, identity, fields = column.name, column.identity, default_of(sql, column)
-    if identity is not None and identity.is_always:
-        raise RefusedError(f"column {name!r} is GENERATED ALWAYS; use DROP IDENTITY first", sqlstate="428C9")
-    if "identity" in fields:
-        schema = with_column_changed(schema, name, declared=fields["declared"])
-        return changes.with_identity(schema, name, identity or fields["identity"])
-    return with_column_changed(schema, name, identity=None, **fields)
-
-
-def _with_new_identity(schema: TableSchema, column: ColumnDef, identity: Identity) -> TableSchema:
-    if column.identity or column.default:
-        raise RefusedError(f"column {column.name!r} already has a default or an identity; drop it first")
-    if replace(column, identity=identity).is_serial:  # It was a serial column once.
-        schema = with_column_changed(schema, column.name, declared="")
-    return changes.with_identity(schema, column.name, identity)
 
 
 def _identity_of(schema: TableSchema, column: ColumnDef) -> Identity:

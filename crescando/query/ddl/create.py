@@ -18,7 +18,6 @@ from crescando.names import marker_of
 from crescando.namespaces import ON_COMMIT, located
 from crescando.query.ddl import changes
 from crescando.query.ddl.elements import with_column, with_constraints
-from crescando.query.ddl.sequences import require_own_sequences
 from crescando.query.describe import describe
 from crescando.query.insert import InsertPlan
 from crescando.query.plans import ParamValues, PlanContext
@@ -95,7 +94,7 @@ def _schema(node: Node, name: str, outputs: tuple[ColumnDef, ...], catalog: Cata
     options = ((ON_COMMIT, action),) if (action := node.text("on_commit")) else ()
     schema = located(TableSchema(name, () if columns else outputs, "", options=options), catalog)
     for each, typed in zip(columns, types, strict=True):
-        schema = with_column(schema, each, typed)
+        schema = with_column(schema, each, typed, catalog)
     schema.validate()
     if partition := node.args.get("partition"):
         key = changes.find_column(schema, changes.name_of(partition.this))
@@ -114,7 +113,6 @@ def _schema(node: Node, name: str, outputs: tuple[ColumnDef, ...], catalog: Cata
         if column.identity and "restart" in node.args:
             identity = structs.replace(column.identity, start=node.args["restart"].value)
             schema = changes.with_identity(schema, column.name, identity)
-    require_own_sequences(schema, catalog)
     schema = changes.with_referenced_widths(schema, catalog)
     schema = with_originals(schema, node.args.get("originals", ()))
     # As in PostgreSQL, an unnamed UNIQUE that repeats a key adds nothing; here it would slow every write.

@@ -7,7 +7,7 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from crescando.client.alteration.attempts import SchemaChange
-from crescando.client.alteration.copies import fill, on_copy
+from crescando.client.alteration.copies import fill, on_copy, with_identities
 from crescando.client.alteration.definitions import Alteration
 from crescando.client.execution.dispatcher import Catalog
 from crescando.errors import CrescandoError, PostgresError
@@ -17,6 +17,7 @@ from crescando.query.ddl.schemas import create_entry, moved, require_free_prefix
 from crescando.query.ddl.user_types import commit_catalog, unused_oid, with_type_replaced, without_objects
 from crescando.query.running import StatementRun
 from crescando.schema import ColumnDef, TableSchema
+from crescando.sequences import sequences_of, unlinked, with_sequences_renamed
 from crescando.sql.tree import Parsed
 
 _CREATION_ORDER = ("schema", "tombstone", "type", "sequence", "table", "view")
@@ -72,6 +73,9 @@ def _copy(run: StatementRun, change: SchemaChange, catalog: Catalog, old: str, n
         if own := copies[name].defined_type:
             oid = unused_oid(own.name, (*catalog.values(), *copies.values()))
             copies = with_type_replaced(copies, own, replace(own, oid=oid))
+    moved_to = {each.key: each for each in sequences_of(copies.values())}
+    renamed = {each.name: moved_to[each.key].name for each in sequences_of(sources.values())}
+    copies = {name: with_sequences_renamed(unlinked(each), renamed) for name, each in copies.items()}
     created = {}
     for each in sorted(
         copies.values(), key=lambda x: (_CREATION_ORDER.index(x.kind), bool(x.columns[0].domain))
@@ -83,6 +87,13 @@ def _copy(run: StatementRun, change: SchemaChange, catalog: Catalog, old: str, n
             for each in tables:
                 run.check()
                 fill(change, pinned, sources[each.id], Alteration(_without_rules(each)), created[each.name])
+    for key, state in change.result(change.backend.counter_states()).items():
+        if sequence := moved_to.get(key):
+            name = sequence.host.name
+            host = created[name] = with_identities(change, copies[name], created[name])
+            change.result(
+                change.backend.set_last_value(host.id, host.column(sequence.column.name).id, *state)
+            )
     return [replace(on_copy(each, created[each.name]), first_id=-1) for each in tables]
 
 

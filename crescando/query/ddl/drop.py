@@ -5,7 +5,8 @@ from __future__ import annotations
 from crescando.client.alteration import drop_tables
 from crescando.errors import RefusedError, UnknownTableError
 from crescando.query.ddl.changes import base_table, is_among, name_of
-from crescando.query.ddl.truncation import truncate_tables
+from crescando.query.ddl.sequences import change_sequence
+from crescando.query.ddl.truncation import truncate_tables, truncated
 from crescando.query.running import StatementRun
 from crescando.query.views import drop_views
 from crescando.sql.tree import Node, Parsed
@@ -35,6 +36,10 @@ def truncate(run: StatementRun, parsed: Parsed) -> None:
     names, args = _tables(run, parsed.tree), parsed.tree.args
     run.check()
     truncate_tables(run.dispatcher, names, args["cascades"], args["restarts"], run.left_s)
+    if args["restarts"]:
+        tables = truncated(run.dispatcher.backend.catalog(), names, args["cascades"])
+        for name in (each for table in tables for column in table.columns for each in column.owns):
+            change_sequence(run, name, {"restart": None}, may_be_missing=True)
 
 
 def _tables(run: StatementRun, node: Node) -> list[str]:

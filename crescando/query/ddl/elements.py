@@ -12,19 +12,32 @@ from crescando.constraints import Check, ForeignKey, Identity, Index, Unique, qu
 from crescando.errors import SpecError, StatementError
 from crescando.query.ddl import changes
 from crescando.query.ddl.changes import column_names, is_among, name_of, resolved
-from crescando.query.ddl.expressions import default_of, with_names_quoted
+from crescando.query.ddl.expressions import with_default, with_names_quoted
 from crescando.schema import ColumnDef, TableSchema
+from crescando.sequences import find_sequence
 from crescando.sql.tree import Node
 
 
-def with_column(schema: TableSchema, node: Node, typed: ColumnDef) -> TableSchema:
+def with_column(schema: TableSchema, node: Node, typed: ColumnDef, catalog: Catalog) -> TableSchema:
     """Append a column, which is like `typed`. An unquoted name that differs only in case is a duplicate."""
     args, name = node.args, resolved(node.this, schema.column_names)
-    fields = default_of(args["default"].value, typed) if "default" in args else {}
-    identity = args["identity"].value if "identity" in args else fields.get("identity")
-    column = replace(typed, name=name, nullable=not args.get("is_required"), **fields)
+    column = replace(typed, name=name, nullable=not args.get("is_required"))
     schema = replace(schema, columns=(*schema.columns, column))
-    return changes.with_identity(schema, name, identity) if identity else schema
+    if name in schema.column_names[:-1]:
+        return schema  # Its validation reports the duplicate.
+    if "identity" in args:
+        return with_new_identity(schema, name, args["identity"], catalog)
+    return with_default(schema, name, node, catalog) if "default" in args else schema
+
+
+def with_new_identity(schema: TableSchema, column: str, node: Node, catalog: Catalog) -> TableSchema:
+    """Make a column an identity column, with the SEQUENCE NAME of its options."""
+    local, tables = node.text("sequence"), {**catalog, schema.name: schema}
+    if local and ((name := schema.namespace.prefix + local) in tables or find_sequence(tables, name)):
+        raise StatementError(f'relation "{local}" already exists', sqlstate="42P07")
+    return changes.with_identity(
+        changes.with_column_changed(schema, column, sequence=local), column, node.value
+    )
 
 
 def with_constraints(schema: TableSchema, nodes: Iterable[Node], catalog: Catalog) -> TableSchema:
@@ -57,7 +70,7 @@ def _with_primary_key(schema: TableSchema, key: tuple[str, ...], name: str) -> T
         )
     for each in key:
         schema = changes.with_column_changed(schema, each, nullable=False)
-    name = "" if name == f"{schema.name}_pkey" and schema.id < 0 else name
+    name = "" if name == f"{schema.local_name}_pkey" and schema.id < 0 else name
     return replace(
         schema, primary_key=key, primary_key_name=name, partition_key=schema.partition_key or key[0]
     )

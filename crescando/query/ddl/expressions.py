@@ -8,18 +8,20 @@ from __future__ import annotations
 import datetime as dt
 import re
 from decimal import Decimal
-from typing import Any
 
+from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.expression import ColumnName, Identifier, resolve
 from crescando.constraints import Identity
 from crescando.engine.expressions.python_values import python_values
 from crescando.errors import CrescandoError
-from crescando.query.ddl.sequences import NEXTVAL
+from crescando.query.ddl.changes import with_column_changed, with_identity
 from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.sequences import SERIALS, find_sequence, nextval_sql
 from crescando.sql.lexer import Scanner
 from crescando.sql.lexicon import STRING
 from crescando.sql.printer import quoted, quoted_name
 from crescando.sql.tokens import Token, unquoted
+from crescando.sql.tree import Node
 from crescando.sql.type_names import type_name
 
 _CAST = r"(?:::[a-z_ ]++(?:\([0-9, ]*+\))?)"
@@ -43,16 +45,31 @@ class _Scanner(Scanner):
         return True
 
 
-def default_of(sql: str, column: ColumnDef) -> dict[str, Any]:
-    """Return the fields of `ColumnDef` that a default sets. NULL is empty, and a sequence is an identity."""
+def with_default(table: TableSchema, name: str, action: Node, catalog: Catalog) -> TableSchema:
+    """Give a column the default of a definition or an action, in place of any identity.
+
+    In the store's dialect, ``nextval`` implies NOT NULL, and makes a serial column of a missing sequence.
+    """
+    column, sql = table.column(name), action.args["default"].value if "default" in action.args else ""
+    if action.args.get("is_postgres", True) or not (found := _NEXTVAL.fullmatch(sql)):
+        return with_column_changed(table, name, identity=None, default=_standard(sql, column))
+    last = _LAST_NAME.search(written := found[1][1:-1].replace("''", "'"))
+    assert last is not None
+    local, tables = last[1] or last[2].lower(), {**catalog, table.name: table}
+    sequence = find_sequence(tables, written) or find_sequence(tables, table.namespace.prefix + local)
+    if sequence and sequence.column is not column:
+        return with_column_changed(
+            table, name, identity=None, default=nextval_sql(sequence.name), nullable=False
+        )
+    table = with_column_changed(table, name, sequence=local, declared=SERIALS.get(column.type, ""))
+    return with_identity(table, name, column.identity or Identity())
+
+
+def _standard(sql: str, column: ColumnDef) -> str:
     folded = sql.lower()
-    if found := _NEXTVAL.fullmatch(sql):
-        name = _LAST_NAME.search(found[1][1:-1])
-        assert name is not None
-        return {"identity": Identity(), "declared": NEXTVAL + (name[1] or name[2].lower())}
     if _NULL.fullmatch(folded):
-        return {"default": "NULL" if column.domain else ""}  # It overrides the default of the domain.
-    return {"default": next((x.upper() for x, pattern in _CLOCKS.items() if pattern.fullmatch(folded)), sql)}
+        return "NULL" if column.domain else ""  # It overrides the default of the domain.
+    return next((x.upper() for x, pattern in _CLOCKS.items() if pattern.fullmatch(folded)), sql)
 
 
 def converted_default(column: ColumnDef, kind: DataType) -> str:

@@ -15,7 +15,6 @@ from crescando.client.integrity.checks import canonical_check
 from crescando.constraints import Check
 from crescando.errors import NotSupportedError, TypeMismatchError
 from crescando.query.ddl.changes import with_referenced_widths
-from crescando.query.ddl.sequences import require_own_sequences
 from crescando.schema import ColumnDef, TableSchema
 
 
@@ -65,11 +64,12 @@ class Draft:
             for key in before[table.id].constraints:
                 if key not in table.constraints:
                     return f"foreign key {key.name!r} of table {table.name!r}"
+        if after.views == self.alteration.views:
+            return f"a default of table {(after.referrers or (after.table,))[-1].name!r}"
         return f"view {after.views[len(self.alteration.views)].name!r}"
 
     def finished(self) -> Alteration:
         """Return the alteration, or raise if the definition is invalid."""
-        require_own_sequences(self.table, self.catalog)
         self._require_valid_checks()
         table = with_referenced_widths(self.table, self.catalog, self.old.constraint_names)
         table = prepared_schema(table.with_domain_rules())

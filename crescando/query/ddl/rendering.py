@@ -9,7 +9,6 @@ from typing import Any
 
 from crescando.constraints import Check, Constraint, ForeignKey, Identity, Unique
 from crescando.engine.expressions.python_values import python_value
-from crescando.query.ddl.sequences import NEXTVAL
 from crescando.schema import ColumnDef, CustomPartition, DataType, RangePartition, TableSchema
 from crescando.sql.lexicon import STRING
 from crescando.sql.parser import quote_name
@@ -49,9 +48,9 @@ def _names(names: Iterable[str]) -> str:
 
 
 def _column(column: ColumnDef) -> str:
-    declared = "" if column.declared.startswith(NEXTVAL) else column.declared.upper()
+    declared = column.declared.upper()
     if "SERIAL" in declared:
-        if column.identity == Identity():
+        if column.has_sequence and column.identity == Identity():
             return f"{quote_name(column.name)} {declared} NOT NULL"
         declared = ""  # ALTER TABLE has changed or removed the identity that the name implies.
     if column.max_length:
@@ -63,7 +62,7 @@ def _column(column: ColumnDef) -> str:
     if column.default:
         is_simple = re.fullmatch(rf"{STRING}|[-\w.]+(?:\(\))?", column.default)
         text += f" DEFAULT {column.default}" if is_simple else f" DEFAULT ({column.default})"
-    if (identity := column.identity) is not None:
+    if (identity := column.identity) and column.has_sequence:
         text += f" GENERATED {'ALWAYS' if identity.is_always else 'BY DEFAULT'} AS IDENTITY"
         if (identity.start, identity.step) != (1, 1):
             text += f" (START WITH {identity.start} INCREMENT BY {identity.step})"

@@ -9,7 +9,7 @@ from crescando.client.binder.template import Params
 from crescando.client.execution import temporary
 from crescando.names import namespace_of
 from crescando.query import views
-from crescando.query.ddl import alter, databases, drop, ignored, indexes, schemas, user_types
+from crescando.query.ddl import alter, databases, drop, ignored, indexes, schemas, sequences, user_types
 from crescando.query.ddl.changes import name_of
 from crescando.query.ddl.comments import set_comment
 from crescando.query.ddl.create import create_table
@@ -44,6 +44,9 @@ _CHANGES: dict[str, Callable[[StatementRun, Parsed], None]] = {
     "alter schema": schemas.rename_schema,
     "create schema": schemas.create_schema,
     "drop schema": schemas.drop_schemas,
+    "alter sequence": sequences.alter_sequence,
+    "create sequence": sequences.create_sequence,
+    "drop sequence": sequences.drop_sequences,
     "alter index": indexes.rename_index,
     "create index": indexes.create_index,
     "create view": _create_view,

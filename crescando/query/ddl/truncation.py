@@ -34,7 +34,7 @@ def truncate_tables(
     statement.announce(names)
 
     def attempt(catalog: Catalog) -> None:
-        with statement.locking(_truncated(catalog, names, cascade)) as held:
+        with statement.locking(truncated(catalog, names, cascade)) as held:
             tables = list(held.values())
             statement.commit([_empty_copy(statement, each, restart_identity) for each in tables], tables)
 
@@ -50,7 +50,7 @@ def _delete_rows(
 ) -> None:
     while True:
         statement.result(statement.backend.refresh_catalog())
-        tables = _truncated(transaction.catalog(), names, cascade)
+        tables = truncated(transaction.catalog(), names, cascade)
         if restart_identity and any(column.identity for table in tables for column in table.columns):
             raise StatementError(
                 "RESTART IDENTITY cannot be rolled back; run it outside a transaction", sqlstate="25001"
@@ -65,7 +65,7 @@ def _delete_rows(
             raise
 
 
-def _truncated(catalog: Catalog, names: Sequence[str], cascade: bool) -> list[TableSchema]:
+def truncated(catalog: Catalog, names: Sequence[str], cascade: bool) -> list[TableSchema]:
     """Return the tables to empty."""
     tables = [require_table(table_of(catalog, name)) for name in dict.fromkeys(names)]
     seen = set(names)

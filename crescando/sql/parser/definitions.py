@@ -20,7 +20,7 @@ _HINTS = {
     **dict.fromkeys(("type", "domain"), "enums and domains need PostgreSQL's dialect"),
     "schema": "use PostgreSQL's dialect",
     "database": "send it to the PostgreSQL server",
-    "sequence": "use an identity column, or run a dump with crescando sql",
+    "sequence": "use an identity column, or PostgreSQL's dialect",
     **dict.fromkeys(("table", "view", "index", "extension", "language", "role", "user", "policy"), ""),
 }
 """The kinds of objects that a refusal names."""

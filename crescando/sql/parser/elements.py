@@ -21,6 +21,13 @@ _SERIALS = {
     **dict.fromkeys(("serial", "serial4"), DataType.INT32),
     **dict.fromkeys(("bigserial", "serial8"), DataType.INT64),
 }
+_NUMBERS = {
+    "start": "start",
+    "increment": "step",
+    "minvalue": "minimum",
+    "maxvalue": "maximum",
+    "cache": "cache",
+}
 _WIDER = {DataType.INT8: DataType.INT16, DataType.INT16: DataType.INT32, DataType.INT32: DataType.INT64}
 _BINARY_COLLATIONS = ("binary", "c", "posix", "default", "ucs_basic")
 # fmt: off
@@ -121,7 +128,9 @@ class Elements(Stored):
     def column_definition(self) -> Node:
         """Read a column. Its constraints, in ``expressions``, have the form of table constraints."""
         name, constraints, nullabilities = self.plain_name(), list[Node](), set[str]()
-        node = Node("add column", name.start, this=name, expressions=constraints)
+        node = Node(
+            "add column", name.start, this=name, expressions=constraints, is_postgres=self.is_postgres
+        )
         args, start = node.args, self.peek().start
         if serial := self.accept(*_SERIALS):
             args["to"] = Node("column type", start, ColumnDef("", _SERIALS[serial], declared=serial))
@@ -184,26 +193,56 @@ class Elements(Stored):
         if self.accept("as ("):
             raise self.unsupported("a generated column", "compute it in a view")
         self.expect("as identity")
-        start, step = self.enclosed(self.sequence_options) if self.key() == "(" else (1, 1)
-        return Node("identity", -1, Identity(start, step, is_always))
+        options = self.enclosed(self.sequence_options) if self.key() == "(" else {}
+        if "owner" in options or "restart" in options:
+            raise self.unsupported("OWNED BY or RESTART in the options of an identity", "use START")
+        step = options.get("step", 1)
+        bound = options.get("minimum" if step > 0 else "maximum")
+        start = options.get("start", (1 if step > 0 else -1) if bound is None else bound)
+        # In the store's dialect, the bounds only supply the start.
+        kept = {
+            x: options[x]
+            for x in ("minimum", "maximum", "cycles", "cache")
+            if x in options and self.is_postgres
+        }
+        return Node(
+            "identity", -1, Identity(start, step, is_always, **kept), sequence=options.get("name", "")
+        )
 
-    def sequence_options(self) -> tuple[int, int]:
-        """Consume the options of an identity column or a sequence, and return its start and step."""
-        numbers: dict[str, int] = {}
-        while True:
+    def sequence_options(self) -> dict[str, Any]:
+        """Read the options of an identity column or a sequence; see `sequence_option`."""
+        options: dict[str, Any] = {}
+        while option := self.sequence_option():
+            if self.is_postgres and option.keys() <= options.keys():
+                raise self.failure("conflicting or redundant options", self.peek(-1).start)
+            options |= option
+        return options
+
+    def sequence_option(self) -> dict[str, Any]:
+        """Read one option, if any: a field of `Identity`, ``restart``, ``type``, ``owner`` or ``name``."""
+        if not self.is_postgres:
             self.refuse("cycle", hint="generated values never repeat")
-            if option := self.accept("start", "increment", "minvalue", "maxvalue", "cache"):
-                self.accept("with", "by")
-                numbers[option] = self.signed_integer()
-            elif self.accept("sequence name"):
-                self.relation()
-            elif self.accept("as"):
-                self.type_name()
-            elif not self.accept("no minvalue", "no maxvalue", "no cycle"):
-                break
-        step = numbers.get("increment", 1)
-        first = numbers.get("minvalue", 1) if step > 0 else numbers.get("maxvalue", -1)
-        return numbers.get("start", first), step
+        if word := self.accept(*_NUMBERS):
+            self.accept("with", "by")
+            return {_NUMBERS[word]: self.signed_integer()}
+        if phrase := self.accept("no minvalue", "no maxvalue"):
+            return {_NUMBERS[phrase.removeprefix("no ")]: None}
+        if phrase := self.accept("cycle", "no cycle"):
+            return {"cycles": phrase == "cycle"}
+        if self.accept("restart"):
+            has_value = self.accept("with") or self.key() in ("-", "+") or self.peek().kind == "number"
+            return {"restart": self.signed_integer() if has_value else None}
+        if self.accept("as"):
+            column = self.column_type().value
+            return {"type": column and column.type}
+        if not (phrase := self.accept("sequence name", "owned by none", "owned by")):
+            return {}
+        parts = [] if phrase.endswith("none") else [self.plain_name().name]
+        while parts and self.accept("."):
+            parts.append(self.content(self.take()))
+        if phrase == "owned by" and not 2 <= len(parts) <= 4:
+            raise self.failure("OWNED BY takes table.column or NONE", self.peek(-1).start)
+        return {"name": parts[-1]} if phrase == "sequence name" else {"owner": parts}
 
     # Constraints
 

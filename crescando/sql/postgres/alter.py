@@ -137,8 +137,6 @@ class _Table:
             case "set not null":
                 self.required.add(name)
             case "drop not null":
-                if name in self.serials:
-                    raise unsupported("a serial column that allows NULL", "Drop its default first.")
                 self.required.discard(name)
             case "add identity":
                 if name not in self.required:
@@ -179,8 +177,6 @@ class _Table:
             raise unsupported(
                 f'changing the type of a column that view "{view.name}" uses', "Drop the view first."
             )
-        if name in self.serials and not kind.is_integer:
-            raise unsupported(f"a serial column of type {kind}", "Drop its default first.")
         if not kind.is_integer and any(
             x.name == name and x.identity and not x.is_serial for x in schema.columns
         ):

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from crescando.errors import PostgresError
 from crescando.sql.aggregates import SIGNATURES
-from crescando.sql.postgres import arrays, functions, overloads, rules, values
+from crescando.sql.postgres import arrays, functions, overloads, rules, sequences, values
 from crescando.sql.postgres.expressions import Expressions, without_text_cast
 from crescando.sql.postgres.families.datetimes import statement_time
 from crescando.sql.postgres.json_groups import equality_key
@@ -46,6 +46,9 @@ class Calls(Expressions, ABC):
             node = node.copy(expressions=_positional(node))
         if name == "statement_timestamp" and not node.expressions:
             return replace(statement_time(self.inputs), name=name)
+        if name in sequences.NAMES or (name == sequences.SERIAL_SEQUENCE and not self.system):
+            _check_plain(node)
+            return sequences.bind_call(self, node)
         if not functions.is_known(name):
             if self.system and name in self.system.functions:
                 return self._of_system(name, self.system.functions[name], node)

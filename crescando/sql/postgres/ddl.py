@@ -25,6 +25,7 @@ from crescando.sql.postgres.scope import (
     selected_from,
     stored_sql,
 )
+from crescando.sql.postgres.sequences import bind_sequence_names
 from crescando.sql.postgres.sources import renamed
 from crescando.sql.postgres.type_ddl import bind_type_definition, require_no_type
 from crescando.sql.postgres.types import INT8, NUMERIC, TEXT, VARDECIMAL, type_of
@@ -41,6 +42,7 @@ def bind_definition(node: Node, binder: Binder) -> None:
     if node.key == "create view" and _reads_temporary(node.expression, binder):
         node.args["is_temporary"] = True
     resolve_names(node, binder.names)
+    bind_sequence_names(node, binder.names)
     for each in list(node.walk()):
         if each.key == "column type" and each.this:
             each.value = column_of(each.args.pop("this"), binder)

@@ -21,6 +21,7 @@ from crescando.sql.postgres.types import (
     DATE,
     FLOAT4,
     FLOAT8,
+    INT8,
     NUMERIC,
     TIMESTAMP,
     TIMESTAMPTZ,
@@ -53,6 +54,8 @@ def default_of(value: Value, kind: Type, column: str) -> Node:
     """Return the default for a column of type `kind`. A number keeps its digits."""
     if value.node.equals(function("now")) and kind.category == "time":
         return value.node  # The store converts the current time itself, and clients expect to see now().
+    if _is_nextval(value.node) and kind.category == "number":
+        return value.node  # Without a cast, it can be served like an identity.
     written = value.literal
     if written and kind.category == "string" and 0 < kind.length < len(written.pinned().rstrip(" ")):
         kind = kind.base  # The length is checked when a row uses the default.
@@ -76,6 +79,8 @@ def default_of(value: Value, kind: Type, column: str) -> Node:
 def written_default(column: ColumnDef, inputs: Inputs) -> Value:
     """Return the value from which `default_of` made a column's default, or else the default itself."""
     kind, default = type_of(column), parse_stored(column.default)
+    if _is_nextval(default):
+        return Value(default, INT8)
     for value in filter(None, (_constant(each, inputs) for each in default.walk())):
         with suppress(PostgresError):
             if stored_sql(default_of(value, kind, column.name).unnest()) == column.default:
@@ -85,6 +90,10 @@ def written_default(column: ColumnDef, inputs: Inputs) -> Value:
             string(Literal(inputs, default.value)), kind.base if kind.category == "string" else kind
         )
     return cast(Node("stored", -1, column.default), kind)
+
+
+def _is_nextval(node: Node) -> bool:
+    return node.key == "function" and node.this == "nextval"
 
 
 def parse_stored(sql: str) -> Node:

@@ -15,6 +15,7 @@ from crescando.sql.lexer import Scanner
 from crescando.sql.parser.comments import CommentParser
 from crescando.sql.parser.namespaces import SchemaParser
 from crescando.sql.parser.queries import TEMPORARY
+from crescando.sql.parser.sequences import SequenceParser
 from crescando.sql.parser.user_types import TypeParser
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.types import FLOAT4, FLOAT8, SPELLINGS, WITH_PRECISION, Type
@@ -34,7 +35,7 @@ _UNSUPPORTED = frozenset(
 """Built-in types of PostgreSQL, which are refused instead of reported as unknown."""
 
 
-class Reader(CommentParser, SchemaParser, TypeParser):
+class Reader(CommentParser, SchemaParser, SequenceParser, TypeParser):
     """Parses ``text[start:end]``. The `value` of a ``type`` node is its `Type`, if it is built in.
 
     In a long INSERT, consecutive rows of constants become one ``rows`` node, whose value is their span.

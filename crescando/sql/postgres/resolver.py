@@ -15,7 +15,9 @@ from crescando.names import (
     marker_of,
     namespace_of,
 )
+from crescando.namespaces import new_entry
 from crescando.schema import TableSchema
+from crescando.sequences import sequences_of
 from crescando.sql.clock import CLOCK
 from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.search_path import TEMPORARY, Name, SearchPath
@@ -74,6 +76,11 @@ class Resolver:
             found = self.used[key] = self.schemas.get(key)
             if found and found.namespace == namespace and marker_of(key) == marker:
                 return found
+        if SEQUENCE_ENTRY in markers:  # The sequence of a column has no entry, so one stands in for it.
+            for each in sequences_of(x for x in self.schemas.values() if x.namespace == namespace):
+                if each.local_name == local:
+                    self.used[each.host.name] = each.host
+                    return new_entry(SEQUENCE_ENTRY + each.name, namespace, each.column)
         return None
 
     def _find(self, name: Name, *markers: str) -> TableSchema | None:

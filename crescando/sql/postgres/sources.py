@@ -26,6 +26,7 @@ from crescando.sql.postgres.scope import (
     select_list,
     selected_from,
 )
+from crescando.sql.postgres.sequences import sequence_row
 from crescando.sql.postgres.sets import as_value, ordinals, unnested
 from crescando.sql.postgres.system import needs_server
 from crescando.sql.postgres.types import INT4, INT8
@@ -162,6 +163,8 @@ class Sources(Calls, ABC):
         if not name.schema and (own := self.scope.with_query(name.local)):
             return name.local, Node("table", this=node.this), own
         if found := names.relation(name):
+            if found.kind == "sequence":
+                return name.local, *sequence_row(found.stored_name)
             table = self.schema_of(found.stored_name, name.position)
             is_shadowed = any(table.name in each.queries for each in self.scope.levels())
             item = Node("table", this=node.this.copy(this=table.name))

@@ -86,7 +86,7 @@ class SessionOrder:
 
     def submit(self, request: Request, pending: Pending) -> None:
         """Submit a write that may have to observe rules."""
-        generation = Generation(self._backend, writes_of(request))
+        generation = Generation(self._backend, self._session.current_values, writes_of(request))
         if generation.is_needed:
             awaited = [] if self._has_keys else generation.start()
             if not generation.is_started or any(not each.done() or each.exception() for each in awaited):

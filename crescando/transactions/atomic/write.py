@@ -377,7 +377,9 @@ class AtomicWrite:
         if any(catalog.get(schema.name) != schema for schema in map(_schema, self._writes)):
             rebound, _ = self._source.rebind(self._inputs, catalog)
             yield from self._release()
-            self._generation = Generation(self._dispatcher.backend, writes_of(rebound))
+            self._generation = Generation(
+                self._dispatcher.backend, self._generation.current, writes_of(rebound)
+            )
             self._plan(completed(rebound, (yield from self._generation.steps())))
             return True
         planned = [each.schema for each in self.commit.steps] if self.commit else list(before.values())

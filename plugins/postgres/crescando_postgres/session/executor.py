@@ -66,6 +66,7 @@ class Executor:
         self.transaction = Transaction(
             store, self.settings, is_read_only, self._warn, self.interrupts, self.locks
         )
+        self._runner.current_values.is_read_only = lambda: self.transaction.is_read_only
         self.is_in_script = False
         """Whether the current Query message has several statements, which then count as a block."""
         self.statements, self.portals = statement_registry(), portal_registry()
@@ -407,6 +408,8 @@ class Executor:
                 raise PgError("25001", "DISCARD ALL cannot run inside a transaction block")
             self.statements.discard_named()
             self.portals.discard_named()
+        if tag in ("DISCARD SEQUENCES", "DISCARD ALL"):
+            self._runner.current_values.discard()
         if tag in ("RESET", "DISCARD ALL"):
             self.settings.reset_all()
 

@@ -1,0 +1,80 @@
+"""Read, advance and set sequences by their stored names. None of this belongs to a transaction."""
+
+from __future__ import annotations
+
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
+
+from crescando.client.execution.backend import Backend
+from crescando.client.futures.promise import resolve
+from crescando.client.futures.waiting import Steps
+from crescando.errors import RefusedError, StatementError
+from crescando.protocol.requests import SchemaChanged
+from crescando.sequences import Sequence, find_sequence
+
+_POLL_S = 0.02
+
+
+def missing_sequence(name: str, *, is_table: bool) -> StatementError:
+    """Return the error for a name that is not that of a sequence."""
+    if is_table:
+        return StatementError(f'"{name}" is not a sequence', sqlstate="42809")
+    return StatementError(f'relation "{name:.200}" does not exist', sqlstate="42P01")
+
+
+def current_sequence(backend: Backend, name: str, *, waits: bool) -> Steps[Sequence]:
+    """Fetch a sequence. A caller that changes it `waits` for DDL, which may be replacing its counter."""
+    while True:
+        yield (fetched := backend.refresh_catalog())
+        if (sequence := find_sequence(fetched.result(), name)) is None:
+            raise missing_sequence(name, is_table=name in fetched.result())
+        if not (waits and sequence.host.locked_by):
+            return sequence
+        backend.call_later(_POLL_S, partial(resolve, over := Future[None](), None))
+        yield over
+
+
+def state_of(backend: Backend, sequence: Sequence) -> Steps[tuple[int, bool]]:
+    """Return ``last_value`` and ``is_called``."""
+    yield (fetched := backend.counter_states())
+    return sequence.state(fetched.result())
+
+
+def next_values(
+    backend: Backend, name: str, n: int, *, waits: bool = True
+) -> Steps[tuple[Sequence, list[int]]]:
+    """Take `n` values."""
+    sequence, values = find_sequence(backend.catalog(), name), list[int]()
+    while True:
+        if sequence is None or sequence.host.locked_by:
+            sequence = yield from current_sequence(backend, name, waits=waits)
+        with suppress(SchemaChanged):
+            while n_wanted := n - len(values):
+                if sequence.options.cycles:  # One request cannot wrap around.
+                    step = sequence.options.step
+                    room = (sequence.bounds[step > 0] - values[-1]) // step if values else 0
+                    n_wanted = max(1, min(n_wanted, room))
+                yield (taken := backend.take_values(*sequence, n_wanted, None, is_exact=True))
+                values += taken.result()
+            return sequence, values
+        sequence = None
+
+
+def set_value(backend: Backend, name: str, value: int, is_called: bool) -> Steps[Sequence]:
+    """Make a sequence continue after `value`, or with it unless `is_called`."""
+    sequence = yield from current_sequence(backend, name, waits=True)
+    while True:
+        low, high = sequence.bounds
+        if not low <= value <= high:
+            message = (
+                f'setval: value {value} is out of bounds for sequence "{sequence.local_name}" ({low}..{high})'
+            )
+            raise StatementError(message, sqlstate="22003")
+        yield (done := backend.set_last_value(*sequence.key, value, is_called, sequence.host.version))
+        tried = sequence
+        if isinstance(done.exception(), RefusedError):  # DDL may have come first.
+            sequence = yield from current_sequence(backend, name, waits=True)
+        if sequence == tried:
+            done.result()
+            return sequence

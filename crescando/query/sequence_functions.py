@@ -1,0 +1,179 @@
+"""Evaluates ``nextval`` and the related functions for one execution of a statement. Calls block."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from time import monotonic
+from typing import Any, TypeVar
+
+from crescando import sequences
+from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.sequences import current_sequence, next_values, set_value, state_of
+from crescando.client.futures.waiting import Steps, wait
+from crescando.errors import ReadOnlyError, StatementError
+from crescando.schema import DataType
+from crescando.sql.clock import CLOCK
+from crescando.sql.routines import Routine
+from crescando.sql.tree import Node, Parsed
+
+T = TypeVar("T")
+
+FUNCTIONS_KEY = "\0sequences"
+"""The parameter through which a query in DuckDB receives its `SequenceFunctions`."""
+
+_ARGUMENTS = {**sequences.FUNCTIONS, "sequence_named": (1,), "serial_sequence": (2,)}
+"""The last two resolve names of PostgreSQL's dialect that a statement computes."""
+
+_RESULTS = {
+    "sequence_is_called": DataType.BOOL,
+    "sequence_named": DataType.STRING,
+    "serial_sequence": DataType.STRING,
+}
+
+Call = tuple[str, Sequence[Any]]
+
+
+def is_sequence_call(node: Node) -> bool:
+    """Return whether a node calls one of these functions."""
+    return node.key == "function" and node.this in _ARGUMENTS
+
+
+def has_sequence_call(node: Node) -> bool:
+    """Return whether a tree does."""
+    return any(map(is_sequence_call, node.walk()))
+
+
+def routine_of(parsed: Parsed, call: Node) -> Routine:
+    """Validate a call, and return its function."""
+    if len(call.expressions) not in _ARGUMENTS[call.this] or len(list(filter(None, call.args.values()))) > 2:
+        raise parsed.error(call, f"wrong arguments for {call.this}()", "42883")
+    return _ROUTINES[call.this]
+
+
+def require_no_interleaving(parsed: Parsed, call: Node) -> None:
+    """Refuse to read the value that each row has just taken, since DuckDB evaluates column by column."""
+    query = call
+    while query.parent and query.key != "select":
+        query = query.parent
+    takes_values = any(x.key == "function" and x.this == "nextval" for x in query.walk())
+    if call.this in ("currval", "lastval") and query.args.get("from_") and takes_values:
+        message = f"{call.this}() is not supported with this use of nextval(); select nextval() in a subquery"
+        raise parsed.unsupported(call, message)
+
+
+def _routine(name: str) -> Routine:
+    def body(functions: SequenceFunctions, strings: Sequence[str | None]) -> Any:
+        return functions.evaluate([(name, strings)])[0]
+
+    return Routine(name, _RESULTS.get(name, DataType.INT64), body, is_volatile=True)
+
+
+_ROUTINES = {name: _routine(name) for name in _ARGUMENTS}
+
+
+class SequenceFunctions:
+    """The functions for one execution. `check` raises an error once that is cancelled."""
+
+    def __init__(self, dispatcher: Dispatcher, timeout_s: float, check: Callable[[], None]) -> None:
+        self._dispatcher, self._end_s, self._check = dispatcher, monotonic() + timeout_s, check
+        self._backend, self._current = dispatcher.backend, dispatcher.home.current_values
+        self._path = CLOCK.get().path
+        self._states: dict[str, tuple[int, bool]] = {}
+        self._is_fresh = False
+
+    def wait(self, steps: Steps[T]) -> T:
+        """Return the result of steps."""
+
+        def checked() -> Steps[T]:
+            try:
+                while True:
+                    self._check()
+                    yield next(steps)
+            except StopIteration as stop:
+                result: T = stop.value
+                return result
+
+        left_s = max(0.0, self._end_s - monotonic())
+        return wait(checked(), left_s, what="the use of a sequence", flush=self._backend.flush)
+
+    def require_writable(self, what: str) -> None:
+        """Raise `ReadOnlyError` if the session or its transaction is read-only."""
+        if self._dispatcher.home.is_read_only or self._current.is_read_only():
+            raise ReadOnlyError(f"cannot execute {what} in a read-only transaction")
+        self._dispatcher.check_writable()
+
+    def evaluate(self, calls: Sequence[Call]) -> list[Any]:
+        """Evaluate calls in order. Unless one sets a sequence, each sequence is advanced only once."""
+        is_batch = all(function != "setval" for function, _ in calls)
+        counts = Counter(x[0] for function, x in calls if function == "nextval" and is_batch)
+        taken = {name: self._take(name, n) for name, n in counts.items() if name is not None}
+        results: list[Any] = []
+        for function, arguments in calls:
+            if None in arguments:
+                results.append(None)
+            elif function == "nextval":
+                sequence, values = taken.get(arguments[0]) or self._take(arguments[0], 1)
+                results.append(next(values))
+                self._current.record(*sequence, results[-1])
+            else:
+                results.append(self._other(function, *map(str, arguments)))
+        return results
+
+    def _take(self, name: object, n: int) -> tuple[sequences.Sequence, Iterator[int]]:
+        self.require_writable("nextval()")
+        sequence, values = self.wait(next_values(self._backend, str(name), n))
+        return sequence, iter(values)
+
+    def _other(self, function: str, name: str = "", *arguments: str) -> Any:
+        match function:
+            case "setval":
+                return self._set(name, *arguments)
+            case "currval":
+                sequence = sequences.find_sequence(self._backend.catalog(), name) or self._fetched(name)
+                return self._remembered(sequence.key, f'currval of sequence "{sequence.local_name}"')
+            case "lastval":
+                key = self._current.latest
+                exists = key and any(each.id == key[0] for each in self._backend.catalog().values())
+                return self._remembered(key if exists else None, "lastval")
+            case "sequence_named" | "serial_sequence":
+                return self._resolved(name, *arguments)
+        if name not in self._states:  # The columns of a sequence's row must agree.
+            self._states[name] = self.wait(state_of(self._backend, self._fetched(name)))
+        return self._states[name][function == "sequence_is_called"]
+
+    def _fetched(self, name: str) -> sequences.Sequence:
+        return self.wait(current_sequence(self._backend, name, waits=False))
+
+    def _remembered(self, key: tuple[int, int] | None, what: str) -> int:
+        if key is None or key not in self._current.by_counter:
+            raise StatementError(f"{what} is not yet defined in this session", sqlstate="55000")
+        return self._current.by_counter[key]
+
+    def _set(self, name: str, digits: str, flag: str = "true") -> int:
+        if (
+            not digits.removeprefix("-").isdecimal()
+            or len(digits) > 20
+            or flag.lower() not in ("true", "false")
+        ):
+            raise StatementError("setval() takes a name, an integer and a boolean", sqlstate="42883")
+        self.require_writable("setval()")
+        value, is_called = int(digits), flag.lower() == "true"
+        sequence = self.wait(set_value(self._backend, name, value, is_called))
+        if is_called:
+            self._current.by_counter[sequence.key] = value
+        return value
+
+    def _resolved(self, name: str, column: str | None = None) -> str | None:
+        from crescando.sql.postgres.resolver import Resolver
+        from crescando.sql.postgres.sequences import sequence_named, serial_sequence
+
+        def refresh() -> Steps[object]:
+            yield (fetched := self._backend.refresh_catalog())
+            return fetched.result()
+
+        if not self._is_fresh:
+            self.wait(refresh())
+            self._is_fresh = True
+        names = Resolver(self._backend.catalog(), path=self._path)
+        return sequence_named(names, name) if column is None else serial_sequence(names, name, column)

@@ -1,0 +1,162 @@
+"""Sequences across stores, interfaces and restarts. The server's tests compare their SQL with PostgreSQL."""
+
+import shutil
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+import crescando
+from crescando import errors
+from crescando.backend import sequences as reserves
+from crescando.durability import catalog
+from crescando.durability.format import State
+from crescando.sequences import sequences_of
+from tests.sql.test_defaults import stranger
+
+TABLES = """CREATE SEQUENCE s START 10;
+    CREATE TABLE a (id int PRIMARY KEY DEFAULT nextval('s'), x int);
+    CREATE TABLE b (x int PRIMARY KEY, code text DEFAULT 'n' || nextval('s'));
+    CREATE TABLE c (id serial PRIMARY KEY, x int)"""
+
+
+def run(session, script):
+    with session.subsession(dialect="postgres") as own:
+        result = [own.sql(each) for each in script.split(";")][-1]
+    return result.rows() if "SELECT" in script or "RETURNING" in script else None
+
+
+@pytest.fixture
+def store():
+    with crescando.open(timeout_s=60) as store:
+        run(store, TABLES)
+        yield store
+
+
+def test_every_interface_applies_the_defaults(store):
+    a, b = store.table("a"), store.table("b")
+    a.insert([{"x": 1}]).result()
+    b.insert([{"x": 1}, {"x": 2, "code": None}, {"x": 3}]).result()
+    b.upsert([{"x": 3}, {"x": 4}]).result()
+    store.sql_many("INSERT INTO b (x) VALUES (?)", [(5,), (6,)])
+    for table in "ab":
+        with (
+            store.begin_load(table, job=table, columns=["x"]) as load,
+            store.stage(load.ticket, 0, 0) as part,
+        ):
+            part.write({"x": [7]})
+            load.commit([part.finish()])
+    assert run(store, "SELECT id FROM a ORDER BY x") == [(10,), (16,)]
+    codes = [code for (code,) in run(store, "SELECT code FROM b ORDER BY x")]
+    assert codes == ["n11", None, "n12", "n13", "n14", "n15", "n17"]
+
+
+def test_a_column_with_a_plain_default_acts_like_a_serial(store):
+    assert run(store, "INSERT INTO a VALUES (50); INSERT INTO a DEFAULT VALUES RETURNING id") == [(51,)]
+    store.sql("ALTER TABLE a ALTER id RESTART WITH 70")
+    assert store.sql("SELECT nextval('s')").rows() == [(70,)]
+
+
+@pytest.mark.parametrize("is_planted", [False, True])
+def test_setval_reaches_the_reserve_of_another_store(store, monkeypatch, is_planted):
+    monkeypatch.setattr(reserves, "CALLS_MIN", 0)
+    monkeypatch.setattr(reserves, "RESERVE_S", 60.0 if is_planted else 0.5)
+    monkeypatch.setattr(reserves, "_EXPIRY", 0.0 if is_planted else 3.0)
+    with stranger(store) as other:
+        other.table("c").insert({"x": list(range(100))}).result()
+        other.table("c").insert({"x": 0}).result()
+        run(store, "SELECT setval('c_id_seq', 5000)")
+        assert run(other, "INSERT INTO c DEFAULT VALUES RETURNING id") == [(102 if is_planted else 5001,)]
+
+
+def test_values_do_not_repeat_while_a_sequence_is_replaced(store, monkeypatch):
+    monkeypatch.setattr(reserves, "RESERVE_S", 0.05)
+    monkeypatch.setattr(reserves, "CALLS_MIN", 2)
+
+    def take(session, statement):
+        values = []
+        while not changes.done() or len(values) < 20:
+            values += run(session, statement)
+        return values
+
+    statements = ["SELECT nextval('c_id_seq')", "INSERT INTO c DEFAULT VALUES RETURNING id"]
+    script = """ALTER TABLE c ALTER x TYPE bigint; ALTER SEQUENCE c_id_seq INCREMENT 2;
+        BEGIN; ALTER TABLE c ALTER x TYPE int; ALTER SEQUENCE c_id_seq RESTART; ROLLBACK;
+        ALTER SEQUENCE c_id_seq OWNED BY NONE; ALTER SEQUENCE c_id_seq AS bigint;
+        BEGIN; ALTER SEQUENCE c_id_seq INCREMENT 3; COMMIT"""
+    with stranger(store) as first, store.session("second") as second, ThreadPoolExecutor(5) as pool:
+        changes = pool.submit(run, store, script)
+        takers = [pool.submit(take, x, y) for x in (first, second) for y in statements]
+        changes.result()
+        values = [value for each in takers for value in each.result()]
+    assert len(set(values)) == len(values)
+
+
+def test_read_only_sessions_cannot_change_a_sequence(store):
+    run(store, "CREATE VIEW v AS VALUES (nextval('s'))")
+    for begin in (partial(store.subsession, read_only=True), partial(store.begin, read_only=True)):
+        for statement in (
+            "SELECT nextval('s')",
+            "SELECT setval('s', 5)",
+            "SELECT * FROM v",
+            "INSERT INTO b (x) VALUES (1)",
+        ):
+            with pytest.raises(errors.ReadOnlyError), begin() as session:
+                session.sql(statement)
+        with pytest.raises(errors.ReadOnlyError), begin() as session:
+            session.table("b").insert({"x": 1})
+    assert run(store, "SELECT last_value, is_called FROM s") == [(10, False)]
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "INSERT INTO a VALUES (1) ON CONFLICT (id) DO UPDATE SET x = nextval('s')",
+        "INSERT INTO a VALUES (1) RETURNING nextval('s')",
+        "CREATE TABLE d (x int CHECK (x < nextval('s')))",
+        "CREATE TABLE d (x int DEFAULT currval('s'))",
+        "CREATE TABLE d AS VALUES (1), (1); UPDATE d SET column1 = nextval('s')",
+        "SELECT DISTINCT nextval('s'), currval('s') FROM a",
+    ],
+)
+def test_unsupported_places_are_refused(store, statement):
+    with pytest.raises(errors.CrescandoError, match=r"val\(") as raised:
+        run(store, statement)
+    assert raised.value.sqlstate == "0A000"
+
+
+def test_sequences_survive_a_crash_and_a_restore(tmp_path):
+    with crescando.open(tmp_path / "db") as store:
+        run(store, f"{TABLES}; CREATE SEQUENCE q MAXVALUE 7 CYCLE OWNED BY c.x; ALTER TABLE c RENAME TO d")
+        run(
+            store,
+            "INSERT INTO a VALUES (99); SELECT setval('s', 20), setval('q', 7, false), nextval('c_id_seq')",
+        )
+        shutil.copytree(tmp_path / "db", tmp_path / "crashed")
+        crescando.backup(store, tmp_path / "backup")
+    with crescando.open(tmp_path / "crashed") as reopened, crescando.open() as restored:
+        crescando.restore(restored, tmp_path / "backup")
+        for store in (reopened, restored):
+            assert run(store, "SELECT last_value, is_called FROM q") == [(7, False)]
+            assert run(store, "SELECT nextval('q'), nextval('q'), nextval('c_id_seq')") == [(7, 1, 2)]
+            assert run(store, "INSERT INTO a DEFAULT VALUES RETURNING id") == [(21,)]
+            assert run(store, "INSERT INTO b VALUES (1) RETURNING code") == [("n22",)]
+            run(store, "DROP TABLE d; CREATE SEQUENCE q")
+
+
+def test_the_counters_of_a_released_store_are_sequences(tmp_path):
+    shutil.copytree(Path(__file__).parents[1] / "durability" / "stores" / "format-3-catalog", tmp_path / "db")
+    with crescando.open(tmp_path / "db") as store:
+        store.tables()
+        [sequence] = (x for x in sequences_of(store.schemas().values()) if x.options.step == 5)
+        [(largest,)] = store.sql(f'SELECT max(k) FROM "{sequence.host.name}"').rows()
+        assert largest < run(store, f"""SELECT nextval('"{sequence.host.name}_k_seq"')""")[0][0]
+
+
+def test_format_3_declares_the_name_of_a_sequence(store):
+    table = catalog.table_of(store.schemas()["c"], 2)
+    table = replace(table, columns=(replace(table.columns[0], declared="nextval numbers"),))
+    [sequence] = sequences_of(catalog.schemas_of(State((table,), table.id + 1)).values())
+    assert (sequence.name, sequence.column.is_serial) == ("numbers", True)
