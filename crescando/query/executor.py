@@ -28,6 +28,7 @@ from crescando.client.data.columns import string_column
 from crescando.client.execution.current_values import CurrentValues
 from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
+from crescando.client.execution.locks import UNLOCK_TIMEOUT_S
 from crescando.client.execution.params import detached
 from crescando.client.expressions.parameters import by_key
 from crescando.client.futures.promise import Waitable
@@ -44,7 +45,8 @@ from crescando.errors import (
 )
 from crescando.protocol.requests import ReadInterruptedError
 from crescando.protocol.result_block import ResultPage
-from crescando.query.ddl import plan_ddl
+from crescando.query.ddl.statements import Definition, plan_ddl
+from crescando.query.ddl.waiting import running_ddl
 from crescando.query.describe import ParameterTypes, describe, given_types, parameter_keys
 from crescando.query.description import Description
 from crescando.query.inference import infer
@@ -383,18 +385,24 @@ class Executor:
         def commit() -> None:
             finish(current, current.commit_steps(), timeout_s)
 
+        def rollback() -> None:
+            current.rollback()
+            if current.released is not None:
+                block_all([current.released], min(timeout_s, UNLOCK_TIMEOUT_S))
+
         if verb == "set transaction":
             return lambda: current.set_mode(current.mode.changed(control.level, control.is_read_only))
         if verb in ("commit", "rollback"):
-            return commit if verb == "commit" else current.rollback
+            return commit if verb == "commit" else rollback
         return current.savepoint(verb, control.name)
 
     def submit_control(self, control: Control, params: Params) -> StatementHandle | CommitHandle:
         """Start a statement that controls a transaction."""
         if control.verb == "commit" and not params:
             return self.commit()
+        may_block = isinstance(self.dispatcher, TransactionDispatcher) and self.dispatcher.has_schema_changes
         action = self._control(control, params, self._dispatcher.timeout_s)
-        if self._queued:
+        if self._queued or (may_block and control.verb in ("rollback", "rollback to")):
             return self._defer(self._dispatcher, self._queue, self._queued, lambda _: action())
         action()
         return StatementHandle(StatementRun(self._dispatcher, 0.0), COMPLETED)
@@ -621,6 +629,9 @@ class Executor:
         run.is_ddl = plan.is_write and not isinstance(plan, WritePlan)
         if run.is_ddl and run.planned_for:
             verified(run.catalog(), run.planned_for)
+        if isinstance(plan, Definition):
+            with running_ddl(run, plan.parsed), _validating(plan, run.dispatcher):
+                return plan.run(run, params)
         subqueries = plan.subplans()
         with _validating(plan, run.dispatcher):
             if len(subqueries) > 1 and not any(isinstance(each, LockingQuery) for each in subqueries):

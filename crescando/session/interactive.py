@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from types import TracebackType
 from typing import Self
 
 from crescando._arguments import former_arguments
+from crescando.client.alteration.copies import begin_insertion
 from crescando.client.binder.template import Params
+from crescando.client.bulk.load import Load, StagedPart
 from crescando.client.execution.sql_types import SqlHandle, SqlResult
 from crescando.client.table import Table
 from crescando.errors import StatementError
@@ -53,6 +55,20 @@ class SerializableTransaction:
     def sql_many(self, text: str, params_list: Iterable[Params], *, timeout_s: float | None = None) -> int:
         """Execute a write once per set of parameters, as one statement; return the rows affected."""
         return self._executors.of(self._dialect).run_many(text, params_list, timeout_s)
+
+    def stage(
+        self, table: str, columns: Sequence[str] | None = None, *, check: Callable[[], None] = lambda: None
+    ) -> tuple[Load, StagedPart] | None:
+        """Begin a bulk load that belongs to this transaction, and return it with its only part.
+
+        Return None unless the transaction has created the table in PostgreSQL's dialect, without deferrable
+        constraints. Commit or abort the load before the next statement. `check` is called while it waits
+        for a referenced table, and may raise.
+        """
+        if not self._dispatcher.can_load(self._dispatcher.schema(table)):
+            return None
+        loader = self._dispatcher.loader(table, check)
+        return begin_insertion(loader, loader.schema(table), columns, self._dispatcher.timeout_s)
 
     def savepoint(self) -> Savepoint:
         """Return a context manager that undoes the writes of its block if the block raises an exception."""

@@ -8,12 +8,14 @@ never evaluates a row for a transaction.
 from __future__ import annotations
 
 import time
+import weakref
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import chain
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from msgspec import structs
 
@@ -25,6 +27,7 @@ from crescando.client.execution.dispatcher import Catalog, Dispatcher, Rebindabl
 from crescando.client.execution.generation import Generation
 from crescando.client.execution.handles import ReadHandle, WriteHandle
 from crescando.client.execution.local_rows import physical_rows
+from crescando.client.execution.locks import ddl_waits
 from crescando.client.execution.merge import Resent
 from crescando.client.execution.subsessions import refuse_change
 from crescando.client.futures.pending import Pending
@@ -33,6 +36,7 @@ from crescando.client.futures.waiting import Steps, wait
 from crescando.engine.statement.shape import Kind
 from crescando.engine.write_results import Count
 from crescando.errors import (
+    ClosedError,
     ConflictError,
     DeadlineError,
     LockNotAvailableError,
@@ -70,6 +74,10 @@ from crescando.transactions.rounds import Lookup, Rounds
 from crescando.transactions.row_statements import ByKey, row_statement
 from crescando.transactions.savepoints import Savepoints
 from crescando.transactions.sender import Sender
+from crescando.transactions.table_locks import TableLocks
+
+if TYPE_CHECKING:
+    from crescando.transactions.drafts.draft import Draft
 
 V = TypeVar("V")
 
@@ -91,6 +99,10 @@ class TransactionDispatcher(Dispatcher):
     """
 
     _locker: Locker | None = None
+    _table_locks: TableLocks | None = None
+    draft: Draft | None = None
+    released: Future[Any] | None = None
+    """After a rollback, the request with which the store undoes the transaction's DDL."""
 
     def __init__(
         self,
@@ -130,6 +142,9 @@ class TransactionDispatcher(Dispatcher):
     def __del__(self) -> None:
         if self._locker is not None and not self._home.is_forked:
             self._locker.abandon()
+        if self._table_locks is not None and not (self._is_ended or self._home.is_forked):
+            with suppress(ClosedError):
+                self.backend.call_later(0.0, partial(_release_tables, self.draft, self._table_locks))
 
     @property
     def home(self) -> Dispatcher:
@@ -149,7 +164,21 @@ class TransactionDispatcher(Dispatcher):
     @property
     def is_small(self) -> bool:
         """Whether the commit takes so little computation that an event loop can prepare it."""
-        return not self._queue and all(each.is_small for each in self._overlays.values())
+        return not (self._queue or self.has_schema_changes) and all(
+            each.is_small for each in self._overlays.values()
+        )
+
+    @property
+    def has_schema_changes(self) -> bool:
+        """Whether the store has had to hold tables for the transaction."""
+        return self.draft is not None and self.draft.is_used
+
+    @property
+    def table_locks(self) -> TableLocks:
+        """The transaction's table locks."""
+        if self._table_locks is None:
+            self._table_locks = self._savepoints.table_locks = TableLocks(self._home, self._locker)
+        return self._table_locks
 
     @property
     def can_continue(self) -> bool:
@@ -165,11 +194,73 @@ class TransactionDispatcher(Dispatcher):
             locker.active_s, self._fatal = time.monotonic(), self._fatal or locker.error
         if self._fatal is not None:
             raise self._fatal
+        if self.draft is not None:
+            self.draft.check()
         if self._remaining_s is not None:
             self._remaining_s()
 
+    @contextmanager
+    def defining(self) -> Iterator[None]:
+        """Run a statement of DDL as part of the transaction. All its later DDL is then part of it too."""
+        from crescando.transactions.drafts.draft import Draft
+
+        with self.lock:
+            self.check_usable()
+            if (draft := self.draft) is None:
+                before_change = partial(TransactionDispatcher._before_change, weakref.proxy(self))
+                draft = Draft(self._sender, self._overlays, self.table_locks, before_change)
+                self.draft = self._savepoints.draft = draft
+                self.backend, self.unordered = draft.dispatcher.backend, draft.dispatcher
+        wait(self._before_definition(), self.timeout_s, what="the transaction", flush=self.backend.flush)
+        if self._locker is not None:
+            self._locker.begin()
+        try:
+            yield
+        except ConflictError as error:
+            self._fatal = error
+            self._release_locks()
+            raise
+        finally:
+            if self._locker is not None:
+                self._locker.end()
+            self.has_written |= draft.is_used
+            draft.end_statement()
+
+    def can_load(self, table: TableSchema) -> bool:
+        """Return whether a bulk load can be part of the transaction, because no other sees the table."""
+        return self.draft is not None and self.draft.can_load(table)
+
+    def loader(self, table: str, check: Callable[[], None]) -> Dispatcher:
+        """Return the dispatcher for one such load; `check` raises to end a wait for referenced tables."""
+        self._check_writable()
+        with self.defining(), ddl_waits(check, self.table_locks.await_writable):
+            assert self.draft is not None
+            self.draft.before_load(table)
+        return self.unordered
+
+    def _before_definition(self) -> Steps[None]:
+        yield self._home.order.barrier()
+        yield from self._drain()
+        if self._locker is not None and self._locker.lenders:
+            yield from self._await_lenders(self._locker)
+        self._blind.clear()
+        self._read_point.close()
+
+    def _before_change(self, old: TableSchema, new: TableSchema | None) -> None:
+        """Refuse, as PostgreSQL does, to change a table whose rows await a deferred constraint."""
+        is_kept = new is not None and _identity(new) == _identity(old)
+        if not is_kept and self._enforcement is not None and self._enforcement.has_pending(old.name):
+            raise StatementError(
+                f'cannot change table "{old.local_name}" because it has pending trigger events; '
+                "run SET CONSTRAINTS ALL IMMEDIATE first",
+                sqlstate="55006",
+            )
+
     def before_ddl(self, table: str | None) -> None:
-        """Allow DDL, which takes effect at once, unless it would invalidate this transaction's work."""
+        """Allow DDL, unless it takes effect at once and would invalidate this transaction's work."""
+        if self.draft is not None:
+            self._check_writable()
+            return
         if self.is_retried:
             raise StatementError(
                 "DDL cannot be rolled back or retried; run it outside run_transaction", sqlstate="25001"
@@ -329,6 +420,10 @@ class TransactionDispatcher(Dispatcher):
         locker, home = self._locker, self._home
         assert locker is not None
         assert request.schema is not None
+        if request.schema.locked_by or (
+            self._rounds.locks.table_lockers and self.table_locks.is_locked(request.schema)
+        ):
+            return request
         overlay: Any = self.overlay_of(request.schema)
         if (plan := row_statement(overlay.layout, request)) is None:
             return request
@@ -408,6 +503,8 @@ class TransactionDispatcher(Dispatcher):
         if self._needs_snapshot:
             yield from self._sender.take_snapshot()
             self._needs_snapshot = False
+            if self.draft is not None and (snapshot := self._sender.snapshot) is not None:
+                snapshot.schemas = self.draft.catalog.over(snapshot.schemas)
         outcomes = yield from steps if self._locker is None else self._locking(self._locker, steps)
         if any(each.log for each in self._overlays.values()):
             self._read_point.close()
@@ -471,6 +568,7 @@ class TransactionDispatcher(Dispatcher):
         overlay = self._overlay(request)
         assert isinstance(overlay, LockingOverlay)
         try:
+            yield from self._await_table(request.schema)
             outcome = yield from overlay.read_locked(request, strength)
         except (SchemaChanged, RefusedError) as error:
             yield from self._raise_change(error, [overlay])
@@ -513,6 +611,7 @@ class TransactionDispatcher(Dispatcher):
                     keys.setdefault(overlay, []).append(key)
         try:
             for overlay, listed in keys.items():
+                yield from () if lock.wait else self._await_table(overlay.layout.schema)
                 yield from overlay.lock_rows(listed, lock.strength)
                 if self._sender.snapshot is not None:
                     yield from self._require_unchanged(overlay, listed, lock.strength)
@@ -601,6 +700,9 @@ class TransactionDispatcher(Dispatcher):
             with self.lock:
                 self._queue.append(QueuedStatement(steps(), False))
             self.advance()
+            # The next statement is planned for the restored definitions.
+            if verb == "rollback to" and self.has_schema_changes:
+                wait(self._drain(), self.timeout_s, what="the transaction", flush=self.backend.flush)
 
         return enqueue
 
@@ -679,6 +781,11 @@ class TransactionDispatcher(Dispatcher):
             overlay = overlay or self._overlays.get(schema.name)
             if overlay and overlay.is_used and catalog.get(schema.name) != overlay.layout.schema:
                 raise _schema_conflict([overlay.layout.schema], catalog) from None
+        while self._locker and parts[0][0].shape.kind is not Kind.READ and self._sender.snapshot is None:
+            if (current := catalog.get(schema.name)) is None or not current.locked_by:
+                break
+            yield from self.table_locks.await_writable(current)
+            catalog = self.catalog()
         # The statement was planned for another version of the table than the transaction sees.
         rebound = [source.rebind(each, catalog) for source, each in zip(sources, inputs, strict=True)]
         parts = [writes_of(request) for request, _ in rebound]
@@ -704,6 +811,8 @@ class TransactionDispatcher(Dispatcher):
         sources: Sequence[Rebindable],
         is_recorded: bool,
     ) -> Steps[list[Any]]:
+        if self._locker is not None and parts[0][0].shape.kind is not Kind.READ:
+            yield from self._await_table(parts[0][0].schema)
         if overlay is None:
             self._check_schema(parts[0][0])
             if not is_recorded or (self.mode.is_read_only and self._sender.snapshot):
@@ -717,6 +826,13 @@ class TransactionDispatcher(Dispatcher):
         else:
             steps = self._run_statement(overlay, parts, sources)
         return (yield from self._blind.watch(overlay, parts, steps) if self.mode.is_read_committed else steps)
+
+    def _await_table(self, schema: TableSchema | None) -> Steps[None]:
+        """Wait for the table locks that stop a write; raise `SchemaChanged` if their holder changed it."""
+        if schema is not None and (schema.locked_by or self._rounds.locks.table_lockers):
+            yield from self.table_locks.await_writable(schema)
+            if self.catalog().get(schema.name) != schema:
+                raise SchemaChanged
 
     def _run_generating(self, parts: list[list[Request]], sources: Sequence[Rebindable]) -> Steps[list[Any]]:
         """Run a statement with identity columns. Its own keys move no counter until the commit."""
@@ -846,6 +962,7 @@ class TransactionDispatcher(Dispatcher):
             for schema in tables:
                 delete = layout_of(self, schema).delete(None, ())
                 self._check_schema(delete)
+                yield from self._await_table(schema) if self._locker else ()
                 overlay = self.overlay_of(schema)
                 marks[overlay] = overlay.mark()
                 yield from overlay.truncate(delete)
@@ -914,6 +1031,8 @@ class TransactionDispatcher(Dispatcher):
             if self._ending is not None:
                 self._ending.withdraw()
             self._locker.close()
+        if self._table_locks is not None:
+            self.released = self.released or _release_tables(self.draft, self._table_locks)
 
     # Commit and rollback.
 
@@ -965,7 +1084,11 @@ class TransactionDispatcher(Dispatcher):
         self.rollback()
         if isinstance(fatal, (ConflictError, SnapshotExpiredError)):
             raise fatal
-        if fatal is None and self.is_retried and not (self._home.is_closed or is_consistent):
+        if (
+            fatal is None
+            and self.is_retried
+            and not (self._home.is_closed or is_consistent or self.has_schema_changes)
+        ):
             yield from self._finish(has_writes=False)
 
     def _finish(self, *, has_writes: bool) -> Steps[int | None]:
@@ -976,6 +1099,9 @@ class TransactionDispatcher(Dispatcher):
         must_send = has_writes and locker is not None and bool(locker.rows)
         may_share = is_read_committed and (must_send or (has_writes and any(x.log for x in overlays)))
         try:
+            if has_writes and self.draft is not None and self.draft.is_used:
+                yield from locker.await_lenders() if locker else ()
+                return (yield from self.draft.commit_steps(ending, locker.listed() if locker else ()))
             if may_share and locker is not None and (steps := ending.in_round(self._rounds, locker)):
                 return (yield from steps)
             if locker is not None and locker.lenders:
@@ -991,7 +1117,9 @@ class TransactionDispatcher(Dispatcher):
             ending.is_sent = False
             yield (refreshed := self.backend.refresh_catalog())
             catalog, used = refreshed.result(), [each.layout.schema for each in self._overlays.values()]
-            is_same = all(catalog.get(each.name) == each for each in used)
+            is_same = not (self.has_schema_changes and is_contention(error)) and all(
+                catalog.get(each.name) == each for each in used
+            )
             raise (
                 error if is_same and isinstance(error, RefusedError) else _schema_conflict(used, catalog)
             ) from None
@@ -1017,12 +1145,25 @@ class TransactionDispatcher(Dispatcher):
                 self._ending.abandon()
             if self._locker is not None:
                 self._locker.close()
+            if self._table_locks is not None:
+                self._release_locks()
             self._read_point.close()
             for handle in self._worker_handles:
                 handle.cancel()
             # It is still unsettled if the caller has stopped waiting.
             if self._generation_in_progress is not None:
                 self._generation_in_progress.settle()
+
+
+def _release_tables(draft: Draft | None, locks: TableLocks) -> Future[Any] | None:
+    """Discard a draft, and then release the table locks, so that their waiters find the tables unlocked."""
+    request = None if draft is None else draft.close()
+    locks.close() if request is None else request.add_done_callback(locks.close)
+    return request
+
+
+def _identity(table: TableSchema) -> object:
+    return table.id, table.name, table.columns, table.constraint_names
 
 
 def _no_steps() -> Steps[list[Any]]:

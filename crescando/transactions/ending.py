@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import TypeVar
+
 from crescando.client.execution.claims import Claims, keys_by_id, may_have_applied
 from crescando.client.futures.waiting import Steps
 from crescando.errors import ReadCancelledError
@@ -12,6 +14,8 @@ from crescando.transactions.locks import Locker
 from crescando.transactions.overlay import Overlay
 from crescando.transactions.rounds import Effects, Rounds
 from crescando.transactions.sender import Sender
+
+T = TypeVar("T")
 
 
 class Ending:
@@ -27,7 +31,7 @@ class Ending:
     _shared: tuple[Rounds, Effects] | None = None
     _claims: Claims | None = None
 
-    def __init__(self, sender: Sender, overlays: list[Overlay], blind: BlindUpdates) -> None:
+    def __init__(self, sender: Sender, overlays: list[Overlay], blind: BlindUpdates | None = None) -> None:
         self._sender, self._overlays, self._blind = sender, overlays, blind
 
     def in_round(self, rounds: Rounds, locker: Locker) -> Steps[int] | None:
@@ -36,7 +40,7 @@ class Ending:
         for each in self._overlays:
             if not each.share(effects):
                 return None
-        return None if effects.is_empty else self._claiming(self._share(rounds, locker, effects))
+        return None if effects.is_empty else self.claiming(self._share(rounds, locker, effects))
 
     def _share(self, rounds: Rounds, locker: Locker, effects: Effects) -> Steps[int]:
         self._sender.check_running()
@@ -56,19 +60,20 @@ class Ending:
 
     def alone(self, writes: list[Request]) -> Steps[int]:
         """Return the steps of a commit of its own. Without writes, it only validates."""
-        return self._claiming(self._send(writes)) if writes else self._send(writes)
+        return self.claiming(self._send(writes)) if writes else self._send(writes)
 
     def _send(self, writes: list[Request]) -> Steps[int]:
-        if writes:
+        if writes and self._blind is not None:
             self._blind.relax_checks()
         for each in self._overlays:
             each.record_checks()
-        return commit(self._sender, self._overlays, writes, self._mark_sent)
+        return commit(self._sender, self._overlays, writes, self.mark_sent)
 
-    def _mark_sent(self) -> None:
+    def mark_sent(self) -> None:
+        """Record that the commit can no longer be withdrawn."""
         self.is_sent = True
 
-    def _claiming(self, steps: Steps[int]) -> Steps[int]:
+    def claiming(self, steps: Steps[T]) -> Steps[T]:
         """Move the identity counters past the supplied keys if a commit succeeds."""
         supplying = [each for each in self._overlays if each.supplied_keys]
         if not supplying:
@@ -77,7 +82,7 @@ class Ending:
         self._claims = Claims(self._sender.home.backend, keys)
         return self._with_claims(self._claims, steps)
 
-    def _with_claims(self, claims: Claims, steps: Steps[int]) -> Steps[int]:
+    def _with_claims(self, claims: Claims, steps: Steps[T]) -> Steps[T]:
         try:
             yield from claims.take_steps()
             position = yield from steps

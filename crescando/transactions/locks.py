@@ -81,6 +81,8 @@ class LockTable:
         """The transactions that hold locks and have not begun to commit."""
         self.unlocked_writes: dict[int, int] = {}
         """By table, the number of the last operation that `unless_locked` has sent."""
+        self.table_lockers: set[Locker] = set()
+        """The holders of `table_locks`."""
         self._is_ticking = False
 
     @staticmethod
@@ -200,6 +202,9 @@ class Locker:
     error : ConflictError or None
         Why it has lost its locks.
     """
+
+    probed: Name | None = None
+    """A lock that it requests only to wait for the holders."""
 
     _is_lending = False
     _lent: frozenset[Name] = frozenset()

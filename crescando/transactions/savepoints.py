@@ -5,11 +5,16 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from crescando.errors import UnknownSavepointError
 from crescando.transactions.locks import Locker
 from crescando.transactions.overlay import EMPTY, Mark, Overlay
+
+if TYPE_CHECKING:
+    from crescando.transactions.drafts.catalog import Definitions
+    from crescando.transactions.drafts.draft import Draft
+    from crescando.transactions.table_locks import TableLocks
 
 
 @dataclass(slots=True, eq=False)
@@ -18,6 +23,8 @@ class _Savepoint:
     n_handles: int
     n_failed: int = 0
     locks: int = 0
+    table_locks: int = 0
+    definitions: Definitions | None = None
     marks: dict[Overlay, Mark] = field(default_factory=dict)
 
 
@@ -28,6 +35,9 @@ class Savepoints:
     threads, and its failed statements. A rollback truncates the last two, so that the commit does not raise
     the unread error of a write that was undone.
     """
+
+    draft: Draft | None = None
+    table_locks: TableLocks | None = None
 
     def __init__(
         self, overlays: Collection[Overlay], handles: list[Any], failed: list[Any], locker: Locker | None
@@ -55,10 +65,16 @@ class Savepoints:
     def _mark(self, savepoint: _Savepoint) -> None:
         savepoint.n_failed, savepoint.locks = len(self._failed), self._locker.mark() if self._locker else 0
         savepoint.marks = {each: each.mark() for each in self._overlays}
+        savepoint.definitions = self.draft.mark() if self.draft else None
+        savepoint.table_locks = self.table_locks.mark() if self.table_locks else 0
 
     def _revert(self, savepoint: _Savepoint) -> None:
         del self._failed[savepoint.n_failed :]
-        for each in self._overlays:
+        for each in {*self._overlays, *savepoint.marks}:  # DDL sets overlays aside.
             each.revert(savepoint.marks.get(each, EMPTY))
         if self._locker is not None:
             self._locker.revert(savepoint.locks)
+        if self.draft is not None:
+            self.draft.revert(savepoint.definitions, savepoint.marks)
+        if self.table_locks is not None:
+            self.table_locks.revert(savepoint.table_locks)

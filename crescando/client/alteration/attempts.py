@@ -9,10 +9,20 @@ from contextlib import closing, contextmanager
 from functools import partial
 from typing import TypeVar
 
+from msgspec.structs import replace
+
 from crescando.client.alteration.turns import QUIET_S, LockTurns
 from crescando.client.bulk.pin import LEASE_S_DEFAULT, Pinned, pin, read_pinned
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
-from crescando.client.execution.locks import Locked, holding, pauses, try_lock_steps
+from crescando.client.execution.locks import (
+    DDL_WAITS,
+    Locked,
+    await_unlocked,
+    holding,
+    pauses,
+    result_steps,
+    try_lock_steps,
+)
 from crescando.client.expressions.expression import Expr
 from crescando.client.futures.promise import resolve
 from crescando.client.futures.waiting import Steps, checked_timeout, timeout_error, wait
@@ -75,6 +85,8 @@ class SchemaChange:
                         False,
                         f" ({LOCKED if error.reason.startswith(LOCKED) else OUTDATED})",
                     )
+                    reason = error.reason
+                self._await_lock(reason)
                 self.result(next(waits))
         except (DeadlineError, SnapshotExpiredError) as error:
             # A pin reports a read that runs out of time as a replica that does not respond.
@@ -88,6 +100,13 @@ class SchemaChange:
             )
             expired.applied = "no"
             raise expired from None
+
+    def _await_lock(self, refusal: str) -> None:
+        """Wait as the SQL statement does for the lock, if any, that a refusal names."""
+        DDL_WAITS.get().check()
+        for name, each in self.backend.catalog().items():
+            if each.locked_by and refusal.startswith(f"{LOCKED}: {name!r}"):
+                await_unlocked(each)
 
     def announce(self, names: Iterable[str]) -> None:
         """Let the session's held writes finish, or its transaction object, before tables get new versions.
@@ -109,12 +128,7 @@ class SchemaChange:
 
     def result(self, future: Future[T]) -> T:
         """Return the result of a request."""
-
-        def steps() -> Steps[T]:
-            yield future
-            return future.result()
-
-        return self.wait(steps())
+        return self.wait(result_steps(future))
 
     def commit(self, tables: Sequence[TableSchema], dropped: Sequence[TableSchema] = ()) -> Catalog:
         """Submit the `Redefine` with which the change takes effect."""
@@ -125,7 +139,7 @@ class SchemaChange:
     def locking(self, schemas: Iterable[TableSchema]) -> Iterator[Locked]:
         """Lock these versions of tables for a ``with`` block. Losing the lock counts as contention."""
         tables, turns = list(schemas), self._turns
-        is_due = turns.is_due(tables)
+        is_due = turns.is_due(tables) and self.dispatcher.draft is None
         before = {each.name: 0.0 if is_due else turns.held_s(each) for each in tables}
         if is_due:
             # A random pause lets another session that waits for the table win at times.
@@ -157,12 +171,19 @@ class SchemaChange:
 
     def pin(self, names: Iterable[str]) -> Pinned:
         """Pin locked tables, in order to read them in pages."""
-        return pin(self.dispatcher, tuple(names), LEASE_S_DEFAULT, self.left_s)
+        pinned = pin(self.dispatcher, tuple(names), LEASE_S_DEFAULT, self.left_s)
+        if self.dispatcher.draft is not None:  # The store does not know the transaction's definitions.
+            private = {each.id: each for each in self.backend.catalog().values()}
+            pinned.ticket = replace(pinned.ticket, tables=tuple(private[x.id] for x in pinned.ticket.tables))
+        return pinned
 
     def pages(self, pinned: Pinned, table: str, outputs: Sequence[Expr]) -> Iterator[tuple[Column, ...]]:
         """Yield the values of expressions for all rows of a table, a few megabytes at a time."""
+        if self.dispatcher.draft is not None:
+            self.dispatcher.draft.require_stored(table)
         named = [each.alias(f"c{index}") for index, each in enumerate(outputs)]
         for part in pinned.parts(table):
             for page in read_pinned(self.dispatcher, pinned.ticket, part, named, None, (), self.left_s):
+                DDL_WAITS.get().check()
                 if self.left_s and len(page):
                     yield page._columns

@@ -79,8 +79,10 @@ def apply_alteration(
         alteration = plan(old, catalog)
         new = with_names(prepared_schema(alteration.table))
         changes_others = bool(alteration.referrers or alteration.views)
-        if new == old and not (alteration.using or changes_others) and len(alteration.restarts) < 2:
-            restarts.extend((old, *each) for each in alteration.restarts.items())  # Atomic without a copy.
+        # Only a copy can undo a restart, or apply several at once.
+        needs_copy = len(alteration.restarts) > (dispatcher.draft is None)
+        if new == old and not (alteration.using or changes_others or needs_copy):
+            restarts.extend((old, *each) for each in alteration.restarts.items())
             return
         names = renamed_columns(old, new)
         renamed = tuple(replace(each, name=names.get(each.name, each.name)) for each in old.columns)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import chain
 
 import numpy as np
@@ -17,7 +17,10 @@ from crescando.client.bulk.pin import Pinned
 from crescando.client.bulk.tickets import LoadTicket, make_begin
 from crescando.client.data.answer import Answer
 from crescando.client.data.lengths import fitted_column
+from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.locks import result_steps
 from crescando.client.expressions.expression import Expr, col
+from crescando.client.futures.waiting import wait
 from crescando.constraints import Identity
 from crescando.engine.statement.shape import Column
 from crescando.errors import ConstraintError, LoadConflictError, ReadFailedError, ValueTooLongError
@@ -49,6 +52,21 @@ def with_identities(change: SchemaChange, new: TableSchema, copy: TableSchema) -
     return change.result(change.backend.redefine([replace(copy, columns=columns)]))[copy.name]
 
 
+def begin_insertion(
+    dispatcher: Dispatcher, table: TableSchema, columns: Sequence[str] | None, timeout_s: float
+) -> tuple[Load, StagedPart]:
+    """Begin a load with one part, which fails on a duplicate key."""
+    job = NAMELESS + dispatcher.nonce().hex()
+    begin, names = make_begin(
+        table, job=job, epoch=None, write="insert", rule="fail", columns=columns, lease_s=LEASE_S
+    )
+    load, _ = wait(result_steps(dispatcher.backend.begin_load(begin)), timeout_s, what="the start of a load")
+    ticket = LoadTicket(
+        load, table.name, table.id, table.version, job, begin.epoch, "insert", "fail", names, LEASE_S
+    )
+    return Load(dispatcher, ticket, table), StagedPart(dispatcher, ticket, table, 0, 0)
+
+
 def fill(
     change: SchemaChange, pinned: Pinned, old: TableSchema, alteration: Alteration, copy: TableSchema
 ) -> bool:
@@ -59,20 +77,14 @@ def fill(
     new, pages = alteration.table, _converted(change, pinned, old, alteration)
     if (first := next(pages, None)) is None:
         return False
-    job = NAMELESS + change.dispatcher.nonce().hex()
-    begin, names = make_begin(
-        copy, job=job, epoch=None, write="insert", rule="fail", columns=None, lease_s=LEASE_S
-    )
-    load, _ = change.result(change.backend.begin_load(begin))
-    ticket = LoadTicket(
-        load, copy.name, copy.id, copy.version, job, begin.epoch, "insert", "fail", names, LEASE_S
-    )
-    with StagedPart(change.dispatcher, ticket, copy, 0, 0) as part:
+    load, part = begin_insertion(change.dispatcher, copy, None, change.left_s)
+    names = copy.column_names
+    with part:
         for page in chain([first], pages):
             part.write(Answer.of(pinned.ticket.position, names, page), change.left_s, nan_is_null=False)
         receipt = part.finish(change.left_s)
     try:
-        Load(change.dispatcher, ticket, copy).commit([receipt], change.left_s)
+        load.commit([receipt], change.left_s)
     except LoadConflictError as error:
         key = error.keys[0] if error.keys else ()
         raise ConstraintError("unique", new.name, new.key_name, new.primary_key, key, DUPLICATED) from None

@@ -19,7 +19,7 @@ import threading
 import time
 from asyncio import AbstractEventLoop, _get_running_loop
 from collections import OrderedDict
-from collections.abc import Hashable, Sequence
+from collections.abc import Hashable, Iterable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
@@ -99,6 +99,16 @@ class WriteOrder(Protocol):
 
     def end_backoff(self) -> None:
         """Stop waiting between attempts."""
+
+
+class PrivateTables(Protocol):
+    """The tables of a transaction whose DDL rolls back; see `transactions.drafts`. The methods may block."""
+
+    def lock(self, tables: Iterable[TableSchema]) -> dict[str, TableSchema]:
+        """Lock these versions until the transaction ends, or raise a refusal that `is_contention`."""
+
+    def require_stored(self, name: str) -> None:
+        """If a locked table has buffered writes, store them and raise a refusal that `is_contention`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,6 +194,9 @@ class Dispatcher:
 
     party: Party | None = None
     """Set on the `home` of a session that runs one statement at a time."""
+
+    draft: PrivateTables | None = None
+    """Set once a transaction has run DDL that rolls back."""
 
     order: WriteOrder
     """Set by the session."""

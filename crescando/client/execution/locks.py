@@ -12,7 +12,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import Future
 from contextlib import closing, contextmanager, suppress
+from contextvars import ContextVar
 from functools import partial
+from threading import Event
+from typing import NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
@@ -41,7 +44,64 @@ UNLOCK_TIMEOUT_S = 5.0
 _SENDER = ProcessId("", "")
 """The catalog substitutes the process that sent the request."""
 
+CHECK_S = 0.05
+"""How often a wait for a lock checks whether its statement was cancelled."""
+
+T = TypeVar("T")
+
 Locked = dict[str, TableSchema]
+
+
+class DdlWaits(NamedTuple):
+    """How a SQL statement waits: `check` raises if it is cancelled, and `for_table` awaits a lock's end."""
+
+    check: Callable[[], None] = lambda: None
+    for_table: Callable[[TableSchema], Steps[None]] | None = None
+
+
+DDL_WAITS = ContextVar("DDL_WAITS", default=DdlWaits())  # noqa: B039  # It is immutable.
+
+
+@contextmanager
+def ddl_waits(check: Callable[[], None], for_table: Callable[[TableSchema], Steps[None]]) -> Iterator[None]:
+    """Set the `DdlWaits` of a ``with`` block."""
+    token = DDL_WAITS.set(DdlWaits(check, for_table))
+    try:
+        yield
+    finally:
+        DDL_WAITS.reset(token)
+
+
+def await_unlocked(table: TableSchema) -> None:
+    """Block while a table is locked, if the current SQL statement has its own way to wait."""
+    if table.locked_by and (for_table := DDL_WAITS.get().for_table) is not None:
+        interruptibly(for_table(table))
+
+
+def interruptibly(steps: Steps[T]) -> T:
+    """Block until steps are done, or the current SQL statement is cancelled or times out."""
+    check = DDL_WAITS.get().check
+    with closing(steps):
+        while True:
+            check()
+            try:
+                awaited, done = next(steps), Event()
+            except StopIteration as stop:
+                result: T = stop.value
+                return result
+            awaited.add_done_callback(partial(_set, done))
+            while not done.wait(CHECK_S):
+                check()
+
+
+def _set(event: Event, _: object) -> None:
+    event.set()
+
+
+def result_steps(future: Future[T]) -> Steps[T]:
+    """Wait for a request, and return its result."""
+    yield future
+    return future.result()
 
 
 def table_of(catalog: Catalog, name: str) -> TableSchema:
@@ -70,6 +130,8 @@ def pauses(dispatcher: Dispatcher) -> Iterator[Future[None]]:
 
 def try_lock_steps(dispatcher: Dispatcher, schemas: Iterable[TableSchema]) -> Steps[Locked]:
     """Lock exactly these versions of tables, or raise a refusal for which `is_contention` is true."""
+    if dispatcher.draft is not None:
+        return dispatcher.draft.lock(schemas)
     wanted = {each.name: each for each in schemas}
     require_unlocked(wanted.values())
     expected = {name: replace(each, version=each.version + 1) for name, each in wanted.items()}
@@ -140,7 +202,9 @@ def release(dispatcher: Dispatcher, schemas: Mapping[str, TableSchema]) -> Futur
 
 
 def unlock_steps(dispatcher: Dispatcher, schemas: Mapping[str, TableSchema]) -> Steps[None]:
-    """Release a lock, unless it has ended already. This raises no error."""
+    """Release a lock, unless it has ended already or belongs to a transaction. This raises no error."""
+    if dispatcher.draft is not None:
+        return
     versions = {each.id: each.version for each in dispatcher.unordered.backend.catalog().values()}
     is_held = any(x.id in versions and versions[x.id] <= x.version for x in schemas.values())
     if is_held and (request := release(dispatcher, schemas)) is not None:

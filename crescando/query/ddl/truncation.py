@@ -24,11 +24,12 @@ def truncate_tables(
 ) -> None:
     """Empty all of these tables or none; with `cascade`, also the tables that reference them.
 
-    Each is replaced by an empty copy. A transaction deletes the rows instead, so that it can roll back.
+    Each is replaced by an empty copy. A transaction deletes the rows instead if that suffices, which needs no
+    lock and keeps the feeds.
     """
     names = list(names)
     statement = SchemaChange(dispatcher, timeout_s, f"the truncation of {listed_tables(names)}")
-    if isinstance(dispatcher, TransactionDispatcher):
+    if isinstance(dispatcher, TransactionDispatcher) and not _needs_copies(dispatcher, names, cascade, restart_identity):
         _delete_rows(dispatcher, statement, names, cascade, restart_identity)
         return
     statement.announce(names)
@@ -39,6 +40,16 @@ def truncate_tables(
             statement.commit([_empty_copy(statement, each, restart_identity) for each in tables], tables)
 
     statement.run(attempt)
+
+
+def _needs_copies(
+    transaction: TransactionDispatcher, names: Sequence[str], cascade: bool, restart_identity: bool
+) -> bool:
+    if (draft := transaction.draft) is None:
+        return False
+    tables = _truncated(transaction.catalog(), names, cascade)
+    has_counters = any(column.identity for table in tables for column in table.columns)
+    return (restart_identity and has_counters) or all(draft.catalog.is_new(each.id) for each in tables)
 
 
 def _delete_rows(

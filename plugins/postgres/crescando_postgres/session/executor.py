@@ -7,10 +7,10 @@ from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 from math import inf
 from time import monotonic, time
-from typing import Any, cast
+from typing import Any
 
 import crescando
-from crescando.errors import CrescandoError, TableChangedError, TableInUseError
+from crescando.errors import CrescandoError, TableChangedError
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.parser.control import Control
@@ -43,7 +43,6 @@ ATTEMPTS_MAX = 64
 
 _WRITES = ("insert", "update", "delete")
 _RESULTS = (crescando.Answer, crescando.WriteResult)
-_SCHEMA_CHANGES = ("CREATE", "ALTER", "DROP", "SELECT")
 _UNSIZED = {oids.BPCHAR: "bpchar", oids.TYPES[oids.BPCHAR].array_oid: "bpchar[]"}
 """The usual name of these types would mean ``char(1)``."""
 _SHOW_ALL = tuple(Field.of(name, oids.TEXT) for name in ("name", "setting", "description"))
@@ -125,7 +124,7 @@ class Executor:
         translated = plan.translated
         if translated.kind == "query":
             return self.transaction.reads_snapshot or translated.is_locking
-        return translated.kind in _WRITES or translated.tag in ("TRUNCATE TABLE", "EXECUTE")
+        return translated.is_write or translated.tag == "EXECUTE"
 
     # Statements
 
@@ -149,6 +148,10 @@ class Executor:
             return self._begin(command, translated.tag) if command.verb == "begin" else self._end(command)
         if command is not None:
             return self._command(plan, parameters, is_last)
+        if translated.kind == "ddl" and translated.tag == "LOCK TABLE":
+            if not transaction.is_open and (transaction.is_explicit or self.is_in_script):
+                transaction.open()
+            return self._complete(plan, parameters, replan, None)
         if transaction.is_read_only and translated.is_write:
             transaction.check_writable(translated.tag)
         transaction.has_queried = True
@@ -158,7 +161,7 @@ class Executor:
             transaction.check_writable("SELECT FOR UPDATE")
         if (
             not transaction.is_open
-            and (transaction.is_explicit or not is_last or translated.is_locking)
+            and (transaction.is_explicit or not is_last or translated.is_locking or _creates_rows(plan))
             and self.needs_transaction(plan)
         ):
             transaction.open()
@@ -245,22 +248,8 @@ class Executor:
     async def _change_schema(self, plan: Plan, parameters: tuple[Any, ...]) -> Result:
         translated, transaction = plan.translated, self.transaction
         before = self._store.schemas()
-        self.interrupts.is_changing = True
-        try:
-            await self.interrupts.wait(self._submit(plan, parameters, self._session(plan)))
-        except TableInUseError:
-            # The store cannot change a table under uncommitted writes, which migrations often ask for.
-            if not transaction.is_open:
-                raise
-            await transaction.commit_early(translated.tag)
-            values = self.settings.clock.run(
-                translated.bind, parameters[: translated.n_parameters], self._session(plan)
-            )
-            # The public signature has only strings, but the executor also takes a bound statement.
-            await self.interrupts.wait(self._store.sql_nowait(cast("str", translated.source), values))
-        # With IF EXISTS or IF NOT EXISTS, DDL can succeed without changing anything.
-        if translated.tag.startswith(_SCHEMA_CHANGES) and self._store.schemas() is not before:
-            transaction.record_schema_change()
+        self.interrupts.is_changing = not transaction.is_open
+        await self.interrupts.wait(self._submit(plan, parameters, self._session(plan)))
         if translated.tag != "SELECT":
             return Result(translated.tag)
         ending = [each.value for each in scan(plan.text, POSTGRES) if each.kind == "word"][-3:]
@@ -489,6 +478,11 @@ def _result(plan: Plan, outcome: Any) -> Result:
         outcome.returned,
     )
     return Result(tag) if rows is None else Result(tag, plan.fields, rows, range(len(rows)))
+
+
+def _creates_rows(plan: Plan) -> bool:
+    """Return whether this is CREATE TABLE AS, whose table must not appear before its rows."""
+    return plan.translated.kind == "ddl" and plan.translated.tag == "SELECT"
 
 
 def _only_query(plan: Plan) -> Plan:

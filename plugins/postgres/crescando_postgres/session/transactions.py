@@ -16,15 +16,13 @@ from crescando.sql.parser.control import LEVELS
 from crescando_postgres.advisory import AdvisoryLocks
 from crescando_postgres.errors import PgError
 from crescando_postgres.session.interrupts import Interrupts
-from crescando_postgres.session.settings import DDL_COMMITS, Settings, State, boolean, invalid_value
+from crescando_postgres.session.settings import Settings, State, boolean, invalid_value
 
 SAVEPOINTS_MAX = 10_000
 
 _SNAPSHOT_LEVELS = ("serializable", "repeatable read")
 
-_SCHEMA_REMAINS = "schema changes take effect at once and were not rolled back"
 _COPY_REMAINS = "a COPY that was too large for a transaction took effect at once and was not rolled back"
-_WRITES_REMAIN = f"the writes that {DDL_COMMITS} committed were not rolled back"
 
 
 class _Savepoint(NamedTuple):
@@ -64,7 +62,7 @@ class Transaction:
         self._is_read_only_login = is_read_only
         self._savepoints: list[_Savepoint] = []
         self._irreversible: list[str] = []
-        """The warning for each schema change and early commit, which no rollback undoes."""
+        """The warning for each change that no rollback undoes."""
         self.is_open = False
         self.reset()
 
@@ -159,31 +157,9 @@ class Transaction:
             )
         await self._locks.end_transaction(self._savepoints[-1].n_locks if self._savepoints else 0)
 
-    def record_schema_change(self) -> None:
-        """Make a rollback warn that a schema change remains."""
-        self._irreversible.append(_SCHEMA_REMAINS)
-
     def record_large_copy(self) -> None:
         """Make a rollback warn that a COPY remains."""
         self._irreversible.append(_COPY_REMAINS)
-
-    async def commit_early(self, tag: str) -> None:
-        """Commit the writes so far for DDL on a table that the transaction has used, or refuse the DDL."""
-        if self._settings.get(DDL_COMMITS) != "on":
-            raise PgError(
-                "25001",
-                f"{tag} affects a table that this transaction has used, and there are uncommitted writes",
-                hint=f"Commit first, or SET {DDL_COMMITS} = on to let DDL commit the earlier writes.",
-            )
-        try:
-            await self._commit_store()
-        except Exception:
-            self._savepoints.clear()  # The writes that precede them are lost.
-            raise
-        self._irreversible.append(_WRITES_REMAIN)
-        self._interrupts.has_changed = True
-        message = "the earlier writes of this transaction were committed before the schema change"
-        self._warn(PgError("01000", message, detail="A rollback will not undo them.", severity="WARNING"))
 
     async def rollback(self) -> None:
         """Roll back."""

@@ -1,0 +1,369 @@
+"""The uncommitted DDL of one transaction. Its methods block, except those that end it.
+
+Invariants:
+
+- A committed entry is locked before its private definition changes, and its rows change only at the commit.
+- The rows of a hidden table do not change while a savepoint refers to it; a copy takes its place.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import Future
+from contextlib import contextmanager, suppress
+from itertools import count
+from typing import TypeVar
+from weakref import WeakSet
+
+from msgspec.structs import replace
+
+from crescando.client.alteration.attempts import SchemaChange
+from crescando.client.alteration.copies import create_copy, fill, on_copy
+from crescando.client.alteration.definitions import Alteration
+from crescando.client.execution.dispatcher import Catalog
+from crescando.client.execution.locks import Locked, interruptibly, result_steps
+from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, wait
+from crescando.constraints import ForeignKey
+from crescando.errors import (
+    OUTDATED,
+    ClosedError,
+    ConflictError,
+    CrescandoError,
+    ReadCancelledError,
+    RefusedError,
+    is_contention,
+)
+from crescando.protocol.commits import HeldLock
+from crescando.schema import TableSchema
+from crescando.transactions.commit import leave_snapshot
+from crescando.transactions.drafts.backend import DraftDispatcher
+from crescando.transactions.drafts.catalog import NEW, Definitions, PrivateCatalog, storage_for
+from crescando.transactions.drafts.rows import BufferedRows
+from crescando.transactions.ending import Ending
+from crescando.transactions.overlay import Overlay
+from crescando.transactions.publication import publish_steps
+from crescando.transactions.sender import Sender
+from crescando.transactions.table_locks import LockMode, TableLocks
+from crescando.types import HIDDEN
+
+T = TypeVar("T")
+
+BeforeChange = Callable[[TableSchema, TableSchema | None], None]
+
+
+class Draft:
+    """Changes the private `catalog`, and has the store hold what that needs.
+
+    `before_change` receives each definition and its successor, and may refuse.
+
+    Attributes
+    ----------
+    is_used : bool
+        Whether the store has been asked to hold anything.
+    error : CrescandoError or None
+        Why the transaction cannot continue.
+    """
+
+    def __init__(
+        self, sender: Sender, overlays: dict[str, Overlay], locks: TableLocks, before_change: BeforeChange
+    ) -> None:
+        self._sender, self._home, self._backend = sender, sender.home, sender.home.unordered.backend
+        self._locks, self._before_change = locks, before_change
+        self._owner = next(self._home.root.shared.setdefault(Draft, count()))
+        self.catalog = PrivateCatalog(self._backend)
+        self._rows = BufferedRows(sender, overlays, self.catalog)
+        self.dispatcher = DraftDispatcher(self._home, self)
+        self._saved = WeakSet[Definitions]()
+        self._process = self._backend.process
+        self._mutex = threading.RLock()
+        self.is_used = self._is_closed = self._is_copying = False
+        self.error: CrescandoError | None = None
+
+    # Definitions.
+
+    def create_copy(self, copy: TableSchema) -> None:
+        """Create the hidden table with which a statement rewrites a locked one."""
+        copy, original = self.catalog.numbered(copy)
+        abandoned = {x.id: None for x in self.catalog.current().values() if x.name == copy.name}
+        self._update(Definitions({**abandoned, self._create(copy, original): copy}))
+
+    def redefine_copies(self, copies: Sequence[TableSchema]) -> None:
+        """Change such tables, which stay hidden."""
+        self._update(Definitions({each.id: each for each in copies}))
+
+    def apply(self, method: str, *arguments: object) -> None:
+        """Apply a DDL method of the backend to the private catalog, or raise what the store would."""
+        self._leave_snapshot()
+        before, changes = self.catalog.effect(method, *arguments)
+        while not self._prepare(before, changes):
+            before, changes = self.catalog.effect(method, *arguments)
+        tables = {
+            key if new is None or key in before else self._create(new, new.name): new
+            for key, new in changes.tables.items()
+        }
+        self._update(Definitions(tables, changes.originals))
+
+    def _prepare(self, before: dict[int, TableSchema], changes: Definitions) -> bool:
+        """Lock the entries that change; return False if the change must be computed again."""
+        successors = {old: new for new, old in changes.originals.items()}
+        has_waited, old_names = False, {each.name for each in before.values()}
+        for key, old in sorted(before.items()):
+            self._before_change(old, new := changes.tables[successors.get(key, key)])
+            if not self.catalog.is_new(key):
+                has_waited |= interruptibly(self._locks.acquire(old, _mode(old, new)))
+        for name in sorted({each.name for each in changes.tables.values() if each} - old_names):
+            has_waited |= interruptibly(self._locks.reserve(name))
+        if has_waited or not self._hold(before.values()):
+            return False
+        for key, old in before.items():
+            if (new := changes.tables[key]) is None or old.view:
+                continue
+            is_reshaped = [x.id for x in old.columns] != [x.id for x in new.columns]
+            if (is_reshaped and self._rows.is_written(old.name)) or self._loses_counter(old, new):
+                self._settle(old.name)
+                return False
+        return True
+
+    def _loses_counter(self, old: TableSchema, new: TableSchema) -> bool:
+        """Return whether a change would remove an identity counter that a savepoint needs."""
+        if not self.catalog.is_new(old.id) or self._is_private(old.id):
+            return False
+        required = {each.id for each in new.columns if not each.nullable}
+        return any(x.identity and x.id not in required for x in self.catalog.stored[old.id].columns)
+
+    def _create(self, table: TableSchema, name: str) -> int:
+        hidden = storage_for(table, f"{HIDDEN}{self._home.nonce().hex()}${name}")
+        self._stage(tables=[hidden])
+        return next(key for key, each in reversed(self.catalog.stored.items()) if each.name == hidden.name)
+
+    def _update(self, changes: Definitions) -> None:
+        tables = [replace(each, id=key) for key, each in changes.tables.items() if each]
+        if outgrown := self.catalog.outgrown(tables):
+            self._stage(tables=outgrown)
+        with self._uninterrupted():
+            if any(column.identity for x in tables if x.id in changes.originals for column in x.columns):
+                self._inherit_counters(changes)
+            self.catalog.update(changes)
+            self._rows.follow()
+
+    def _inherit_counters(self, changes: Definitions) -> None:
+        """Let each copy continue the identity columns that it has not restarted."""
+        last = self._wait(result_steps(self._backend.last_values()))
+        for new, old in changes.originals.items():
+            for column in (each.id for each in self.catalog.stored[new].columns if each.identity):
+                if (old, column) in last and (new, column) not in last:
+                    self._wait(result_steps(self._backend.set_last_value(new, column, last[old, column])))
+
+    def end_statement(self) -> None:
+        """Drop the hidden tables to which no definition refers any longer."""
+        if self.error is None and not self._is_closed:
+            tables = self.catalog.definitions.tables
+            if abandoned := {key: None for key, each in tables.items() if each and each.is_hidden}:
+                self.catalog.update(Definitions(abandoned))
+            self._release(is_hidden=True)
+
+    # Locks.
+
+    def lock(self, tables: Iterable[TableSchema]) -> Locked:
+        """See `PrivateTables.lock`."""
+        tables = sorted(tables, key=lambda each: each.id)
+        for each in tables:
+            if not self.catalog.is_new(each.id):
+                interruptibly(self._locks.acquire(each, LockMode.SHARE_ROW_EXCLUSIVE))
+        if not self._hold(tables):
+            raise RefusedError(OUTDATED)
+        return {each.name: self.catalog.current()[each.name] for each in tables}
+
+    def _hold(self, tables: Iterable[TableSchema]) -> bool:
+        """Lock these versions of entries in the store; return False, after any wait, if one is outdated."""
+        wanted = [each for each in tables if each.id not in self.catalog.stored]
+        for each in wanted:
+            if each.locked_by:
+                interruptibly(self._locks.await_writable(each))
+                return False
+        if wanted:
+            try:
+                self._stage(locks=wanted)
+            except RefusedError as error:
+                if not is_contention(error):
+                    raise
+                interruptibly(result_steps(self._backend.refresh_catalog()))
+                return False
+            self._update(Definitions({each.id: each for each in wanted}))
+        return True
+
+    # Rows.
+
+    def require_stored(self, name: str) -> None:
+        """See `PrivateTables.require_stored`."""
+        if self._rows.is_written(name) and not self._is_copying:
+            self._settle(name)
+            raise RefusedError(OUTDATED)
+
+    def can_load(self, table: TableSchema) -> bool:
+        """Return whether a table can take a bulk load, which defers no constraint."""
+        is_deferrable = any(getattr(each, "is_deferrable", False) for each in table.enforced)
+        return self.catalog.is_new(table.id) and not is_deferrable
+
+    def before_load(self, name: str) -> None:
+        """Prepare a load through `dispatcher`, which validates against stored rows. The id may change."""
+
+        def attempt(catalog: Catalog) -> None:
+            keys = [each for each in catalog[name].enforced if isinstance(each, ForeignKey)]
+            for each in self.lock(catalog[x] for x in {key.table for key in keys} if x in catalog):
+                self.require_stored(each)
+
+        self._schema_change(name).run(attempt)
+        self._settle(name)
+
+    def _is_private(self, table: int) -> bool:
+        return self.catalog.is_new(table) and not any(table in each.tables for each in self._saved)
+
+    def _settle(self, name: str) -> None:
+        """Give a held table stored rows that include its buffered writes, and that nobody else needs."""
+        table, overlays = self.catalog.current()[name], self._rows.overlays
+        self._leave_snapshot()
+        if self._is_private(table.id):
+            with self._uninterrupted():
+                if name in overlays:
+                    self._wait(self._rows.flush(name, table))
+                    del overlays[name]
+            return
+        change, self._is_copying = self._schema_change(name), True
+        try:
+            copy = create_copy(change, table, table)
+            with change.pin([name]) as pinned:
+                fill(change, pinned, table, Alteration(table), copy)
+            if name in overlays:
+                self._wait(self._rows.flush(name, copy))
+        finally:
+            self._is_copying = False
+        self._update(Definitions({table.id: None, copy.id: on_copy(table, copy)}, {copy.id: table.id}))
+
+    def _schema_change(self, name: str) -> SchemaChange:
+        return SchemaChange(self.dispatcher, TIMEOUT_S_MAX - 1, f"the change of table {name!r}")
+
+    def _leave_snapshot(self) -> None:
+        self._wait(leave_snapshot(self._sender, list(self._rows.overlays.values())))
+
+    # Savepoints.
+
+    def mark(self) -> Definitions:
+        """Return the current state, which stays restorable for as long as the caller keeps it."""
+        self._saved.add(saved := Definitions(self.catalog.definitions.tables))
+        return saved
+
+    def revert(self, saved: Definitions | None, overlays: Iterable[Overlay]) -> None:
+        """Return to a `mark`, or to the beginning, with the overlays of that time."""
+        saved = saved or Definitions()
+        if saved.tables == self.catalog.definitions.tables:
+            return
+        with self._uninterrupted():
+            self._leave_snapshot()
+            self.catalog.definitions = saved
+            self.catalog.update(Definitions())
+            self._release(is_hidden=False)
+            self._rows.follow(overlays)
+            self._release(is_hidden=True)
+
+    def _release(self, *, is_hidden: bool) -> None:
+        """Drop the hidden tables, or unlock the entries, that are no longer needed."""
+        needed = set(self.catalog.definitions.tables).union(*(x.tables for x in self._saved if is_hidden))
+        stored = self.catalog.stored
+        if released := [key for key in stored.keys() - needed if stored[key].is_hidden == is_hidden]:
+            self._stage(released=released)
+
+    # The store.
+
+    def _stage(
+        self,
+        locks: Sequence[TableSchema] = (),
+        tables: Sequence[TableSchema] = (),
+        released: Sequence[int] = (),
+    ) -> None:
+        self._leave_snapshot()
+        with self._mutex:  # No request may follow that of `close`.
+            if self._is_closed:
+                raise ReadCancelledError("the transaction was rolled back")
+            self.check()
+            self.is_used = True
+            staged = self._backend.stage(self._owner, [(x.id, x.version) for x in locks], tables, released)
+        with self._uninterrupted():
+            self._wait(_completion(staged))
+            if not isinstance(staged.exception(), RefusedError):
+                staged.result()
+        after, stored = staged.result(), self.catalog.stored
+        if not stored:
+            self._process = self._backend.process
+        for old in (*locks, *(x for x in tables if x.id != NEW), *map(stored.pop, released)):
+            if (new := after.by_id(old.id)) is not None:
+                self._rows.record_version(old, new)
+                if old.id not in released:
+                    stored[old.id] = new
+        created = {each.name for each in tables if each.id == NEW}
+        stored.update((each.id, each) for each in after.tables if each.name in created)
+        if not all(map(after.by_id, stored)) or not created <= {each.name for each in stored.values()}:
+            self.error = _lost()
+        self.check()
+
+    def check(self) -> None:
+        """Raise the `error`, which includes that the store has ended the draft."""
+        if self.catalog.stored and self._backend.process not in (None, self._process):
+            self.error = self.error or _lost()
+        if self.error is not None:
+            raise self.error
+
+    @contextmanager
+    def _uninterrupted(self) -> Iterator[None]:
+        """Abort the transaction if a block fails, since the draft may then disagree with the store."""
+        try:
+            yield
+        except BaseException as error:
+            self.error = self.error or ConflictError(
+                str(error)
+                if isinstance(error, ConflictError)
+                else f"a schema change was interrupted ({error}); run the transaction again"
+            )
+            raise
+
+    def _wait(self, steps: Steps[T]) -> T:
+        return wait(steps, self._home.timeout_s, what="the schema change", flush=self._backend.flush)
+
+    def commit_steps(self, ending: Ending, locks: Sequence[HeldLock]) -> Steps[int | None]:
+        """Publish the definitions together with the transaction's writes."""
+        yield from leave_snapshot(self._sender, list(self._rows.overlays.values()))
+        reads, writes = yield from self._rows.for_commit()
+        definitions = self.catalog.definitions
+        tables = [each for each in definitions.tables.values() if each and not each.is_hidden]
+        dropped = [key for key, each in definitions.tables.items() if each is None]
+        steps = publish_steps(
+            self._sender, self._owner, tables, dropped, reads, writes, locks, ending.mark_sent
+        )
+        position = yield from ending.claiming(steps)
+        self._is_closed = True
+        return position
+
+    def close(self) -> Future[object] | None:
+        """Discard the draft unless it has been published; return the request for that, if one is needed."""
+        with self._mutex, suppress(ClosedError):
+            was_closed, self._is_closed = self._is_closed, True
+            return self._backend.publish(self._owner) if self.is_used and not was_closed else None
+        return None
+
+
+def _completion(future: Future[T]) -> Steps[None]:
+    yield future
+
+
+def _lost() -> ConflictError:
+    return ConflictError(
+        "the store has undone the transaction's schema changes, because it lost the connection; "
+        "run the transaction again"
+    )
+
+
+def _mode(old: TableSchema, new: TableSchema | None) -> LockMode:
+    """Return the lock for a change. One that keeps the names and the rows admits the weakest locks."""
+    is_kept = new is not None and (new.id, new.name, new.columns) == (old.id, old.name, old.columns)
+    return LockMode.SHARE_ROW_EXCLUSIVE if is_kept else LockMode.ACCESS_EXCLUSIVE

@@ -1,0 +1,126 @@
+"""Carry a transaction's buffered writes and recorded reads across its own DDL."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace as with_fields
+
+from msgspec.structs import replace
+
+from crescando.client.futures.waiting import Steps
+from crescando.errors import ConflictError
+from crescando.protocol.commits import CONFLICT_MESSAGE
+from crescando.protocol.requests import Request
+from crescando.schema import TableSchema
+from crescando.transactions.drafts.catalog import PrivateCatalog
+from crescando.transactions.ending import Ending
+from crescando.transactions.layout import layout_of
+from crescando.transactions.overlay import Overlay
+from crescando.transactions.reads import RecordedRead
+from crescando.transactions.sender import Sender
+
+FLUSHED_MAX = 256
+"""Writes in flight during a flush."""
+
+
+class BufferedRows:
+    """Manages `overlays`, the transaction's own dictionary, which is keyed by the current table names."""
+
+    def __init__(self, sender: Sender, overlays: dict[str, Overlay], catalog: PrivateCatalog) -> None:
+        self._sender, self.overlays, self._catalog = sender, overlays, catalog
+        self._reads: list[RecordedRead] = []
+        """The reads under earlier definitions, which the commit still validates."""
+        self._successors: dict[tuple[int, int], TableSchema] = {}
+        """By id and version, what the transaction's own locks and hidden columns have made of a table."""
+
+    def is_written(self, name: str) -> bool:
+        """Return whether a table has writes that the store lacks."""
+        return name in self.overlays and bool(self.overlays[name].log)
+
+    def record_version(self, before: TableSchema, after: TableSchema) -> None:
+        """Record a new stored version, which invalidates nothing unless another session has added one."""
+        if after.version == before.version + 1:
+            self._successors[before.id, before.version] = after
+
+    def _stored(self, schema: TableSchema) -> TableSchema:
+        while (later := self._successors.get((schema.id, schema.version))) is not None:
+            schema = later
+        return schema
+
+    def follow(self, restored: Iterable[Overlay] = ()) -> None:
+        """Bind the overlays, or the `restored` ones of a savepoint, to the current definitions."""
+        tables, own = {x.id: x for x in self._catalog.current().values()}, self._catalog.definitions.tables
+        overlays = {each.layout.schema.id: each for each in (*self.overlays.values(), *restored)}
+        for each in self.overlays.values():
+            if overlays[each.layout.schema.id] is not each:
+                self._keep_reads(each)
+        self.overlays.clear()
+        for key, overlay in overlays.items():
+            old, new = overlay.layout.schema, tables.get(key)
+            if new == old:
+                self.overlays[old.name] = overlay
+            elif new is None and (key in own or self._catalog.is_new(key)):
+                self._keep_reads(overlay)
+            elif new is None or new.version != self._stored(old).version:
+                if overlay.is_used:
+                    raise ConflictError(
+                        f"table {old.name!r}, which the transaction uses, was locked, altered or dropped; "
+                        "run the transaction again"
+                    )
+            else:
+                self._keep_reads(overlay)
+                if overlay.layout.ids == tuple(each.id for each in new.columns):
+                    overlay.rebind(layout_of(self._sender.home, new))
+                    self.overlays[new.name] = overlay
+                else:
+                    assert not overlay.log
+
+    def _keep_reads(self, overlay: Overlay) -> None:
+        if not self._catalog.is_new(overlay.layout.schema.id):
+            overlay.record_checks()
+            self._reads += overlay.reads.completed
+        overlay.reads.completed = []
+
+    def flush(self, name: str, target: TableSchema) -> Steps[int]:
+        """Apply a table's buffered writes to a hidden table, which has the rows that they were made for."""
+        overlay = self.overlays[name]
+        return Ending(self._sender, [overlay]).claiming(self._write(overlay.log, target))
+
+    def _write(self, log: list[Request], target: TableSchema) -> Steps[int]:
+        position = 0
+        for start in range(0, len(log), FLUSHED_MAX):
+            for each in self._sender.send([_bound_to(x, target) for x in log[start : start + FLUSHED_MAX]]):
+                yield each
+                # Another session has changed the original before it was locked.
+                if any(count.rejected for count in each.result().counts):
+                    raise ConflictError(CONFLICT_MESSAGE)
+                position = each.result().position
+        return position
+
+    def for_commit(self) -> Steps[tuple[list[RecordedRead], list[Request]]]:
+        """Flush the hidden tables, and return the reads and writes of the others."""
+        writes = []
+        for name, overlay in list(self.overlays.items()):
+            if self._catalog.is_new((schema := overlay.layout.schema).id):
+                yield from self.flush(name, schema)
+                del self.overlays[name]
+                continue
+            for each in (overlay, *overlay.probes.values()):
+                yield from each.compact_reads()
+            self._keep_reads(overlay)
+            writes += [_bound_to(each, schema) for each in overlay.writes()]
+        reads = []
+        for read in self._reads:
+            assert read.check.schema is not None
+            stored = self._stored(read.check.schema)
+            # A rollback may have removed a column that was read under the table's lock.
+            if all(stored.column_by_id(each.id) for each in read.check.schema.columns):
+                reads.append(with_fields(read, check=_bound_to(read.check, stored)))
+        return reads, writes
+
+
+def _bound_to(request: Request, table: TableSchema) -> Request:
+    shape = request.shape
+    if (shape.table, shape.schema_version) == (table.id, table.version):
+        return request
+    return replace(request, shape=replace(shape, table=table.id, schema_version=table.version), schema=table)
