@@ -63,14 +63,10 @@ def alter(run: StatementRun, parsed: Parsed) -> None:
             for number, action in steps:
                 before = draft.table
                 _apply(draft, action, -2 - number, parsed)
-<<<<<<< HEAD
                 draft.table = without_dropped(before, draft.table)  # A later action may reuse a name.
             draft.table = with_originals(draft.table, node.args.get("originals", ()))
-            return draft.finished()
-=======
             alteration = draft.finished()
             return with_fields(alteration, table=with_links(alteration.table, current))
->>>>>>> 1a11c98f (Add sequences as objects)
 
         if is_rename(in_passes[-1][1]) or in_passes == written:
             return applied(written)
