@@ -34,9 +34,9 @@ def test_the_table_api_and_feeds(store):
     assert store.tables() == ("orders", "sales.orders")
     assert (table.schema.namespace.schema, table.schema.key_name) == ("sales", "orders_pkey")
     with table.subscribe() as feed:
-        assert len(feed.poll(20).rows) == 1
+        assert len(feed.poll(20).upserts) == 1
         table.insert({"id": 5}).result()
-        assert len(feed.poll(20).rows) == 1
+        assert len(feed.poll(20).upserts) == 1
     store.rename_table("sales.orders", "empty.moved")
     assert postgres(store, "SELECT count(*) FROM empty.moved JOIN sales.ids USING (id)").rows() == [(2,)]
 

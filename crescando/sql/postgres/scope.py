@@ -14,6 +14,7 @@ from crescando.names import SCHEMA
 from crescando.schema import TableSchema
 from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.postgres.fields import table_oid
+from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.resolver import Resolver
 from crescando.sql.postgres.types import RECORD, UNKNOWN, Type, type_of
 from crescando.sql.postgres.values import NULL, Value, range_checked, resolved, scalar
@@ -85,7 +86,10 @@ class Scope:
     def label(self, table: TableSchema) -> str:
         """Choose the alias of a table that has none. Tables of two schemas can have the same name."""
         schema, name = key = table.namespace.schema, table.local_name
-        is_shared = name in self.relations.values()
+        is_shared = any(
+            name in x.tables and name in x.relations.values() and x.relations.get(key) != name
+            for x in self.levels()
+        )
         return self.relations.setdefault(key, f"{schema}.{name}" if is_shared else name)
 
     def qualifier(self, node: Node) -> str:
@@ -97,12 +101,22 @@ class Scope:
             names.check_database(Name(name, node.db, node.text("catalog"), position))
             for scope in self.levels():
                 if alias := scope.relations.get((names.path.namespace(node.db).schema, name)):
+                    if alias in scope.tables and self.owner(alias, position) is not scope:
+                        raise unsupported(
+                            f'a reference to a table that the alias "{alias}" hides', "Rename that."
+                        )
                     return alias
             if node.db not in (SCHEMA, *SYSTEM_SCHEMAS):
                 raise PostgresError("42P01", f'invalid reference to table "{name}"', position=position)
-        owner = next((scope for scope in self.levels() if name in scope.tables), self)
-        if sum(local == name for _, local in owner.relations) > 1:
-            raise PostgresError("42P09", f'table reference "{name}" is ambiguous', position=position_of(node))
+        return self._alias(name, node.args["table"].start + 1)
+
+    def _alias(self, name: str, position: int) -> str:
+        for scope in self.levels():
+            found = [alias for (_, local), alias in scope.relations.items() if local == name]
+            if len(found) > 1:
+                raise PostgresError("42P09", f'table reference "{name}" is ambiguous', position=position)
+            if found or name in scope.tables:
+                return found[0] if found else name
         return name
 
     def owner(self, alias: str, position: int) -> Scope:
@@ -129,7 +143,7 @@ class Scope:
                 node.args["table"] = None if is_short else value.node.args["table"]
                 return Value(node, value.type, name, is_required=value.is_required, origin=value.origin)
         if not alias and any(name in scope.tables for scope in self.levels()):
-            return self.row(name, position)
+            return self.row(self._alias(name, position), position)
         shown = f"{alias}.{name}" if alias else f'"{name}"'
         raise PostgresError("42703", f"column {shown.replace(FIELD, '.')} does not exist", position=position)
 

@@ -153,7 +153,7 @@ class Sources(Calls, ABC):
         if item.this.key == "relation":
             self.scope.catalogs[alias] = -item.this.value.id
         self.size += len(columns)
-        if names or item.this.key != "identifier" or alias != item.name:
+        if names or item.this.key != "identifier" or not alias == item.name == inner.name:
             item.args["alias"] = table_alias(alias, names)
         return item
 
@@ -191,7 +191,7 @@ class Sources(Calls, ABC):
             raise PostgresError("42809", f'cannot change sequence "{name.local}"')
         table = self.schema_of(found.name)
         alias = node.alias or self.scope.label(table)
-        label = None if alias == table.name else table_alias(alias)
+        label = None if alias == table.name == name.local else table_alias(alias)
         return table, alias, Node("table", this=node.this.copy(this=table.name), alias=label)
 
     def _system_relation(self, name: str, node: Node) -> tuple[Node, list[Value]]:

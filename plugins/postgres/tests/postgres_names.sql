@@ -27,6 +27,8 @@ SELECT * FROM s.t, t
 SELECT s.t.a, public.t.* FROM s.t JOIN t ON s.t.a < public.t.a
 SELECT {database}.s.t.a FROM {database}.s.t FOR UPDATE OF t
 SELECT (SELECT count(*) FROM s.t WHERE s.t.a < public.t.a) FROM t
+SELECT (SELECT to_json(t)::text || t.a FROM s.t), (SELECT t.a FROM t) FROM t
+SELECT * FROM t, s.t
 SELECT t.a FROM s.t, t
 SELECT s.t.a FROM t
 SELECT * FROM s.t, s.t
@@ -81,7 +83,7 @@ SELECT 'a'::m, nextval('q') > 0, nextval('t_a_seq') > 0
 CREATE SCHEMA missing
 CREATE TABLE t AS SELECT 3 AS a
 EXECUTE p
-CREATE TEMP TABLE t AS SELECT 4 AS a
+CREATE TEMP TABLE t AS SELECT 4 AS a; DISCARD PLANS
 EXECUTE p
 SET search_path = public, pg_temp
 EXECUTE p
