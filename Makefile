@@ -5,6 +5,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 READY := $(VENV)/.ready
 PLUGINS := $(dir $(wildcard plugins/*/pyproject.toml))
+DBT := build/dbt/bin/dbt
 LOCK := requirements.lock
 INSTALL := $(BIN)/python -m pip install --quiet --no-compile --constraint $(LOCK)
 # Two workers, because the smallest supported machine has two cores.
@@ -46,8 +47,8 @@ test: $(READY) ## Run what CI runs: lint, docs and a sample of every kind of tes
 bytecode: $(READY)
 	-$(BIN)/python -m pytest --collect-only -q >/dev/null
 
-test-full: ## The same with all seeds and cases, and test-sqlalchemy
-	CRESCANDO_TEST_FULL=1 $(MAKE) test
+test-full: $(DBT) ## The same with all seeds and cases, and test-sqlalchemy
+	CRESCANDO_TEST_FULL=1 CRESCANDO_DBT=$(abspath $(DBT)) $(MAKE) test
 	$(MAKE) test-sqlalchemy
 
 test-sqlalchemy: $(READY) ## Run SQLAlchemy's dialect compliance suite
@@ -210,6 +211,11 @@ $(BIN)/python:
 
 $(BIN)/uv: | $(BIN)/python
 	$(INSTALL) uv
+
+# dbt restricts the versions of many packages, so it has an environment of its own.
+$(DBT): | $(BIN)/python
+	$(BIN)/python -m venv build/dbt
+	build/dbt/bin/python -m pip install --quiet dbt-core==1.10.23 dbt-postgres==1.11.0
 
 $(VENV)/.demo: pyproject.toml $(LOCK) | $(BIN)/python
 	$(INSTALL) -e '.[demo]'

@@ -275,6 +275,9 @@ class Queries(Calls):
         self.table_alias(node)
         if not self.is_postgres:
             self.accept("not indexed")
+        elif node.key == "table" and node.this.key == "identifier" and self.accept("tablesample"):
+            node.args["sample"] = Node("sample", -1, self.label(), this=self.enclosed(self.expression))
+            self.refuse("repeatable", hint="filter by a hash of the key")
         self.refuse("tablesample", "pivot (", "unpivot (")
         return node
 

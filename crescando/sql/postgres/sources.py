@@ -17,6 +17,7 @@ from crescando.sql.postgres import functions, json_records, operators, rules
 from crescando.sql.postgres.calls import Calls
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.resolver import missing_relation
+from crescando.sql.postgres.sampling import sampled
 from crescando.sql.postgres.scope import (
     Scope,
     are_unchanged,
@@ -147,6 +148,9 @@ class Sources(Calls, ABC):
                 self.scope.functions.add(name)
         else:
             name, item, columns = self._relation(inner, has_alias=bool(node.alias))
+            if sample := inner.args.get("sample"):
+                scope, self.scope = self.scope, Scope(queries=self.scope.queries)
+                item, self.scope = sampled(item, sample.value, self.expression(sample.this)), scope
         alias = node.alias or name
         names = [each.name for each in node.args["alias"].columns] if node.alias else []
         self.scope.add(alias, renamed(columns, names) if names else columns)

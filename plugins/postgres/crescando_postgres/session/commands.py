@@ -12,6 +12,7 @@ from crescando.sql.parser.cursor import Cursor
 from crescando.sql.search_path import setting_of
 from crescando_postgres.errors import PgError
 from crescando_postgres.session.database_commands import Assignments, DatabaseCommand, read_database_command
+from crescando_postgres.session.guarded import Guarded, read_guarded
 
 ALL = 1 << 62
 """The count of FETCH ALL."""
@@ -94,6 +95,7 @@ Command = (
     | Declare
     | Fetch
     | Close
+    | Guarded
     | Copy
 )
 
@@ -268,12 +270,13 @@ _PARSERS: dict[str, Callable[[Cursor, str], Command]] = {
     "execute": lambda cursor, _: Execute(cursor.label(), _items(cursor)),
     "deallocate": _deallocate,
     "declare": _declare,
+    "do": read_guarded,
     "close": lambda cursor, _: Close(None if cursor.accept("all") else cursor.label()),
 }
 
 _NOT_SUPPORTED = {
     **dict.fromkeys(("prepare transaction", "commit prepared", "rollback prepared"), ""),
-    **dict.fromkeys(("set transaction snapshot", "call", "checkpoint", "cluster", "do", "grant"), ""),
+    **dict.fromkeys(("set transaction snapshot", "call", "checkpoint", "cluster", "grant"), ""),
     **dict.fromkeys(("import", "load", "reassign", "refresh", "revoke", "security label"), ""),
     **dict.fromkeys(("listen", "notify"), "Use a change feed of the Python API."),
     "lock": "There are no table locks; use SELECT ... FOR UPDATE, or ISOLATION LEVEL SERIALIZABLE.",

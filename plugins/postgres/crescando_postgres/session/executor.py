@@ -22,6 +22,7 @@ from crescando_postgres.errors import PgError, concurrent_ddl, from_exception, w
 from crescando_postgres.output import Output
 from crescando_postgres.session import commands
 from crescando_postgres.session.database_commands import DatabaseCommand
+from crescando_postgres.session.guarded import Guarded
 from crescando_postgres.session.interrupts import Interrupts
 from crescando_postgres.session.planner import Planner, Shared, diagnosis
 from crescando_postgres.session.settings import Settings, display_name
@@ -321,6 +322,14 @@ class Executor:
                     raise PgError("25001", f"{tag} cannot run inside a transaction block")
                 await self._shared.databases.execute(command, self._store, self.settings, self.interrupts)
                 return Result(tag)
+            case Guarded(text, ignored):
+                try:  # A statement that fails has no effect, so this needs no savepoint.
+                    with within(plan.text, ""):
+                        await self.run(await self.plan_alone(text), (), is_last)
+                except PgError as error:
+                    if error.sqlstate not in ignored:
+                        raise
+                return Result("DO")
             case commands.Prepare():
                 await self._prepare(command, plan.text)
                 return Result("PREPARE")
