@@ -65,6 +65,7 @@ from crescando.query.running import (
     StatementRun,
     verified,
 )
+from crescando.query.set_constraints import set_constraints
 from crescando.query.writes import WritePlan
 from crescando.schema import DataType, TableSchema
 from crescando.sql.bound import Bound, Source, parsed_from
@@ -261,6 +262,10 @@ class Executor:
         """Execute a statement that controls a transaction."""
         run = StatementRun(self._dispatcher, checked_timeout(timeout_s, self._dispatcher.timeout_s))
         run.may_change = True
+        if control.verb == "set constraints" and not params:
+            return self.blocking(
+                run, partial(set_constraints(self._transaction_for(control.verb), control), run)
+            )
         return self.blocking(run, self._control(control, params, run.timeout_s))
 
     def run_many(self, text: str, params_list: Iterable[Params], timeout_s: float | None) -> int:
@@ -401,6 +406,9 @@ class Executor:
         if control.verb == "commit" and not params:
             return self.commit()
         may_block = isinstance(self.dispatcher, TransactionDispatcher) and self.dispatcher.has_schema_changes
+        if control.verb == "set constraints" and not params:
+            current = self._transaction_for(control.verb)
+            return self._defer(current, self._queue, self._queued, set_constraints(current, control))
         action = self._control(control, params, self._dispatcher.timeout_s)
         if self._queued or (may_block and control.verb in ("rollback", "rollback to")):
             return self._defer(self._dispatcher, self._queue, self._queued, lambda _: action())

@@ -925,8 +925,15 @@ class TransactionDispatcher(Dispatcher):
     @property
     def enforcement(self) -> Enforcement:
         """The transaction's constraints."""
-        self._enforcement = self._enforcement or Enforcement(self)
+        if self._enforcement is None:
+            self._enforcement = Enforcement(self)
+            self._savepoints.deferral = self._enforcement.deferred
         return self._enforcement
+
+    def run_in_order(self, steps: Steps[list[Any]]) -> StatementFlight:
+        """Queue a statement that writes nothing."""
+        self.check_usable()
+        return self._enqueue(steps, False)
 
     def write_steps(
         self, parts: list[list[Request]], sources: Sequence[Rebindable], *, has_keys: bool

@@ -8,6 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from crescando.errors import UnknownSavepointError
+from crescando.transactions.deferral import Deferral, DeferralMark
 from crescando.transactions.locks import Locker
 from crescando.transactions.overlay import EMPTY, Mark, Overlay
 
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
 class _Savepoint:
     name: str
     n_handles: int
+    deferral: DeferralMark | None = None
     n_failed: int = 0
     locks: int = 0
     table_locks: int = 0
@@ -38,6 +40,8 @@ class Savepoints:
 
     draft: Draft | None = None
     table_locks: TableLocks | None = None
+
+    deferral: Deferral | None = None
 
     def __init__(
         self, overlays: Collection[Overlay], handles: list[Any], failed: list[Any], locker: Locker | None
@@ -63,12 +67,15 @@ class Savepoints:
         return partial(self._revert, self._stack[index])
 
     def _mark(self, savepoint: _Savepoint) -> None:
+        savepoint.deferral = self.deferral.mark() if self.deferral else None
         savepoint.n_failed, savepoint.locks = len(self._failed), self._locker.mark() if self._locker else 0
         savepoint.marks = {each: each.mark() for each in self._overlays}
         savepoint.definitions = self.draft.mark() if self.draft else None
         savepoint.table_locks = self.table_locks.mark() if self.table_locks else 0
 
     def _revert(self, savepoint: _Savepoint) -> None:
+        if self.deferral is not None:
+            self.deferral.revert(savepoint.deferral)
         del self._failed[savepoint.n_failed :]
         for each in {*self._overlays, *savepoint.marks}:  # DDL sets overlays aside.
             each.revert(savepoint.marks.get(each, EMPTY))

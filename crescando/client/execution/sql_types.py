@@ -63,6 +63,10 @@ class SqlRunner(Protocol):
         """Execute BEGIN."""
         ...
 
+    def submit_control(self, control: Any, params: Any) -> SqlHandle:
+        """Start another parsed statement that controls the transaction."""
+        ...
+
     def commit(self) -> SqlHandle:
         """Start COMMIT, which ends the transaction even if it fails."""
         ...

@@ -281,5 +281,4 @@ _NOT_SUPPORTED = {
     **dict.fromkeys(("listen", "notify"), "Use a change feed of the Python API."),
     "lock": "There are no table locks; use SELECT ... FOR UPDATE, or ISOLATION LEVEL SERIALIZABLE.",
     "merge": "Use INSERT ... ON CONFLICT.",
-    "set constraints": "Declare the constraint DEFERRABLE INITIALLY DEFERRED, or not deferrable.",
 }

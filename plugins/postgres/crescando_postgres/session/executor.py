@@ -297,6 +297,11 @@ class Executor:
                     self._warn(_outside_block("SET TRANSACTION", "WARNING"))
                 transaction.set_modes(command.modes)
                 return Result("SET")
+            case Control("set constraints"):
+                if not is_in_block:
+                    self._warn(_outside_block("SET CONSTRAINTS", "WARNING"))
+                await transaction.set_constraints(command)
+                return Result("SET CONSTRAINTS")
             case Control(verb, savepoint):
                 await transaction.savepoint(tag := verb.upper().removesuffix(" TO"), savepoint)
                 return Result(tag)

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import crescando
 from crescando.errors import CrescandoError, OperationError
-from crescando.sql.parser.control import LEVELS
+from crescando.sql.parser.control import LEVELS, Control
 from crescando_postgres.advisory import AdvisoryLocks
 from crescando_postgres.errors import PgError
 from crescando_postgres.session.interrupts import Interrupts
@@ -185,6 +185,13 @@ class Transaction:
         if self.is_open:
             self.is_open = False
             await self._store.sql_nowait("ROLLBACK")
+
+    async def set_constraints(self, command: Control) -> None:
+        """Execute SET CONSTRAINTS."""
+        if not self.is_open:
+            self.open()
+        self.has_queried = True
+        await self._settings.clock.run(self._runner.submit_control, command, ())
 
     async def savepoint(self, verb: str, name: str) -> None:
         """Execute SAVEPOINT, RELEASE or ROLLBACK TO. The store knows savepoints by their depth."""
