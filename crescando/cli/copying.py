@@ -65,7 +65,9 @@ def _target(header: str, schemas: dict[str, TableSchema]) -> tuple[str, list[Col
     own = parsed.schema if parsed.schema.lower() not in ("", *SCHEMAS) else SCHEMA
     prefix = Namespace(parsed.database or DATABASE, own).prefix
     schema = base_table(type(table)(prefix + table.name), schemas)
-    return schema.name, [find_column(schema, each) for each in names] or list(schema.columns)
+    return schema.name, [find_column(schema, each) for each in names] or [
+        x for x in schema.columns if not x.generated
+    ]
 
 
 def _row(line: str, number: int, readers: list[tuple[str, Callable[[str], object]]]) -> list[object]:

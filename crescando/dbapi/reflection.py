@@ -120,7 +120,9 @@ class ReflectingDialect(default.DefaultDialect):
     def get_indexes(self, connection: Any, table_name: str, schema: str | None = None, **kw: Any) -> Any:
         table = self._table(connection, table_name, schema, kw)
         uniques = (each for each in _constraints(table, Unique) if each.is_index)
-        found = [_unique(each) | {"unique": True} for each in uniques]
+        found = [
+            (_unique(x) if x.is_on_columns else self._index(x.index)) | {"unique": True} for x in uniques
+        ]
         return sorted((*found, *map(self._index, table.indexes)), key=lambda each: each["name"])
 
     def _index(self, index: Index) -> dict[str, Any]:
@@ -171,6 +173,8 @@ def _column(column: ColumnDef) -> dict[str, Any]:
         "nullable": column.nullable,
         "default": column.default or None,
     }
+    if column.generated:
+        found["computed"] = {"sqltext": column.generated, "persisted": True}
     if identity := column.identity:
         found["autoincrement"] = True
         found["identity"] = {

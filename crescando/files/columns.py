@@ -91,11 +91,11 @@ class Columns:
 
     def missing(self) -> list[str]:
         """Return the columns of the existing table that the file lacks and that have no default."""
-        return [each.name for each in self._absent() if not (each.default or each.identity)]
+        return [each.name for each in self._absent() if not (each.default or each.identity or each.generated)]
 
     def defaulted(self) -> list[str]:
         """Return the columns that the file lacks and that a default or an identity fills."""
-        return [each.name for each in self._absent() if each.default or each.identity]
+        return [each.name for each in self._absent() if each.default or each.identity or each.generated]
 
     def _absent(self) -> list[ColumnDef]:
         present = set(self.targets.values())

@@ -421,7 +421,10 @@ class _Loader:
             if name not in defaulted
         }
         for column in map(schema.column, arrays):
-            if not (column.nullable or column.identity) and arrays[column.name].null_count:
+            if (
+                not (column.nullable or column.identity or column.generated)
+                and arrays[column.name].null_count
+            ):
                 line = int(lines[as_numpy(arrays[column.name].is_null()).argmax()])
                 reason = "a key" if column.name in schema.key_columns else "NOT NULL"
                 raise FileError(

@@ -14,6 +14,7 @@ import msgspec
 
 from crescando import sequences
 from crescando.client.binder.bind import Binder
+from crescando.client.binder.generated import generated_error
 from crescando.client.binder.template import Params, ReturnedColumn, Template
 from crescando.client.data.answer import Answer
 from crescando.client.data.coercion import coerced
@@ -224,13 +225,16 @@ class WriteScope(TableScope):
                 found.append((names, right))
             else:
                 raise self._error(item, "SET takes a list of column = expression, with one value per column")
+        for names, value in found:
+            for name in (x for x in names if self.schema.column(x).generated and value.key != "default"):
+                raise generated_error(self.schema, name)
         return found
 
     def assigned(self, name: str, value: Node) -> Expr:
         """Translate the value that SET assigns to a column."""
         column = self.schema.column(name)
         if value.key == "default":
-            return default_expression(column)
+            return ColumnName(name) if column.generated else default_expression(column)
         term = self.expression(value)
         return Literal(coerced(term.value, column.type)) if isinstance(term, Literal) else term
 

@@ -368,7 +368,11 @@ def _is_renamed(column: ColumnDef, table: TableSchema) -> bool:
 
 
 def _defaults(table: TableSchema) -> list[object]:
-    return [(each.id, each.default, each.identity) for each in table.columns if each.default or each.identity]
+    return [
+        (x.id, x.default or x.generated, x.identity)
+        for x in table.columns
+        if x.default or x.identity or x.generated
+    ]
 
 
 def _required(table: TableSchema) -> set[int]:

@@ -309,7 +309,7 @@ def check_write(
     """
     names = columns_of(table, frame.fieldNames(), "the DataFrame")
     keys = table.primary_key
-    optional = {each.name for each in table.columns if each.default or each.identity}
+    optional = {each.name for each in table.columns if each.default or each.identity or each.generated}
     if write in ("upsert", "update", "delete") and not table.primary_key:
         raise TypeMismatchError(
             f"table {table.name!r} has no primary key, which {write} requires; use insert or overwrite"

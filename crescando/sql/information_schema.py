@@ -119,7 +119,14 @@ def _target(key: ForeignKey, catalog: Catalog) -> Unique | None:
     if (table := catalog.get(key.table)) is None:
         return None
     candidates = (*(each for _, each in _constraints_of(table)), *table.constraints)
-    return next((x for x in candidates if isinstance(x, Unique) and {*x.columns} == {*key.references}), None)
+    return next(
+        (
+            x
+            for x in candidates
+            if isinstance(x, Unique) and x.is_on_columns and {*x.columns} == {*key.references}
+        ),
+        None,
+    )
 
 
 def _key_column_usage(table: TableSchema, catalog: Catalog) -> Iterator[Row]:

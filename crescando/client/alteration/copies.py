@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.definitions import Alteration
+from crescando.client.alteration.generated import with_generated_page
 from crescando.client.alteration.validation import DUPLICATED, verify_not_null
 from crescando.client.binder.arguments import expression_of
 from crescando.client.bulk.load import Load, StagedPart
@@ -124,6 +125,8 @@ def _converted(
             columns = [fitted_column(new.name, each, values[each.name]) for each in new.columns]
         except ValueTooLongError as error:  # The table is locked, so a newer catalog cannot help.
             raise ValueTooLongError(*error.args) from None
+        if new.has_generated:
+            columns = with_generated_page(new, columns)
         verify_not_null(new, new.columns, columns)
         n_before += n
         yield columns

@@ -10,6 +10,7 @@ from functools import lru_cache
 import numpy as np
 from msgspec.structs import replace
 
+from crescando.client.binder.generated import generated_error
 from crescando.client.data.coercion import coerced, coerced_column
 from crescando.client.data.columns import check_nullable, column_from_list, concatenate, null_column, take
 from crescando.client.data.intake import TypedRows
@@ -123,7 +124,7 @@ def with_defaults(
     now, n = now or current_time(), rows.n_rows
     given = {each.name: values for each, values in zip(rows.definitions, rows.columns, strict=True)}
     omitted = dict(rows.omitted)
-    for column in schema.columns:
+    for column in (each for each in schema.columns if not each.generated):
         name = column.name
         if needs_sequence(column) and (is_omitted := _omissions(schema, rows, column, keys_only)) is not None:
             if not numbered or name not in numbered:
@@ -201,8 +202,8 @@ def check_not_supplied(schema: TableSchema, rows: TypedRows) -> None:
     """Raise `StatementError` if rows have a value for a GENERATED ALWAYS column."""
     for column, values in zip(rows.definitions, rows.columns, strict=True):
         is_always = column.identity is not None and column.identity.is_always
-        if is_always and rows.n_rows and (values.valid is None or values.valid.any()):
-            raise supplied_error(schema, column)
+        if (is_always or column.generated) and rows.n_rows and (values.valid is None or values.valid.any()):
+            raise supplied_error(schema, column) if is_always else generated_error(schema, column.name)
 
 
 def supplied_error(schema: TableSchema, column: ColumnDef) -> StatementError:

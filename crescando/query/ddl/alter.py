@@ -163,6 +163,8 @@ def _with_column_altered(draft: Draft, column: ColumnDef, action: Node, parsed: 
                     f"column {name!r} is GENERATED ALWAYS; use DROP IDENTITY first", sqlstate="428C9"
                 )
             return with_default(table, name, action, draft.catalog)
+        case "drop expression":
+            return changes.without_expression(table, column, may_be_missing=args["may_be_missing"])
         case "set type":
             return _with_type(draft, column, action, parsed)
         case "add identity":

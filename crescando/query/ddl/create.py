@@ -116,7 +116,11 @@ def _schema(node: Node, name: str, outputs: tuple[ColumnDef, ...], catalog: Cata
     schema = changes.with_referenced_widths(schema, catalog)
     schema = with_originals(schema, node.args.get("originals", ()))
     # As in PostgreSQL, an unnamed UNIQUE that repeats a key adds nothing; here it would slow every write.
-    keys = [each for each in schema.enforced if isinstance(each, Unique)]
+    keys = [
+        each
+        for each in schema.enforced
+        if isinstance(each, Unique) and each == Unique(each.columns, each.name)
+    ]
     constraints = list(schema.constraints)
     for at, unique in enumerate(keys):
         others = [schema.primary_key, *(x.columns for n, x in enumerate(keys) if n < at or x.name)]

@@ -21,6 +21,8 @@ from crescando.sql.tree import Node
 def with_column(schema: TableSchema, node: Node, typed: ColumnDef, catalog: Catalog) -> TableSchema:
     """Append a column, which is like `typed`. An unquoted name that differs only in case is a duplicate."""
     args, name = node.args, resolved(node.this, schema.column_names)
+    if "generated" in args:
+        typed = replace(typed, generated=args["generated"].value)
     column = replace(typed, name=name, nullable=not args.get("is_required"))
     schema = replace(schema, columns=(*schema.columns, column))
     if name in schema.column_names[:-1]:
@@ -45,17 +47,25 @@ def with_constraints(schema: TableSchema, nodes: Iterable[Node], catalog: Catalo
     for node in nodes:
         name, columns = node.args["name"], column_names(schema, node.columns)
         match node.key:
+            case "primary key" | "unique" if "index" in node.args:
+                schema, unique = changes.adopted_index(schema, node)
+                if node.key == "unique":
+                    schema = changes.with_constraint(schema, unique)
+                else:
+                    schema = _with_primary_key(schema, unique.columns, unique.name)
             case "primary key":
                 schema = _with_primary_key(schema, columns, name)
                 if node.args.get("is_generated"):
                     schema = changes.with_identity(schema, columns[0], Identity())
             case "unique":
-                schema = changes.with_constraint(schema, Unique(columns, name, **node.value))
+                unique = Unique(columns, name, included=column_names(schema, node.expressions), **node.value)
+                schema = changes.with_constraint(schema, unique)
             case "check":
                 schema = _with_check(schema, Check(node.this.value, name, **node.value))
             case "foreign key":
                 key = ForeignKey(columns, *_target(schema, node, catalog), name=name, **node.value)
-                schema = changes.with_constraint(schema, key)
+                cleared = column_names(schema, node.args.get("cleared", ()))
+                schema = changes.with_constraint(schema, replace(key, cleared=cleared))
             case "index":
                 index = Index(name or changes.index_name(schema, columns), tuple(map(quoted, columns)))
                 schema = replace(schema, indexes=(*schema.indexes, index))

@@ -11,7 +11,7 @@ from crescando.sql.parser.elements import AFTER_DEFAULT, Elements
 from crescando.sql.tree import Node
 
 _PASSES = (
-    ("drop column", "drop constraint", "drop not null", "drop default", "drop identity"),
+    ("drop column", "drop constraint", "drop not null", "drop default", "drop identity", "drop expression"),
     ("set type",),
     ("add column",),
     ("set not null",),
@@ -33,7 +33,7 @@ _OTHER_ACTIONS = (
     "set without",
 )
 _OTHER_COLUMN_ACTIONS = (
-    "drop expression", "options", "reset", "set (", "set as", "set owned", "set restart", "set sequence",
+    "options", "reset", "set (", "set as", "set owned", "set restart", "set sequence",
 )
 # fmt: on
 
@@ -103,7 +103,9 @@ class Alterations(Elements):
             return Node(phrase, -1, {"is_valid": True}, this=self.plain_name())
         if phrase := self.accept("alter constraint"):
             name = self.plain_name()
-            return Node(phrase, -1, self.attributes("a constraint", "is_enforced", "is_deferred"), this=name)
+            timing = {"is_deferred": False, "is_deferrable": False}
+            fields = self.attributes("a constraint", "is_enforced", *timing)
+            return Node(phrase, -1, timing | fields if self.is_postgres else fields, this=name)
         if self.accept("alter column", "alter"):
             name, node = self.plain_name(), self._column_action()
             node.args.update(this=name, is_postgres=self.is_postgres)
@@ -149,7 +151,7 @@ class Alterations(Elements):
             return Node("set type", to=kind, using=self._conversion() if self.accept("using") else None)
         if self.accept("add generated"):
             return Node("add identity", identity=self.identity())
-        if phrase := self.accept("drop identity"):
+        if phrase := self.accept("drop identity", "drop expression"):
             return Node(phrase, may_be_missing=bool(self.accept("if exists")))
         if self.accept("set statistics", "set storage", "set compression"):
             self.source(",", ";")

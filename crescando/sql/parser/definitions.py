@@ -174,23 +174,20 @@ class Parser(Alterations):
             args["name"] = self.plain_name() if self.is_postgres else self.relation()
         self.expect("on")
         args["this"] = self.only_relation()
-        if self.accept("using"):
-            self.plain_name()
+        args["method"] = self.plain_name().name if self.accept("using") else ""
         args["expressions"] = self.items(lambda: self._index_key(is_unique))
-        if self.accept("include"):
-            self.items(self.plain_name)
-        self.nulls_distinct()
-        node.value = self.attributes("an index", *["is_enforced"] * is_unique)
-        if is_unique and self.key() == "where":
-            raise self.unsupported("a partial unique index", "remove WHERE or UNIQUE")
+        args["columns"] = self.items(self.plain_name) if self.accept("include") else []
+        node.value = self.nulls_distinct() | self.attributes("an index", *["is_enforced"] * is_unique)
         args["where"] = self.stored() if self.accept("where") else None
 
     def _index_key(self, is_unique: bool) -> Node:
-        """Read a column or an expression, with its ``order``."""
+        """Read a column or an expression, with its ``order`` and operator ``class``."""
+        node = Node("key")
         if self.is_postgres:
             key = self.expression()
             if self.is_name() and self.key() != "nulls":
-                self.at += 1  # An operator class only chooses among index implementations.
+                self.at += 2 * (self.key(1) == ".")
+                node.args["class"] = self.label()
         elif self.key(1) not in _AFTER_COLUMN:
             key = self.stored(is_verbatim=True)
         else:
@@ -198,7 +195,8 @@ class Parser(Alterations):
             if self.accept("collate"):
                 self.take()  # The order of an index that is never built has no effect.
         order = self.accept("asc", "desc"), self.accept("nulls first", "nulls last")
-        return Node("key", this=key, order=" ".join(order).upper().strip())
+        node.args.update(this=key, order=" ".join(order).upper().strip())
+        return node
 
     def _create_view(self, node: Node) -> None:
         """The node's value is the query's string."""

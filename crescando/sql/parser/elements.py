@@ -36,12 +36,14 @@ AFTER_DEFAULT = (
     "default", "auto_increment", "autoincrement", "comment", "on",
 )
 # fmt: on
-# Without SET CONSTRAINTS, inheritance and other conflict policies, those without a field have no effect.
+# Without inheritance and other conflict policies, those without a field have no effect.
 _ATTRIBUTES = {
     "not valid": ("is_valid", False),
     "initially deferred": ("is_deferred", True),
-    **dict.fromkeys(("initially immediate", "not deferrable"), ("is_deferred", False)),
-    **dict.fromkeys(("deferrable", "no inherit"), ("", False)),
+    "initially immediate": ("is_deferred", False),
+    "deferrable": ("is_deferrable", True),
+    "not deferrable": ("is_deferrable", False),
+    "no inherit": ("", False),
 }
 _OTHER_ATTRIBUTES = {
     "not enforced": ("is_enforced", False),
@@ -147,12 +149,17 @@ class Elements(Stored):
             elif word := self.accept("default", "generated") or self.tolerate(
                 "autoincrement", "auto_increment"
             ):
-                if "default" in args or "identity" in args:
+                if args.keys() & {"default", "identity", "generated"}:
                     raise self.failure(
                         f"column {name.name!r} can have only one default or identity", self.peek(-1).start
                     )
                 if word == "default":
                     args["default"] = self.stored(*AFTER_DEFAULT, above=Level.IS)
+                elif word == "generated" and self.key(2) == "(" and self.accept("always as"):
+                    args["generated"] = self.enclosed(self.stored)
+                    if not (self.is_postgres or self.key() == "stored"):
+                        raise self.unsupported("a generated column without STORED")
+                    self.expect("stored")
                 else:
                     args["identity"] = (
                         self.identity() if word == "generated" else Node("identity", -1, Identity())
@@ -164,7 +171,7 @@ class Elements(Stored):
             elif not self.accept_collation():
                 break
         if self.key() == "as" and not self.is_postgres:
-            raise self.unsupported("a generated column", "compute it in a view")
+            raise self.unsupported("this form of a generated column", "use GENERATED ALWAYS AS (...) STORED")
         args["is_required"] = "not null" in nullabilities or "identity" in args
         if self.is_postgres and args["is_required"] and "null" in nullabilities:
             raise self.failure(f'conflicting NULL/NOT NULL declarations for column "{name.name}"', name.start)
@@ -190,8 +197,6 @@ class Elements(Stored):
     def identity(self) -> Node:
         """Read what follows GENERATED."""
         is_always = self.expect("always", "by default") == "always"
-        if self.accept("as ("):
-            raise self.unsupported("a generated column", "compute it in a view")
         self.expect("as identity")
         options = self.enclosed(self.sequence_options) if self.key() == "(" else {}
         if "owner" in options or "restart" in options:
@@ -289,28 +294,32 @@ class Elements(Stored):
         args, is_primary = node.args, node.key == "primary key"
         if node.key == "unique":
             self.tolerate("key", "index")
-            self.nulls_distinct()
+            node.value = self.nulls_distinct()
         if column:
             args["columns"] = [column.copy()]
             self.tolerate(*("asc", "desc") * is_primary)
+        elif node.key != "index" and self.accept("using index"):
+            args["index"] = self.plain_name()
         elif is_primary and self.key(2) == "autoincrement" and self.tolerate("("):
             args["columns"], args["is_generated"] = [self.plain_name()], True
             self.expect("autoincrement )")
         else:
             if self.is_name() and not (is_primary or self.is_postgres):
                 args["name"] = self.identifier().name
-            if self.key() == "using":
-                raise self.unsupported("USING INDEX", "list the columns")
+            self.refuse("using", hint="list the columns")
             args["columns"] = self.items(self.plain_name if self.is_postgres else self.key_column)
+            args["expressions"] = self.items(self.plain_name) if self.accept("include") else []
         if is_primary:
             self.attributes("a primary key")
         elif node.key == "unique":
-            node.value = self.attributes("a unique constraint", "is_enforced")
+            node.value |= self.attributes(
+                "a unique constraint", "is_enforced", "is_deferred", "is_deferrable"
+            )
 
-    def nulls_distinct(self) -> None:
-        """Consume the treatment of NULL in a unique key."""
-        self.refuse("nulls not distinct", hint="declare the columns NOT NULL")
-        self.accept("nulls distinct")
+    def nulls_distinct(self) -> dict[str, Any]:
+        """Consume the treatment of NULL in a unique key, and return the field that it sets."""
+        phrase = self.accept("nulls distinct", "nulls not distinct")
+        return {"are_nulls_distinct": phrase == "nulls distinct"} if phrase else {}
 
     def key_column(self) -> Node:
         """Consume a column of a key, whose order has no effect."""
@@ -327,14 +336,16 @@ class Elements(Stored):
             "match"
         ):
             if clause == "match":
-                if self.key() == "partial" or (self.key() == "full" and len(node.columns) > 1):
-                    raise self.unsupported(f"MATCH {self.key().upper()}", "use MATCH SIMPLE")
-                self.expect("simple", "full")  # With one column, they are the same.
-            elif self.accept("set default"):
-                raise self.unsupported(f"{clause.upper()} SET DEFAULT", "use SET NULL, CASCADE or RESTRICT")
+                if self.key() == "partial":
+                    raise self.unsupported("MATCH PARTIAL", "use MATCH SIMPLE or MATCH FULL")
+                fields["is_match_full"] = self.expect("simple", "full") == "full"
             else:
-                fields[clause.replace(" ", "_")] = self.expect(*ACTIONS)
-        fields |= self.attributes("a foreign key", "is_enforced", "is_valid", "is_deferred")
+                fields[clause.replace(" ", "_")] = action = self.expect(*ACTIONS)
+                if action.startswith("set") and self.key() == "(":
+                    if clause == "on update":
+                        raise self.unsupported(f"a column list with ON UPDATE {action.upper()}")
+                    node.args["cleared"] = self.items(self.plain_name)
+        fields |= self.attributes("a foreign key", "is_enforced", "is_valid", "is_deferred", "is_deferrable")
 
     def attributes(self, subject: str, *allowed: str) -> dict[str, Any]:
         """Consume the clauses that can end a constraint, and return the `allowed` fields that they set."""
@@ -345,6 +356,8 @@ class Elements(Stored):
                 field, value = _ATTRIBUTES.get(phrase) or _OTHER_ATTRIBUTES[phrase]
                 if field in allowed:
                     fields[field] = value
+                    if phrase == "not deferrable":
+                        fields["is_deferred"] = False
                 elif phrase in ("not enforced", "not valid", "initially deferred"):
                     self.at = at
                     raise self.unsupported(f"{phrase.upper()} on {subject}")

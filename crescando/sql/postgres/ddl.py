@@ -84,6 +84,7 @@ def _bind_index(node: Node, binder: Binder) -> None:
     binder.scope.add(node.name, columns_of(binder.schema_of(node.name, position_of(node.this))))
     for key in node.expressions:
         value = scalar(binder.expression(key.this))
+        key.args["label"] = "expr" if value.name in ("", "?column?") else value.name
         key.args["this"] = (
             identifier(value.name)
             if is_column(value)

@@ -51,7 +51,9 @@ class Converter:
         self._table, self._names = table.name, [column.name for column in columns]
         forced = (copy.forced(option, self._names) for option in ("force_not_null", "force_null"))
         self._columns = list(map(partial(_Column, copy), columns, *forced))
-        required = (x.name for x in table.columns if not (x.nullable or x.default or x.identity))
+        required = (
+            x.name for x in table.columns if not (x.nullable or x.default or x.identity or x.generated)
+        )
         self._omitted = sorted(set(required) - set(self._names))
 
     def convert(self, block: Block) -> pa.Table:

@@ -36,7 +36,9 @@ async def find_table(session: Session, copy: Copy, path: SearchPath) -> tuple[Ta
     for name in copy.columns:
         if name not in columns:
             raise PgError("42703", f'column "{name}" of relation "{copy.table}" does not exist')
-    return table, [columns[name] for name in copy.columns or columns]
+        if columns[name].generated:
+            raise PgError("42P10", f'column "{name}" is a generated column', hint="Omit it from COPY.")
+    return table, [columns[name] for name in copy.columns or columns if not columns[name].generated]
 
 
 def quoted_names(names: Iterable[str]) -> str:
