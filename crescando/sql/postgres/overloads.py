@@ -14,7 +14,7 @@ from crescando.sql.postgres.types import RANKS, UNKNOWN, Type
 from crescando.sql.postgres.values import Value, applied
 from crescando.sql.tree import Node, function
 
-_PREFERRED = frozenset({"float8", "text", "timestamptz", "interval", "inet", "bool"})
+PREFERRED = frozenset({"float8", "text", "timestamptz", "interval", "inet", "bool"})
 _IMPLICIT_CASTS = frozenset({("time", "interval"), ("cidr", "inet")})
 
 
@@ -83,11 +83,11 @@ def _chosen(name: str, given: tuple[Type, ...]) -> _Candidate | None:
         return exact[0]
     found = matching(is_implicit) or matching(_is_lenient)
     found = best(_is_same)
-    found = best(lambda x, y: _is_same(x, y) or (x.category == y.category and y.name in _PREFERRED))
+    found = best(lambda x, y: _is_same(x, y) or (x.category == y.category and y.name in PREFERRED))
     for n in (n for n, each in enumerate(given) if each == UNKNOWN):
         found = [x for x in found if x.wanted[n].category == "string"] or found
         if len({x.wanted[n].category for x in found}) == 1:
-            found = [x for x in found if x.wanted[n].name in _PREFERRED] or found
+            found = [x for x in found if x.wanted[n].name in PREFERRED] or found
     if found[1:] and known and all(_is_same(each, known[0]) for each in known):
         found = matching(is_implicit, known[:1] * len(given)) or found
     if len({each.wanted for each in found}) > 1:

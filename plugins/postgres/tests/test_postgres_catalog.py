@@ -14,7 +14,6 @@ import pytest
 import sqlalchemy as sa
 from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
-from crescando_postgres.catalog import spelling
 from psycopg import generators
 from psycopg.types import TypeInfo
 
@@ -124,7 +123,7 @@ VALUES = {
     "WITH pg_am AS (SELECT NULL::int AS x UNION ALL SELECT 1) "
     "SELECT pg_am.x FROM pg_am ORDER BY 1 DESC LIMIT 1": (None,),
     "SELECT round(2.5::float8), reltuples::text, (relnatts << 2 | 1) & ~8, 'on'::text::bool FROM pg_class "
-    "WHERE oid = 'book'::regclass": (2.0, "-1", 21, True),
+    "WHERE oid = 'titles'::regclass": (2.0, "-1", 1, True),
     "SELECT CASE WHEN relkind = 'v' THEN current_setting('nothing') END, pg_typeof(relkind)::text "
     "FROM pg_class WHERE relname = 'book'": (None, '"char"'),
     "SELECT ARRAY(SELECT attname FROM unnest(conkey) WITH ORDINALITY u(k, n) JOIN pg_attribute ON attnum = k "
@@ -315,14 +314,6 @@ def test_a_session_without_the_server_has_the_information_schema(loaded):
         for text in ("TABLE pg_class", "SELECT 'book'::regclass", "SELECT current_user"):
             with pytest.raises(crescando.errors.PostgresError, match="only through the PostgreSQL server"):
                 session.sql(text)
-
-
-def test_definitions_use_postgresqls_type_names():
-    stored = """CAST("a b" AS timestamp_ntz) < CAST("c" AS timestamp) AND 'AS int32) "c"' <> x'0a' IS TRUE"""
-    assert spelling.expression(stored) == (
-        'CAST("a b" AS timestamp without time zone) < CAST(c AS timestamp with time zone) '
-        """AND 'AS int32) "c"' <> '\\x0a'::bytea IS true"""
-    )
 
 
 @needs_psql

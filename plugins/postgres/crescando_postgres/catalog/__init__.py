@@ -4,9 +4,11 @@
 """
 
 from crescando.sql.postgres.system import Relation, SystemCatalog, type_named
-from crescando_postgres.catalog.functions import FUNCTIONS
+from crescando_postgres.catalog import functions, introspection, rows  # noqa: F401
+from crescando_postgres.catalog.overloads import FUNCTIONS
 from crescando_postgres.catalog.relations import RELATIONS
-from crescando_postgres.catalog.session import Session, Snapshots
+from crescando_postgres.catalog.session import Session
+from crescando_postgres.catalog.snapshot import Snapshots
 
 CATALOG = SystemCatalog(
     {

@@ -1,4 +1,4 @@
-"""The system functions. Each receives the `Session` before its arguments."""
+"""The system functions that concern the session and the server."""
 
 from __future__ import annotations
 
@@ -8,62 +8,54 @@ from itertools import product
 from typing import Any
 
 import crescando
-from crescando.sql.postgres import oids
-from crescando.sql.postgres.system import Functions
 from crescando_postgres.advisory import AdvisoryLocks, Request
 from crescando_postgres.catalog import builtin
-from crescando_postgres.catalog.builtin import NAMESPACES
 from crescando_postgres.catalog.hashing import lookup3
-from crescando_postgres.catalog.overloads import overload_rows
+from crescando_postgres.catalog.overloads import FUNCTIONS
 from crescando_postgres.catalog.session import Session
 from crescando_postgres.errors import PgError
 
-FUNCTIONS = Functions(take_session=True)
 _function = FUNCTIONS.define
-
-for _kind in (oids.TYPES[each].name for each in oids.ALIASES):
-    FUNCTIONS.add(
-        f"to_{_kind}", f"text -> {_kind}", partial(Session.find_oid, kind=_kind), reads_schemas=True
-    )
 
 
 def _constant(names: str, signature: str, value: object) -> None:
     FUNCTIONS.add(names, signature, lambda *_: value)
 
 
-_constant("current_database, current_catalog", "-> name", builtin.DATABASE)
-_constant("current_schema", "-> name", "public")
 _constant("pg_client_encoding, getdatabaseencoding", "-> name", "UTF8")
 _constant("pg_is_in_recovery", "-> bool", False)
-_constant("pg_my_temp_schema", "-> oid", 0)
-_constant("pg_is_other_temp_schema, pg_relation_is_publishable", "oid -> bool", False)
+_constant("pg_tablespace_size", "text -> int8", None)
+_constant("pg_relation_is_publishable", "oid -> bool", False)
 _constant("pg_tablespace_location", "oid -> text", "")
 _constant(
-    """pg_type_is_visible, pg_function_is_visible, pg_collation_is_visible, pg_opclass_is_visible,
-    pg_operator_is_visible, pg_statistics_obj_is_visible""",
+    """pg_function_is_visible, pg_collation_is_visible, pg_opclass_is_visible,
+    pg_operator_is_visible, pg_statistics_obj_is_visible, pg_conversion_is_visible,
+    pg_ts_config_is_visible, pg_ts_dict_is_visible, pg_ts_parser_is_visible, pg_ts_template_is_visible""",
     "oid -> bool",
     True,
 )
-# A store has no comments, user functions, triggers, rules or partitioned tables, and no files per relation.
-_constant("obj_description, shobj_description, col_description", "oid text? -> text", None)
+# A store has no user functions, triggers or partitioned tables, and does not count accesses.
 _constant(
-    """pg_get_triggerdef, pg_get_ruledef, pg_get_partkeydef, pg_get_partition_constraintdef,
+    """pg_get_triggerdef, pg_get_partkeydef, pg_get_partition_constraintdef,
     pg_get_statisticsobjdef, pg_get_statisticsobjdef_columns, pg_get_functiondef, pg_get_function_sqlbody""",
     "oid bool? -> text",
     None,
 )
 _constant(
-    """pg_table_size, pg_relation_size, pg_total_relation_size, pg_indexes_size, pg_database_size,
-    pg_tablespace_size""",
-    "text text? -> int8",
+    """pg_stat_get_numscans, pg_stat_get_tuples_returned, pg_stat_get_tuples_fetched, pg_stat_get_dead_tuples,
+    pg_stat_get_tuples_inserted, pg_stat_get_tuples_updated, pg_stat_get_tuples_deleted,
+    pg_stat_get_blocks_fetched, pg_stat_get_blocks_hit""",
+    "oid -> int8",
     None,
 )
 
 FUNCTIONS.add("current_user, session_user, current_role, user", "-> name", lambda session: session.user)
 FUNCTIONS.add("pg_backend_pid", "-> int4", lambda session: session.pid)
-FUNCTIONS.add("current_schemas", "bool -> _name", lambda _, every: ["pg_catalog"] * every + ["public"])
-FUNCTIONS.add("pg_encoding_to_char", "int4 -> name", lambda _, code: "UTF8" if code == 6 else "")
-FUNCTIONS.add("pg_char_to_encoding", "text -> int4", lambda _, x: 6 if x.upper() in ("UTF8", "UTF-8") else -1)
+FUNCTIONS.add("current_database, current_catalog", "-> name", lambda session: session.path.database)
+FUNCTIONS.add("pg_encoding_to_char", "int4 -> name", lambda _, code: "UTF8" if code == builtin.UTF8 else "")
+FUNCTIONS.add(
+    "pg_char_to_encoding", "text -> int4", lambda _, x: builtin.UTF8 if x.upper() in ("UTF8", "UTF-8") else -1
+)
 FUNCTIONS.add("clock_timestamp", "-> timestamptz", lambda _: datetime.now(UTC))
 FUNCTIONS.add("pg_partition_ancestors.relid", "regclass -> _regclass", lambda *_: [])
 
@@ -74,6 +66,16 @@ def _option_parts(part: int, _: Session, options: list[str | None]) -> list[str]
 
 FUNCTIONS.add("pg_options_to_table.option_name", "_text -> _text", partial(_option_parts, 0))
 FUNCTIONS.add("pg_options_to_table.option_value", "_text -> _text", partial(_option_parts, 2))
+
+
+@_function("current_schemas", "bool -> _name")
+def _current_schemas(session: Session, implicit: bool) -> list[str]:
+    return session.path.current_schemas(session.store.schemas(), implicit=implicit)
+
+
+@_function("current_schema", "-> name")
+def _current_schema(session: Session) -> str | None:
+    return next(iter(_current_schemas(session, False)), None)
 
 
 @_function("version", "-> text")
@@ -147,57 +149,9 @@ def _hash_text(_: Session, value: str) -> int:
     return lookup3(value.encode())
 
 
-@_function("format_type", "oid int4 -> text", is_strict=False, reads_schemas=True)
-def _format_type(session: Session, oid: int | None, modifier: int | None) -> str | None:
-    return None if oid is None else builtin.format_type(oid, modifier, session.snapshot.types)
-
-
-@_function("pg_get_function_result", "oid -> text")
-def _result_type(_: Session, oid: int) -> str | None:
-    rows = (each for each in overload_rows()["pg_proc"] if each["oid"] == oid)
-    return next((builtin.format_type(each["prorettype"]) for each in rows), None)
-
-
-@_function("pg_get_function_arguments, pg_get_function_identity_arguments", "oid -> text")
-def _argument_types(_: Session, oid: int) -> str | None:
-    rows = (each for each in overload_rows()["pg_proc"] if each["oid"] == oid)
-    return next((", ".join(map(builtin.format_type, each["proargtypes"])) for each in rows), None)
-
-
 @_function("pg_get_userbyid", "oid -> name")
 def _user(session: Session, oid: int) -> str:
     return next((x for x, y in session.roles.items() if y == oid), f"unknown (OID={oid})")
-
-
-@_function("pg_table_is_visible", "oid -> bool", reads_schemas=True)
-def _is_visible(session: Session, oid: int) -> bool | None:
-    row = session.snapshot.relations.get(oid)
-    return row["relnamespace"] != NAMESPACES["information_schema"] if row else None
-
-
-@_function("pg_get_expr", "text oid bool? -> text")
-def _expression(_: Session, sql: str, relation: int, is_pretty: bool = False) -> str:
-    return sql  # The catalog stores expressions as SQL.
-
-
-@_function("pg_get_constraintdef", "oid bool? -> text", reads_schemas=True)
-@_function("pg_get_viewdef", "regclass bool? -> text", reads_schemas=True)
-def _definition(session: Session, oid: int, is_pretty: bool = False) -> str | None:
-    forms = session.snapshot.definitions.get(oid)
-    return forms[is_pretty] if forms else None
-
-
-@_function("pg_get_indexdef", "oid int4? bool? -> text", reads_schemas=True)
-def _index_definition(session: Session, oid: int, position: int = 0, is_pretty: bool = False) -> str | None:
-    if (keys := session.snapshot.index_keys.get(oid)) is None:
-        return None
-    return "".join(keys[position - 1 : position]) if position else _definition(session, oid, is_pretty)
-
-
-@_function("pg_get_serial_sequence", "text text -> text", reads_schemas=True)
-def _serial_sequence(session: Session, table: str, column: str) -> str | None:
-    row = session.snapshot.sequences.get((session.oid_of(table, "regclass"), column))
-    return f"public.{session.name_of(row['seqrelid'], 'regclass')}" if row else None
 
 
 @_function(
@@ -239,5 +193,5 @@ _PRIVILEGES = {
 def _default_privileges(session: Session, kind: str, owner: int) -> list[str]:
     if kind not in _PRIVILEGES:
         raise PgError("22023", f"unrecognized object type abbreviation: {kind}")
-    name = session.name_of(owner, "regrole")
+    name = next((x for x, y in session.roles.items() if y == owner), str(owner))
     return [f"{x}={y}/{name}" for x, y in zip(("", name), _PRIVILEGES[kind], strict=True) if y]

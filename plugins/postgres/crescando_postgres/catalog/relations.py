@@ -20,8 +20,11 @@ Row = dict[str, Any]
 A callable receives the `Session` of each statement that reads its column, and returns the value.
 """
 
-Source = Literal["constant", "entry", "snapshot", "session"]
-"""What a generator receives: nothing, each `Entry` in turn, the `Snapshot`, or the `Session`."""
+Source = Literal["constant", "entry", "typed entry", "snapshot", "session"]
+"""What a generator receives: nothing, each `Entry` in turn, the `Snapshot`, or the `Session`.
+
+A typed entry comes with the snapshot, in which the generator may look up only the types that the entry uses.
+"""
 
 _G = TypeVar("_G", bound=Callable[..., Iterable[Row]])
 

@@ -2,54 +2,31 @@
 
 from __future__ import annotations
 
-import re
-import threading
-from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
-from functools import cached_property, lru_cache
-from typing import Any
+from functools import cache, cached_property
+from typing import TYPE_CHECKING, Any
 
-from crescando.engine.functions.formatting import quote_ident
+import crescando
+from crescando.errors import DeadlineError
+from crescando.names import Namespace
 from crescando.schema import TableSchema
-from crescando.sql.dialects import POSTGRES
-from crescando.sql.lexer import scan
-from crescando.sql.postgres.zones import catalog_rows
+from crescando.sql.postgres import oids
+from crescando.sql.postgres.inputs import parser
 from crescando.sql.routines import SystemSession
+from crescando.sql.search_path import SearchPath
 from crescando_postgres.advisory import AdvisoryLocks
-from crescando_postgres.catalog import builtin
-from crescando_postgres.catalog.builtin import NAMESPACES, OWNER, OWNER_OID, PROCEDURES
-from crescando_postgres.catalog.relations import RELATIONS, Row
+from crescando_postgres.catalog.builtin import OWNER, OWNER_OID
+from crescando_postgres.catalog.definitions import Definitions
+from crescando_postgres.catalog.lookup import Lookup
+from crescando_postgres.catalog.relations import RELATIONS, Relation, Row
+from crescando_postgres.catalog.sizes import Sizes
 from crescando_postgres.catalog.snapshot import Snapshot
-from crescando_postgres.catalog.standard import standard_rows
-from crescando_postgres.errors import PgError
+
+if TYPE_CHECKING:
+    from crescando_postgres.session.executor import Executor
 
 _OTHER_ROLE_OID = 16382
-
-_MISSING = {
-    "regclass": ("42P01", "relation"),
-    "regnamespace": ("3F000", "schema"),
-    "regproc": ("42883", "function"),
-}
-
-_standard_rows = lru_cache(maxsize=1)(standard_rows)
-
-
-class Snapshots:
-    """The latest snapshots of a server. It is thread-safe."""
-
-    def __init__(self) -> None:
-        self._lock = threading.Lock()
-        self._recent: deque[Snapshot] = deque(maxlen=4)
-
-    def of(self, schemas: Mapping[str, TableSchema], database: str = "") -> Snapshot:
-        """Return the snapshot of these schemas. Building one is too slow for the event loop."""
-        with self._lock:
-            found = next((x for x in self._recent if x.schemas is schemas or x.schemas == schemas), None)
-            if found:
-                self._recent.remove(found)
-            self._recent.appendleft(found or Snapshot(schemas))
-            return self._recent[0]
 
 
 @dataclass(eq=False)
@@ -62,13 +39,19 @@ class Session(SystemSession):
     is_read_only: bool
     take_snapshot: Callable[[], Snapshot]
     locks: AdvisoryLocks
-    store: Any = None
-    executor: Any = None
+    store: crescando.Session
+    executor: Executor
+    """Waits for the statement, so a worker thread may read its state."""
     assignments: list[tuple[str, str | None, bool]] = field(default_factory=list)
     """The name of each setting to change, its value (None to reset it) and whether the change is local."""
     sleep_s: float = 0.0
     waits: list[Callable[[], Awaitable[None]]] = field(default_factory=list)
     """The acquisitions and releases of advisory locks."""
+    _rows: dict[str, list[Row]] = field(default_factory=dict)
+
+    @property
+    def path(self) -> SearchPath:
+        return self.executor.settings.clock.path
 
     @cached_property
     def snapshot(self) -> Snapshot:
@@ -76,9 +59,31 @@ class Session(SystemSession):
         return self.take_snapshot()
 
     @cached_property
-    def _zones(self) -> list[Row]:
-        names = RELATIONS["pg_timezone_names"].columns
-        return [dict(zip(names, each, strict=True)) for each in catalog_rows()]
+    def lookup(self) -> Lookup:
+        return Lookup(self.snapshot, self.path, self.roles)
+
+    @cached_property
+    def definitions(self) -> Definitions:
+        return Definitions(self.snapshot.schemas, self.lookup.entry_name)
+
+    @cached_property
+    def sizes(self) -> Sizes:
+        return Sizes(self.store)
+
+    @cached_property
+    def counters(self) -> Mapping[tuple[int, int], tuple[int, bool]]:
+        """``last_value`` and ``is_called`` by `Sequence.key`, for the sequences that have been used."""
+        dispatcher = self.store._dispatcher
+        try:
+            return dispatcher.backend.counter_states().result(dispatcher.timeout_s)
+        except TimeoutError:
+            raise DeadlineError("the store did not report the values of its sequences in time") from None
+
+    @cached_property
+    def foreign_schemas(self) -> dict[str, int]:
+        """The OIDs of the temporary schemas of other sessions, by name."""
+        every = self.snapshot.namespaces.items()
+        return {x: y for x, y in every if Namespace(schema=x).is_temporary and x != self.path.temporary}
 
     @property
     def roles(self) -> dict[str, int]:
@@ -88,73 +93,34 @@ class Session(SystemSession):
     def column(self, relation: TableSchema, name: str) -> list[Any]:
         """See `SystemSession.column`."""
         own = RELATIONS[relation.name.partition(".")[2]]
-        values, kind = [row[name] for row in self._rows(own.name)], own.columns[name]
-        if kind.endswith("vector"):
+        if own.name not in self._rows:
+            self._rows[own.name] = self._gathered(own)
+        default = own.defaults[name]
+        values = [row.get(name, default) for row in self._rows[own.name]]
+        if any(map(callable, values)):
+            values = [each(self) if callable(each) else each for each in values]
+        if own.columns[name].endswith("vector"):
             return [x if x is None else " ".join(map(str, x)) for x in values]
         return values
 
-    def _rows(self, relation: str) -> list[Row]:
-        defaults = RELATIONS[relation].defaults
-        if relation == "pg_settings":
-            return [defaults | {"name": x, "setting": y} for x, y in sorted(self.settings.items())]
-        if relation == "pg_timezone_names":
-            return self._zones
-        if relation == "pg_roles":
-            login = defaults | {"rolinherit": True, "rolcanlogin": True, "rolconnlimit": -1}
-            return [login | {"rolname": x, "oid": y, "rolsuper": x == OWNER} for x, y in self.roles.items()]
-        if relation == "pg_user":
-            return [
-                defaults | {"usename": x, "usesysid": y, "usesuper": x == OWNER}
-                for x, y in self.roles.items()
-            ]
-        is_standard = RELATIONS[relation].namespace == "information_schema"
-        return (_standard_rows(self.snapshot) if is_standard else self.snapshot.rows).get(relation, [])
-
-    def find_oid(self, name: str, kind: str) -> int | None:
-        """Return the OID of the object that a possibly qualified SQL name denotes, or None."""
-        if kind == "regtype":
-            plain = re.sub(r"\([\d, ]*\)|^pg_catalog\.", "", name.strip().lower())
-            found = builtin.type_named(" ".join(plain.split()).replace(" [", "["))
-            return found.oid if found else self._defined_type(name)
-        parts = list(scan(name, POSTGRES))
-        is_name = all(x.kind in ("word", "quoted") for x in parts[::2]) and all(
-            x.value == "." for x in parts[1::2]
-        )
-        if not is_name or len(parts) % 2 == 0:
-            raise PgError("42602", "invalid name syntax")
-        *qualifiers, last = (each.value for each in parts[::2])
-        if kind != "regclass":
-            return self._names(kind).get(last)
-        keys = ((NAMESPACES.get(each, 0), last) for each in qualifiers[-1:] or ("pg_catalog", "public"))
-        return next(filter(None, map(self.snapshot.oids.get, keys)), None)
-
-    def _defined_type(self, name: str) -> int | None:
-        parts = [each.value for each in scan(name, POSTGRES)]
-        parts = parts[2:] if parts[:2] == ["public", "."] else parts
-        for each in self.snapshot.types.values():
-            if parts in ([each.name], [each.name, "[", "]"]):
-                return (each.array or None) if parts[1:] else each.oid
-        return None
+    def _gathered(self, relation: Relation) -> list[Row]:
+        rows = _constant_rows(relation.name) + self.snapshot.rows(relation) + relation.rows("session", self)
+        if relation.namespace == "information_schema" and self.foreign_schemas:
+            column = next((each for each in relation.columns if each.endswith("_schema")), "")
+            return [row for row in rows if row.get(column) not in self.foreign_schemas]
+        return rows
 
     def oid_of(self, name: str, kind: str) -> int:
         """See `SystemSession.oid_of`."""
-        if (oid := int(name) if name.isdecimal() else self.find_oid(name, kind)) is None:
-            code, noun = _MISSING.get(kind, ("42704", kind.removeprefix("reg")))
-            raise PgError(code, f'{noun} "{name[:200]}" does not exist')
-        return oid
+        if name.isascii() and name.isdecimal():
+            return int(parser(oids.OID)(name))
+        return 0 if name == "-" else self.lookup.required(name, kind)
 
     def name_of(self, oid: int, kind: str) -> str:
         """See `SystemSession.name_of`."""
-        if kind == "regtype" and oid in builtin.TYPES_BY_OID:
-            return builtin.format_type(oid)
-        if kind == "regtype" and oid in self.snapshot.types:
-            return builtin.format_type(oid, None, self.snapshot.types)
-        if kind == "regclass" and (row := self.snapshot.relations.get(oid)):
-            is_hidden: bool = row["relnamespace"] == NAMESPACES["information_schema"]
-            return "information_schema." * is_hidden + quote_ident(row["relname"])
-        names = {} if kind in ("regclass", "regtype") else self._names(kind)
-        return next((quote_ident(x) for x, y in names.items() if y == oid), str(oid or "-"))
+        return self.lookup.name_of(oid, kind)
 
-    def _names(self, kind: str) -> Mapping[str, int]:
-        """Return the OIDs by name for ``regrole``, ``regnamespace`` or ``regproc``."""
-        return {"regrole": self.roles, "regnamespace": NAMESPACES, "regproc": PROCEDURES}[kind]
+
+@cache
+def _constant_rows(relation: str) -> list[Row]:
+    return RELATIONS[relation].rows("constant")

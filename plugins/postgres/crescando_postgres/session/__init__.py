@@ -4,6 +4,7 @@ Read `protocol` first. It passes each statement to `planner` and then to `execut
 under the rules of `transactions` and `settings`.
 """
 
+from crescando_postgres.session import system_views  # noqa: F401
 from crescando_postgres.session.planner import Shared
 from crescando_postgres.session.protocol import Session
 
