@@ -10,6 +10,7 @@ from crescando.schema import ColumnDef
 from crescando.sequences import Sequence, sequences_in
 from crescando.user_types import enums_in
 from crescando_postgres.catalog.entries import Entry, index_of
+from crescando_postgres.catalog.grouping import grouped_by_key
 from crescando_postgres.catalog.relations import RELATIONS, Row, rows_of
 from crescando_postgres.catalog.rows.constraints import referenced
 from crescando_postgres.catalog.snapshot import Snapshot
@@ -137,3 +138,6 @@ def _of_view(snapshot: Snapshot, entry: Entry) -> _Targets:
     for source in entry.table.view_sources:
         if used := snapshot.entries.get(source.table):
             yield from _columns(used, source.columns, "n")
+    for table in grouped_by_key(entry.table, snapshot.schemas):
+        if used := snapshot.entries.get(table.name):
+            yield ("pg_constraint", used.oid_of("constraint", table.key_name), 0), "n"
