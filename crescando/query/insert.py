@@ -34,6 +34,7 @@ from crescando.client.execution.defaults import (
     supplied_error,
     with_defaults,
 )
+from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.inserts import insert_shape, load_requests
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.expressions.expression import ColumnName, Placeholder
@@ -56,10 +57,15 @@ from crescando.query.plans import ParamValues, PlanContext
 from crescando.query.running import StatementRun
 from crescando.query.sequence_functions import SequenceFunctions
 from crescando.query.writes import WritePlan, WriteScope
+from crescando.schema import TableSchema
 from crescando.sql.clock import current_time
 from crescando.sql.lexer import Parameter
 from crescando.sql.tree import Node
+from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.types import NAMELESS
+
+BUFFERED_ROWS_MAX = 256
+"""A transaction loads a larger query result into a table that it has created."""
 
 LEASE_S = 300.0
 """How long the staged rows of a client that has died stay in memory."""
@@ -346,6 +352,13 @@ class InsertPlan(WritePlan):
         """Write the rows, given the results of the subqueries."""
         answer = None if self._query is None else values[self._query.key]
         self._number(run, values, len(self._rows if answer is None else answer))
+        is_plain = not self.returning and self._update is None and self._arbiters is None
+        if is_plain and answer is not None and len(answer) > BUFFERED_ROWS_MAX:
+            transaction = run.dispatcher
+            if isinstance(transaction, TransactionDispatcher) and transaction.can_load(self.schema):
+                values.setdefault(NOW.key, current_time())
+                loader = transaction.loader(self.schema.name, run.check)
+                return self._load(run, values, loader, loader.schema(self.schema.name))
         is_small = len(self._rows if answer is None else answer) <= BATCH_ROWS_MAX
         if is_small and (answer is None or 2 * bytes_of_all(answer._columns) <= self._bytes_max):
             return super().run(run, values)
@@ -354,7 +367,7 @@ class InsertPlan(WritePlan):
                 f"an INSERT in a transaction can have at most {BATCH_ROWS_MAX:,} rows or "
                 f"{self._bytes_max >> 21} MiB; insert the rows in parts, or outside the transaction"
             )
-        if self.returning or self._update is not None or self._arbiters is not None:
+        if not is_plain:
             raise NotSupportedError(
                 f"{'RETURNING' if self.returning else 'this ON CONFLICT'} is not supported for more "
                 f"than {BATCH_ROWS_MAX:,} rows or {self._bytes_max >> 21} MiB; insert the rows in parts"
@@ -364,10 +377,12 @@ class InsertPlan(WritePlan):
         current = run.catalog().get(self.schema.name)
         if current is None or (current.id, current.columns) != (self.schema.id, self.schema.columns):
             raise TableChangedError
-        return self._load(run, values)
+        return self._load(run, values, run.dispatcher, self.schema)
 
-    def _load(self, run: StatementRun, values: ParamValues) -> WriteResult:
-        dispatcher, schema, intake = run.dispatcher, self.schema, self._intake(values)
+    def _load(
+        self, run: StatementRun, values: ParamValues, dispatcher: Dispatcher, schema: TableSchema
+    ) -> WriteResult:
+        intake = self._intake(values)
         write: LoadWriteName = "upsert" if self._kind is Kind.UPSERT else "insert"
         rule: LoadRuleName = "keep" if self.skips_duplicates and write == "insert" else "fail"
         job, given = f"{NAMELESS}sql-{dispatcher.nonce().hex()}", [column.name for column in self._columns]

@@ -27,7 +27,18 @@ DEFINITIONS = frozenset(
         for verb in ("create", "alter", "drop")
         for kind in ("schema", "database", "type", "domain", "sequence")
     }
-    | {"truncate", "comment", "set comment", "owner", "analyze", "vacuum", "reindex", "set", "pragma"}
+    | {
+        "truncate",
+        "lock table",
+        "comment",
+        "set comment",
+        "owner",
+        "analyze",
+        "vacuum",
+        "reindex",
+        "set",
+        "pragma",
+    }
 )
 """DDL and the utility statements of scripts. The query of a table or view is their ``expression``."""
 

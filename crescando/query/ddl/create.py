@@ -11,6 +11,7 @@ from msgspec import structs
 from crescando.client.alteration import prepared_schema
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Catalog
+from crescando.client.execution.locks import await_unlocked
 from crescando.client.expressions.expression import Identifier, resolve
 from crescando.constraints import Constraint, ForeignKey, Unique
 from crescando.errors import CrescandoError, Refused, RefusedError, RowsRejectedError, StatementError
@@ -55,6 +56,7 @@ def create_table(run: StatementRun, context: PlanContext, params: ParamValues) -
     for key in schema.enforced:
         if isinstance(key, ForeignKey) and key.table in context.catalog:
             run.dispatcher.before_ddl(key.table)  # The referenced table gets a new version.
+            await_unlocked(context.catalog[key.table])
     _resolve_references(run, context.catalog, schema)
     run.check()
     creation = run.dispatcher.backend.create_table(schema)

@@ -13,6 +13,7 @@ from crescando.query.ddl import alter, databases, drop, ignored, indexes, schema
 from crescando.query.ddl.changes import name_of
 from crescando.query.ddl.comments import set_comment
 from crescando.query.ddl.create import create_table
+from crescando.query.ddl.locks import lock_tables
 from crescando.query.ddl.qualifiers import with_stored_names
 from crescando.query.plans import PlanContext, SqlPlan
 from crescando.query.running import StatementRun
@@ -69,6 +70,8 @@ class Definition(SqlPlan):
 
     def run(self, run: StatementRun, params: Params) -> None:
         values = self.values(params)
+        if self._key == "lock table":
+            lock_tables(run, self.parsed)
         parsed = with_stored_names(run, self._context.parsed)
         is_bound = parsed.source is not None and self._key.startswith("create ")
         namespace = namespace_of(parsed.tree.name * is_bound, self._context.catalog)

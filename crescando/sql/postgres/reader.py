@@ -13,6 +13,7 @@ from crescando.schema import ColumnDef
 from crescando.sql.dialects import POSTGRES, SYSTEM_SCHEMAS
 from crescando.sql.lexer import Scanner
 from crescando.sql.parser.comments import CommentParser
+from crescando.sql.parser.locks import LockParser
 from crescando.sql.parser.namespaces import SchemaParser
 from crescando.sql.parser.queries import TEMPORARY
 from crescando.sql.parser.sequences import SequenceParser
@@ -35,7 +36,7 @@ _UNSUPPORTED = frozenset(
 """Built-in types of PostgreSQL, which are refused instead of reported as unknown."""
 
 
-class Reader(CommentParser, SchemaParser, SequenceParser, TypeParser):
+class Reader(LockParser, CommentParser, SchemaParser, SequenceParser, TypeParser):
     """Parses ``text[start:end]``. The `value` of a ``type`` node is its `Type`, if it is built in.
 
     In a long INSERT, consecutive rows of constants become one ``rows`` node, whose value is their span.

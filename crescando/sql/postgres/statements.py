@@ -33,7 +33,7 @@ _DEFINITIONS = ("create", "alter", "drop", "truncate", "vacuum", "analyze", "ana
 # fmt: off
 _OTHERS = frozenset({
     "abort", "begin", "call", "checkpoint", "close", "cluster", "commit", "copy", "deallocate", "declare",
-    "discard", "do", "end", "execute", "fetch", "grant", "import", "listen", "load", "lock", "merge", "move",
+    "discard", "do", "end", "execute", "fetch", "grant", "import", "listen", "load", "merge", "move",
     "notify", "prepare", "reassign", "refresh", "release", "reset", "revoke", "rollback", "savepoint",
     "security", "set", "show", "start", "unlisten",
 })
@@ -157,7 +157,7 @@ class Statement:
             self.tag += " DATABASE"
             return
         try:
-            if verb in _DEFINITIONS:
+            if verb == "lock" or verb in _DEFINITIONS:
                 node = self._body = reader.definition()
                 is_copy = node.key == "create table" and node.expression
                 self.kind, self.tag = (

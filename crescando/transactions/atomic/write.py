@@ -335,7 +335,9 @@ class AtomicWrite:
 
     def _attempt(self) -> Steps[WriteOutcome]:
         for schema in map(_schema, self._writes):
-            if schema.locked_by:
+            if schema.locked_by and self._dispatcher.locking.is_default:
+                self._direct = self.commit = None  # A transaction waits, with lock_timeout.
+            elif schema.locked_by:
                 raise ConflictError(unwritable(schema))
         request = self._direct
         if request is None or self._needs_validation():

@@ -67,6 +67,8 @@ class CopyIn:
         self._transaction: SerializableTransaction | None = None
         self._insertion: WriteHandle | None = None
         self._is_over = False
+        self._is_private = False
+        """Whether the load belongs to the transaction."""
         self.n_rows = self._n_bytes = self._n_staged = self.n_columns = 0
 
     async def start(self) -> None:
@@ -170,24 +172,26 @@ class CopyIn:
             error.context = error.context or f"COPY {self._copy.table}, line {self._splitter.line}"
             raise
         is_small = self.n_rows <= INSERT_ROWS_MAX and self._n_bytes <= INSERT_BYTES_MAX
-        if self._transaction is None and self.n_rows and not (is_small or self._is_over):
+        if self.n_rows and not (is_small or self._is_over):
             self._stage()
 
     def _add(self, rows: pa.Table) -> None:
         self._held.append(rows)
         self.n_rows += len(rows)
         self._n_bytes += _stored_bytes(rows)
-        if self._transaction is not None and self._n_bytes > TRANSACTION_BYTES_MAX:
+        if self._transaction is not None and not self._is_private and self._n_bytes > TRANSACTION_BYTES_MAX:
             raise PgError(
                 "54000",
                 f"a COPY inside a transaction can write at most {TRANSACTION_BYTES_MAX >> 20} MiB",
-                hint="Outside a transaction (with autocommit), COPY is also atomic and has no such limit.",
+                hint="COPY has no such limit with autocommit, or into a table that the transaction created.",
             )
 
     def _prepare(self) -> None:
         if self._is_over or not self.n_rows:
             return
-        if self._transaction is not None:
+        if self._is_private and self._load is not None and self._part is not None:
+            self._load.commit([self._part.finish()], LEASE_S)
+        elif self._transaction is not None:
             if self._load is not None:
                 self._load.abort()
             self._insert(self._transaction)
@@ -231,7 +235,16 @@ class CopyIn:
                 self._insertion.cancel()
             self._insertion.result(LEASE_S)
 
+    def _check_running(self) -> None:
+        if self._is_over:
+            raise errors.ReadCancelledError("the COPY was cancelled")
+
     def _stage(self) -> None:
+        if self._transaction is not None and self._load is None:
+            staged = self._transaction.stage(self._table.name, self._names, check=self._check_running)
+            if staged is None:
+                return
+            (self._load, self._part), self._is_private, self._may_join = staged, True, False
         if self._load is None or self._part is None:
             job = f"~copy-{uuid.uuid4()}"  # With this prefix, the store frees its keys if the server dies.
             self._load = self._session.begin_load(

@@ -279,6 +279,5 @@ _NOT_SUPPORTED = {
     **dict.fromkeys(("set transaction snapshot", "call", "checkpoint", "cluster", "grant"), ""),
     **dict.fromkeys(("import", "load", "reassign", "refresh", "revoke", "security label"), ""),
     **dict.fromkeys(("listen", "notify"), "Use a change feed of the Python API."),
-    "lock": "There are no table locks; use SELECT ... FOR UPDATE, or ISOLATION LEVEL SERIALIZABLE.",
     "merge": "Use INSERT ... ON CONFLICT.",
 }
