@@ -17,13 +17,14 @@ from crescando.client.execution.dispatcher import Catalog
 from crescando.constraints import ViewSource
 from crescando.engine.expressions.case import lower
 from crescando.errors import RefusedError, StatementError
+from crescando.originals import after_rename
 from crescando.query.analytic import Cancellation
 from crescando.query.analytic.compiler import Program, QueryCompiler
 from crescando.query.expansion import ViewCatalog, opened, visible_names
 from crescando.query.translate import output_name
 from crescando.schema import TableSchema
 from crescando.sql.lexer import Scanner
-from crescando.sql.parser import parse, quote_name
+from crescando.sql.parser import SCHEMAS, parse, quote_name
 from crescando.sql.tree import Node, start_of
 
 _Edit = tuple[int, int, str]
@@ -55,7 +56,8 @@ def with_source_renamed(
     for candidate in rewriter.candidates():
         with suppress(StatementError):
             if _meaning(candidate, after) == expected:
-                return candidate
+                names = dict(zip(old.column_names, new.column_names, strict=True))
+                return replace(candidate, originals=after_rename(view.originals, old.name, new.name, names))
     raise _refusal(view, old, "would change its meaning")
 
 
@@ -117,15 +119,17 @@ class _Rewriter:
                     yield self._replaced(node.this, prefix + quote_name(name))
 
     def _table_edits(self, columns: tuple[str, ...] = (), *, keeps_label: bool = False) -> Iterator[_Edit]:
-        old, new = self._old.name, self._new.name
+        old, new, label = self._old.name, self._new.name, self._old.local_name
+        labels = {lower(each) for each in (label, new, new.rpartition(".")[2])}
         own = {node.this for node, table in self._tables.items() if table is self._old}
         others = {lower(each.name) for each in self._nodes if each.key == "identifier" and each not in own}
         ctes = {lower(each.alias) for each in self._nodes if each.key == "cte"}
         for node, table in self._tables.items():
             name = new if table is self._old else table.name
-            if old != new and lower(name) == lower(new) and node.name != name:
-                schema = "public." if lower(name) in ctes and not node.db else ""
-                yield self._replaced(node.this, schema + quote_name(name))
+            if old != new and lower(name) == lower(new) and (table is self._old or node.name != name):
+                schema = "public." if lower(name) in ctes or node.db.lower() in SCHEMAS else ""
+                start = (node.args.get("db") or node.this).start
+                yield start, self._ends[node.this.start], schema + quote_name(name)
             if table is not self._old:
                 continue
             alias = node.args.get("alias")
@@ -134,8 +138,8 @@ class _Rewriter:
                 yield self._appended(alias.columns[-1], listed and f", {listed}")
             elif alias:
                 yield self._appended(alias.this, listed and f" ({listed})")
-            elif listed or (old != new and (keeps_label or others & {lower(old), lower(new)})):
-                yield self._appended(node.this, f" AS {quote_name(old)}" + (listed and f" ({listed})"))
+            elif listed or (old != new and (keeps_label or others & labels)):
+                yield self._appended(node.this, f" AS {quote_name(label)}" + (listed and f" ({listed})"))
 
     def _replaced(self, identifier: Node, string: str) -> _Edit:
         return identifier.start, self._ends[identifier.start], string

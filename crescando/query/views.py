@@ -67,7 +67,7 @@ def create_view(
                 kind, hint = ("view", "; use CREATE OR REPLACE VIEW") if old.view else ("table", "")
                 raise RefusedError(f"a {kind} named {exact!r} already exists{hint}", sqlstate="42P07")
         view = _defined(PlanContext(run.dispatcher.home, parsed, catalog), exact, columns, query)
-        view = replace(view, originals=originals) if originals else view
+        view = replace(view, originals=originals)
         sources = [catalog[each] for each in sources_of(catalog, [view])]
         require_unlocked(sources)
         if old is not None:
@@ -184,7 +184,9 @@ def _replacement(old: TableSchema, view: TableSchema, *, has_users: bool) -> Tab
     columns = (*kept, *view.columns[len(old.columns) :])
     if any(x.type is not new.type for x, new in zip(columns, view.columns, strict=True)):
         columns = view.columns  # Another type needs a new id, and ids must ascend.
-    return replace(old, columns=columns, view=view.view, view_sources=view.view_sources)
+    return replace(
+        old, columns=columns, view=view.view, view_sources=view.view_sources, originals=view.originals
+    )
 
 
 def drop_views(
