@@ -8,7 +8,7 @@ from test_postgres_dialect import ours, referee  # noqa: F401
 from crescando.sql.postgres.deparse import expressions
 from tests.scale import scaled
 
-# ruff: noqa: F811
+# ruff: noqa: E501, F811
 
 DEFAULTS = r"""
 int DEFAULT 0 | int DEFAULT -1 | int DEFAULT '5' | int DEFAULT 1 + 2 * 3 | int DEFAULT 1.5 | bigint DEFAULT '0'

@@ -28,7 +28,7 @@ TABLE sales.orders | TABLE sales.details | TABLE balances | TABLE "a report" | T
 INSERT INTO people ("e-mail") VALUES ('new@x') RETURNING id, "Full Name", tier, tags, profile
 INSERT INTO sales.orders (customer) VALUES (2) RETURNING * | SELECT nextval('unused')
 INSERT INTO people ("e-mail") VALUES ('A@X') | UPDATE people SET tier = 'c' | INSERT INTO log (n) VALUES (0)
-UPDATE sales.orders SET state = 'paid' | UPDATE sales.orders SET "order" = -1 | DELETE FROM people WHERE id = 3
+UPDATE sales.orders SET state = 'paid' | UPDATE sales.orders SET "order" = -1 | DELETE FROM people
 SELECT description FROM pg_description WHERE objoid > 16383 ORDER BY 1
 """
 _numbers = count()
