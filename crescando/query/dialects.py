@@ -5,6 +5,8 @@ Sessions import this module at start-up, so it loads no parser.
 
 from __future__ import annotations
 
+from collections import deque
+
 from crescando.client.execution.dispatcher import Catalog
 from crescando.errors import SpecError
 
@@ -24,12 +26,16 @@ class VisibleSchemas:
 
     def __init__(self) -> None:
         self._latest: tuple[Catalog | None, Catalog] = None, {}
+        self._recent = deque[tuple[Catalog, Catalog]](maxlen=16)
+        """Transactions with DDL have catalogs of their own, which must not displace the common one."""
 
     def of(self, catalog: Catalog) -> Catalog:
         """Return the tables and views of a catalog that are not hidden."""
         known, visible = self._latest
         if catalog is not known:
-            new = {name: schema for name, schema in catalog.items() if not schema.is_hidden}
-            visible = visible if new == visible else new
-            self._latest = catalog, visible
+            recent = self._recent.copy()
+            if (found := next((each for each in recent if each[0] is catalog), None)) is None:
+                new = {name: schema for name, schema in catalog.items() if not schema.is_hidden}
+                self._recent.appendleft(found := (catalog, next((x for _, x in recent if x == new), new)))
+            _, visible = self._latest = found
         return visible

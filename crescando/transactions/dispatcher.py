@@ -226,13 +226,14 @@ class TransactionDispatcher(Dispatcher):
             self.has_written |= draft.is_used
             draft.end_statement()
 
-    def can_load(self, table: TableSchema) -> bool:
-        """Return whether a bulk load can be part of the transaction, because no other sees the table."""
-        return self.draft is not None and self.draft.can_load(table)
+    def can_load(self, table: TableSchema, *, may_copy: bool = False) -> bool:
+        """Return whether a bulk load can join the transaction: into a table of its own, or into a copy."""
+        is_own = self.draft is not None and self.draft.catalog.is_new(table.id)
+        return (is_own or may_copy) and not any(getattr(x, "is_deferrable", False) for x in table.enforced)
 
     def loader(self, table: str, check: Callable[[], None]) -> Dispatcher:
         """Return the dispatcher for one such load; `check` raises to end a wait for referenced tables."""
-        self._check_writable()
+        self.check_writable()
         with self.defining(), ddl_waits(check, self.table_locks.await_writable):
             assert self.draft is not None
             self.draft.before_load(table)
@@ -259,7 +260,7 @@ class TransactionDispatcher(Dispatcher):
     def before_ddl(self, table: str | None) -> None:
         """Allow DDL, unless it takes effect at once and would invalidate this transaction's work."""
         if self.draft is not None:
-            self._check_writable()
+            self.check_writable()
             return
         if self.is_retried:
             raise StatementError(

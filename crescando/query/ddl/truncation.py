@@ -29,7 +29,9 @@ def truncate_tables(
     """
     names = list(names)
     statement = SchemaChange(dispatcher, timeout_s, f"the truncation of {listed_tables(names)}")
-    if isinstance(dispatcher, TransactionDispatcher) and not _needs_copies(dispatcher, names, cascade, restart_identity):
+    if isinstance(dispatcher, TransactionDispatcher) and not _needs_copies(
+        dispatcher, names, cascade, restart_identity
+    ):
         _delete_rows(dispatcher, statement, names, cascade, restart_identity)
         return
     statement.announce(names)
@@ -47,7 +49,7 @@ def _needs_copies(
 ) -> bool:
     if (draft := transaction.draft) is None:
         return False
-    tables = _truncated(transaction.catalog(), names, cascade)
+    tables = truncated(transaction.catalog(), names, cascade)
     has_counters = any(column.identity for table in tables for column in table.columns)
     return (restart_identity and has_counters) or all(draft.catalog.is_new(each.id) for each in tables)
 

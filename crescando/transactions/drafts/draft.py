@@ -22,7 +22,7 @@ from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.copies import create_copy, fill, on_copy
 from crescando.client.alteration.definitions import Alteration
 from crescando.client.execution.dispatcher import Catalog
-from crescando.client.execution.locks import Locked, interruptibly, result_steps
+from crescando.client.execution.locks import Locked, interruptibly, result_steps, table_of
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, wait
 from crescando.constraints import ForeignKey
 from crescando.errors import (
@@ -149,11 +149,11 @@ class Draft:
 
     def _inherit_counters(self, changes: Definitions) -> None:
         """Let each copy continue the identity columns that it has not restarted."""
-        last = self._wait(result_steps(self._backend.last_values()))
+        last = self._wait(result_steps(self._backend.counter_states()))
         for new, old in changes.originals.items():
             for column in (each.id for each in self.catalog.stored[new].columns if each.identity):
                 if (old, column) in last and (new, column) not in last:
-                    self._wait(result_steps(self._backend.set_last_value(new, column, last[old, column])))
+                    self._wait(result_steps(self._backend.set_last_value(new, column, *last[old, column])))
 
     def end_statement(self) -> None:
         """Drop the hidden tables to which no definition refers any longer."""
@@ -201,17 +201,12 @@ class Draft:
             self._settle(name)
             raise RefusedError(OUTDATED)
 
-    def can_load(self, table: TableSchema) -> bool:
-        """Return whether a table can take a bulk load, which defers no constraint."""
-        is_deferrable = any(getattr(each, "is_deferrable", False) for each in table.enforced)
-        return self.catalog.is_new(table.id) and not is_deferrable
-
     def before_load(self, name: str) -> None:
         """Prepare a load through `dispatcher`, which validates against stored rows. The id may change."""
 
         def attempt(catalog: Catalog) -> None:
-            keys = [each for each in catalog[name].enforced if isinstance(each, ForeignKey)]
-            for each in self.lock(catalog[x] for x in {key.table for key in keys} if x in catalog):
+            keys = [each for each in table_of(catalog, name).enforced if isinstance(each, ForeignKey)]
+            for each in self.lock(catalog[x] for x in {name, *(key.table for key in keys)} if x in catalog):
                 self.require_stored(each)
 
         self._schema_change(name).run(attempt)

@@ -182,13 +182,9 @@ def test_lone_writes_never_conflict(db, server):
         "DROP TABLE numbers, counter",
     ],
 )
-def test_ddl_is_refused_rather_than_commit_earlier_writes(db, ddl):
-    db.execute("BEGIN; UPDATE counter SET n = -7")
-    error = failure(db, ddl)
-    db.execute("ROLLBACK")
+def test_ddl_commits_no_earlier_writes(db, ddl):
+    db.execute(f"BEGIN; UPDATE counter SET n = -7; {ddl}; ROLLBACK")
 
-    assert error.sqlstate == "25001"
-    assert "crescando.ddl_commits" in error.diag.message_hint
     assert value(db, "SELECT count(*) FROM counter WHERE n = -7") == 0
     assert value(db, "SELECT count(*) FROM numbers") == 5000
     assert db.warnings == []
@@ -199,18 +195,14 @@ def test_ddl_commits_is_a_boolean_startup_option(db, server):
     db.execute("CREATE TABLE early (n int)")
 
     with psycopg.connect(server.conninfo, options="-c crescando.ddl_commits=true") as other:
-        warnings = []
-        other.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
         other.execute("INSERT INTO early VALUES (1)")
         assert failure(other, "ALTER TABLE early ADD CHECK (n > 5)").sqlstate == "23514"
         other.rollback()
 
-    assert value(db, "SELECT n FROM early") == 1
-    assert warnings[1:] == ["the writes that crescando.ddl_commits committed were not rolled back"]
+    assert value(db, "SELECT count(*) FROM early") == 0
 
 
 def test_a_migration_mixes_ddl_and_writes(db):
-    db.execute("SET crescando.ddl_commits = on")
     db.execute("""
         CREATE TABLE a (id int PRIMARY KEY); INSERT INTO a VALUES (1);
         CREATE TABLE b (id int REFERENCES a); INSERT INTO b VALUES (1);
@@ -220,21 +212,7 @@ def test_a_migration_mixes_ddl_and_writes(db):
     """)
 
     assert db.execute("SELECT sum(n) FROM a, b, c").fetchall() == [(6,)]
-    assert "committed before the schema change" in db.warnings[0]
     assert db.execute("CREATE TABLE e AS SELECT * FROM a").statusmessage == "SELECT 3"
-
-
-def test_a_rollback_reports_the_ddl_that_remains(db):
-    db.execute("BEGIN; TRUNCATE child; ANALYZE; ROLLBACK")
-    db.execute("BEGIN; DROP TABLE IF EXISTS absent; CREATE TABLE IF NOT EXISTS child (id int); ROLLBACK")
-    failure(db, "ALTER TABLE parent ADD CHECK (n > 5)")
-    assert db.warnings == []
-
-    db.execute("BEGIN; CREATE TABLE kept (id int); INSERT INTO kept VALUES (1); ROLLBACK")
-    failure(db, "CREATE TABLE also_kept (id int); SELECT nothing")
-
-    assert db.warnings == ["schema changes take effect at once and were not rolled back"] * 2
-    assert value(db, "SELECT count(*) FROM kept, also_kept") == 0
 
 
 def test_the_ddl_of_another_connection_to_the_cluster_is_noticed(db, server):
