@@ -353,14 +353,20 @@ class InsertPlan(WritePlan):
         answer = None if self._query is None else values[self._query.key]
         self._number(run, values, len(self._rows if answer is None else answer))
         is_plain = not self.returning and self._update is None and self._arbiters is None
-        if is_plain and answer is not None and len(answer) > BUFFERED_ROWS_MAX:
-            transaction = run.dispatcher
-            if isinstance(transaction, TransactionDispatcher) and transaction.can_load(self.schema):
-                values.setdefault(NOW.key, current_time())
-                loader = transaction.loader(self.schema.name, run.check)
-                return self._load(run, values, loader, loader.schema(self.schema.name))
         is_small = len(self._rows if answer is None else answer) <= BATCH_ROWS_MAX
-        if is_small and (answer is None or 2 * bytes_of_all(answer._columns) <= self._bytes_max):
+        is_small = is_small and (answer is None or 2 * bytes_of_all(answer._columns) <= self._bytes_max)
+        if (
+            is_plain
+            and (not is_small or (answer is not None and len(answer) > BUFFERED_ROWS_MAX))
+            and isinstance(transaction := run.dispatcher, TransactionDispatcher)
+            and transaction.can_load(self.schema, may_copy=self.is_exact and not is_small)
+        ):
+            values.setdefault(NOW.key, current_time())
+            loader = transaction.loader(self.schema.name, run.check)
+            if (current := loader.schema(self.schema.name)).columns != self.schema.columns:
+                raise TableChangedError
+            return self._load(run, values, loader, current)
+        if is_small:
             return super().run(run, values)
         if run.dispatcher.home is not run.dispatcher:
             raise TransactionTooLargeError(
