@@ -9,6 +9,7 @@ from crescando.client.execution.dispatcher import Catalog
 from crescando.client.futures.waiting import Steps, wait
 from crescando.constraints import Check
 from crescando.errors import StatementError
+from crescando.query.running import StatementRun
 from crescando.sql.clock import CLOCK
 from crescando.sql.parser.control import ConstraintRef, Control
 from crescando.sql.search_path import SearchPath
@@ -18,9 +19,7 @@ if TYPE_CHECKING:
     from crescando.transactions.dispatcher import TransactionDispatcher
 
 
-def set_constraints(
-    transaction: TransactionDispatcher, control: Control, timeout_s: float
-) -> Callable[[], None]:
+def set_constraints(transaction: TransactionDispatcher, control: Control) -> Callable[[StatementRun], None]:
     """Return the function that executes the statement, with the current search path."""
     path = CLOCK.get().path
 
@@ -32,14 +31,14 @@ def set_constraints(
         yield from transaction.enforcement.switch(names, control.defers)
         return [None]
 
-    def run() -> None:
-        flight = transaction.run_in_order(steps())
+    def execute(run: StatementRun) -> None:
+        flight = run.track(transaction.run_in_order(steps()))
         try:
-            wait(flight.outcome_steps(), timeout_s, what="SET CONSTRAINTS", flush=transaction.backend.flush)
+            wait(flight.outcome_steps(), run.left_s, what="SET CONSTRAINTS", flush=transaction.backend.flush)
         finally:
             flight.cancel()
 
-    return run
+    return execute
 
 
 def _found(ref: ConstraintRef, defers: bool, catalog: Catalog, path: SearchPath) -> list[ConstraintName]:
