@@ -13,6 +13,7 @@ from typing import Any, Literal, overload
 
 import msgspec
 
+from crescando.constraints import Key
 from crescando.engine.base import Explained
 from crescando.engine.statement.shape import Shape
 from crescando.engine.write_results import Count
@@ -279,7 +280,7 @@ which every process that accepts client messages needs room.
 class Arbiters(msgspec.Struct, frozen=True, gc=False):
     """A proposed row that equals another row in one of the unique `keys` is skipped, or `replaces` it."""
 
-    keys: tuple[tuple[str, ...], ...]
+    keys: tuple[Key, ...]
     replaces: bool = False
 
 

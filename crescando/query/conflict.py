@@ -8,9 +8,10 @@ skips duplicates of the primary key, and `serializable.conflicts` those of other
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
+from crescando.client.binder.bind import Binder
 from crescando.client.binder.template import Template
 from crescando.client.data.intake import TypedRows
 from crescando.client.execution.dispatcher import Dispatcher
@@ -19,15 +20,19 @@ from crescando.client.expressions.expression import (
     ColumnName,
     Expr,
     Placeholder,
+    conjuncts,
     resolve,
     with_columns,
 )
 from crescando.client.expressions.functions import all_of, any_of
+from crescando.client.expressions.parameters import placeholders
+from crescando.client.expressions.parser import parse_where
 from crescando.client.expressions.translate import name_of
-from crescando.constraints import Unique
+from crescando.client.integrity.keys import ComputedKey
+from crescando.constraints import Key, Unique
 from crescando.engine.expressions.python_values import python_value, python_values
 from crescando.engine.statement.shape import STEPS_MAX, Row
-from crescando.errors import NotSupportedError
+from crescando.errors import NotSupportedError, StatementError
 from crescando.protocol.requests import Request
 from crescando.query.plans import Binding, ParamValues
 from crescando.query.writes import WriteScope
@@ -56,39 +61,77 @@ class ConflictScope(WriteScope):
         """Return a column of either row."""
         return ColumnName(name) if qualifier in ("", self.label) else Excluded(name)
 
-    def arbiters(self, clause: Node | None) -> tuple[tuple[str, ...], ...]:
-        """Return the unique key that an ON CONFLICT clause names, or else all keys of the table."""
+    def arbiters(self, clause: Node | None) -> tuple[Key, ...]:
+        """Return the unique keys that an ON CONFLICT clause names, or else all keys of the table."""
         schema, error = self.schema, self.parsed.error
-        keys = {schema.key_name: schema.primary_key} if schema.primary_key else {}
-        keys |= {each.name: each.columns for each in schema.enforced if isinstance(each, Unique)}
+        found = [Unique(schema.primary_key, schema.key_name)] if schema.primary_key else []
+        found += (each for each in schema.enforced if isinstance(each, Unique))
         if clause and (constraint := clause.args.get("constraint")):
-            name = resolve(name_of(self.parsed, constraint), tuple(keys))
-            if name not in keys:
+            name = resolve(name_of(self.parsed, constraint), tuple(each.name for each in found))
+            if not (found := [each for each in found if each.name == name]):
                 raise error(
                     constraint, f"table {schema.name!r} has no enforced unique constraint {name!r}", "42704"
                 )
-            return (keys[name],)
-        targets: list[Node] = clause.args.get("keys", []) if clause else []
-        names = {self.column_name(each.this if each.key == "column" else each) for each in targets}
-        found = tuple(dict.fromkeys(key for key in keys.values() if not names or set(key) == names))
-        if names and not found:
-            known = ", ".join(f"({', '.join(key)})" for key in keys.values()) or "none"
-            raise error(
+        elif clause and clause.args.get("keys"):
+            found = self._inferred(clause, found)
+        if deferred := [each.name for each in found if each.is_deferred]:
+            problem = f"constraint {deferred[0]!r} is deferred and cannot decide a conflict; name another key"
+            raise error(clause, problem, "55000")
+        return tuple(dict.fromkeys(each.key for each in found))
+
+    def _inferred(self, clause: Node, keys: Sequence[Unique]) -> list[Unique]:
+        """Return the keys that have the target's expressions, and no conditions that the target lacks."""
+        targets, where = clause.args["keys"], clause.args.get("predicate")
+        wanted = {self._meaning(self._target(each)) for each in targets}
+        implied = self._conditions(self._target(where)) if where else set()
+        found: dict[tuple[frozenset[str], bool], Unique] = {}
+        for each in keys:
+            conditions = frozenset(self._conditions(parse_where(each.where)) if each.where else ())
+            if {self._meaning(parse_where(x)) for x in each.index.keys} == wanted and conditions <= implied:
+                found.setdefault((conditions, each.are_nulls_distinct), each)
+        if not found:
+            raise self.parsed.error(
                 targets[0],
                 "the target of ON CONFLICT must be the primary key or an enforced unique constraint; "
-                f"table {schema.name!r} has {known}",
+                f"table {self.schema.name!r} has {', '.join(map(_described, keys)) or 'none'}",
                 "42P10",
             )
-        return found[:1] if names else found
+        # A key is redundant if another one applies to all its rows.
+        widest = [x for own, x in found.items() if sum(a <= own[0] and b <= own[1] for a, b in found) == 1]
+        if len(widest) > 1 and clause.expressions:
+            raise self.parsed.unsupported(
+                clause, "DO UPDATE is not supported for several partial indexes at once"
+            )
+        return widest
+
+    def _target(self, node: Node) -> Expr:
+        return parse_where(node.value) if node.key == "stored" else self.expression(node)
+
+    def _conditions(self, predicate: Expr) -> set[str]:
+        if len(parts := conjuncts(predicate)) == 1:
+            return {self._meaning(predicate)}
+        return set[str]().union(*map(self._conditions, parts))
+
+    def _meaning(self, expression: Expr) -> str:
+        """Return a string that is equal for the spellings of an expression."""
+        if placeholders([expression]):
+            return ""
+        binder = Binder(self.schema, {})
+        return repr((binder.projection(expression), [slot.stored for slot in binder.slots]))
+
+
+def _described(key: Unique) -> str:
+    parts = key.columns if key.is_on_columns else key.index.keys
+    return f"({', '.join(parts)})" + (key.where and f" WHERE {key.where}")
 
 
 class ConflictUpdate:
-    """Makes the updates, by the unique columns `key`, from a template that may contain `Excluded` columns."""
+    """Makes the updates, by the unique `key`, from a template that may contain `Excluded` columns."""
 
-    def __init__(
-        self, dispatcher: Dispatcher, schema: TableSchema, template: Template, key: tuple[str, ...]
-    ) -> None:
-        self._dispatcher, self._schema, self._template, self._key = dispatcher, schema, template, key
+    def __init__(self, dispatcher: Dispatcher, schema: TableSchema, template: Template, key: Key) -> None:
+        self._dispatcher, self._schema, self._template = dispatcher, schema, template
+        self._computed = ComputedKey(key, schema) if isinstance(key, Unique) else None
+        self._key = key = key.columns if isinstance(key, Unique) else key
         self._used = set(key)
         self._bindings = {1: self._binding(1)}
         self._nulls = dict.fromkeys(_key(name, 0) for name in self._used)
@@ -101,7 +144,11 @@ class ConflictUpdate:
         for column, value in zip(columns, insert.parameters.values, strict=False):
             if column.name in self._used:
                 values[_key(column.name, 0)] = python_value(column.type, value)
-        if None in map(values.__getitem__, self._key_parameters):
+        if self._computed:
+            row = dict(zip((each.name for each in columns), insert.parameters.values, strict=False))
+            if None in self._computed.of_inputs(list(map(row.get, self._key))):
+                return [insert]
+        elif None in map(values.__getitem__, self._key_parameters):
             return [insert]
         return [self._bindings[1].request(values), insert]
 
@@ -116,12 +163,18 @@ class ConflictUpdate:
                 )
         rounds: dict[int, list[int]] = {}
         seen = Counter[object]()
-        for row, key in enumerate(zip(*(columns[name] for name in self._key), strict=True)):
+        plain = zip(*(columns[name] for name in self._key), strict=True)
+        for row, key in enumerate(_computed_keys(self._computed, intake) if self._computed else plain):
             if None not in key:
                 rounds.setdefault(seen[key], []).append(row)
                 seen[key] += 1
+        if self._computed and len(rounds) > 1:  # The first update could move the row out of the index.
+            raise StatementError(
+                "ON CONFLICT DO UPDATE command cannot affect row a second time; remove the duplicate keys",
+                sqlstate="21000",
+            )
         room, widths = STEPS_MAX - len(inserts), _WIDTHS
-        if self._key != self._schema.primary_key:  # Each update is a scan.
+        if self._computed or self._key != self._schema.primary_key:  # Each update is a scan.
             widths = tuple(n for n in _WIDTHS if n >= min(intake.n_rows, _WIDTHS[-1]))
         width = next((n for n in widths if sum(-(-len(rows) // n) for rows in rounds.values()) <= room), 0)
         if not width:
@@ -141,10 +194,23 @@ class ConflictUpdate:
                 (after if number else before).append(self._bindings[width].request(values))
         return [*before, *inserts, *after]
 
+    def _matches(self, cells: Mapping[str, Expr]) -> Expr:
+        """Return the predicate of the rows that have the key of one proposed row."""
+        if (key := self._computed) is None:
+            return all_of(ColumnName(name) == cell for name, cell in cells.items())
+
+        def proposed(column: ColumnName) -> Expr:
+            return cells[column.name].cast(self._schema.column(column.name).type)
+
+        pairs = ((each, with_columns(each, proposed)) for each in key.expressions)
+        return all_of(
+            x == y if key.unique.are_nulls_distinct else x.is_not_distinct_from(y) for x, y in pairs
+        )
+
     def _binding(self, width: int) -> Binding:
         key, template = self._key, self._template
         cells = {name: [Placeholder(_key(name, index)) for index in range(width)] for name in key}
-        matches = [all_of(ColumnName(name) == cells[name][index] for name in key) for index in range(width)]
+        matches = [self._matches({name: cells[name][index] for name in key}) for index in range(width)]
 
         def proposed(column: ColumnName) -> Expr:
             if not isinstance(column, Excluded):
@@ -155,8 +221,10 @@ class ConflictUpdate:
             branches = [each for pair in zip(matches, others, strict=False) for each in pair]
             return Call("case", (*branches, last)) if others else last
 
-        conditions = [ColumnName(name).isin(cells[name]) for name in key if width > 1]
-        if width == 1 or len(key) > 1:
+        conditions = [ColumnName(name).isin(cells[name]) for name in key if width > 1 and not self._computed]
+        if self._computed and self._computed.where is not None:
+            conditions.append(self._computed.where)
+        if width == 1 or len(key) > 1 or self._computed:
             conditions.append(any_of(matches))
         if template.where is not None:
             conditions.append(with_columns(template.where, proposed))
@@ -166,6 +234,12 @@ class ConflictUpdate:
             replace(template, where=all_of(conditions), assignments=assignments),
             self._schema,
         )
+
+
+def _computed_keys(key: ComputedKey, rows: TypedRows) -> list[tuple[object, ...]]:
+    given = dict(zip((each.name for each in rows.definitions), rows.columns, strict=True))
+    inputs = [given[name].to_list() if name in given else [None] * rows.n_rows for name in key.unique.columns]
+    return list(map(key.of_inputs, zip(*inputs, range(rows.n_rows), strict=True)))
 
 
 def _key(column: str, index: int) -> str:

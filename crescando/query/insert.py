@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 import numpy as np
 
+from crescando.client.binder.generated import generated_error
 from crescando.client.binder.sizes import are_short, bytes_of_all, checked_size
 from crescando.client.binder.template import Params, Template
 from crescando.client.bulk.load import Load, StagedPart
@@ -35,11 +36,13 @@ from crescando.client.execution.defaults import (
     with_defaults,
 )
 from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.generated import with_generated, with_generated_rows
 from crescando.client.execution.inserts import insert_shape, load_requests
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.expressions.expression import ColumnName, Placeholder
 from crescando.client.expressions.parameters import NOW
 from crescando.client.write_batch import BATCH_ROWS_MAX
+from crescando.constraints import Unique
 from crescando.engine.statement.shape import Kind, Row
 from crescando.engine.validate import with_name_check
 from crescando.errors import (
@@ -128,15 +131,19 @@ class InsertPlan(WritePlan):
         if self._numbered or (omitted and self._kind is not Kind.INSERT):
             return None
         for at, column in omitted.items():
-            cells[at] = None if column.identity else default_expression(column)
-        generated = [at for at, column in omitted.items() if column.identity]
+            cells[at] = None if column.identity or column.generated else default_expression(column)
+        generated = [at for at, column in omitted.items() if cells[at] is None]
         return SingleRow(
             self._shape, self.schema, self._columns, cells, generated, self.keys, self._bytes_max
         )
 
     def _identities(self, overriding: str) -> None:
-        """Refuse or, with OVERRIDING USER VALUE, ignore the values that identity columns must not take."""
+        """Refuse or, with OVERRIDING USER VALUE, ignore the values that columns must not take."""
         for at, (column, index) in enumerate(zip(self._columns, self._indexes, strict=True)):
+            if column.generated and index is not None:
+                if self._query is not None or any(row[index] is not DEFAULT for row in self._rows):
+                    raise generated_error(self.schema, column.name)
+                self._indexes[at] = None
             if column.identity is None or index is None or overriding == "system":
                 continue
             if overriding == "user":
@@ -172,19 +179,21 @@ class InsertPlan(WritePlan):
         if len(keys) > 1:
             raise error(clause, "the table has several unique keys; write ON CONFLICT (columns) DO UPDATE")
         (key,), assignments, where = keys, scope.assignments(clause), scope.clause(clause, "where")
-        for name in key:
+        is_computed = isinstance(key, Unique)
+        columns = key.columns if isinstance(key, Unique) else key
+        for name in () if is_computed else columns:
             term = assignments.get(name)
             if isinstance(term, ColumnName) and term.name == name:
                 del assignments[name]  # The old and the proposed row have the same key.
-        if not assignments.keys().isdisjoint(key):
+        if any(name in assignments or self.schema.column(name).generated for name in columns):
             # The insert must skip a key even though the update has freed it.
             self._arbiters, self.skips_duplicates = Arbiters(keys), False
         is_copy = all(isinstance(term, Excluded) and term.name == name for name, term in assignments.items())
-        is_whole = {*assignments, *key} == {column.name for column in self._columns}
+        is_whole = {*assignments, *columns} == {column.name for column in self._columns}
         if is_copy and is_whole and where is None and self._arbiters is None:
             self._kind = Kind.UPSERT
             return
-        spare = next((name for name in scope.names if name not in primary), key[0])
+        spare = next((name for name in scope.names if name not in primary), scope.names[0])
         unchanged = ((spare, ColumnName(spare)),)
         template = Template(
             Kind.UPDATE, where, assignments=self.coercing(assignments) or unchanged, returning=self.returning
@@ -230,7 +239,7 @@ class InsertPlan(WritePlan):
         """Return the request that writes all rows."""
         single = self._single
         request = None if single is None else single.compiled_request(params)
-        if request is not None and self._update is None:
+        if request is not None and self._update is None and not self.schema.has_generated:
             return (
                 request
                 if self._arbiters is None
@@ -241,6 +250,7 @@ class InsertPlan(WritePlan):
             values.setdefault(NOW.key, current_time())
             request = None if single is None else single.request(params, values)
         if request is not None:
+            request = with_generated(request) if self.schema.has_generated else request
             requests = (
                 [request] if self._update is None else self._update.around_row(request, self._columns, values)
             )
@@ -316,7 +326,9 @@ class InsertPlan(WritePlan):
         rows = TypedRows(n_rows, tuple(definitions), tuple(columns), omitted)
         numbered = {x: concatenate([each[_NUMBERED][x] for each in sets]) for x in sets[0].get(_NUMBERED, ())}
         return (
-            with_defaults(self.schema, rows, sets[0][NOW.key], numbered=numbered)
+            with_generated_rows(
+                self.schema, with_defaults(self.schema, rows, sets[0][NOW.key], numbered=numbered)
+            )
             if self.schema.has_rules
             else rows
         )

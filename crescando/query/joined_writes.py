@@ -17,6 +17,8 @@ from typing import Any, NoReturn
 import numpy as np
 from msgspec.structs import replace
 
+from crescando.client.binder.bind import Binder
+from crescando.client.binder.generated import with_generated_assignments
 from crescando.client.binder.sizes import checked_size
 from crescando.client.binder.template import Params, ReturnedColumn, Template
 from crescando.client.data.answer import Answer
@@ -441,7 +443,10 @@ class JoinedWrite(WritePlan):
             known = parameter(tuple([x for x in column.to_list() if x is not None]), column.type)
             term = Apply(LOOKUP, (hashed, listed_keys, known), column.type)
             assignments[at] = Assignment(assignments[at].column, term)
-        shape = replace(request.shape, where=where, assignments=tuple(assignments), names=-1)
+        binder = Binder(schema, {})
+        complete = with_generated_assignments(binder, schema, assignments, len(parameters))
+        parameters += (slot.stored for slot in binder.slots)
+        shape = replace(request.shape, where=where, assignments=complete, names=-1)
         is_everywhere = carries_positions(schema) or not len(hashes)
         ranges = (FULL_RING,) if is_everywhere else key_ranges(schema, where, tuple(parameters))
         request = replace(request, shape=shape, parameters=tuple(parameters), ranges=ranges)

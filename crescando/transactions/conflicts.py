@@ -22,9 +22,10 @@ from crescando.client.execution.defaults import (
     placeholders,
     sequence_defaults,
 )
+from crescando.client.execution.generated import formulas_of
 from crescando.client.futures.waiting import Steps
 from crescando.constraints import Key
-from crescando.engine.statement.shape import Kind, Row
+from crescando.engine.statement.shape import Kind, Row, column_of
 from crescando.engine.write_results import Count
 from crescando.protocol.requests import Request
 from crescando.schema import ColumnDef
@@ -151,7 +152,7 @@ def _make_room(overlay: Overlay, insert: Request, keys: _Keys) -> Steps[Request]
 
 
 def _with_defaults(overlay: Overlay, backend: Backend, write: Request) -> Steps[Request]:
-    """Extend an upsert by the columns that have defaults; an existing row supplies its own values."""
+    """Extend an upsert by the columns that are filled in; an existing row supplies its own values."""
     layout, omitted = overlay.layout, _unfilled(write)
     if not omitted:
         return write
@@ -161,7 +162,7 @@ def _with_defaults(overlay: Overlay, backend: Backend, write: Request) -> Steps[
     new, now = list(dict.fromkeys(key for key in keys if key not in existing)), current_time()
     ids, columns = write.shape.columns, list(write.parameters)
     added = dict(zip(ids, columns, strict=False))
-    for column in omitted:
+    for column in (each for each in omitted if not each.generated):
         if needs_sequence(column):
             numbered = yield from sequence_defaults(backend, {column: len(new)})
             generated = fitted_column(layout.schema.name, column, numbered[column.name])
@@ -176,6 +177,12 @@ def _with_defaults(overlay: Overlay, backend: Backend, write: Request) -> Steps[
         added[column.id] = (
             Row.join([Row((column.type,), (values[key],)) for key in keys])[0] if keys else generated
         )
+    if formulas := [each for each in formulas_of(layout.schema) if each.column in omitted]:
+        inputs = {x.name: added[x.id] for x in layout.schema.columns if x.id in added}
+        for column in {x for each in formulas for x in each.inputs if x.id not in added}:
+            stored = [existing[key][layout.indices[column.id]] if key in existing else None for key in keys]
+            inputs[column.name] = column_of(column.type, stored)
+        added.update((each.column.id, each.of_columns(inputs, len(keys))) for each in formulas)
     ordered = tuple(each for each in layout.ids if each in added)
     parameters = (*map(added.__getitem__, ordered), *columns[len(ids) :])
     return replace(write, shape=replace(write.shape, columns=ordered), parameters=parameters)

@@ -17,6 +17,7 @@ from crescando.client.data.lengths import fitted_column, fitted_value
 from crescando.client.execution.batches import rows_of
 from crescando.client.execution.defaults import default_column, default_expression
 from crescando.client.execution.dispatcher import Catalog
+from crescando.client.execution.generated import formulas_of
 from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.violations import dangling, duplicate, failed, orphaned, violation
 from crescando.constraints import ForeignKey, Key, Unique
@@ -194,7 +195,7 @@ class Enforcement:
         reset = [old for old, action in actions.items() if action in ("set null", "set default")]
         indices, changes = layout.indices_of(key.columns), []
         kinds = [parent.layout.types[index] for index in parent.layout.indices_of(key.references)]
-        project = projector(layout, indices)
+        project, formulas = projector(layout, indices), formulas_of(layout.schema)
 
         def transform(row: Values) -> Values:
             after, old = list(row), project(row)
@@ -207,6 +208,8 @@ class Enforcement:
                     column = layout.schema.columns[index]
                     value = _default(table, column) if actions[old] == "set default" else None
                     after[index] = cast_for_column(column, value, column.type)
+            for each in formulas:
+                after[layout.indices[each.column.id]] = each.of_row(dict(zip(layout.ids, after, strict=True)))
             if cause := smallest_cause(after):
                 raise failed(layout.schema, key, project(row), "cannot be changed", cause)
             return tuple(after)

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.current_values import CurrentValues
+from crescando.client.execution.generated import with_generated
 from crescando.client.execution.generation import with_value
 from crescando.client.execution.local_rows import hashable, outcome_of, outputs_of
 from crescando.client.futures.waiting import Steps
@@ -260,7 +261,7 @@ class Insert(_Statement):
                 yield (values := backend.take_values(schema, column, 1, None, is_exact=True))
                 current.record(schema, column, value := values.result()[0])
                 request = with_value(request, row, schema, column, value)
-        return request, supplied
+        return with_generated(request) if schema.has_generated else request, supplied
 
     def run(
         self, overlay: Any, request: Request, tables: Tables, supplied: dict[int, int] | None

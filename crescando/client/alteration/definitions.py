@@ -36,6 +36,10 @@ def prepared_schema(schema: TableSchema) -> TableSchema:
 
         for column in generated:
             check_default(column)
+    if any(each.generated for each in schema.columns):
+        from crescando.client.integrity.generated import with_stored_formulas
+
+        schema = with_stored_formulas(schema)
     constraints = (_stored(x, schema) if expressions_of(x) else x for x in schema.constraints)
     return with_fingerprint(replace(schema, constraints=tuple(constraints)).without_length_checks())
 

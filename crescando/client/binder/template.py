@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from crescando.client.binder.bind import Binder
 from crescando.client.binder.fast_bind import FastFill, fast_fill, signature_of
+from crescando.client.binder.generated import generated_error, generated_from, with_generated_assignments
 from crescando.client.binder.key_ranges import RangeResolver
 from crescando.client.binder.sizes import are_all_short, are_short, checked_size
 from crescando.client.expressions.expression import ColumnName, Expr
@@ -152,6 +153,8 @@ def _bind(binder: Binder, template: Template, schema: TableSchema) -> BoundPlan:
     group_by = tuple(binder.key(term) for _, term in template.group_by)
     aggregates = tuple(_aggregate(binder, name, call) for name, call in template.aggregates)
     assignments = tuple(_assignment(binder, schema, name, term) for name, term in template.assignments)
+    if generates := bool(assignments) and any(each.generated for each in schema.columns):
+        assignments = with_generated_assignments(binder, schema, assignments)
     where = None if template.where is None else binder.predicate(template.where)
     shape = Shape(
         kind=template.kind,
@@ -167,9 +170,9 @@ def _bind(binder: Binder, template: Template, schema: TableSchema) -> BoundPlan:
         returning=bind_returning(template.returning, schema),
     )
     # No engine assigns a key. The client deletes and inserts such rows, so it validates them as keyless.
-    is_keyless = any(name in schema.key_columns for name, _ in template.assignments)
+    is_keyless = _assigns_key(template, schema)
     validate_shape(shape, replace(schema, partition_key="", primary_key=()) if is_keyless else schema)
-    shape = with_name_check(shape, schema)
+    shape = replace(shape, names=-1) if generates else with_name_check(shape, schema)
     # A process applies a write to all its rows, so replicas would diverge if a plug-in pruned wrongly.
     prunes = shape.kind is Kind.READ or not carries_positions(schema)
     resolver = RangeResolver(schema, where if prunes else None)
@@ -187,6 +190,12 @@ def _bind(binder: Binder, template: Template, schema: TableSchema) -> BoundPlan:
     )
 
 
+def _assigns_key(template: Template, schema: TableSchema) -> bool:
+    if not (names := [name for name, _ in template.assignments]):
+        return False
+    return not schema.key_columns.isdisjoint([*names, *(each.name for each in generated_from(schema, names))])
+
+
 def _outputs(template: Template, schema: TableSchema) -> tuple[tuple[str, Expr], ...]:
     if template.kind is not Kind.READ or template.aggregates or template.group_by:
         return ()
@@ -202,6 +211,8 @@ def _aggregate(binder: Binder, name: str, call: AggregateCall) -> Aggregate:
 
 def _assignment(binder: Binder, schema: TableSchema, name: str, term: Expr) -> Assignment:
     column = schema.column(name)
+    if column.generated and not (type(term) is ColumnName and term.name == name):
+        raise generated_error(schema, name)
     return Assignment(column.id, binder.assignment(column, term))
 
 
@@ -252,7 +263,7 @@ class Prepared:
         self._caller_keys = dict.fromkeys(given if self._n_positional < 0 else range(len(given)))
         self._keys = (*self._caller_keys, *constants)
         self._isolation = template.isolation
-        self._assigns_key = any(name in schema.key_columns for name, _ in template.assignments)
+        self._assigns_key = _assigns_key(template, schema)
         self._plans: dict[tuple[type, ...], BoundPlan] = {}
         self._fast: dict[tuple[type, ...] | None, tuple[BoundPlan, FastFill]] = {}
         if self._keys:

@@ -18,6 +18,7 @@ from crescando.client.execution.defaults import (
     with_defaults,
 )
 from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.generated import generated_columns
 from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError
@@ -73,4 +74,4 @@ def completed_rows(
             )
             for last in columns[column.name].values[~values.valid][-1:]:
                 dispatcher.home.current_values.record(table, column, int(last))
-    return columns
+    return columns | generated_columns(plan.formulas, columns, rows.n_rows)

@@ -12,6 +12,7 @@ from typing import Literal, get_args
 import msgspec
 
 from crescando.client.bulk.validation import LoadPlan
+from crescando.client.data.sources import is_generated
 from crescando.engine.statement.load_steps import PARTITION_MAX
 from crescando.errors import StatementError
 from crescando.protocol.requests import DIGEST_BYTES, LOAD_REPEAT, LoadBegin
@@ -220,6 +221,7 @@ def make_begin(
         raise StatementError(f"an update of table {schema.name!r} needs a column besides the key; add one")
     plan = LoadPlan(schema, write, rule, names)
     plan.check_actions()
+    plan.check_generated()
     ids = tuple(schema.column(name).id for name in plan.staged)
     begin = LoadBegin(
         schema.id,
@@ -250,7 +252,7 @@ def _columns_of(schema: TableSchema, write: str, columns: Sequence[str] | None) 
     required = set(keys)
     if write in ("insert", "overwrite"):
         required |= {column.name for column in schema.columns if not column.nullable}
-        required -= {column.name for column in schema.columns if column.default or column.identity}
+        required -= {column.name for column in schema.columns if is_generated(column)}
     missing = [name for name in schema.column_names if name in required and name not in names]
     if missing:
         raise StatementError(f"column {missing[0]!r} of table {schema.name!r} must be among the columns")

@@ -15,6 +15,7 @@ import numpy as np
 from crescando.client.bulk.rows import Rows, stored_rows
 from crescando.client.data.columns import null_column
 from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.generated import formulas_of
 from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.checks import BoundCheck, row_condition
 from crescando.client.integrity.keys import ComputedKey
@@ -44,6 +45,8 @@ class LoadPlan:
         The columns with a default or identity that are staged although the load does not name them.
     preserved : tuple of str
         The same for an upsert, where an existing row must keep its value.
+    formulas : list of Formula
+        Those of the generated columns that are staged. They replace any values that the rows have.
     staged : tuple of str
         The columns of every chunk, in table order.
     is_by_key : bool
@@ -61,7 +64,15 @@ class LoadPlan:
         )
         self.filled = tuple(name for name in self.defaulted if name not in columns)
         self.preserved = self.filled if write == "upsert" else ()
-        self.staged = tuple(name for name in table.column_names if name in columns or name in self.filled)
+        changed = set(columns) - set(table.primary_key)
+        self.formulas = [
+            each
+            for each in formulas_of(table)
+            if write not in ("update", "delete")
+            or any(x.name in changed for x in (each.column, *each.inputs))
+        ]
+        staged = {*columns, *self.filled, *(each.column.name for each in self.formulas)}
+        self.staged = tuple(name for name in table.column_names if name in staged)
         self.rules = rules = load_rules(table, write, rule, self.staged)
         known = set(table.column_names if self.is_whole_rows else self.staged)
         checks = [each for each in rules.constraints if row_condition(each)]
@@ -97,7 +108,17 @@ class LoadPlan:
     @property
     def needs_evidence(self) -> bool:
         """Whether workers do more than convert rows, which one of an older release would omit."""
-        return bool(self.rules or self.defaulted)
+        return bool(self.rules or self.defaulted or self.formulas)
+
+    def check_generated(self) -> None:
+        """Raise `StatementError` if a generated column would depend on stored values."""
+        for each in () if self.is_whole_rows else self.formulas:
+            if missing := [x.name for x in each.inputs if x.name not in self.staged]:
+                raise StatementError(
+                    f"generated column {each.column.name!r} of table {self.table.name!r} depends on column "
+                    f"{missing[0]!r}, which the load omits; add it to the load's columns",
+                    sqlstate="0A000",
+                )
 
     def check_actions(self) -> None:
         """Raise `StatementError` if the load could trigger a referential action."""

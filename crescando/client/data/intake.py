@@ -97,7 +97,7 @@ def convert_rows(
 
 def fillable(column: ColumnDef, is_omitted: bool) -> ColumnDef:
     """Return a column as nullable if NULL stands for values that are filled in later."""
-    is_filled = column.identity or (is_omitted and column.default)
+    is_filled = column.identity or column.generated or (is_omitted and column.default)
     return replace(column, nullable=True) if is_filled else column
 
 

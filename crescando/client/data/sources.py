@@ -33,8 +33,8 @@ class Ragged(list[Any]):
 
 
 def is_generated(column: ColumnDef) -> bool:
-    """Return whether a row that omits a column gets a default or an identity value."""
-    return bool(column.default or column.identity)
+    """Return whether a row that omits a column gets a default, an identity value or a computed one."""
+    return bool(column.default or column.identity or column.generated)
 
 
 def split_columns(

@@ -19,6 +19,7 @@ from crescando.client.execution.claims import (
 )
 from crescando.client.execution.current_values import CurrentValues
 from crescando.client.execution.defaults import filled
+from crescando.client.execution.generated import with_generated
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.partition import position_of, ring_positions, with_positions
@@ -99,6 +100,8 @@ class Generation:
                 columns = list(with_positions(schema, tuple(columns[: len(write.shape.columns)]), positions))
                 ranges = ranges_of_positions(positions)
             writes[step] = replace(write, parameters=tuple(columns), ranges=ranges)
+        for step in {step for step, schema, *_ in self._wanted if schema.has_generated}:
+            writes[step] = with_generated(writes[step])
         return writes
 
     def steps(self) -> Steps[list[Request]]:

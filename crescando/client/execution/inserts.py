@@ -33,6 +33,7 @@ from crescando.client.execution.defaults import (
     with_defaults,
 )
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
+from crescando.client.execution.generated import nulls, with_generated_rows
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.expressions.parameters import fit_column
 from crescando.client.futures.waiting import wait
@@ -96,7 +97,11 @@ def submit_rows(
             steps = sequence_defaults(dispatcher.backend, counts, dispatcher.home.current_values)
             numbered = wait(steps, dispatcher.timeout_s, what="nextval()", flush=dispatcher.backend.flush)
         intake = _completed(kind, schema, intake, numbered)
-        if intake.omitted or any(each.identity and each.identity.is_always for each in schema.columns):
+        if (
+            intake.omitted
+            or schema.has_generated
+            or any(each.identity and each.identity.is_always for each in schema.columns)
+        ):
             key = None
     bytes_max = dispatcher.backend.request_bytes_max
     requests = list(load_requests(kind, schema, intake, returned, bytes_max, by_position=by_position))
@@ -115,7 +120,8 @@ def _completed(
     kind: Kind, schema: TableSchema, rows: TypedRows, numbered: Mapping[str, Column] | None = None
 ) -> TypedRows:
     check_not_supplied(schema, rows)
-    return with_defaults(schema, rows, keys_only=kind is Kind.UPSERT, numbered=numbered)
+    rows = with_defaults(schema, rows, keys_only=kind is Kind.UPSERT, numbered=numbered)
+    return with_generated_rows(schema, rows, is_upsert=kind is Kind.UPSERT)
 
 
 def _peek_positional(rows: Any) -> tuple[Any, bool]:
@@ -356,7 +362,7 @@ class _InsertSource:
             )
         columns = tuple(inputs)  # They may end with ring positions.
         given = {
-            each: values
+            each: nulls(each, len(values)) if each.generated else values
             for each, values in zip(self.definitions, columns, strict=False)
             if each.name not in self.omitted or not self.omitted[each.name].all()
         }

@@ -19,7 +19,7 @@ from crescando.client.expressions.expression import (
 from crescando.client.expressions.parameters import NOW, placeholders
 from crescando.client.expressions.parser import ExpressionLexer, parse_where
 from crescando.client.integrity.violations import unsatisfied
-from crescando.constraints import Check, Constraint, ForeignKey, Unique, quoted
+from crescando.constraints import Check, Constraint, ForeignKey, Unique, columns_in, quoted
 from crescando.engine.expressions.evaluate import matches
 from crescando.engine.scalar.terms import compile_term
 from crescando.engine.statement.shape import Apply, Column, Term
@@ -47,7 +47,7 @@ def canonical_unique(unique: Unique, schema: TableSchema) -> Unique:
     where = unique.where and canonical_check(
         canonical_expression(unique.where, schema, "WHERE", "42P17"), schema
     )
-    return replace(unique, elements=elements, where=where)
+    return replace(unique, columns=columns_in(*elements, where), elements=elements, where=where)
 
 
 def canonical_expression(sql: str, schema: TableSchema, clause: str, sqlstate: str | None = None) -> str:

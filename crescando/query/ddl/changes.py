@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from crescando.client.alteration import alter_table, definitions
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.expression import ColumnName, Identifier, resolve
-from crescando.constraints import Constraint, ForeignKey, Identity
-from crescando.errors import RefusedError, SpecError
+from crescando.constraints import Constraint, ForeignKey, Identity, Unique
+from crescando.errors import NotSupportedError, RefusedError, SpecError
 from crescando.query.running import StatementRun
 from crescando.query.translate import find_table
 from crescando.remarks import with_comments_moved
@@ -95,8 +95,14 @@ def with_constraint_changed(schema: TableSchema, old: str, **fields: Any) -> Tab
     if old == schema.key_name and list(fields) == ["name"]:
         return replace(schema, primary_key_name=fields["name"])
     target = next((x for x in (*schema.constraints, *schema.indexes) if x.name == old), None)
-    if target is None or not all(hasattr(target, field) for field in fields):
-        raise RefusedError(f"the clause does not apply to constraint {old!r} of table {schema.name!r}")
+    if (
+        target is None
+        or not all(hasattr(target, field) for field in fields)
+        or (isinstance(target, Unique) and "is_deferred" in fields)
+    ):
+        raise RefusedError(
+            f"the clause does not apply to constraint {old!r} of table {schema.name!r}", sqlstate="42809"
+        )
     return replace(
         schema,
         constraints=tuple(replace(x, **fields) if x is target else x for x in schema.constraints),
@@ -111,9 +117,33 @@ def without_constraint(schema: TableSchema, name: str) -> TableSchema:
     return replace(schema, indexes=indexes) if is_index else definitions.without_constraint(schema, name)
 
 
+def adopted_index(schema: TableSchema, node: Node) -> tuple[TableSchema, Unique]:
+    """Return a table without the index that USING INDEX names, and the constraint that replaces it."""
+    if schema.id < 0:
+        raise NotSupportedError("USING INDEX is not supported in CREATE TABLE; list the columns")
+    name = resolved(node.args["index"], schema.constraint_names)
+    subject = f"index {name!r} of table {schema.name!r}"
+    if name not in schema.constraint_names:
+        raise RefusedError(f"{subject} does not exist", sqlstate="42704")
+    index = next((x for x in schema.enforced if isinstance(x, Unique) and x.name == name), None)
+    if name == schema.key_name or (index and not index.is_index):
+        raise RefusedError(f"{subject} already belongs to a constraint", sqlstate="55000")
+    if index is None or not index.is_on_columns:
+        raise RefusedError(f"{subject} must be unique, and have no expression or predicate", sqlstate="42809")
+    fields = {"name": node.args["name"] or name, "is_index": False, "elements": (), "classes": ()}
+    return without_constraint(schema, name), replace(index, **fields, **node.value)
+
+
+def without_expression(schema: TableSchema, column: ColumnDef, *, may_be_missing: bool) -> TableSchema:
+    """Make a generated column an ordinary one, which keeps its values."""
+    if not (column.generated or may_be_missing):
+        raise RefusedError(f"column {column.name!r} of table {schema.name!r} is not a generated column")
+    return with_column_changed(schema, column.name, generated="")
+
+
 def index_name(schema: TableSchema, columns: Sequence[str]) -> str:
     """Choose the name of an index, as PostgreSQL does."""
-    stem = "_".join((schema.name, *columns, "idx"))
+    stem = "_".join((schema.local_name, *columns, "idx"))
     return next(name for n in count() if (name := f"{stem}{n or ''}") not in schema.constraint_names)
 
 

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.dependents import dependents
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import require_unlocked
-from crescando.constraints import Index, Unique, quoted
+from crescando.constraints import Index, Unique, columns_in, quoted
 from crescando.errors import RefusedError
 from crescando.query.ddl import changes
 from crescando.query.ddl.changes import name_of, resolved
@@ -23,11 +23,7 @@ from crescando.sql.tree import Node, Parsed
 def create_index(run: StatementRun, parsed: Parsed) -> None:
     """Execute CREATE INDEX."""
     node = parsed.tree
-    args, keys = node.args, [each.this for each in node.expressions]
-    for key in keys if args["modifier"] == "unique" else ():
-        if key.key == "stored":
-            problem = "a unique index on an expression is not supported; store the value in a unique column"
-            raise parsed.unsupported(key, problem)
+    args = node.args
 
     def change(schema: TableSchema) -> TableSchema:
         name = resolved(args["name"], schema.constraint_names) if "name" in args else ""
@@ -37,19 +33,36 @@ def create_index(run: StatementRun, parsed: Parsed) -> None:
             raise RefusedError(
                 f"table {schema.name!r} already has an index or constraint named {name!r}", sqlstate="42P07"
             )
-        if args["modifier"] == "unique":
-            columns = changes.column_names(schema, keys)
-            unique = Unique(columns, name or changes.index_name(schema, columns), is_index=True, **node.value)
-            return changes.with_constraint(schema, unique)
-        elements = tuple(f"{_sql(x.this, schema)} {x.args['order']}".rstrip() for x in node.expressions)
-        name = name or changes.index_name(schema, Index("", elements).columns)
-        index = Index(name, elements, _sql(args["where"], schema) if args["where"] else "")
-        return replace(schema, indexes=(*schema.indexes, index))
+        index = _index(node, name, schema)
+        if args["modifier"] != "unique":
+            return replace(schema, indexes=(*schema.indexes, index))
+        fields, columns = asdict(index) | node.value, tuple(dict.fromkeys(index.key_columns))
+        if not index.where and index.elements == tuple(map(quoted, columns)):
+            del fields["elements"]
+        return changes.with_constraint(schema, Unique(columns, is_index=True, **fields))
 
     changes.change_table(
         run,
         changes.base_table(name_of(node.this), run.catalog()).name,
         lambda schema: with_originals(change(schema), args.get("originals", ())),
+    )
+
+
+def _index(node: Node, name: str, schema: TableSchema) -> Index:
+    args, keys = node.args, node.expressions
+    elements = tuple(f"{_sql(each.this, schema)} {each.args['order']}".rstrip() for each in keys)
+    classes, method = tuple(each.text("class") for each in keys), node.text("method").lower()
+    included, labels = changes.column_names(schema, node.columns), [each.text("label") for each in keys]
+    if all(labels):  # PostgreSQL's binder supplies them.
+        labels += included
+        labels = [f"{each}{labels[:at].count(each) or ''}" for at, each in enumerate(labels)]
+    return Index(
+        name or changes.index_name(schema, labels if all(labels) else columns_in(*elements)),
+        elements,
+        _sql(args["where"], schema) if args["where"] else "",
+        "" if method == "btree" else method,
+        classes if any(classes) else (),
+        included,
     )
 
 
@@ -80,7 +93,13 @@ def _without(node: Node, catalog: Catalog) -> Catalog:
     tables = (
         [changes.base_table(name_of(args["table"]), catalog)] if args["table"] else list(catalog.values())
     )
-    found = [_find(each, tables, may_be_missing=args["may_be_missing"]) for each in node.expressions]
+    found = [_find(each, node, tables) for each in node.expressions]
+    if None in found and not args["may_be_missing"]:
+        name = node.expressions[found.index(None)]
+        if _find(name, node, tables, are_constraints=True):
+            problem = f"index {name.name!r} belongs to a constraint; drop that with ALTER TABLE"
+            raise RefusedError(problem, sqlstate="2BP01")
+        raise RefusedError(f"index {name.name!r} does not exist", sqlstate="42704")
     for table, index in dict.fromkeys(filter(None, found)):
         old = after[table]
         after[table] = changes.without_constraint(old, index)
@@ -91,29 +110,36 @@ def _without(node: Node, catalog: Catalog) -> Catalog:
 
 def rename_index(run: StatementRun, parsed: Parsed) -> None:
     """Execute ALTER INDEX."""
-    node = parsed.tree
-    if found := _find(node.this, list(run.catalog().values()), may_be_missing=node.args["may_be_missing"]):
+    node, tables = parsed.tree, list(run.catalog().values())
+    if found := _find(node.this, node, tables) or _find(node.this, node, tables, are_constraints=True):
         (table, old), new = found, node.expressions[0].args["to"].name
         changes.change_table(
             run, table, lambda schema: changes.with_constraint_changed(schema, old, name=new)
         )
+    elif not node.args["may_be_missing"]:
+        raise RefusedError(f"index {node.name!r} does not exist", sqlstate="42P01")
 
 
-def _find(name: Node, tables: list[TableSchema], *, may_be_missing: bool) -> tuple[str, str] | None:
-    """Return the exact names of an index's table and of the index."""
-    indexes = [(table.name, each.name) for table in tables for each in table.indexes]
+def _find(
+    name: Node, node: Node, tables: list[TableSchema], *, are_constraints: bool = False
+) -> tuple[str, str] | None:
+    """Return the exact names of an index's table and of the index, if it exists."""
+    indexes: dict[str, list[tuple[str, str]]] = {}
     for table in tables:
-        indexes += [(table.name, x.name) for x in table.constraints if isinstance(x, Unique) and x.is_index]
-    exact = resolved(name, [index for _, index in indexes])
-    found = [each for each in indexes if each[1] == exact]
+        for each in _names(table, are_constraints=are_constraints):
+            prefix = "" if node.args.get("table") else table.namespace.prefix
+            indexes.setdefault(prefix + each, []).append((table.name, each))
+    found = indexes.get(exact := resolved(name, indexes), [])
     if len(found) > 1:
         raise RefusedError(
             f"tables {found[0][0]!r} and {found[1][0]!r} both have an index named {exact!r}; "
             "use DROP INDEX name ON table",
             sqlstate="42702",
         )
-    if not found and not may_be_missing:
-        raise RefusedError(
-            f"index {exact!r} does not exist; a constraint is changed with ALTER TABLE", sqlstate="42704"
-        )
     return found[0] if found else None
+
+
+def _names(table: TableSchema, *, are_constraints: bool) -> list[str]:
+    """Return the names of a table's indexes, or else of the constraints that have one in PostgreSQL."""
+    unique = [x.name for x in table.constraints if isinstance(x, Unique) and x.is_index != are_constraints]
+    return unique + ([table.key_name] if are_constraints else [each.name for each in table.indexes])

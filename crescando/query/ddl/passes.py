@@ -12,10 +12,11 @@ from crescando.client.alteration.dependents import cascaded, in_use
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.expressions.expression import Expr
 from crescando.client.integrity.checks import canonical_check
-from crescando.constraints import Check
+from crescando.constraints import Check, columns_in
 from crescando.errors import NotSupportedError, TypeMismatchError
-from crescando.query.ddl.changes import with_referenced_widths
+from crescando.query.ddl.changes import with_column_changed, with_referenced_widths, without_constraint
 from crescando.schema import ColumnDef, TableSchema
+from crescando.sql.type_names import type_name
 
 
 @dataclass
@@ -45,6 +46,12 @@ class Draft:
         CASCADE drops what depends on it, and RESTRICT refuses. With neither, only the final definition has to
         satisfy the dependent objects, so a later action can replace a key.
         """
+        for each in [x for x in table.columns if x.generated]:
+            if not set(columns_in(each.generated)) <= set(table.column_names):
+                if behavior != "cascade":
+                    raise in_use(part, self.old, f"generated column {each.name!r}")
+                table = without_constraint(table, table.key_name) if each.name in table.primary_key else table
+                table = table.without_column(each.name)
         before, self.table = self.table, table
         if not behavior:
             return
@@ -71,6 +78,7 @@ class Draft:
     def finished(self) -> Alteration:
         """Return the alteration, or raise if the definition is invalid."""
         self._require_valid_checks()
+        self._convert_generated()
         table = with_referenced_widths(self.table, self.catalog, self.old.constraint_names)
         table = prepared_schema(table.with_domain_rules())
         added = {x.name: self._filler(x) for x in table.columns if x.id in self.added}
@@ -98,6 +106,21 @@ class Draft:
                         f"check {check.name!r} of table {self.old.name!r} cannot be converted to the new "
                         f"type ({error}); drop it and add it again in the same statement"
                     ) from None
+
+    def _convert_generated(self) -> None:
+        """Follow a new type of a generated column, and refuse one for a column that it uses."""
+        for column in self.table.columns:
+            if not (column.generated and (old := self.old.column_by_id(column.id))):
+                continue
+            for each in map(self.table.column, columns_in(column.generated)):
+                if each.id in self.using or (self.old.column_by_id(each.id) or each).type is not each.type:
+                    raise NotSupportedError(
+                        f"the type of column {each.name!r} cannot be changed, because generated column "
+                        f"{column.name!r} uses it; drop that and add it again"
+                    )
+            if old.type is not column.type:
+                sql = f"CAST({column.generated} AS {type_name(column.type)})"
+                self.table = with_column_changed(self.table, column.name, generated=sql)
 
     def _filler(self, column: ColumnDef) -> ColumnDef:
         """An added column is filled with the default of its own clause, but by its final identity counter."""

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any
 
-from crescando.constraints import Check, Constraint, ForeignKey, Identity, Unique
+from crescando.constraints import Check, Constraint, ForeignKey, Identity, Index, Unique
 from crescando.engine.expressions.python_values import python_value
 from crescando.schema import ColumnDef, CustomPartition, DataType, RangePartition, TableSchema
 from crescando.sql.lexicon import STRING
@@ -29,18 +29,37 @@ def create_table_statement(schema: TableSchema) -> str:
     # A referenced key must exist as soon as its table does.
     referenced = [set(each.key.references) for each in schema.referenced_by]
     for each in schema.constraints:
-        if isinstance(each, Unique) and each.is_index and set(each.columns) not in referenced:
-            text = f"CREATE UNIQUE INDEX {quote_name(each.name)} ON {table} {_names(each.columns)}"
-            indexes.append(text + " NOT ENFORCED" * (not each.is_enforced))
+        if isinstance(each, Unique) and (
+            not each.is_on_columns or (each.is_index and set(each.columns) not in referenced)
+        ):
+            indexes.append(_index(table, each))
         else:
             lines.append((each.name and f"CONSTRAINT {quote_name(each.name)} ") + _constraint(each))
-    for index in schema.indexes:
-        where = index.where and f" WHERE {index.where}"
-        indexes.append(
-            f"CREATE INDEX {quote_name(index.name)} ON {table} ({', '.join(index.elements)}){where}"
-        )
+    indexes += (_index(table, each) for each in schema.indexes)
     text = f"CREATE TABLE {table} (\n    " + ",\n    ".join(lines) + "\n)" + _placement(schema)
     return ";\n".join([text, *indexes])
+
+
+def _index(table: str, index: Index | Unique) -> str:
+    text = f"INDEX {quote_name(index.name)} ON {table}" + (
+        index.method and f" USING {quote_name(index.method)}"
+    )
+    text += f" ({', '.join(index.elements or map(quote_name, index.columns))}){_included(index)}"
+    if isinstance(index, Unique):
+        text = f"UNIQUE {text}{_nulls(index)}" + " NOT ENFORCED" * (not index.is_enforced)
+    return f"CREATE {text}" + (index.where and f" WHERE {index.where}")
+
+
+def _included(index: Index | Unique) -> str:
+    return f" INCLUDE {_names(index.included)}" if index.included else ""
+
+
+def _nulls(key: Unique) -> str:
+    return " NULLS NOT DISTINCT" * (not key.are_nulls_distinct)
+
+
+def _timing(key: Unique | ForeignKey) -> str:
+    return " DEFERRABLE" * key.is_deferrable + " INITIALLY DEFERRED" * key.is_deferred
 
 
 def _names(names: Iterable[str]) -> str:
@@ -59,6 +78,8 @@ def _column(column: ColumnDef) -> str:
     if own := column.domain or column.enum:
         text += f" /* {own.name.replace('*/', '* /')} */"
     text += " NOT NULL" * (not column.nullable)
+    if column.generated:
+        text += f" GENERATED ALWAYS AS ({column.generated}) STORED"
     if column.default:
         is_simple = re.fullmatch(rf"{STRING}|[-\w.]+(?:\(\))?", column.default)
         text += f" DEFAULT {column.default}" if is_simple else f" DEFAULT ({column.default})"
@@ -71,7 +92,8 @@ def _column(column: ColumnDef) -> str:
 
 def _constraint(constraint: Constraint) -> str:
     if isinstance(constraint, Unique):
-        text = f"UNIQUE {_names(constraint.columns)}"
+        text = f"UNIQUE{_nulls(constraint)} {_names(constraint.columns)}{_included(constraint)}"
+        text += _timing(constraint)
     else:
         text = f"CHECK ({constraint.expression})" if isinstance(constraint, Check) else _reference(constraint)
         text += " NOT VALID" * (not constraint.is_valid)
@@ -82,9 +104,11 @@ def _reference(key: ForeignKey) -> str:
     text = f"FOREIGN KEY {_names(key.columns)} REFERENCES {quote_name(key.table)}"
     if key.references:
         text += f" {_names(key.references)}"
+    text += " MATCH FULL" * key.is_match_full
     for event, action in (("DELETE", key.on_delete), ("UPDATE", key.on_update)):
         text += f" ON {event} {action.upper()}" * (action != "no action")
-    return text + " DEFERRABLE INITIALLY DEFERRED" * key.is_deferred
+        text += f" {_names(key.cleared)}" if key.cleared and event == "DELETE" else ""
+    return text + _timing(key)
 
 
 def _placement(schema: TableSchema) -> str:

@@ -75,14 +75,19 @@ class Writes(Queries):
         node = Node("conflict", self.peek().start)
         args = node.args
         if self.key() == "(":
-            keys = self.enclosed(lambda: self.listed(self.ordered))
-            args["keys"] = [each.this for each in keys]
-            self.refuse("where", hint="there are no partial unique indexes")
+            args["keys"] = self.enclosed(lambda: self.listed(self._conflict_key))
+            args["predicate"] = self.expression() if self.accept("where") else None
         elif self.accept("on constraint"):
             args["constraint"] = self.identifier()
         if self.expect("do nothing", "do update set") != "do nothing":
             args["expressions"], args["where"] = self.listed(self._assignment), self.clause("where")
         return node
+
+    def _conflict_key(self) -> Node:
+        key = self.ordered().this
+        if self.is_postgres and self.is_name():
+            self.take()  # All operator classes have the same equality.
+        return key
 
     def _assignment(self) -> Node:
         """Read ``column = value`` or ``(columns) = row``. The targets are ``columns``."""

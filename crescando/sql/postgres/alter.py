@@ -22,7 +22,7 @@ from crescando.sql.postgres.type_ddl import require_no_type
 from crescando.sql.postgres.types import Type, type_of
 from crescando.sql.postgres.values import Value, assigned, converted, resolved
 from crescando.sql.postgres.writes import Binder
-from crescando.sql.tree import BINARY, Node
+from crescando.sql.tree import BINARY, Node, identifier
 
 
 def bind_alteration(node: Node, binder: Binder) -> None:
@@ -98,7 +98,9 @@ class _Table:
                 bind_element(action, self.schema.name, self._see(self.types))
             case "drop column":
                 if name in self.key:
-                    raise unsupported("dropping a column of the primary key", "Drop the constraint first.")
+                    args = {**action.args, "this": identifier(self.schema.key_name)}
+                    self.actions.insert(-1, Node("drop constraint", **args))
+                    self.key = ()
                 self.types.pop(name, None)
                 self.defaults.pop(name, None)
                 self.checks = [each for each in self.checks if name not in each.columns]

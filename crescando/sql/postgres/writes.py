@@ -14,7 +14,7 @@ from crescando.errors import PostgresError
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.lexer import number
 from crescando.sql.lexicon import POSTGRES_ROW, STRING
-from crescando.sql.postgres import literals
+from crescando.sql.postgres import elements, literals
 from crescando.sql.postgres.expressions import subscripted
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.queries import Queries
@@ -141,13 +141,16 @@ class Binder(Queries):
         self, node: Node, schema: TableSchema, alias: str, names: Sequence[str], rows: Sequence[list[Value]]
     ) -> Node:
         keys = node.args.get("keys", ())
+        clause, key = Node("conflict", node.start, **node.args), list[str]()
+        if predicate := node.args.get("predicate"):
+            clause.args["predicate"] = self._as_in_index(predicate)
         if any(each.key != "column" or each.table for each in keys):
-            raise unsupported("an expression as a conflict target", position=position_of(node))
-        key: Sequence[str] = [_column(schema, each.name).name for each in keys]
-        clause = Node("conflict", node.start, **node.args)
+            clause.args["keys"] = list(map(self._as_in_index, keys))
+        elif not predicate:
+            key = [_column(schema, each.name).name for each in keys]
         if name := node.text("constraint"):
-            unique = (x.columns for x in schema.constraints if isinstance(x, Unique) and x.name == name)
-            key = next(unique, schema.primary_key)
+            unique = (x for x in schema.constraints if isinstance(x, Unique) and x.name == name)
+            key = list(next((x.columns if x.is_on_columns else () for x in unique), schema.primary_key))
         if not node.expressions:
             return clause
         if not (keys or name):
@@ -163,6 +166,15 @@ class Binder(Queries):
         clause.args.update(expressions=self._assignments(node, schema), where=self.clause(node.args["where"]))
         self.scope = outer
         return clause
+
+    def _as_in_index(self, node: Node) -> Node:
+        """Bind a part of a conflict target as CREATE INDEX would, so that the planner can compare them."""
+        if any(each.key == "placeholder" for each in node.walk()):
+            raise unsupported("a parameter in a conflict target", "Write the value.", position_of(node))
+        self.inputs.is_stored = True
+        bound = elements.stored(scalar(self.expression(node)).node)
+        self.inputs.is_stored = False
+        return bound
 
     def _require_distinct(self, keys: Sequence[Sequence[Value]]) -> None:
         """Refuse to update a row twice; the store would apply both rows in order."""
