@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.definitions import Alteration
-from crescando.client.alteration.generated import with_generated_page
 from crescando.client.alteration.validation import DUPLICATED, verify_not_null
 from crescando.client.binder.arguments import expression_of
 from crescando.client.bulk.load import Load, StagedPart
@@ -22,6 +21,7 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.locks import result_steps
 from crescando.client.expressions.expression import Expr, col
 from crescando.client.futures.waiting import wait
+from crescando.client.integrity.generated import with_generated_page
 from crescando.constraints import Identity
 from crescando.engine.statement.shape import Column
 from crescando.errors import ConstraintError, LoadConflictError, ReadFailedError, ValueTooLongError
