@@ -14,7 +14,7 @@ from crescando.errors import PostgresError
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.lexer import number
 from crescando.sql.lexicon import POSTGRES_ROW, STRING
-from crescando.sql.postgres import elements, literals
+from crescando.sql.postgres import literals
 from crescando.sql.postgres.expressions import subscripted
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.queries import Queries
@@ -28,6 +28,7 @@ from crescando.sql.postgres.scope import (
 from crescando.sql.postgres.sources import set_calls
 from crescando.sql.postgres.types import UNKNOWN, type_of
 from crescando.sql.postgres.values import Value, assigned, resolved, scalar
+from crescando.sql.printer import printed
 from crescando.sql.tree import Node, identifier
 
 _DEFAULT = Value(Node("default"), UNKNOWN)
@@ -172,9 +173,11 @@ class Binder(Queries):
         if any(each.key == "placeholder" for each in node.walk()):
             raise unsupported("a parameter in a conflict target", "Write the value.", position_of(node))
         self.inputs.is_stored = True
-        bound = elements.stored(scalar(self.expression(node)).node)
+        bound = resolved(scalar(self.expression(node)).node)
         self.inputs.is_stored = False
-        return bound
+        for each in bound.walk():
+            each.args.pop("table", None)
+        return Node("stored", node.start, printed(bound))
 
     def _require_distinct(self, keys: Sequence[Sequence[Value]]) -> None:
         """Refuse to update a row twice; the store would apply both rows in order."""
