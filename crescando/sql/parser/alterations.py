@@ -32,6 +32,11 @@ _OTHER_ACTIONS = (
     "replica", "reset", "set (", "set access", "set logged", "set schema", "set tablespace", "set unlogged",
     "set without",
 )
+_STORAGE_ACTIONS = (
+    "set logged", "set unlogged", "set without cluster", "set without oids", "set access method heap",
+    "replica identity default", "replica identity full", "replica identity nothing",
+    "disable row level security", "no force row level security",
+)
 _OTHER_COLUMN_ACTIONS = (
     "options", "reset", "set (", "set as", "set owned", "set restart", "set sequence",
 )
@@ -68,10 +73,13 @@ class Alterations(Elements):
             raise self.unsupported("USING together with RENAME", "send two statements")
 
     def only_relation(self) -> Node:
-        """Like `relation`, but skip ONLY, which has no effect without inheritance."""
+        """Like `relation`, but skip ONLY and ``*``, which have no effect without inheritance."""
         if self.is_postgres or (self.is_name(1) and self.key(1) not in ("add", "drop", "rename", "alter")):
             self.accept("only")
-        return self.relation()
+        name = self.relation()
+        if self.is_postgres:
+            self.accept("*")
+        return name
 
     def _renaming(self, statement: str) -> Node:
         if statement == "ALTER VIEW" and self.is_postgres and self.accept("set schema"):
@@ -115,11 +123,19 @@ class Alterations(Elements):
                 raise self.error()
             self.take()
             return Node("ignored", -1, phrase)
+        if self._accept_parameters() or (self.is_postgres and self.accept(*_STORAGE_ACTIONS)):
+            return Node("ignored", -1, "storage")
         start, is_known = self.at, self.accept(*_OTHER_ACTIONS)
         self.at = start
         if is_known or (self.peek().kind == "word" and not self.is_postgres):
             raise self.unsupported(f"ALTER TABLE ... {self.key().upper():.80}", f"use {_ACTIONS}")
         raise self.error(f"expected {_ACTIONS}")
+
+    def _accept_parameters(self) -> bool:
+        """Consume a change of storage parameters, which only tune PostgreSQL."""
+        if is_found := self.is_postgres and self.key(1) == "(" and bool(self.accept("set", "reset")):
+            self.enclosed(self.source)
+        return is_found
 
     def _drop_part(self) -> Node:
         if self.key() in ("primary", "foreign") and self.key(1) == "key" and not self.is_postgres:
@@ -155,6 +171,8 @@ class Alterations(Elements):
             return Node(phrase, may_be_missing=bool(self.accept("if exists")))
         if self.accept("set statistics", "set storage", "set compression"):
             self.source(",", ";")
+            return Node("ignored")
+        if self._accept_parameters():
             return Node("ignored")
         options: dict[str, Any] = {}
         while option := self._identity_option():

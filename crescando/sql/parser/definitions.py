@@ -100,6 +100,9 @@ class Parser(Alterations):
         args = node.args
         args["may_exist"], args["this"] = bool(self.accept("if not exists")), self.relation()
         has_query = self.key(self.find("as", ";")) == "as"
+        if self.is_postgres and self.accept("( )"):
+            self.refuse("inherits")
+            raise self.unsupported("a table without columns", "add a column")
         if self.key() != "(":
             self.refuse("partition of", "of" if self.is_postgres else "like")
             if not has_query:
@@ -203,9 +206,12 @@ class Parser(Alterations):
         args = node.args
         args["may_exist"], args["this"] = bool(self.tolerate("if not exists")), self.relation()
         args["columns"] = self.items(self._view_column) if self.key() == "(" else []
+        if self.is_postgres and self.key() == "with":
+            raise self.unsupported("a view with options", "remove WITH (...)")
         self.expect("as")
         start = self.at
         args["expression"], node.value = self.stored_query()
+        self.refuse("with check option", "with cascaded check option", "with local check option")
         has_parameters = not self.is_postgres and any(each.kind == "parameter" for each in self.tokens)
         if has_parameters or (self.locks and not self.is_postgres):
             self.at = start
