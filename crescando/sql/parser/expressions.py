@@ -428,8 +428,6 @@ class Expressions(Cursor, ABC):
         start = self.peek().start
         if not self.is_postgres:
             return Node("type", start, read_type(self))
-        if self.key(1) == "." and self.peek().value in ("public", *SYSTEM_SCHEMAS):
-            self.at += 2
         start, is_quoted, word = self.peek().start, self.peek().kind == "quoted", self.identifier().this
         if word == "double" and not is_quoted:
             self.expect("precision")

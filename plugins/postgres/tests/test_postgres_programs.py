@@ -2,7 +2,6 @@
 
 import gzip
 import os
-import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -100,17 +99,12 @@ def test_the_balances_of_pgbench_add_up(server, options, protocols):
 def test_the_chinook_script_loads_through_psql(server):
     script = gzip.decompress(Path(SCHEMAS, "Chinook_PostgreSql.sql.gz").read_bytes()).decode("utf-8-sig")
 
-    # The server has one database, so the three lines that create and select another must be removed.
-    unchanged = run("psql", server, "-Xq", script=script)
-    assert "CREATE DATABASE is not supported" in unchanged.stderr
-    assert 'database "chinook" does not exist' in unchanged.stderr
-    script, n_removed = re.subn(r"(?m)^(DROP DATABASE|CREATE DATABASE|\\c) .*", "", script)
-    assert n_removed == 3
     psql(server, script)
 
     assert psql(
         server,
         """
+        \\connect chinook
         SELECT count(*) FROM track;
         SELECT count(*) FROM playlist_track;
         SELECT sum(total), min(invoice_date) FROM invoice;
@@ -118,4 +112,9 @@ def test_the_chinook_script_loads_through_psql(server):
         GROUP BY 1 ORDER BY 2 DESC LIMIT 1;
         """,
     ) == ["3503", "8715", "2328.60|2021-01-01 00:00:00", "Iron Maiden|213"]
-    assert "23503" in run("psql", server, "-X", "-vVERBOSITY=sqlstate", script="DELETE FROM artist").stderr
+    assert (
+        "23503"
+        in run(
+            "psql", server, "-X", "-vVERBOSITY=sqlstate", script="\\connect chinook\nDELETE FROM artist"
+        ).stderr
+    )
