@@ -142,7 +142,7 @@ def last_value(session: Session, oid: int) -> int | None:
     """Return the value that a sequence has last given out, if any."""
     if (part := session.snapshot.parts.get(oid)) is None or part.kind != "sequence":
         raise PgError("42809", f'"{session.name_of(oid, "regclass")}" is not a sequence')
-    value, is_called = session.counters.get(part.value.key, (0, False))
+    value, is_called = part.value.state(session.counters)
     return value if is_called else None
 
 
