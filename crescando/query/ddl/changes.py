@@ -89,12 +89,15 @@ def with_constraint(schema: TableSchema, constraint: Constraint) -> TableSchema:
     return replace(schema, constraints=(*schema.constraints, constraint))
 
 
-def with_constraint_changed(schema: TableSchema, old: str, **fields: Any) -> TableSchema:
+def with_constraint_changed(
+    schema: TableSchema, old: str, *, prefers_index: bool = False, **fields: Any
+) -> TableSchema:
     """Replace fields of the constraint or index named `old`."""
     schema = with_comments_moved(schema, old, fields.get("name", old))
     if old == schema.key_name and list(fields) == ["name"]:
         return replace(schema, primary_key_name=fields["name"])
-    target = next((x for x in (*schema.constraints, *schema.indexes) if x.name == old), None)
+    declared = (*schema.constraints, *schema.indexes)
+    target = next((x for x in (declared[::-1] if prefers_index else declared) if x.name == old), None)
     if (
         target is None
         or not all(hasattr(target, field) for field in fields)
@@ -110,10 +113,10 @@ def with_constraint_changed(schema: TableSchema, old: str, **fields: Any) -> Tab
     )
 
 
-def without_constraint(schema: TableSchema, name: str) -> TableSchema:
-    """Remove a constraint or an index."""
+def without_constraint(schema: TableSchema, name: str, *, prefers_index: bool = False) -> TableSchema:
+    """Remove a constraint or an index, which may have the name of a check or a foreign key."""
     indexes = tuple(each for each in schema.indexes if each.name != name)
-    is_index = indexes != schema.indexes
+    is_index = indexes != schema.indexes and (prefers_index or schema.constraint_names.count(name) == 1)
     return replace(schema, indexes=indexes) if is_index else definitions.without_constraint(schema, name)
 
 

@@ -27,7 +27,8 @@ def create_index(run: StatementRun, parsed: Parsed) -> None:
 
     def change(schema: TableSchema) -> TableSchema:
         name = resolved(args["name"], schema.constraint_names) if "name" in args else ""
-        if name in schema.constraint_names:
+        taken = [*_names(schema, are_constraints=True), *_names(schema, are_constraints=False)]
+        if name and name in (schema.constraint_names if args["modifier"] else taken):
             if args["may_exist"]:
                 return schema
             raise RefusedError(
@@ -102,7 +103,7 @@ def _without(node: Node, catalog: Catalog) -> Catalog:
         raise RefusedError(f"index {name.name!r} does not exist", sqlstate="42704")
     for table, index in dict.fromkeys(filter(None, found)):
         old = after[table]
-        after[table] = changes.without_constraint(old, index)
+        after[table] = changes.without_constraint(old, index, prefers_index=True)
         if args["cascades"]:
             after |= {each.name: each for each in dependents(after, old, after[table])[0]}
     return {each.name: each for each in linked(list(after.values()), list(catalog.values()))}
@@ -114,7 +115,9 @@ def rename_index(run: StatementRun, parsed: Parsed) -> None:
     if found := _find(node.this, node, tables) or _find(node.this, node, tables, are_constraints=True):
         (table, old), new = found, node.expressions[0].args["to"].name
         changes.change_table(
-            run, table, lambda schema: changes.with_constraint_changed(schema, old, name=new)
+            run,
+            table,
+            lambda schema: changes.with_constraint_changed(schema, old, prefers_index=True, name=new),
         )
     elif not node.args["may_be_missing"]:
         raise RefusedError(f"index {node.name!r} does not exist", sqlstate="42P01")

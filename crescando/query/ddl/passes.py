@@ -118,7 +118,7 @@ class Draft:
                         f"the type of column {each.name!r} cannot be changed, because generated column "
                         f"{column.name!r} uses it; drop that and add it again"
                     )
-            if old.type is not column.type:
+            if old.type is not column.type and old.generated == column.generated:
                 sql = f"CAST({column.generated} AS {type_name(column.type)})"
                 self.table = with_column_changed(self.table, column.name, generated=sql)
 

@@ -20,7 +20,7 @@ from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.scope import Scope, position_of
 from crescando.sql.postgres.type_ddl import require_no_type
 from crescando.sql.postgres.types import Type, type_of
-from crescando.sql.postgres.values import Value, assigned, converted, resolved
+from crescando.sql.postgres.values import Value, assigned, cast, converted, resolved
 from crescando.sql.postgres.writes import Binder
 from crescando.sql.tree import BINARY, Node, identifier
 
@@ -166,6 +166,12 @@ class _Table:
         if value.literal and kind.is_integer:  # A constant must fit even if the table is empty.
             value = converted(value, kind)
         action.args["using"] = None if value.node.equals(column.node) else row_expression(value.node)
+        if sql := next((each.generated for each in schema.columns if each.name == name), ""):
+            if using:
+                raise PostgresError("42611", f'cannot specify USING for generated column "{name}"')
+            action.args["generated"] = stored(
+                assigned(cast(Node("stored", -1, sql), column.type), kind, name).node
+            )
         if name in self.defaults and kind != column.type:
             default = default_of(written_default(self.defaults[name], self.binder.inputs), kind, name)
             self.actions.append(Node("set default", this=action.this, default=stored(default)))

@@ -21,8 +21,9 @@ def bind_element(node: Node, table: str, binder: Binder) -> None:
         if "default" in args:
             args["default"] = bound_default(args["default"], type_of(args["to"].value), node.name, binder)
         if "generated" in args:
-            value = assigned(binder.expression(args["generated"]), type_of(args["to"].value), node.name)
-            args["generated"] = stored(scalar(value).node)
+            written, kind = args["generated"], type_of(args["to"].value)
+            value = scalar(assigned(binder.expression(written), kind, node.name))
+            args["generated"] = recorded(binder, written, stored(value.node), kind, node.name)
         for each in node.expressions:
             bind_element(each, table, binder)
     elif node.key == "check":
