@@ -234,12 +234,10 @@ def _pin(dispatcher: Dispatcher, ids: tuple[int, ...], lease_s: float, deadline:
         if not schemas:
             raise SpecError("the store has no tables; check that it is the intended one")
         ticket = PinTicket(pin_id, _merge_holdings(holdings)[0], schemas, tuple(sorted(contacted)), lease_s)
-        return Pinned(
-            dispatcher,
-            ticket,
-            {each.id: _merge_holdings(_holdings_for(holdings, each.id))[1] for each in schemas},
-            holdings,
-        )
+        # A merge takes time for each table, so those with the same holders share one.
+        holders = {each.id: tuple(_holdings_for(holdings, each.id)) for each in schemas}
+        ranges = {x: _merge_holdings({y: holdings[y] for y in x})[1] for x in dict.fromkeys(holders.values())}
+        return Pinned(dispatcher, ticket, {table: ranges[x] for table, x in holders.items()}, holdings)
     except BaseException:
         # The lease ends the pin on any process that the release does not reach.
         ordered.add_done_callback(lambda ordered: _release(dispatcher, ordered))

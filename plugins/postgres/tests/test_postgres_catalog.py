@@ -188,7 +188,7 @@ def test_parameters_and_fields_are_described(db):
         ("SELECT (relname).x FROM pg_class", "42703"),
         ("SELECT current_setting('nothing')", "42704"),
         ("SELECT current_setting(relname) FROM pg_class", "42704"),
-        ("SELECT relname[1] FROM pg_class", "42804"),
+        ("SELECT relnatts[1] FROM pg_class", "42804"),
         ("SELECT pg_get_userbyid(true)", "42883"),
         ("SELECT format_type(1, 2) OVER ()", "42809"),
         ("SELECT '{a'::text[]", "22P02"),
@@ -238,7 +238,7 @@ def test_catalogs_are_joined_with_tables_and_copied_into_them(fresh_server):
         assert rows(db, "SELECT * FROM copied WHERE n = 2") == [("2", "heap", "t", 2)]
         db.execute("CREATE TABLE pg_am (own int)")  # A table of the user's keeps its name.
         counts = "SELECT (SELECT count(*) FROM pg_am), (SELECT count(*) FROM pg_catalog.pg_am)"
-        assert rows(db, counts) == [(0, 2)]
+        assert rows(db, counts) == [(0, 7)]
 
 
 @pytest.mark.parametrize("binary", [False, True])

@@ -178,7 +178,7 @@ def test_declared_signatures_are_the_binders():
             else name
         )
 
-    translator, wrong = Translator(), []
+    translator, wrong = Translator(CATALOG), []
     for name, arguments, result, is_variadic in declared_signatures():
         if (
             {"record", "anyenum"} & {*arguments, result}

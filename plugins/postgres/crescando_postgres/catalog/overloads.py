@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from crescando.engine.functions.registry import IMPLICIT, OVERLOADS
 from crescando.errors import PostgresError
+from crescando.sequences import FUNCTIONS as SEQUENCE_FUNCTIONS
 from crescando.sql.aggregates import SIGNATURES
 from crescando.sql.postgres import functions, oids, rules, values
 from crescando.sql.postgres.overloads import is_implicit
@@ -24,7 +25,7 @@ FUNCTIONS = Functions(take_session=True)
 """The system functions. Each receives the `Session` before its arguments."""
 
 _FIRST_OID = 7000
-_VOLATILE = ("random", "gen_random_uuid", "clock_timestamp")
+_VOLATILE = ("random", "gen_random_uuid", "uuid_generate_v4", "clock_timestamp", *SEQUENCE_FUNCTIONS)
 _WITH_MODIFIER = ("array", "domain", "numeric", "bpchar", "varchar", "time", "interval", "record")
 """The prefixes of the input functions that also take an element type and a type modifier."""
 

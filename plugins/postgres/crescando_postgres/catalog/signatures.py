@@ -42,7 +42,10 @@ _SIGNATURES = """
     ceil ceiling floor round trunc sign: R -> R
     round trunc: numeric int4 -> numeric
     pi random: -> float8
-    gen_random_uuid: -> uuid
+    gen_random_uuid uuid_generate_v4: -> uuid
+    nextval currval: regclass -> int8
+    setval: regclass int8 bool? -> int8
+    lastval: -> int8
     num_nulls num_nonnulls: ...any -> int4
     pg_typeof: any -> regtype
     concat: ...any -> text

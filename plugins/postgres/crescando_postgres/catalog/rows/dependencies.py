@@ -133,7 +133,7 @@ def _of_default(snapshot: Snapshot, entry: Entry, column: ColumnDef) -> _Targets
 
 
 def _of_view(snapshot: Snapshot, entry: Entry) -> _Targets:
-    yield from _columns(entry, (), "i")
+    yield from ((("pg_class", entry.oid, 0), kind) for kind in "in")
     yield from _named_in(snapshot, entry, entry.table.view)
     for source in entry.table.view_sources:
         if used := snapshot.entries.get(source.table):
