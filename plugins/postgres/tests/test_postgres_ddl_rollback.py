@@ -103,17 +103,19 @@ class Comparison:
     def transaction(self):
         draw, depth, committed = self.random, 0, self.state()
         self.both(draw.choice(("BEGIN", "BEGIN", "BEGIN ISOLATION LEVEL REPEATABLE READ")))
-        for _ in range(draw.randint(2, 16)):
+        for _ in range(draw.randint(2, 24)):
             self.statement()
             if (choice := draw.random()) < 0.2:
                 self.both(f"SAVEPOINT s{(depth := depth + 1)}")
-            elif choice < 0.4 and depth:
+            elif choice < 0.33 and depth:
                 self.both(f"ROLLBACK TO s{(depth := draw.randint(1, depth))}")
-            elif choice < 0.45 and depth:
+            elif choice < 0.38 and depth:
                 self.both(f"RELEASE s{depth}")
                 depth -= 1
             elif choice > 0.85:
                 self.state()
+        if depth and draw.random() < 0.5:
+            self.both(f"ROLLBACK TO s{draw.randint(1, depth)}")
         assert contents(self.observer, relations(self.observer)) == committed
         self.both(draw.choice(("COMMIT", "COMMIT", "COMMIT", "ROLLBACK")))
 
@@ -149,10 +151,10 @@ def compare(conninfo, seed, n_transactions):
 
 @pytest.mark.parametrize("seed", range(scaled(3, 36)))
 def test_random_migrations_agree_with_postgres(referee, seed):  # noqa: F811
-    compare(referee.info.dsn, seed, scaled(10, 25))
+    compare(referee.info.dsn, seed, scaled(6, 20))
 
 
-def test_the_comparison_finds_rows_that_survive_a_savepoint(referee, monkeypatch):  # noqa: F811
-    monkeypatch.setattr(Draft, "_is_private", lambda self, table: self.catalog.is_new(table))
-    with pytest.raises((AssertionError, psycopg.errors.SerializationFailure)):
+def test_the_comparison_finds_ddl_that_overlooks_buffered_writes(referee, monkeypatch):  # noqa: F811
+    monkeypatch.setattr(Draft, "require_stored", lambda self, name: None)
+    with pytest.raises(AssertionError):
         compare(referee.info.dsn, 0, 200)

@@ -218,6 +218,34 @@ def test_new_tables_take_more_rows_than_a_commit(world, monkeypatch):
     assert outcome(world.remote, "SELECT * FROM x") == "42P01"
     db.execute("COMMIT")
     assert outcome(world.remote, "SELECT count(*) FROM x JOIN w USING (id)") == [(200_001,)]
+    db.execute("BEGIN; DELETE FROM x WHERE id = 0; INSERT INTO x SELECT * FROM w")
+    assert outcome(world.remote, "SELECT count(*) FROM x") == [(200_001,)]
+    db.execute("COMMIT")
+    assert outcome(world.remote, "SELECT count(*) FROM x") == [(400_001,)]
+
+
+def test_migrations_lose_no_concurrent_increment(world):
+    def count(db, scripts):
+        n_committed = 0
+        for script in scripts:
+            found = outcome(db, script)
+            assert found in ("UPDATE 1", "BEGIN", "40001", "40P01"), script
+            n_committed += not found.startswith("40")
+            db.execute("ROLLBACK")
+        return n_committed
+
+    add = "UPDATE u SET n = n + 1 WHERE id = 1"
+    migrations = [
+        f"{add}; ALTER TABLE u ADD m int; ALTER TABLE u DROP m",
+        f"BEGIN; ALTER TABLE u RENAME TO x; ALTER TABLE x RENAME TO u; {add}; COMMIT",
+        f"{add}; CREATE TABLE w (a int); DROP TABLE w",
+        f"BEGIN; {add}; SAVEPOINT s; ALTER TABLE u ALTER n TYPE text; ROLLBACK TO s; COMMIT",
+    ]
+    writes = [add, f"BEGIN; {add}; COMMIT"] * 40
+    sessions = world.first, world.connect(world.server.url), world.second, world.remote
+    counts = list(world.pool.map(count, sessions, (migrations * 6, migrations * 6, writes, writes)))
+    assert all(counts)
+    assert outcome(world.first, "SELECT * FROM u") == [(1, 1 + sum(counts))]
 
 
 def test_threads_swap_tables_and_views_as_dbt_does(world):

@@ -81,7 +81,6 @@ def test_errors_have_their_sqlstate(db):
         "DROP TABLE parent": "2BP01",
         "LISTEN channel": "0A000",
         "SET TimeZone = 'Europe/Atlantis'": "22023",
-        "SET bytea_output = escape": "0A000",
         "SET client_encoding = latin1": "0A000",
         "SET DateStyle = German": "0A000",
     }
@@ -176,7 +175,7 @@ def test_lone_writes_never_conflict(db, server):
 @pytest.mark.parametrize(
     "ddl",
     [
-        "ALTER TABLE counter ADD CONSTRAINT k CHECK (n > 5)",
+        "ALTER TABLE counter ADD CONSTRAINT k CHECK (n < 5)",
         "CREATE INDEX ON counter (n)",
         "CREATE TABLE referring (id int REFERENCES counter)",
         "DROP TABLE numbers, counter",
@@ -290,8 +289,8 @@ def test_startup_options_and_the_time_zone_apply(server, monkeypatch):
         db.execute("SET statement_timeout = 0; RESET ALL")
         shown = [value(db, f"SHOW {name}") for name in ("statement_timeout", "my.name", "TimeZone")]
     assert shown == ["5s", "a b", "Europe/Berlin"]
-    with pytest.raises(psycopg.OperationalError, match="bytea_output"):
-        psycopg.connect(server.conninfo, options="-c bytea_output=escape")
+    with pytest.raises(psycopg.OperationalError, match="DateStyle"):
+        psycopg.connect(server.conninfo, options="-c DateStyle=German")
 
 
 def test_large_results_arrive_in_order_in_both_directions(db):
