@@ -605,8 +605,12 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
                     f"generated column {column.name!r} needs column {missing[0]!r}", sqlstate="2BP01"
                 )
         names = self.constraint_names
+        # As in PostgreSQL, an index can have the name of a constraint that needs none.
+        shared = {x.name for x in self.indexes} & {
+            x.name for x in self.constraints if not isinstance(x, Unique)
+        }
         for name in names:
-            if names.count(name) > 1:
+            if names.count(name) > 1 + (name in shared):
                 raise SpecError(
                     f"table {self.name!r} already has a constraint or index named {name!r}", sqlstate="42710"
                 )

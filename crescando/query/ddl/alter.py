@@ -197,6 +197,8 @@ def _with_type(draft: Draft, column: ColumnDef, action: Node, parsed: Parsed) ->
         (column.is_serial and SERIALS.get(kind)) or new.declared,
     )
     fields = {"type": kind, "default": default, "declared": declared, "max_length": new.max_length}
+    if column.generated and "generated" in action.args:
+        fields["generated"] = action.args["generated"].value
     table = with_column_changed(draft.table, column.name, enum=new.enum, domain=new.domain, **fields)
     if parsed.source is None:  # The store's dialect converts expressions by its own rules.
         table = without_originals_on(table, column.name)

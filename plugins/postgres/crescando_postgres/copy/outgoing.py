@@ -71,7 +71,7 @@ class CopyOut:
     def _pin(self, table: str) -> None:
         self._pinned = pinned = self._session.pin(table, lease_s=LEASE_S)
         schema = pinned.ticket.schema(table)
-        names = self._copy.columns or schema.column_names
+        names = self._copy.columns or [each.name for each in schema.columns if not each.generated]
         parts = (
             self._session.read_pinned(pinned.ticket, each, columns=names) for each in pinned.parts(table)
         )
