@@ -8,7 +8,7 @@ the placeholder of a `SystemSession`. No dialect has a syntax for them; a binder
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from crescando.schema import DataType, TableSchema
@@ -18,8 +18,10 @@ class SystemSession(ABC):
     """The value of a parameter through which one execution of a statement reads a server's state."""
 
     @abstractmethod
-    def column(self, relation: TableSchema, name: str) -> list[Any]:
-        """Return the Python values of a column. All calls see the same rows."""
+    def columns(
+        self, relation: TableSchema, names: Sequence[str], equal: Mapping[str, int | str]
+    ) -> list[list[Any]]:
+        """Return the Python values of columns. Rows that lack the values in `equal` may be omitted."""
 
     @abstractmethod
     def oid_of(self, name: str, kind: str) -> int:

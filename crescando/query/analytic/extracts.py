@@ -25,6 +25,7 @@ from crescando.errors import CrescandoError, ReadFailedError, ReadLostError
 from crescando.names import DATABASE
 from crescando.protocol.requests import ReadOutcome, Request, SchemaChanged
 from crescando.query.analytic.cancellation import Cancellation
+from crescando.query.analytic.system_tables import session_columns
 from crescando.query.plans import Binding
 from crescando.schema import TableSchema
 from crescando.sql.information_schema import TABLES, rows_of
@@ -54,12 +55,16 @@ class KeptPages(list[Answer]):
 
 
 def system_columns(
-    schema: TableSchema, names: Sequence[str], catalog: Catalog, session: SystemSession | None = None
+    schema: TableSchema,
+    names: Sequence[str],
+    catalog: Catalog,
+    session: SystemSession | None = None,
+    where: Expr | None = None,
 ) -> list[Column]:
     """Return columns of a system table, whose rows exist only in the client."""
     own = schema.name.partition(".")[2]
     if session and schema is not TABLES.get(own):
-        return [column_from_list(session.column(schema, name), schema.column(name)) for name in names]
+        return session_columns(session, schema, names, where)
     rows = rows_of(
         own,
         {name: x for name, x in catalog.items() if x.namespace.database == DATABASE and not x.temporary_of},

@@ -121,7 +121,9 @@ class AnalyticQuery:
                 known.get(x)
                 or [
                     Answer.of(
-                        position, x.columns, system_columns(x.schema, x.columns, catalog, program.session)
+                        position,
+                        x.columns,
+                        system_columns(x.schema, x.columns, catalog, program.session, x.where),
                     )
                 ]
                 for x in program.extracts

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cache, cached_property
 from typing import TYPE_CHECKING, Any
@@ -47,7 +47,6 @@ class Session(SystemSession):
     sleep_s: float = 0.0
     waits: list[Callable[[], Awaitable[None]]] = field(default_factory=list)
     """The acquisitions and releases of advisory locks."""
-    _rows: dict[str, list[Row]] = field(default_factory=dict)
 
     @property
     def path(self) -> SearchPath:
@@ -90,13 +89,19 @@ class Session(SystemSession):
         """The OIDs by name."""
         return {self.user: _OTHER_ROLE_OID, OWNER: OWNER_OID}
 
-    def column(self, relation: TableSchema, name: str) -> list[Any]:
-        """See `SystemSession.column`."""
+    def columns(
+        self, relation: TableSchema, names: Sequence[str], equal: Mapping[str, int | str]
+    ) -> list[list[Any]]:
+        """See `SystemSession.columns`."""
         own = RELATIONS[relation.name.partition(".")[2]]
-        if own.name not in self._rows:
-            self._rows[own.name] = self._gathered(own)
+        rows = self._gathered(own)
+        for name, wanted in equal.items():
+            rows = [x for x in rows if (value := x.get(name)) == wanted or type(value) is not type(wanted)]
+        return [self._values(own, rows, name) for name in names]
+
+    def _values(self, own: Relation, rows: list[Row], name: str) -> list[Any]:
         default = own.defaults[name]
-        values = [row.get(name, default) for row in self._rows[own.name]]
+        values = [row.get(name, default) for row in rows]
         if any(map(callable, values)):
             values = [each(self) if callable(each) else each for each in values]
         if own.columns[name].endswith("vector"):
