@@ -131,11 +131,9 @@ class SequenceFunctions:
                 return self._set(name, *arguments)
             case "currval":
                 sequence = sequences.find_sequence(self._backend.catalog(), name) or self._fetched(name)
-                return self._remembered(sequence.key, f'currval of sequence "{sequence.local_name}"')
+                return _defined(self._current.of(sequence), f'currval of sequence "{sequence.local_name}"')
             case "lastval":
-                key = self._current.latest
-                exists = key and any(each.id == key[0] for each in self._backend.catalog().values())
-                return self._remembered(key if exists else None, "lastval")
+                return _defined(self._current.last(self._backend.catalog().values()), "lastval")
             case "sequence_named" | "serial_sequence":
                 return self._resolved(name, *arguments)
         if name not in self._states:  # The columns of a sequence's row must agree.
@@ -144,11 +142,6 @@ class SequenceFunctions:
 
     def _fetched(self, name: str) -> sequences.Sequence:
         return self.wait(current_sequence(self._backend, name, waits=False))
-
-    def _remembered(self, key: tuple[int, int] | None, what: str) -> int:
-        if key is None or key not in self._current.by_counter:
-            raise StatementError(f"{what} is not yet defined in this session", sqlstate="55000")
-        return self._current.by_counter[key]
 
     def _set(self, name: str, digits: str, flag: str = "true") -> int:
         if (
@@ -161,7 +154,7 @@ class SequenceFunctions:
         value, is_called = int(digits), flag.lower() == "true"
         sequence = self.wait(set_value(self._backend, name, value, is_called))
         if is_called:
-            self._current.by_counter[sequence.key] = value
+            self._current.assign(sequence, value)
         return value
 
     def _resolved(self, name: str, column: str | None = None) -> str | None:
@@ -177,3 +170,9 @@ class SequenceFunctions:
             self._is_fresh = True
         names = Resolver(self._backend.catalog(), path=self._path)
         return sequence_named(names, name) if column is None else serial_sequence(names, name, column)
+
+
+def _defined(value: int | None, what: str) -> int:
+    if value is None:
+        raise StatementError(f"{what} is not yet defined in this session", sqlstate="55000")
+    return value

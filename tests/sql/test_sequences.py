@@ -94,6 +94,16 @@ def test_values_do_not_repeat_while_a_sequence_is_replaced(store, monkeypatch):
     assert len(set(values)) == len(values)
 
 
+def test_a_copy_in_a_transaction_ends_the_reserve(store, monkeypatch):
+    monkeypatch.setattr(reserves, "CALLS_MIN", 0)
+    monkeypatch.setattr(reserves, "RESERVE_S", 60.0)
+    with store.session("outdated") as other:
+        values = [other.sql("SELECT nextval('c_id_seq')").rows() for _ in range(8)]
+        run(store, "BEGIN; ALTER TABLE c ALTER x TYPE bigint; COMMIT")
+        values += [each.sql("SELECT nextval('c_id_seq')").rows() for each in (other, store)]
+    assert values == [[(n,)] for n in range(1, 11)]
+
+
 def test_read_only_sessions_cannot_change_a_sequence(store):
     run(store, "CREATE VIEW v AS VALUES (nextval('s'))")
     for begin in (partial(store.subsession, read_only=True), partial(store.begin, read_only=True)):

@@ -2,10 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from crescando.schema import ColumnDef, TableSchema
-from crescando.sequences import counter_key
+from crescando.sequences import Sequence, sequences_of
+
+
+def _key(schema: TableSchema, column: ColumnDef) -> tuple[int, int]:
+    """Like `counter_key`, but the same after a table has been rewritten."""
+    if column.sequence_id >= 0:
+        return column.sequence_id, 0
+    return schema.id if schema.view else schema.stable_id, column.id
 
 
 class CurrentValues:
@@ -13,31 +20,39 @@ class CurrentValues:
 
     Attributes
     ----------
-    by_counter : dict
-        The session's latest value of each sequence, by the ids of its counter.
-    latest : tuple or None
-        The counter from which it last took a value.
     is_read_only : callable
         Set by a server, whose read-only transactions need not begin one in the store.
     """
 
     def __init__(self) -> None:
-        self.by_counter: dict[tuple[int, int], int] = {}
-        self.latest: tuple[int, int] | None = None
+        self._values: dict[tuple[int, int], int] = {}
+        self._latest: tuple[int, int] | None = None
         self.is_read_only: Callable[[], bool] = bool
 
     def record(self, schema: TableSchema, column: ColumnDef, value: int) -> None:
         """Note a value that was generated for a column."""
-        key = self.latest = counter_key(schema, column)
-        self.by_counter[key] = value
+        key = self._latest = _key(schema, column)
+        self._values[key] = value
 
-    def follow(self, old: tuple[int, int], new: tuple[int, int]) -> None:
-        """Note that a sequence has another counter. A rollback may bring back the old one."""
-        if old in self.by_counter:
-            self.by_counter[new] = self.by_counter[old]
-        if self.latest == old:
-            self.latest = new
+    def assign(self, sequence: Sequence, value: int) -> None:
+        """Note the value of ``setval``."""
+        self._values[_key(*sequence)] = value
+
+    def of(self, sequence: Sequence) -> int | None:
+        """Return ``currval``, if it is defined."""
+        return self._values.get(_key(*sequence))
+
+    def last(self, entries: Iterable[TableSchema]) -> int | None:
+        """Return ``lastval``, if its sequence still exists."""
+        return next((self.of(each) for each in sequences_of(entries) if _key(*each) == self._latest), None)
+
+    def follow(self, old: Sequence, new: Sequence) -> None:
+        """Note that an entry has replaced a sequence. A rollback may bring back the old one."""
+        if (value := self.of(old)) is not None:
+            self.assign(new, value)
+        if self._latest == _key(*old):
+            self._latest = _key(*new)
 
     def discard(self) -> None:
         """Forget all values."""
-        self.by_counter, self.latest = {}, None
+        self._values, self._latest = {}, None

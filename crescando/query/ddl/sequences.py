@@ -44,7 +44,10 @@ def _found(catalog: Catalog, name: str, *, may_be_missing: bool) -> Sequence | N
 
 
 def _is_taken(catalog: Catalog, name: str) -> bool:
-    return name in catalog or find_sequence(catalog, name) is not None
+    indexes = (
+        x.namespace.prefix + y for x in catalog.values() for y in (x.key_name, *(z.name for z in x.indexes))
+    )
+    return name in catalog or name in indexes or find_sequence(catalog, name) is not None
 
 
 def create_sequence(run: StatementRun, parsed: Parsed) -> None:
@@ -181,7 +184,7 @@ def change_sequence(run: StatementRun, name: str, options: _Options, *, may_be_m
         if column != old.column:
             change.result(change.backend.expire_reserves(*old.key))
         if new := find_sequence(change.backend.catalog(), name):
-            run.dispatcher.home.current_values.follow(old.key, new.key)
+            run.dispatcher.home.current_values.follow(old, new)
 
     change.run(attempt)
 
@@ -271,7 +274,7 @@ def _detach(run: StatementRun, change: SchemaChange, catalog: Catalog, old: Sequ
     new = with_column_changed(table, column.name, declared="", sequence="", **fields)
     change.announce([table.name])
     after = _succeed(change, catalog, old, replace(entry, comments=comments), [new])
-    run.dispatcher.home.current_values.follow(old.key, (after[entry.name].id, 0))
+    run.dispatcher.home.current_values.follow(old, Sequence(after[entry.name], *after[entry.name].columns))
     return after
 
 
