@@ -28,7 +28,7 @@ _constant("pg_tablespace_size", "text -> int8", None)
 _constant("pg_relation_is_publishable", "oid -> bool", False)
 _constant("pg_tablespace_location", "oid -> text", "")
 _constant(
-    """pg_function_is_visible, pg_collation_is_visible, pg_opclass_is_visible,
+    """pg_function_is_visible, pg_collation_is_visible, pg_opclass_is_visible, pg_opfamily_is_visible,
     pg_operator_is_visible, pg_statistics_obj_is_visible, pg_conversion_is_visible,
     pg_ts_config_is_visible, pg_ts_dict_is_visible, pg_ts_parser_is_visible, pg_ts_template_is_visible""",
     "oid -> bool",

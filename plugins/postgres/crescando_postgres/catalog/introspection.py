@@ -129,7 +129,8 @@ def index_definition(session: Session, oid: int, position: int = 0, is_pretty: b
 @_function("pg_get_serial_sequence", "text text -> text")
 def _serial_sequence(session: Session, table: str, column: str) -> str | None:
     snapshot = session.snapshot
-    if (entry := snapshot.by_oid.get(session.lookup.required(table, "regclass"))) is None:
+    entry = snapshot.by_oid.get(session.lookup.required(table, "regclass"))
+    if entry is None or entry.kind != "table":
         return None
     if column not in entry.numbers:
         raise PgError("42703", f'column "{column:.200}" of relation "{entry.name}" does not exist')
@@ -139,7 +140,7 @@ def _serial_sequence(session: Session, table: str, column: str) -> str | None:
 
 @_function("pg_sequence_last_value", "regclass -> int8")
 def last_value(session: Session, oid: int) -> int | None:
-    """Return the value that a sequence has last given out, if any."""
+    """Return the value that a sequence has last returned, if any."""
     if (part := session.snapshot.parts.get(oid)) is None or part.kind != "sequence":
         raise PgError("42809", f'"{session.name_of(oid, "regclass")}" is not a sequence')
     value, is_called = part.value.state(session.counters)

@@ -78,7 +78,8 @@ def _of_binder() -> Iterator[Procedure]:
     for name, given, result, is_variadic in declared:
         volatility = "s" if "timestamptz" in (*given, result) or "any" in given else "i"
         is_strict = not {"any", "anycompatiblearray"} & {*given}
-        yield Procedure(name, given, result, is_variadic, volatility, is_strict, name in rules.SETS)
+        returns_set = name in rules.SETS or name.endswith("recordset")
+        yield Procedure(name, given, result, is_variadic, volatility, is_strict, returns_set)
     for name in sorted(SIGNATURES.keys() - {"grouping", *(each[0] for each in declared)}):
         if (own := SIGNATURES[name]).in_postgres and own.result:
             given = tuple(OF_STORED[each].name for each in own.arguments if each)

@@ -110,7 +110,7 @@ def _columns(entry: Entry, snapshot: Snapshot) -> Iterator[Row]:
 
 @rows_of("pg_index", "typed entry")
 def _indexes(entry: Entry, snapshot: Snapshot) -> Iterator[Row]:
-    definitions = Definitions({}, str)
+    definitions = Definitions({}, str)  # The options need no names.
     for oid, each in entry.each("index"):
         index, is_unique = index_of(each), isinstance(each, Unique)
         kinds = [type_with(x.oid) for x in _fields(entry, snapshot, index)[: len(index.elements)]]
