@@ -8,6 +8,8 @@ import crescando
 from crescando.durability.backup import backup, restore
 from crescando.durability.journal import DiskJournal
 from crescando.errors import RefusedError
+from crescando.names import DATABASE_ENTRY, Namespace
+from crescando.namespaces import new_entry
 from crescando.roles.storage.scheduler.budget import CycleBudget
 from crescando.spec import ClusterSpec
 from crescando.testing.checks import migrations
@@ -57,7 +59,11 @@ def test_uncommitted_and_temporary_objects_are_neither_recovered_nor_backed_up(t
 
 @pytest.mark.parametrize("routing", ["rubberband", Digits])
 def test_a_commit_is_complete_if_only_one_process_has_logged_it(tmp_path, routing):
-    live, crashed, spec = tmp_path / "live", tmp_path / "crashed", ClusterSpec(storages=2, replication=1, routing=routing)
+    live, crashed, spec = (
+        tmp_path / "live",
+        tmp_path / "crashed",
+        ClusterSpec(storages=2, replication=1, routing=routing),
+    )
     with opened(live, spec=spec) as store:
         run(store, "CREATE TABLE t1 (k int PRIMARY KEY)", "BEGIN", "ALTER TABLE t1 ADD n int")
         store.sql("INSERT INTO t1 VALUES (1, 1), (2, 2), (3, 3), (4, 4), (5, 5)")
@@ -94,7 +100,9 @@ def test_a_full_cycle_does_not_separate_ddl_from_its_writes(tmp_path, monkeypatc
         return not any(each is budget for each in full) and admit(budget, *arguments)
 
     with opened(tmp_path) as store:
-        run(store, "CREATE TABLE t (k int)", "BEGIN", "ALTER TABLE t ADD n int", "INSERT INTO t VALUES (1, 2)")
+        run(
+            store, "CREATE TABLE t (k int)", "BEGIN", "ALTER TABLE t ADD n int", "INSERT INTO t VALUES (1, 2)"
+        )
         full = []
         monkeypatch.setattr(CycleBudget, "on_barrier", lambda budget: full.append(budget))
         monkeypatch.setattr(CycleBudget, "admit_atomic", is_first)
@@ -112,7 +120,9 @@ def test_the_log_grows_by_the_changed_definitions(tmp_path):
 
 def test_a_backup_restores_databases_schemas_and_sequences(tmp_path):
     with opened() as store:
-        run(store, "CREATE TABLE t (k int)", "CREATE DATABASE shop", "CREATE SCHEMA s", "CREATE SEQUENCE s.n")
+        store.create_table(new_entry(DATABASE_ENTRY + "shop", Namespace("shop")))
+        store.create_table("shop/public.t", like={"k": [1]}, primary_key="k")
+        run(store, "CREATE TABLE t (k int)", "CREATE SCHEMA s", "CREATE SEQUENCE s.n")
         run(store, "CREATE TYPE s.e AS ENUM ('a')", "ALTER TABLE t ADD e s.e", "ALTER TABLE t SET SCHEMA s")
         run(store, "ALTER TABLE s.t ALTER k SET DEFAULT nextval('s.n')", "INSERT INTO s.t (e) VALUES ('a')")
         run(store, "COMMENT ON TABLE s.t IS 'kept'", "DROP SCHEMA public", "SELECT setval('s.n', 70)")
@@ -120,7 +130,9 @@ def test_a_backup_restores_databases_schemas_and_sequences(tmp_path):
         saved = {name: (x.namespace, x.comments) for name, x in store._dispatcher.backend.catalog().items()}
     with opened() as store:
         restore(store, tmp_path)
-        assert {name: (x.namespace, x.comments) for name, x in store._dispatcher.backend.catalog().items()} == saved
+        assert {
+            name: (x.namespace, x.comments) for name, x in store._dispatcher.backend.catalog().items()
+        } == saved
         store.sql("INSERT INTO s.t DEFAULT VALUES")
         assert store.sql("SELECT * FROM s.t ORDER BY k").rows() == [(1, "a"), (71, None)]
 

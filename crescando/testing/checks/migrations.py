@@ -35,13 +35,14 @@ def migration(app: str, n: int) -> list[str]:
             f"INSERT INTO {items} VALUES {', '.join(f'({key}, 1, {key})' for key in _KEYS)}",
         ]
     else:
+        drop, update = f"ALTER TABLE {items} DROP COLUMN c{old}", f"UPDATE {items} SET v = v + 1, c{n} ="
         change = [
             f"DROP VIEW {app}_view",
             f"DROP TABLE {app}_child{old}",
-            f"ALTER TABLE {items} ADD COLUMN c{n} int",
-            f"UPDATE {items} SET c{n} = c{old} + id, v = v + 1",
-            f"ALTER TABLE {items} DROP COLUMN c{old}",
+            f"ALTER TABLE {items} ADD c{n} int",
         ]
+        # DDL after a write moves the rows to a hidden table; otherwise the commit carries the write.
+        change += [drop, f"{update} id * {n}"] if n % 4 else [f"{update} c{old} + id", drop]
     if _is_wide(n) != _is_wide(old):
         change.append(f"ALTER TABLE {items} ALTER v TYPE {'bigint' if _is_wide(n) else 'int'}")
     if n % 2:

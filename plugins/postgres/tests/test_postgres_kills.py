@@ -139,9 +139,10 @@ def test_server_of_a_directory_is_killed(tmp_path):
     assert kill_served_directory(tmp_path, scaled(3, 150)) == []
 
 
+@full_only
 @pytest.mark.parametrize(
     ("plant", "symptom"),
-    [("writes_logged_later", "atomicity"), pytest.param("nothing_abandoned", "leftover", marks=full_only)],
+    [("writes_logged_later", "atomicity"), ("nothing_abandoned", "leftover")],
 )
 def test_a_planted_bug_is_found(tmp_path, plant, symptom):
     assert any(each.startswith(symptom) for each in kill_served_directory(tmp_path, 40, plant))
