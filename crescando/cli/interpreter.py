@@ -151,13 +151,23 @@ class Interpreter:
         if SKIPPED.fullmatch(statement):
             return None
         if ON_SEQUENCE.match(statement):
-            result = self._sql(statement, POSTGRES)
-            return result if self.dialect == POSTGRES and not self._is_pg_dump else None
+            return self._run_on_sequence(statement)
         if self._is_postgres and self._is_pg_dump:
             return None if self._views.execute(statement) else self._run_dumped(statement)
         if self._is_postgres:
             return self._sql(statement, POSTGRES)
         return None if self._dump.execute(statement) else self._sql(self._dump.prepare(statement), NATIVE)
+
+    def _run_on_sequence(self, statement: str) -> Any:
+        """A dump of data can name sequences that its target lacks, so that is only a warning."""
+        try:
+            result = self._sql(statement, POSTGRES)
+        except StatementError as error:
+            if error.sqlstate != "42P01" or statement.lower().startswith("create"):
+                raise
+            report(f"crescando: warning: skipped a statement on a sequence: {error}")
+            return None
+        return result if self.dialect == POSTGRES and not self._is_pg_dump else None
 
     def _run_dumped(self, statement: str) -> Any:
         """Run a statement of a dump. The store's dialect accepts some that PostgreSQL's refuses."""
