@@ -16,7 +16,10 @@ from crescando.cli.pg_dumps import ON_SEQUENCE, SKIPPED, Views, depends_on_diale
 from crescando.cli.scripts import keyword, read_script, script_name, split_commands
 from crescando.cli.sqlite_dumps import SqliteDump
 from crescando.client.data.columns import string_column
+from crescando.constraints import quoted
 from crescando.errors import CrescandoError, PostgresError, StatementError, UnknownTableError
+from crescando.names import PUBLIC
+from crescando.namespaces import namespaces_of
 from crescando.query.ddl import create_table_statement
 from crescando.query.dialects import NATIVE, POSTGRES
 from crescando.query.views import create_view_statement
@@ -221,6 +224,10 @@ class Interpreter:
 
     def _print_schemas(self, name: str) -> None:
         schemas = self.schemas()
+        for own in () if name else namespaces_of(self.session.schemas()):
+            if own != PUBLIC and not own.is_temporary:
+                statement = f"CREATE SCHEMA {quoted(own.schema)};"
+                print(printable(statement) if sys.stdout.isatty() else statement)
         for each in [_resolve(name, tuple(schemas))] if name else _creation_order(schemas):
             statement = (create_view_statement if schemas[each].view else create_table_statement)(
                 schemas[each]

@@ -58,7 +58,7 @@ def named_schema(parsed: Parsed, identifier: Node, catalog: Catalog) -> Namespac
         return PUBLIC
     known = tuple(each.schema for each in namespaces_of(catalog) if not each.is_temporary)
     if (name := resolve(name_of(parsed, identifier), known)) not in known:
-        problem = f"the schema name {name!r:.200} is unknown; use CREATE SCHEMA in PostgreSQL's dialect"
+        problem = f"the schema name {name!r:.200} is unknown; use CREATE SCHEMA first"
         raise parsed.unsupported(identifier, problem)
     return Namespace(DATABASE, name)
 

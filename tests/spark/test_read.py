@@ -258,7 +258,7 @@ def test_a_schema_of_other_types_is_refused(spark: SparkSession, at: dict[str, s
 
 
 def test_a_table_in_a_schema(spark: SparkSession, at: dict[str, str], store: Store[Cluster]) -> None:
-    store.subsession(dialect="postgres").sql("CREATE SCHEMA sales")
+    store.sql("CREATE SCHEMA sales")
     store.sql("CREATE TABLE sales.orders (id bigint PRIMARY KEY)")
     spark.range(3).write.format("crescando").options(**at, table="sales.orders").mode("append").save()
     assert sorted(row.id for row in read(spark, at, "sales.orders").collect()) == [0, 1, 2]

@@ -56,7 +56,7 @@ def test_the_default_dialect(store):
         "DROP INDEX sales.i",
     ):
         native.sql(each)
-    postgres(store, "ALTER SCHEMA sales RENAME TO s")
+    native.sql("ALTER SCHEMA Sales RENAME TO s")
     assert native.sql("SELECT v.n FROM s.v").rows() == [(9,)]
     listed = native.sql(
         "SELECT table_name FROM information_schema.tables WHERE table_schema = 's' ORDER BY 1"
@@ -129,6 +129,9 @@ def test_commands_and_reflection(tmp_path, capsys):
     )
     shown = capsys.readouterr().out
     assert ("sales.ids" in shown, "crescando$" in shown, shown.split()[-1]) == (True, False, "42")
+    main(["sql", "--db", path, ".schema"])
+    script.write_text(capsys.readouterr().out)
+    assert main(["sql", str(script), "SELECT * FROM sales.ids"]) == 0
     engine, metadata = sa.create_engine(f"crescando:///{path}"), sa.MetaData()
     with engine.connect() as connection:
         assert sa.inspect(connection).get_schema_names() == ["empty", "public", "sales"]

@@ -140,7 +140,9 @@ def _with_copied(schema: TableSchema, source: TableSchema) -> TableSchema:
     for index in source.indexes:
         name = changes.index_name(schema, [column or "expr" for column in index.key_columns])
         schema = structs.replace(schema, indexes=(*schema.indexes, structs.replace(index, name=name)))
-    return structs.replace(schema, comments=schema.comments + source.comments)
+    return with_originals(
+        structs.replace(schema, comments=schema.comments + source.comments), source.originals
+    )
 
 
 def _resolve_references(run: StatementRun, catalog: Catalog, new: TableSchema) -> None:

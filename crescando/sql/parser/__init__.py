@@ -12,6 +12,7 @@ from crescando.sql.dialects import CRESCANDO
 from crescando.sql.lexer import Scanner
 from crescando.sql.parser.definitions import Parser
 from crescando.sql.parser.elements import SCHEMAS
+from crescando.sql.parser.namespaces import SchemaParser
 from crescando.sql.tree import WRITES, Node, Parsed
 
 __all__ = ["SCHEMAS", "Parser", "parse", "quote_name"]
@@ -53,7 +54,7 @@ def parse(text: str) -> Parsed:
     if not isinstance(text, str):
         raise SqlError(f"a statement must be a str, not {type(text).__name__}")
     scanner = Scanner(text)
-    cursor, keys = Parser(text, scanner.tokens, CRESCANDO, scanner.values), tuple(scanner.keys)
+    cursor, keys = SchemaParser(text, scanner.tokens, CRESCANDO, scanner.values), tuple(scanner.keys)
     if cursor.peek().kind == "end":
         raise SqlError("the statement is empty")
     is_explain = bool(cursor.accept("explain query plan", "explain"))

@@ -18,10 +18,11 @@ _HINTS = {
         ("trigger", "procedure", "function", "aggregate", "rule"), "move its logic to the application"
     ),
     **dict.fromkeys(("type", "domain"), "enums and domains need PostgreSQL's dialect"),
-    "schema": "use PostgreSQL's dialect",
     "database": "send it to the PostgreSQL server",
     "sequence": "use an identity column, or PostgreSQL's dialect",
-    **dict.fromkeys(("table", "view", "index", "extension", "language", "role", "user", "policy"), ""),
+    **dict.fromkeys(
+        ("table", "view", "index", "schema", "extension", "language", "role", "user", "policy"), ""
+    ),
 }
 """The kinds of objects that a refusal names."""
 # PostgreSQL's keywords, which distinguish an unsupported statement from a malformed one.

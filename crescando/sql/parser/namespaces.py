@@ -10,13 +10,15 @@ _OWN_ROLE = ("current_user", "current_role", "session_user")
 
 
 class SchemaParser(Parser):
-    """Only PostgreSQL's dialect has these. The parsers that follow it do not see TEMPORARY."""
+    """Only PostgreSQL's dialect has TEMPORARY, which the parsers that follow this one do not see."""
 
     def definition(self) -> Node:
         """See `Parser.definition`."""
         start = self.peek().start
-        if not (key := self.accept("create schema", "alter schema", "drop schema")):
-            is_temporary, node = self._remove_temporary(), super().definition()
+        if self._is_owner_change() or not (
+            key := self.accept("create schema", "alter schema", "drop schema")
+        ):
+            is_temporary, node = self.is_postgres and self._remove_temporary(), super().definition()
             node.args["is_temporary"] = is_temporary
             return node
         node = Node(key, start)

@@ -22,9 +22,6 @@ from crescando.sql.printer import printed
 from crescando.sql.search_path import Name
 from crescando.sql.tree import Node, column, identifier, literal, start_of, table_alias
 
-DATABASE = "crescando"
-"""The name of the only database."""
-
 FIELD = "\0"
 """Separates the name of an output that is a row from that of one of its fields."""
 

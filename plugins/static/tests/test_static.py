@@ -70,7 +70,7 @@ def test_a_view_needs_none_of_its_original_nodes(tmp_path):
 
 def test_a_table_in_a_schema_is_routed_by_its_stored_name():
     with opened() as store:
-        store.subsession(dialect="postgres").sql("CREATE SCHEMA sales")
+        store.sql("CREATE SCHEMA sales")
         store.cluster.command("assign", "sales.x", "s3")
         create(store, "sales.x")
         assert nodes(store, "sales.x") == ["s3"]
