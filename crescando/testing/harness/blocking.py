@@ -13,7 +13,7 @@ from concurrent import futures
 from typing import Any, Generic, TypeVar
 
 from crescando.client.futures import waiting
-from crescando.client.futures.promise import Promise, Waitable
+from crescando.client.futures.promise import Promise, Waitable, resolve
 
 T = TypeVar("T")
 
@@ -91,6 +91,23 @@ def block(promise: Waitable, timeout_s: float) -> bool:
     """Replaces `waiting.block`."""
     call = current_call()
     return _block(promise, timeout_s) if call is None else call.block(promise, timeout_s)
+
+
+class Event(threading.Event):
+    """Replaces `threading.Event`, for an event that is set once."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._done = futures.Future[None]()
+
+    def set(self) -> None:
+        super().set()
+        resolve(self._done, None)
+
+    def wait(self, timeout: float | None = None) -> bool:
+        if (call := current_call()) is None:
+            return super().wait(timeout)
+        return call.block(self._done, waiting.TIMEOUT_S_MAX if timeout is None else timeout)
 
 
 def sleep(real_sleep: Callable[[float], None], seconds: float) -> None:

@@ -107,6 +107,7 @@ def client_clock(clock: VirtualTime) -> Iterator[None]:
     replaced = (
         ("time", time, virtual),
         ("block", waiting.block, blocking.block),
+        ("Event", threading.Event, blocking.Event),
         ("wait", futures.wait, blocking.wait_for_futures),
     )
     with ExitStack() as patches:
