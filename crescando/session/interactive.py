@@ -65,7 +65,8 @@ class SerializableTransaction:
         constraints. Commit or abort the load before the next statement. `check` is called while it waits
         for a referenced table, and may raise.
         """
-        if not self._dispatcher.can_load(self._dispatcher.schema(table)):
+        schema, draft = self._dispatcher.schema(table), self._dispatcher.draft
+        if not (draft and self._dispatcher.can_load(schema, may_copy=draft.catalog.is_new(schema.id))):
             return None
         loader = self._dispatcher.loader(table, check)
         return begin_insertion(loader, loader.schema(table), columns, self._dispatcher.timeout_s)

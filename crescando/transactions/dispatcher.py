@@ -227,8 +227,8 @@ class TransactionDispatcher(Dispatcher):
             draft.end_statement()
 
     def can_load(self, table: TableSchema, *, may_copy: bool = False) -> bool:
-        """Return whether a bulk load can join the transaction: into a table of its own, or into a copy."""
-        is_own = self.draft is not None and self.draft.catalog.is_new(table.id)
+        """Return whether a bulk load can join the transaction, which `may_copy` tables for it."""
+        is_own = self.draft is not None and self.draft.loads_in_place(table)
         return (is_own or may_copy) and not any(getattr(x, "is_deferrable", False) for x in table.enforced)
 
     def loader(self, table: str, check: Callable[[], None]) -> Dispatcher:

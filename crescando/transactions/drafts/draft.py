@@ -201,6 +201,12 @@ class Draft:
             self._settle(name)
             raise RefusedError(OUTDATED)
 
+    def loads_in_place(self, table: TableSchema) -> bool:
+        """Return whether `before_load` would copy no table."""
+        parents = (each.table for each in table.enforced if isinstance(each, ForeignKey))
+        written = [self.catalog.current()[name] for name in parents if self._rows.is_written(name)]
+        return all(self._is_private(each.id) for each in (table, *written))
+
     def before_load(self, name: str) -> None:
         """Prepare a load through `dispatcher`, which validates against stored rows. The id may change."""
 

@@ -78,7 +78,8 @@ def test_tables_that_keep_their_rows_are_not_copied(world):
     before = world.ids()
     world.first.execute(
         """INSERT INTO u VALUES (2, 2); CREATE TABLE w (u int REFERENCES u); ALTER TABLE u RENAME TO renamed;
-        ALTER TABLE t ADD m int, DROP n; UPDATE t SET m = id; INSERT INTO w VALUES (2)"""
+        ALTER TABLE t ADD m int, DROP n; UPDATE t SET m = id; INSERT INTO w VALUES (2);
+        INSERT INTO w SELECT NULL FROM generate_series(1, 1000)"""
     )
     assert (world.ids()["t"], world.ids()["renamed"]) == (before["t"], before["u"])
     assert outcome(world.remote, "SELECT * FROM t JOIN renamed USING (id), w WHERE id = u") == [(2, 2, 2, 2)]
@@ -215,6 +216,10 @@ def test_new_tables_take_more_rows_than_a_commit(world, monkeypatch):
         copy(2_000_000, 3)
     db.execute("ROLLBACK TO s")
     assert outcome(db, "CREATE TABLE x AS SELECT * FROM w") == "SELECT 200001"
+    db.execute("EXPLAIN SELECT * FROM x WHERE u = 1; EXPLAIN SELECT * FROM x JOIN w USING (id)")
+    db.execute("CREATE TABLE y AS SELECT 7 AS n")
+    with db.cursor().copy("COPY y TO STDOUT") as rows:
+        assert list(rows.rows()) == [("7",)]
     assert outcome(world.remote, "SELECT * FROM x") == "42P01"
     db.execute("COMMIT")
     assert outcome(world.remote, "SELECT count(*) FROM x JOIN w USING (id)") == [(200_001,)]
