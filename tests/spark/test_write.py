@@ -360,11 +360,11 @@ def test_a_string_must_fit_its_column(spark, store, at):
 
 
 def test_generated_columns_and_computed_keys(
-    spark: SparkSession, store: Store[Cluster], table: Table
+    spark: SparkSession, store: Store[Cluster], table: Table, at: dict[str, Any]
 ) -> None:
     store.sql(f"ALTER TABLE {table.name} ADD twice BIGINT NOT NULL GENERATED ALWAYS AS (2 * amount) STORED")
     store.sql(f"CREATE UNIQUE INDEX ON {table.name} (lower(note)) WHERE twice > 0")
-    load(frame(spark, rows(6, 2)), store, table.name)
+    load(frame(spark, rows(6, 2)), table.name, **at)
     with pytest.raises(ConstraintError):
-        load(frame(spark, [(10, 1, "N1")]), store, table.name)
+        load(frame(spark, [(10, 1, "N1")]), table.name, **at)
     assert store.sql(f"SELECT sum(twice) FROM {table.name}").rows() == [(24,)]

@@ -70,7 +70,10 @@ def test_every_clause_survives_a_round_trip(store):
         ),
         Unique(("u", "n"), "order lines_u_n_idx", False, True),
     )
-    assert first.indexes == (Index("by_n", ('"n"',)), Index("i", ('lower("key")', '"n" DESC'), '"t_id" > 0'))
+    assert first.indexes == (
+        Index("by_n", ('"n"',)),
+        Index("i", ('lower("key")', '"n" DESC'), '"t_id" > 0', included=("u",)),
+    )
     run(store, f'DROP TABLE "order lines"; {create_table_statement(first)}')
     second = schema(store, "order lines")
     for field in ("columns", "primary_key", "key_name", "constraints", "indexes"):
@@ -226,7 +229,7 @@ REFUSED = {
     "ALTER TABLE t ADD FOREIGN KEY (a) REFERENCES u": "does not exist",
     "ALTER TABLE t ALTER id DROP NOT NULL": "part of a key",
     "ALTER TABLE t DROP CONSTRAINT c": "it has 't_pkey'",
-    "DROP INDEX t_pkey": "does not exist",
+    "DROP INDEX t_pkey": "belongs to a constraint",
     "SET standard_conforming_strings = off": "always on",
     "SET TIME ZONE 'Asia/Tokyo'": "always utc",
     "PRAGMA foreign_keys = OFF": "crescando sql",
