@@ -36,7 +36,7 @@ _numbers = count()
 
 def run(*command, script=None):
     done = subprocess.run(command, input=script, capture_output=True, text=True, timeout=300, check=False)
-    assert (done.returncode, done.stderr) == (0, "")
+    assert (done.returncode, done.stderr) == (0, ""), done.stderr
     return done.stdout
 
 
@@ -67,7 +67,7 @@ def statements(conninfo):
 @pytest.fixture(scope="module")
 def postgres(referee):  # noqa: F811
     referee.execute("CREATE ROLE crescando")
-    return referee.info.dsn
+    return f"host={referee.info.host} port={referee.info.port} user={referee.info.user} dbname=postgres"
 
 
 @pytest.fixture(scope="module")

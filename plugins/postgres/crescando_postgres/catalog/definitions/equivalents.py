@@ -97,8 +97,7 @@ def conversions(node: Node, operands: Sequence[Operand]) -> list[str]:
         if is_compared and "bool" in names and kind.is_integer:
             return _cast(x, BOOL)
         if key in _ARITHMETIC or node.name == "sum":
-            has_integers = any(y.type.is_integer and not y.is_literal for y in operands)
-            if kind == FLOAT4 or (kind.name == "numeric" and x.is_literal and has_integers):
+            if kind == FLOAT4:
                 return "$1::float8"
             if key in ("add", "sub", "mul") and x is operands[0] and names <= {"int2", "int4"}:
                 return "$1::bigint"
@@ -118,6 +117,9 @@ def pattern(node: Node, operands: Sequence[Operand]) -> str:
     if node.key == "function":
         return _aggregate(node, operands) if node.this in SIGNATURES else _call(node.this, operands)
     if node.key == "div" and "numeric" in names and not any(each.is_wide for each in operands):
+        return "$0::float8"
+    kinds = {("integer" if x.type.is_integer else x.type.name, x.is_literal) for x in operands}
+    if node.key in _ARITHMETIC and kinds == {("integer", False), ("numeric", True)}:
         return "$0::float8"
     if node.key in ("add", "sub") and "interval" in names and names[0] != names[1]:
         at = names.index("interval")
@@ -177,11 +179,11 @@ def _in_own_type(form: str, kind: Type, operand: str, *, has_time: bool = False)
 
 
 def _field(name: str, kind: Type, operand: str) -> str:
-    name = NAMES[name].operator if name in NAMES else name
+    name = (NAMES[name].operator if name in NAMES else name).removeprefix("extract_")
     if name not in (*_FIELDS, "second", "epoch"):
         raise NoEquivalentError
     field = f"extract({name} FROM {_UTC.format(operand) if kind.name == 'timestamptz' else operand})"
-    return f"{field}::bigint" if name in _FIELDS else f"floor({field})::bigint"
+    return {"epoch": field, "second": f"floor({field})::bigint"}.get(name, f"{field}::bigint")
 
 
 def _aggregate(node: Node, operands: Sequence[Operand]) -> str:
@@ -253,7 +255,7 @@ def _of_time(name: str, operands: Sequence[Operand]) -> str:
         return _in_own_type("date_trunc($1, {})", last.type, "$2")
     if name in ("extract", "date_part"):
         return _field(str(first.node.value).lower(), last.type, "$2")
-    if name in (*_FIELDS, "second", "epoch"):
+    if name.startswith("extract_"):
         return _field(name, first.type, "$1")
     return _cast(first, DATE) if name == "date" else ""
 
