@@ -184,6 +184,7 @@ class SchemaChange:
         named = [each.alias(f"c{index}") for index, each in enumerate(outputs)]
         for part in pinned.parts(table):
             for page in read_pinned(self.dispatcher, pinned.ticket, part, named, None, (), self.left_s):
-                DDL_WAITS.get().check()
+                if self.dispatcher.draft is not None:  # Other changes complete once they have their lock.
+                    DDL_WAITS.get().check()
                 if self.left_s and len(page):
                     yield page._columns
