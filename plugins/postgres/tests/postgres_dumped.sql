@@ -25,11 +25,12 @@ CREATE INDEX profiles ON customers USING gin (profile);
 CREATE INDEX open ON shop.orders (placed DESC NULLS LAST) INCLUDE (net) WHERE state < 'paid';
 CREATE VIEW shop.details AS SELECT * FROM shop.orders JOIN (SELECT id, email FROM customers) c USING (id);
 CREATE VIEW balances AS
-    SELECT c.id, email, sum(net)::amount AS net, count(*) FILTER (WHERE state = 'new') AS open
+    SELECT c.id, email, sum(net)::amount AS net, sum(gross) AS gross, max(tier), sum(net), avg(nr),
+        count(*) FILTER (WHERE state = 'new') AS open
     FROM customers c JOIN shop.orders USING (id) GROUP BY c.id;
 CREATE VIEW "a report" (who, rank) AS
     WITH people AS (SELECT * FROM balances)
-    SELECT upper(people.email), rank() OVER (ORDER BY net), profile -> 'n' FROM people JOIN customers USING (id);
+    SELECT reverse(people.email), rank() OVER (ORDER BY net), profile -> 'n' FROM people JOIN customers USING (id);
 
 INSERT INTO customers (email) VALUES ('a@x'), ('b@x');
 INSERT INTO customers VALUES

@@ -9,7 +9,7 @@ from crescando.datatypes.array_literals import join_array, lower_bound, mapped, 
 from crescando.originals import Mention
 from crescando.sql.postgres import literals, oids
 from crescando.sql.postgres.inputs import parser
-from crescando.sql.postgres.types import Type
+from crescando.sql.postgres.types import WITH_PRECISION, Type
 from crescando.sql.printer import quoted
 
 _CANONICAL = frozenset({"int2", "int4", "int8", "uuid", "jsonb", "date", "interval", "inet", "cidr"})
@@ -22,6 +22,8 @@ def type_name(kind: Type) -> str:
         return f"{Mention('type', str(kind.enum.oid))}{'[]' * kind.is_array}"
     if kind.name == "bpchar" and not kind.length:  # The word character would mean one character.
         return "bpchar" + "[]" * kind.is_array
+    if kind.name in WITH_PRECISION and kind.length:
+        return re.sub(r"^\w+", rf"\g<0>({kind.length - 1})", str(kind))
     return oids.type_name(kind.oid, kind.field("", (0, 0)).typmod)
 
 

@@ -242,10 +242,9 @@ class Expressions(ABC):
             if not operand.expressions:
                 return Sql(f"ARRAY[]::{name}")
             items = (Node("cast", this=x, to=Node("type", -1, kind.element)) for x in operand.expressions)
-            if kind.length or any(self._type(each) == UNKNOWN for each in operand.expressions):
-                return Sql(f"ARRAY[{self.listed(items)}]")
             # In parentheses, the constructor would need elements of one type.
-            if len({self._type(each).category for each in operand.expressions}) > 1:
+            categories = {self._type(each).category for each in operand.expressions}
+            if kind.length or "unknown" in categories or len(categories) > 1:
                 return Sql(f"ARRAY[{self.listed(items)}]")
         return self._converted(self._sql(operand), name)
 

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from crescando.engine.functions.formatting import quote_ident
 from crescando.originals import Mention
+from crescando.schema import sources_of
 from crescando.sql.postgres.deparse.constants import type_name
 from crescando.sql.postgres.deparse.expressions import Expressions, Sql
 from crescando.sql.postgres.queries import UNNAMED
+from crescando.sql.postgres.types import type_of
 from crescando.sql.postgres.user_types import column_of
 from crescando.sql.tree import GROUPINGS, SET_OPERATIONS, Node
 
@@ -76,14 +78,7 @@ class Deparser(Expressions):
         if distinct := args.get("distinct"):
             on = distinct.args["on"]
             sql += f" DISTINCT ON ({self._keys(on.expressions, plain)})" if on else " DISTINCT"
-        outputs: list[tuple[str, str]] = []
-        for each in node.expressions:
-            if each.is_star:
-                outputs += self.tracer.stars[each]
-            else:
-                name = each.alias if each.key == "alias" else self.tracer.values[each].name
-                outputs.append((name or UNNAMED, self.expression(each.unalias())))
-        for n, (name, output) in enumerate(outputs):
+        for n, (name, output) in enumerate(self._outputs(node, is_view)):
             mark = "column" if plain[n] and output.endswith("\0") else ""
             alias = Mention("output", str(n), mark) if is_view else Mention("alias", name, mark)
             space = "" if output[0] == "\n" else f"{line}    " if n else " "
@@ -100,6 +95,30 @@ class Deparser(Expressions):
             windows = (f"{quote_ident(each.name)} AS {self._window(each)}" for each in args["windows"])
             sql += f"{line}  WINDOW {', '.join(windows)}"
         return sql
+
+    def _outputs(self, select: Node, is_view: bool) -> Iterator[tuple[str, str]]:
+        """Yield the name and the template of each output."""
+        # pg_dump can declare a grouping view ahead of its query, with the types that the catalog reports.
+        # Those lack domains, so PostgreSQL must not derive one.
+        is_declared = is_view and select.args.get("group") and not select.args.get("distinct")
+        bases = self._domain_bases() if is_declared else set()
+        for node in select.expressions:
+            own = node.unalias()
+            pairs = (
+                self.tracer.stars[node] if node.is_star else [(self.tracer.values[own], self.expression(own))]
+            )
+            for value, sql in pairs:
+                kind, is_column = value.type, node.is_star or own.key == "column"
+                is_uncertain = kind.oid in bases or (is_declared and kind.length and not is_column)
+                if is_uncertain and not (own.key == "cast" and not own.args["to"].args.get("is_defined")):
+                    sql = f"({sql})::{type_name(kind)}"
+                yield node.alias if node.key == "alias" else value.name or UNNAMED, sql
+
+    def _domain_bases(self) -> set[int]:
+        """Return the OIDs of the base types of the domains that the query can reach."""
+        schemas, used = self.tracer.schemas, list(filter(None, self.tracer.used.values()))
+        tables = [*used, *map(schemas.__getitem__, sources_of(schemas, used))]
+        return {type_of(each).oid for table in tables for each in table.columns if each.domain}
 
     def _plain_outputs(self, node: Node) -> list[str]:
         """Return the template of each output of a SELECT that is a column, or else an empty string."""

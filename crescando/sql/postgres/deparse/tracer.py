@@ -39,7 +39,7 @@ class Tracer(Binder):
     references : dict
         The template for each node that names a column or a whole row.
     stars : dict
-        The name and the template of each column of a ``*``.
+        The value and the template of each column of a ``*``.
     items : dict
         The `Item` of each node in FROM.
     equalities : dict
@@ -55,7 +55,7 @@ class Tracer(Binder):
         self.inputs.is_stored = True
         self.values: dict[Node, Value] = {}
         self.references: dict[Node, str] = {}
-        self.stars: dict[Node, list[tuple[str, str]]] = {}
+        self.stars: dict[Node, list[tuple[Value, str]]] = {}
         self.items: dict[Node, Item] = {}
         self.equalities: dict[Node, list[tuple[str, str]]] = {}
         self.positions: dict[Node, int] = {}
@@ -96,7 +96,7 @@ class Tracer(Binder):
         """See `Queries.outputs`."""
         outputs, stars = super().outputs(nodes)
         for node, (_, _, columns) in zip((x for x in nodes if x.is_star), stars, strict=True):
-            self.stars[node] = [(each.name, self._templates[each.node.this]) for each in columns]
+            self.stars[node] = [(each, self._templates[each.node.this]) for each in columns]
         return outputs, stars
 
     def _output_position(self, node: Node, query: Query, clause: str) -> int:
