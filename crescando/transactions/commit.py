@@ -7,15 +7,20 @@ normally validated by the client.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import time
+from collections.abc import Callable, Iterable, Sequence
 from itertools import chain
 
+from msgspec.structs import replace
+
 from crescando.client.binder.sizes import bytes_of_all
+from crescando.client.execution.locks import pauses
 from crescando.client.execution.together import are_consecutive
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
 from crescando.engine.expressions.row_hash import WORD
 from crescando.errors import (
+    LOCKED,
     ConflictError,
     CountUnknownError,
     InvariantError,
@@ -24,13 +29,17 @@ from crescando.errors import (
     TransactionTooLargeError,
 )
 from crescando.protocol.commits import CONFLICT_MESSAGE, CommitCertificate, HeldLock, encode_certificate
-from crescando.protocol.requests import BatchStep, Request, WriteOutcome
+from crescando.protocol.requests import BatchStep, Request, SchemaChanged, WriteOutcome
+from crescando.schema import TableSchema
 from crescando.scopes import merged
 from crescando.transactions.layout import FEW
 from crescando.transactions.overlay import Overlay
 from crescando.transactions.reads import TRIES, RecordedRead, digest_of
 from crescando.transactions.sender import Sender
 from crescando.types import Position
+
+RESEND_S = 2.0
+"""How long a commit waits for a table lock, whose holder may in turn wait for its row locks."""
 
 STEP_BYTES = 256
 """What each check or write counts towards the size limit, in addition to its statement and constants."""
@@ -82,10 +91,61 @@ def commit(
     reads = yield from _reads_to_check(sender, overlays)
     writes = writes or [overlays[0].layout.noop_write()]
     locks = overlays[0].locker.listed() if overlays[0].locker else ()
-    (pending,) = sender.send([commit_request(reads, writes, locks, sender.home.backend.request_bytes_max)])
+    request = commit_request(reads, writes, locks, sender.home.backend.request_bytes_max)
+    (pending,) = sender.send([request])
     on_sent()
     yield pending
+    if overlays[0].locker and _is_outdated(pending):
+        pending = yield from _resend(sender, request, pending)
     return position_of(pending)
+
+
+def _is_outdated(commit: Pending) -> bool:
+    error = commit.exception()
+    return isinstance(error, SchemaChanged) or (isinstance(error, ConflictError) and LOCKED in str(error))
+
+
+def _resend(sender: Sender, request: Request, pending: Pending) -> Steps[Pending]:
+    """Repeat a commit whose tables were only locked, as by another commit with DDL; return the last attempt.
+
+    Applications that take row locks expect to wait, not to retry. The checks find any change of the rows.
+    """
+    waits, end_s = pauses(sender.home), time.monotonic() + RESEND_S
+    while _is_outdated(pending) and time.monotonic() < end_s:
+        sender.check_running()
+        yield sender.home.backend.refresh_catalog()
+        tables = current_tables(sender, request.steps)
+        if any(each.locked_by for each in tables):
+            yield next(waits)
+        else:
+            (pending,) = sender.send([for_versions(request, tables)])
+            yield pending
+    return pending
+
+
+def current_tables(sender: Sender, requests: Sequence[Request | BatchStep]) -> list[TableSchema]:
+    """Return the tables of requests; raise `ConflictError` if more than a lock has changed one."""
+    by_id, found = {each.id: each for each in sender.home.backend.catalog().values()}, {}
+    for old in {id(each.schema): each.schema for each in requests if each.schema}.values():
+        new = by_id.get(old.id)
+        if new is None or (
+            new.version != old.version
+            and old != replace(new, version=old.version, locked_by=old.locked_by, has_rules=old.has_rules)
+        ):
+            raise ConflictError(
+                f"table {old.name!r}, which the transaction uses, was altered or dropped; run it again"
+            )
+        found[new.id] = new
+    return list(found.values())
+
+
+def for_versions(commit: Request, tables: Iterable[TableSchema]) -> Request:
+    """Return a commit for other versions of its tables, under which its steps mean the same."""
+    versions, shapes = {x.id: x.version for x in tables}, {id(x.shape): x.shape for x in commit.steps}
+    shapes = {key: replace(x, schema_version=versions.get(x.table, 0)) for key, x in shapes.items()}
+    return replace(
+        commit, steps=tuple(BatchStep(shapes[id(x.shape)], x.parameters, x.schema) for x in commit.steps)
+    )
 
 
 def commit_request(

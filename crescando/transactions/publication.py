@@ -25,9 +25,15 @@ from crescando.errors import (
     is_contention,
 )
 from crescando.protocol.commits import HeldLock
-from crescando.protocol.requests import BatchStep, Request
+from crescando.protocol.requests import Request
 from crescando.schema import DataType, TableSchema
-from crescando.transactions.commit import check_size, commit_request, position_of
+from crescando.transactions.commit import (
+    check_size,
+    commit_request,
+    current_tables,
+    for_versions,
+    position_of,
+)
 from crescando.transactions.reads import RecordedRead
 from crescando.transactions.sender import Sender
 from crescando.types import KeyRange
@@ -59,7 +65,7 @@ def publish_steps(
     is_temporary &= not any(x.view_sources or x.used_types for x in tables)  # These can be refused.
     if writes and is_temporary and held.isdisjoint(each.shape.table for each in writes) and held:
         # Temporary objects do not outlive a crash, so an ordinary commit suffices, and stops no other writer.
-        _current(sender, others)
+        current_tables(sender, others)
         position = yield from _certify(sender, reads, writes, locks, on_sent)
     elif writes:
         check_size(writes, backend.request_bytes_max)
@@ -68,7 +74,7 @@ def publish_steps(
         yield from _validate(sender, reads, locks)
         return (yield from _send(sender, backend.publication(owner, tables, dropped, writes), on_sent))
     else:
-        _current(sender, others)
+        current_tables(sender, others)
         yield from _validate(sender, reads, locks)
         sender.check_running()
     done = backend.publish(owner, tables, dropped)
@@ -88,25 +94,9 @@ def _check_shapes(writes: Sequence[Request], tables: Sequence[TableSchema]) -> N
             raise InvariantError(f"a write does not fit the new definition of its table: {error}") from None
 
 
-def _current(sender: Sender, requests: Sequence[Request]) -> list[TableSchema]:
-    """Return the tables of requests; raise `ConflictError` if more than a lock has changed one."""
-    by_id, found = {each.id: each for each in sender.home.backend.catalog().values()}, {}
-    for old in {id(each.schema): each.schema for each in requests if each.schema}.values():
-        new = by_id.get(old.id)
-        if new is None or (
-            new.version != old.version
-            and old != replace(new, version=old.version, locked_by=old.locked_by, has_rules=old.has_rules)
-        ):
-            raise ConflictError(
-                f"table {old.name!r}, which the transaction uses, was altered or dropped; run it again"
-            )
-        found[new.id] = new
-    return list(found.values())
-
-
 def _lock(sender: Sender, owner: int, requests: Sequence[Request]) -> Steps[None]:
     backend, waits, end_s = sender.home.backend, pauses(sender.home), time.monotonic() + LOCK_WAIT_S
-    while tables := _current(sender, requests):
+    while tables := current_tables(sender, requests):
         sender.check_running()
         done = backend.stage(owner, [(each.id, each.version) for each in tables])
         yield done
@@ -138,11 +128,7 @@ def _certify(
     """Submit an ordinary commit for the current versions of its tables."""
     backend = sender.home.backend
     request = commit_request(reads, writes, locks, backend.request_bytes_max)
-    versions = {each.id: each.version for each in backend.catalog().values()}
-    shapes = {id(each.shape): each.shape for each in request.steps}
-    shapes = {key: replace(x, schema_version=versions.get(x.table, 0)) for key, x in shapes.items()}
-    steps = tuple(BatchStep(shapes[id(x.shape)], x.parameters, x.schema) for x in request.steps)
-    (pending,) = sender.send([replace(request, steps=steps)])
+    (pending,) = sender.send([for_versions(request, backend.catalog().values())])
     on_sent()
     yield pending
     return position_of(pending)

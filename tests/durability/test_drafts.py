@@ -1,16 +1,18 @@
 """Transactional DDL and temporary objects in logs, checkpoints, backups and feeds, and under plug-ins."""
 
 import shutil
+from contextlib import nullcontext
 
 import pytest
 
 import crescando
 from crescando.durability.backup import backup, restore
 from crescando.durability.journal import DiskJournal
-from crescando.errors import RefusedError
+from crescando.errors import ConflictError, RefusedError
 from crescando.names import DATABASE_ENTRY, Namespace
 from crescando.namespaces import new_entry
 from crescando.roles.storage.scheduler.budget import CycleBudget
+from crescando.routing.ecast.limits import RouterLimits
 from crescando.spec import ClusterSpec
 from crescando.testing.checks import migrations
 from tests.cluster.test_feeds import Mirror
@@ -161,3 +163,42 @@ def test_a_routing_plugin_places_and_protects_the_tables_of_a_transaction():
         with pytest.raises(RefusedError, match="cannot drop t2"):
             run(store, "BEGIN", "DROP TABLE t2", "COMMIT")
         assert store.sql("UPDATE t2 SET k = k + 1 RETURNING k").rows() == [(2,)]
+
+
+@pytest.mark.parametrize("key", [1, 2])
+def test_the_locks_of_a_commit_with_ddl_abort_only_a_writer_of_the_same_row(key):
+    with opened() as store, store.session("other") as other:
+        run(store, "CREATE TABLE t (k int PRIMARY KEY, n int)", "INSERT INTO t VALUES (1, 0), (2, 0)")
+        other.locking.is_default = True
+        run(
+            other,
+            "BEGIN ISOLATION LEVEL READ COMMITTED",
+            f"UPDATE t SET n = n + 10 WHERE k = {key} RETURNING n",
+        )
+        run(store, "BEGIN", "CREATE TABLE u (k int)", "UPDATE t SET n = 1 WHERE k = 1", "COMMIT")
+        with pytest.raises(ConflictError) if key == 1 else nullcontext():
+            other.sql("COMMIT")
+        assert store.sql("SELECT n FROM t ORDER BY k").rows() == [(1,), (10 * (key - 1),)]
+
+
+def test_a_changed_read_aborts_a_commit_with_ddl():
+    with opened(storages=2) as store:
+        run(
+            store,
+            "CREATE TABLE t (k int PRIMARY KEY)",
+            "BEGIN",
+            "CREATE TABLE u (k int)",
+            "INSERT INTO t VALUES (1), (2)",
+        )
+        store.session("other").sql("INSERT INTO t VALUES (2)")
+        with pytest.raises(ConflictError):
+            store.sql("COMMIT")
+        assert (store.sql("DELETE FROM t RETURNING k").rows(), list(store.tables())) == ([(2,)], ["t"])
+
+
+def test_a_commit_can_exceed_the_reserve_and_the_credit_of_configuration_messages():
+    with opened(spec=ClusterSpec(storages=2, router=RouterLimits(reserve_bytes=2 << 20))) as store:
+        run(store, "CREATE TABLE t (s text)", "BEGIN", "CREATE TABLE u (k int)")
+        store.sql("INSERT INTO t SELECT lpad(i::text, 1000) FROM generate_series(1, 6000) i")
+        store.sql("COMMIT")
+        assert store.table("t").count() == 6000

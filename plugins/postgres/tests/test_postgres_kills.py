@@ -30,6 +30,9 @@ PRELOADED = [
     "crescando.query.postgres.executor",
     "pyarrow.parquet",
     "pandas",
+    "pytest",  # Each child imports the main module again.
+    "crescando.query.executor",
+    "crescando.transactions.drafts.draft",
 ]
 
 
