@@ -82,14 +82,14 @@ def test_a_constraint_can_override_the_url(recording, store):
 def test_what_cannot_be_recorded_is_skipped_unless_enforced(recording, enforcing, store):
     t = table(
         sa.Column("a", sa.Text, unique=True),
-        sa.ForeignKeyConstraint(["id"], ["t.id"], ondelete="SET DEFAULT"),
+        sa.ForeignKeyConstraint(["id"], ["t.id"], match="PARTIAL"),
     )
     index = sa.Index("folded", sa.func.lower(t.c.a), unique=True)
-    with pytest.raises(sa.exc.DBAPIError, match="SET DEFAULT"):
+    with pytest.raises(sa.exc.DBAPIError, match="MATCH PARTIAL"):
         t.create(enforcing)
     with pytest.warns(dbapi.UnenforcedConstraintWarning) as caught:
         t.create(recording)
-    assert any("is skipped" in str(x.message) and "SET DEFAULT" in str(x.message) for x in caught)
+    assert any("is skipped" in str(x.message) and "MATCH PARTIAL" in str(x.message) for x in caught)
     assert [each.name for each in store.table("t").schema.constraints if each.name != "folded"] == ["t_a_key"]
     for _ in range(2):
         index.drop(recording)
