@@ -79,6 +79,9 @@ _MESSAGES = (
     (r"Binder Error: (Nested )?UNNEST", "0A000", "a set-returning function is not supported in this place"),
     (r"Binder Error: ((window function calls|[\w ]+ clause cannot contain window) .*)", "42P20", r"\1"),
     (r"Binder Error: ([^']*(GROUP BY|aggregate function calls|contain aggregates).*)", "42803", r"\1"),
+    (r"Binder Error: (aggregate functions are not allowed .*)", "42803", r"\1"),
+    (r"\w+ Error: ((RANGE frames must|window functions are not allowed) .*)", "42P20", r"\1"),
+    (r"Binder Error: (The combining JOIN type must .*)", "42P10", r"\1"),
     (r"(.*? Error: )?(.*)", None, r"\2"),
 )
 """DuckDB's errors have no codes. The first match gives one, and drops hints at unavailable settings.

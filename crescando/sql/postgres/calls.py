@@ -131,6 +131,8 @@ class Calls(Expressions, ABC):
             clauses["filter"] = Node("where", this=self.condition(args["filter"].this, "FILTER"))
         if name == "count" and [x.type for x in arguments] == [RECORD] and nodes[0].unnest().key == "column":
             arguments = [self._counted_row(arguments[0], is_distinct="distinct" in args)]
+        if "within" in args and name in ("rank", "dense_rank", "percent_rank", "cume_dist"):
+            raise unsupported(f"{name} with WITHIN GROUP", "Count the preceding rows with FILTER.")
         if ("within" in args) != (name in SIGNATURES and SIGNATURES[name].is_ordered_set):
             problem = "cannot have" if "within" in args else "requires"
             raise PostgresError("42809", f"{name} {problem} WITHIN GROUP")
