@@ -12,7 +12,7 @@ from typing import Any
 from crescando import Answer, DataType, Session, TableSchema
 from crescando.cli import copying
 from crescando.cli.output import count_rows, print_data, print_table, printable
-from crescando.cli.pg_dumps import ON_SEQUENCE, SKIPPED, Views, depends_on_dialect, is_pg_dump
+from crescando.cli.pg_dumps import ON_SEQUENCE, SKIPPED, depends_on_dialect, is_pg_dump
 from crescando.cli.scripts import keyword, read_script, script_name, split_commands
 from crescando.cli.sqlite_dumps import SqliteDump
 from crescando.client.data.columns import string_column
@@ -63,11 +63,9 @@ class Interpreter:
     dialect: str | None = None
     _is_pg_dump: bool = False
     _read_depth: int = 0
-    _views: Views = field(init=False)
     _dump: SqliteDump = field(init=False)
 
     def __post_init__(self) -> None:
-        self._views = Views(self.session, self.schemas, self._run_dumped)
         self._dump = SqliteDump(self.session, self.schemas)
 
     def execute(self, command: str, *, is_dumped: bool = False) -> None:
@@ -156,7 +154,7 @@ class Interpreter:
         if ON_SEQUENCE.match(statement):
             return self._run_on_sequence(statement)
         if self._is_postgres and self._is_pg_dump:
-            return None if self._views.execute(statement) else self._run_dumped(statement)
+            return self._run_dumped(statement)
         if self._is_postgres:
             return self._sql(statement, POSTGRES)
         return None if self._dump.execute(statement) else self._sql(self._dump.prepare(statement), NATIVE)

@@ -86,7 +86,7 @@ def apply_alteration(
             return
         names = renamed_columns(old, new)
         renamed = tuple(replace(each, name=names.get(each.name, each.name)) for each in old.columns)
-        if new != replace(old, name=new.name, columns=renamed):
+        if new != replace(old, name=new.name, columns=renamed, comments=new.comments):
             require_table(old)  # A view can only get new names.
         if new.name != old.name and new.primary_key:
             new = replace(new, primary_key_name=new.primary_key_name or old.key_name)

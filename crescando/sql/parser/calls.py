@@ -57,6 +57,10 @@ class Calls(Expressions, ABC):
             self._listed_arguments(node)
 
     def _argument(self) -> Node:
+        if self.is_postgres and self.accept("variadic"):
+            if (array := self.expression()).key != "array" or not array.expressions or self.key() != ")":
+                raise self.unsupported("VARIADIC, except before a final ARRAY[...],", "list the arguments")
+            return Node("variadic", expressions=array.expressions)
         if self.is_postgres and (self.key(1) in ("=>", ":=") or (self.key(1), self.key(2)) == (":", "=")):
             name = self.identifier()
             self.at += 1 + (self.key() == ":")
@@ -73,6 +77,8 @@ class Calls(Expressions, ABC):
             args["expressions"] = [Node("subquery", this=self.query())]
         else:
             args["expressions"] = arguments = self.listed(self._argument)
+            if arguments[-1].key == "variadic":
+                arguments += arguments.pop().expressions
             if node.this in ("substring", "substr") and self.key() in ("from", "for"):
                 one = Node("number", -1, "1") if self.is_postgres else Node("literal", -1, 1)
                 arguments.append(self.expression() if self.accept("from") else one)

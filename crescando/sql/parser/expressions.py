@@ -116,6 +116,8 @@ class Expressions(Cursor, ABC):
         if self.is_postgres and self.keys[self.at] in ("[", "."):
             node = self._selections(node)
         while self.keys[self.at] == "::":
+            if self.is_postgres and node.key in ("null", "string") and self.accept(":: unknown"):
+                continue  # pg_dump writes this where a constant has no type.
             self.at += 1
             node = Node("cast", this=node, to=self.type_name())
         if self.keys[self.at] == "[":

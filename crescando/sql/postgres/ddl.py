@@ -113,6 +113,13 @@ def _stored_query(
         value = named(value)
         if index < len(replaced) and _was_stored_as(value, replaced[index]):
             return cast(value.node, type_of(replaced[index]))
+        if value.type.name == "numeric" and not value.type.is_array:
+            # pg_dump can declare a view as a row of NULLs, and replace it when other views use it.
+            old = type_of(replaced[index]) if index < len(replaced) else None
+            if old is None and value.is_null and not value.type.length:
+                return cast(value.node, VARDECIMAL)
+            if old and has_users and (old == VARDECIMAL or (old.length and old == value.type)):
+                return cast(value.node, old)
         if has_users and index < len(replaced) and (kept := _in_narrow_column(value, replaced[index])):
             return kept
         if value.type.category == "array" and value.type.is_stored_as_string:
