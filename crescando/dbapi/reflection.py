@@ -121,7 +121,9 @@ class ReflectingDialect(default.DefaultDialect):
         table = self._table(connection, table_name, schema, kw)
         uniques = (each for each in _constraints(table, Unique) if each.is_index)
         found = [
-            (_unique(x) if x.is_on_columns else self._index(x.index)) | {"unique": True} for x in uniques
+            (_unique(x) if x.is_on_columns else self._index(x.index) | {"dialect_options": _options(x)})
+            | {"unique": True}
+            for x in uniques
         ]
         return sorted((*found, *map(self._index, table.indexes)), key=lambda each: each["name"])
 

@@ -117,7 +117,7 @@ class PostgresExecutor:
         """Execute a statement; see `Session.sql`."""
         if isinstance(command := command_of(text), Control):
             if command.constraints:  # They are looked up on the search path.
-                return self._clock.run(self._executor.run_control, command, params, timeout_s)
+                return self._clock(text).run(self._executor.run_control, command, params, timeout_s)
             return self._executor.run_control(command, params, timeout_s)
         if isinstance(command, SetZone | SetPath):
             return self._dialect.clocks.apply(self._executor.dispatcher, command)
@@ -142,7 +142,7 @@ class PostgresExecutor:
         executor = self._executor
         if isinstance(command := command_of(text), Control):
             if command.constraints:
-                return self._clock.run(executor.submit_control, command, params)
+                return self._clock(text).run(executor.submit_control, command, params)
             return executor.submit_control(command, params)
         if isinstance(command, SetZone | SetPath):
             self._dialect.clocks.apply(executor.dispatcher, command)
