@@ -49,7 +49,10 @@ def resolve_names(node: Node, names: Resolver) -> None:
         if each.key == "column" and each.table == own.local and each.db in ("", namespace.schema):
             each.args.update(table=identifier(node.name), db=None)
         elif each.key == "foreign key" and each.table in names.schemas:
-            _require_same_lifetime(node, namespace, names.schemas[each.table])
+            options = names.schemas[node.name].options if node.name in names.schemas else ()
+            _require_same_lifetime(
+                namespace, dict(options).get(ON_COMMIT, node.text("on_commit")), names.schemas[each.table]
+            )
         elif each.key == "rename" and kind != "index":
             each.args["to"] = identifier(_renamed(each, namespace, own.local, names))
             if "schema" in each.args and each.text("to") == node.name:
@@ -78,11 +81,8 @@ def _renamed(action: Node, namespace: Namespace, local: str, names: Resolver) ->
     return names.stored(names.namespace(schema), local)
 
 
-def _require_same_lifetime(node: Node, own: Namespace, referenced: TableSchema) -> None:
-    if (ON_COMMIT, "delete rows") in referenced.options and node.text("on_commit") not in (
-        "delete rows",
-        "drop",
-    ):
+def _require_same_lifetime(own: Namespace, on_commit: str, referenced: TableSchema) -> None:
+    if (ON_COMMIT, "delete rows") in referenced.options and on_commit not in ("delete rows", "drop"):
         raise PostgresError("0A000", "unsupported ON COMMIT and foreign key combination")
     if own.is_temporary != referenced.namespace.is_temporary:
         kind = "temporary" if own.is_temporary else "permanent"
@@ -99,6 +99,8 @@ def bind_schema_definition(node: Node, names: Resolver) -> None:
     for each in node.expressions or [node.this]:
         namespace = path.namespace(each.name)
         is_discard = node.key == "drop schema" and each.name == path.temporary
+        if each.name == TEMPORARY:
+            raise PostgresError("3F000", f'schema "{each.name}" does not exist', hint="Use DISCARD TEMP.")
         if namespace.schema in SYSTEM_SCHEMAS or (namespace.is_temporary and not is_discard):
             raise PostgresError("2BP01", f"schema {each.name} is required by the database system")
         node.value.append(namespace if node.args.get("may_be_missing") else names.namespace(each.name))

@@ -91,7 +91,9 @@ class Reader(LockParser, CommentParser, SchemaParser, SequenceParser, TypeParser
         if self.creation:
             raise self.error()
         self.take()
-        is_temporary = self.key(1) != "from" and self.accept("unlogged", *TEMPORARY) in TEMPORARY
+        is_temporary = (self.is_name(1) or self.key(1) == "table") and self.accept(
+            "unlogged", *TEMPORARY
+        ) in TEMPORARY
         self.accept("table")
         flags = {"is_temporary": is_temporary, "may_exist": False, "is_empty": False, "modifier": ""}
         self.creation = Node("create table", select.start, this=self.relation(), expression=select, **flags)

@@ -167,13 +167,14 @@ class Sources(Calls, ABC):
         if not name.schema and (own := self.scope.with_query(name.local)):
             return name.local, Node("table", this=node.this), own
         if found := names.relation(name):
+            label = name.local if has_alias else self.scope.label(found)
             if found.kind == "sequence":
-                return name.local, *sequence_row(found.stored_name)
+                return label, *sequence_row(found.stored_name)
             table = self.schema_of(found.stored_name, name.position)
             is_shadowed = any(table.name in each.queries for each in self.scope.levels())
             item = Node("table", this=node.this.copy(this=table.name))
             item.args["db"] = identifier(SCHEMA) if is_shadowed else None
-            return name.local if has_alias else self.scope.label(table), item, columns_of(table)
+            return label, item, columns_of(table)
         is_listed = information_schema.NAME in names.path.items
         schema = name.schema or (
             "pg_catalog" if name.local.startswith("pg_") else information_schema.NAME * is_listed

@@ -16,6 +16,7 @@ from crescando.user_types import DOMAIN_CHECK
 
 _log = logging.getLogger(__name__)
 
+_BEFORE_NAME = "relation|table|view|type|domain|enum|sequence|index|named"
 _RETRY = "The transaction might succeed if retried."
 
 
@@ -75,9 +76,7 @@ def localize(report: PgError, path: SearchPath, catalog: Container[str]) -> str:
     temporary = path.temporary and path.namespace(path.temporary).prefix
     for prefix in filter(None, (namespace.prefix, temporary, default, default.removesuffix(f"{SCHEMA}."))):
         # Only the word before it distinguishes a name from a value.
-        pattern = (
-            rf"""((?:relation|table|view|type|domain|enum|sequence|index|named) ["']?){re.escape(prefix)}"""
-        )
+        pattern = rf"""(^'|(?:{_BEFORE_NAME}) ["']?){re.escape(prefix)}"""
         report.message, report.detail = (re.sub(pattern, r"\1", x) for x in (report.message, report.detail))
     return namespace.schema
 
