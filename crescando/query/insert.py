@@ -375,9 +375,9 @@ class InsertPlan(WritePlan):
         ):
             values.setdefault(NOW.key, current_time())
             loader = transaction.loader(self.schema.name, run.check)
-            if (current := loader.schema(self.schema.name)).columns != self.schema.columns:
+            if (private := loader.schema(self.schema.name)).columns != self.schema.columns:
                 raise TableChangedError
-            return self._load(run, values, loader, current)
+            return self._load(run, values, loader, private)
         if is_small:
             return super().run(run, values)
         if run.dispatcher.home is not run.dispatcher:

@@ -26,7 +26,7 @@ from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.keys import ComputedKey
 from crescando.engine.expressions.row_hash import hash_each, hash_row
 from crescando.engine.statement.ranges import key_ranges
-from crescando.engine.statement.shape import Kind, Projection, Shape
+from crescando.engine.statement.shape import Kind, Projection, Shape, Term
 from crescando.errors import (
     ClosedError,
     ConflictError,
@@ -99,6 +99,7 @@ class Lookup:
         layout = self.layout
         if not values:
             return self._nothing.shape, self._nothing.parameters
+        where: Term | None
         if len(values) == 1 and self._equal is not None:
             (parameters,), where = values, self._equal
         else:

@@ -40,9 +40,9 @@ def dependents(
         if any(map(is_lost, table.constraints))
     ]
     gone = None if new is None else set(old.column_names) - names.keys()
-    after = {each.id: each for each in (*tables, *changed)}
+    by_id = {each.id: each for each in (*tables, *changed)}
     sequences = {name for x in old.columns if x.name not in names for name in owned_by(old, x)}
-    users, views = sequence_dependents(after.values(), sequences)
+    users, views = sequence_dependents(by_id.values(), sequences)
     views = dependent_views(catalog.values(), old.name, gone) + views
     return list({x.id: x for x in (*changed, *users)}.values()), list({x.id: x for x in views}.values())
 

@@ -115,7 +115,7 @@ class Backend(Protocol):
         """
         ...
 
-    def call_later(self, seconds: float, callback: Callable[[], None]) -> None:
+    def call_later(self, seconds: float, callback: Callable[[], Any]) -> None:
         """Run a callback after a delay; safe to call from a finalizer."""
         ...
 

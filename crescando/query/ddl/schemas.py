@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import cast
 
 from msgspec.structs import replace
 
@@ -43,7 +44,7 @@ def create_schema(run: StatementRun, parsed: Parsed) -> None:
 def create_entry(run: StatementRun, entry: TableSchema) -> TableSchema:
     """Add an entry to the catalog. If another session does so first, the attempt is repeated."""
     try:
-        return run.wait(run.dispatcher.backend.create_table(entry))
+        return cast("TableSchema", run.wait(run.dispatcher.backend.create_table(entry)))
     except RefusedError:
         if entry.name in run.catalog():
             raise RefusedError(OUTDATED) from None

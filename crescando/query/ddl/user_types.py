@@ -246,5 +246,5 @@ def _cascade(catalog: dict[str, TableSchema], user: TableSchema, oids: set[int])
         new = _with_expressions(new, lambda sql: "" if any(x.oid in oids for x in enums_in(sql)) else sql)
         tables, views = dependents(catalog, user, new := new.with_domain_rules())
         catalog.update({each.name: each for each in (new, *tables)})
-    for each in views:
-        del catalog[each.name]
+    for view in views:
+        del catalog[view.name]

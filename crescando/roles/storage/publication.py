@@ -10,6 +10,8 @@ Invariants:
 
 from __future__ import annotations
 
+from typing import Any
+
 import msgspec
 
 from crescando.engine.statement.shape import Kind, Operation, decode_parameters, decode_row
@@ -54,7 +56,8 @@ def published_writes(
                 bound[encoded] = msgspec.structs.replace(known.shape, schema_version=schema.version), schema
                 validate_shape(*bound[encoded])
             shape, schema = bound[encoded]
-            parameters = (decode_row(values) if shape.columns else None) or decode_parameters(shape, values)
+            row = decode_row(values) if shape.columns else None
+            parameters: Any = row or decode_parameters(shape, values)
             validate_parameters(shape, schema, tuple(parameters))
             step = len(operations)
             operations.append(

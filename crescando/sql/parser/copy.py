@@ -61,7 +61,7 @@ def read_copy(cursor: Cursor) -> Copy:
     if cursor.accept("binary"):
         options["format"] = "binary"
     query = cursor.enclosed(lambda: cursor.source(";")) if cursor.key() == "(" else ""
-    table, schema, database, *_ = *(() if query else _table(cursor)), "", "", ""
+    table, schema, database, *_ = ([] if query else _table(cursor)) + [""] * 3
     columns = cursor.enclosed(lambda: _names(cursor)) if table and cursor.key() == "(" else ()
     is_in = (cursor.expect("from", "to") if table else cursor.expect("to")) == "from"
     if cursor.accept("program") or cursor.peek().kind == "string":

@@ -84,7 +84,7 @@ class Writes(Queries):
         return node
 
     def _conflict_key(self) -> Node:
-        key = self.ordered().this
+        key: Node = self.ordered().this
         if self.is_postgres and self.is_name():
             self.take()  # All operator classes have the same equality.
         return key

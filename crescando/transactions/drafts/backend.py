@@ -5,26 +5,36 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, Protocol, cast
 
 from msgspec.structs import replace
 
 from crescando.client.execution.backend import Backend
-from crescando.client.execution.dispatcher import Catalog, Dispatcher
+from crescando.client.execution.dispatcher import Catalog, Dispatcher, PrivateTables
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import then
 from crescando.errors import CrescandoError
 from crescando.protocol.requests import LoadEnd, Request
 from crescando.schema import TableSchema
+from crescando.transactions.drafts.catalog import PrivateCatalog
 
-if TYPE_CHECKING:
-    from crescando.transactions.drafts.draft import Draft
+
+class _Draft(PrivateTables, Protocol):
+    """The part of `Draft` that executes DDL."""
+
+    catalog: PrivateCatalog
+
+    def apply(self, method: str, *arguments: object) -> None: ...
+
+    def create_copy(self, copy: TableSchema) -> None: ...
+
+    def redefine_copies(self, copies: Sequence[TableSchema]) -> None: ...
 
 
 class DraftDispatcher(Dispatcher):
     """Sends operations on a draft's tables directly to the store, past the transaction's buffers."""
 
-    def __init__(self, session: Dispatcher, draft: Draft) -> None:
+    def __init__(self, session: Dispatcher, draft: _Draft) -> None:
         super().__init__(cast("Backend", _DraftBackend(session.unordered.backend, draft)), session.timeout_s)
         self._session, self.draft = session, draft
         self.order, self.locking, self.unread = session.order, session.locking, session.unread
@@ -50,7 +60,7 @@ class DraftDispatcher(Dispatcher):
 class _DraftBackend:
     """A `Backend` with a private catalog. Its DDL blocks, and returns completed futures."""
 
-    def __init__(self, backend: Backend, draft: Draft) -> None:
+    def __init__(self, backend: Backend, draft: _Draft) -> None:
         self._backend, self._draft = backend, draft
         self.catalog = draft.catalog.current
 

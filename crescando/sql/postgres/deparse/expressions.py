@@ -139,7 +139,7 @@ class Expressions(ABC):
             case "array" if "query" in args:
                 return Sql(f"ARRAY{self.subquery(args['query'].this)}")
             case "array":
-                return Sql(f"ARRAY[{self.listed(node.expressions, value and value.type.element)}]")
+                return Sql(f"ARRAY[{self.listed(node.expressions, value.type.element if value else None)}]")
             case "subscript":
                 array = self.expression(node.this)
                 is_plain = node.this.key == "subscript" or (node.this.key == "column" and "(" not in array)

@@ -115,7 +115,8 @@ class Databases:
         async def change(key: str, value: Any = None, **args: str) -> None:
             build = partial(Parsed, key, Node(key, -1, value, this=name, **args), ())
             interrupts.is_changing = True
-            await interrupts.wait(store.sql_runner().run_or_submit(Bound(key, build, build), (), None))
+            handle: Any = store.sql_runner().run_or_submit(Bound(key, build, build), (), {})
+            await interrupts.wait(handle)
 
         new = name if action == "create" else command.other
         if new in EMPTY_TEMPLATES or has_database(schemas, new):
