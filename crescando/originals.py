@@ -36,6 +36,7 @@ class Mention(NamedTuple):
     with      a WITH query, which can hide a table
     alias     the name of an output                   "column" if it is needless after that name
     output    the position of a column of the view    likewise
+    typeof    the same, for the type of that column
     either    SQL for the full form                   SQL for the pretty form
     ========  ======================================  ==========================================
     """

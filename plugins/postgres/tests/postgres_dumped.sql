@@ -28,6 +28,7 @@ CREATE VIEW balances AS
     SELECT c.id, email, sum(net)::amount AS net, sum(gross) AS gross, max(tier), sum(net), avg(nr),
         count(*) FILTER (WHERE state = 'new') AS open
     FROM customers c JOIN shop.orders USING (id) GROUP BY c.id;
+CREATE VIEW nets AS SELECT nr, net, gross, state, placed FROM shop.orders GROUP BY nr;
 CREATE VIEW "a report" (who, rank) AS
     WITH people AS (SELECT * FROM balances)
     SELECT reverse(people.email), rank() OVER (ORDER BY net), profile -> 'n' FROM people JOIN customers USING (id);

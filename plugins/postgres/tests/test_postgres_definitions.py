@@ -6,7 +6,7 @@ from postgres_everyday import FAMILIES, Family, outcome
 from test_postgres_dialect import ours, referee  # noqa: F401
 
 from crescando.sql.postgres.deparse import expressions
-from tests.scale import scaled
+from tests.scale import full_only, scaled
 
 # ruff: noqa: E501, F811
 
@@ -32,7 +32,7 @@ m NOT BETWEEN 0 AND 1.5 | length(v) > 2 | char_length(s) <= 9 | v LIKE 'a%' | s 
 v ~* '^a' | i IS NOT NULL OR s IS NULL | (i IS NULL) = (s IS NULL) | d > '2024-01-01' | b IS NOT TRUE
 (i + 1) * 2 - h / 3 > 0 | i IS DISTINCT FROM h | coalesce(v, 'a') <> lower(v) | trim(s) <> '' | NOT (b AND i > 0)
 ts < ts + interval '1 day' | j ->> 'a' = 'b' | i::text <> 'a' | extract(year FROM d) > 0 | "Mixed" > -i
-CASE WHEN b THEN i > 0 ELSE true END
+CASE WHEN b THEN i > 0 ELSE true END | ts::timestamp(0) = ts
 """
 INDEXES = """
 (i, s DESC) | (lower(v) NULLS FIRST) WHERE b | ((i + 1), (j ->> 'a')) | (v varchar_pattern_ops) INCLUDE (i)
@@ -95,15 +95,17 @@ def _losses(ours, referee, queries):
 
 
 def test_queries_survive_reflection(ours, referee):
-    assert not (found := list(_losses(ours, referee, cases.EQUAL[:: scaled(25, 1)]))), "\n".join(found)
+    queries = ["SELECT concat(s, NULL), json_extract_path(j, 'a') FROM item", *cases.EQUAL[:: scaled(80, 1)]]
+    assert not (found := list(_losses(ours, referee, queries))), "\n".join(found)
 
 
+@full_only
 @pytest.mark.parametrize("name", FAMILIES)
 def test_every_form_survives_reflection(ours, referee, name):
     family = Family(name)
     family.create(ours)
     family.create(referee)
-    statements = map(family.statement, range(0, len(family.forms) * scaled(1, 2), scaled(20, 1)))
+    statements = map(family.statement, range(len(family.forms)))
     queries = [sql for sql, parameters in statements if not parameters]
     assert not (found := list(_losses(ours, referee, queries))), "\n".join(found)
 

@@ -24,7 +24,7 @@ pytestmark = pytest.mark.skipif(not shutil.which("pg_dump"), reason="pg_dump is 
 SCRIPT = Path(__file__).with_name("postgres_dumped.sql").read_text()
 PROBES = """
 SELECT id, "e-mail", "Full Name", tier, tags, profile, photo, address, score, referrer FROM people ORDER BY 1
-TABLE sales.orders | TABLE sales.details | TABLE balances | TABLE "a report" | TABLE log
+TABLE sales.orders | TABLE sales.details | TABLE balances | TABLE "a report" | TABLE log | TABLE nets
 INSERT INTO people ("e-mail") VALUES ('new@x') RETURNING id, "Full Name", tier, tags, profile
 INSERT INTO sales.orders (customer) VALUES (2) RETURNING * | SELECT nextval('unused')
 INSERT INTO people ("e-mail") VALUES ('A@X') | UPDATE people SET tier = 'c' | INSERT INTO log (n) VALUES (0)

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import count
 
 from crescando.engine.functions.formatting import quote_ident
 from crescando.originals import Mention
-from crescando.schema import sources_of
+from crescando.schema import DIGITS_MAX, sources_of
 from crescando.sql.postgres.deparse.constants import type_name
 from crescando.sql.postgres.deparse.expressions import Expressions, Sql
 from crescando.sql.postgres.queries import UNNAMED
@@ -99,9 +100,9 @@ class Deparser(Expressions):
     def _outputs(self, select: Node, is_view: bool) -> Iterator[tuple[str, str]]:
         """Yield the name and the template of each output."""
         # pg_dump can declare a grouping view ahead of its query, with the types that the catalog reports.
-        # Those lack domains, so PostgreSQL must not derive one.
+        # Those lack domains and can have other modifiers, so PostgreSQL must not derive its own.
         is_declared = is_view and select.args.get("group") and not select.args.get("distinct")
-        bases = self._domain_bases() if is_declared else set()
+        bases, positions = self._domain_bases() if is_declared else set(), count()
         for node in select.expressions:
             own = node.unalias()
             pairs = (
@@ -110,8 +111,11 @@ class Deparser(Expressions):
             for value, sql in pairs:
                 kind, is_column = value.type, node.is_star or own.key == "column"
                 is_uncertain = kind.oid in bases or (is_declared and kind.length and not is_column)
-                if is_uncertain and not (own.key == "cast" and not own.args["to"].args.get("is_defined")):
-                    sql = f"({sql})::{type_name(kind)}"
+                is_widened = kind.name == "numeric" and 0 < kind.length < DIGITS_MAX
+                is_stated = own.key == "cast" and not (own.args["to"].args.get("is_defined") or is_widened)
+                position = next(positions)
+                if is_uncertain and not is_stated:
+                    sql = f"({sql})::{Mention('typeof', str(position))}"
                 yield node.alias if node.key == "alias" else value.name or UNNAMED, sql
 
     def _domain_bases(self) -> set[int]:

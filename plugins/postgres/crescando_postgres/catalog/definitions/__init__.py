@@ -17,7 +17,9 @@ from crescando.schema import ColumnDef, TableSchema
 from crescando.sequences import Sequence, sequences_of
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
+from crescando.sql.postgres.deparse.constants import type_name
 from crescando.sql.postgres.deparse.queries import sort_order
+from crescando.sql.postgres.types import type_of
 from crescando_postgres.catalog.definitions.store_dialect import translated_expression, translated_view
 
 _DESCENDING, _NULLS_FIRST = 1, 2
@@ -148,6 +150,8 @@ class Definitions:
                     table = self._schemas[name]
                     sql = _qualified(table) if table.local_name in hidden else self._name(table)
                     return sql if member in ("", table.local_name) else f"{sql} {quote_ident(member)}"
+                case "typeof":
+                    return filled(type_name(type_of(owner.columns[int(name)])), fill)
                 case "type":
                     return self._name(self._types[name])
                 case "regclass":
