@@ -118,7 +118,8 @@ def _stored_query(
             old = type_of(replaced[index]) if index < len(replaced) else None
             if old is None and value.is_null and not value.type.length:
                 return cast(value.node, VARDECIMAL)
-            if old and has_users and (old == VARDECIMAL or (old.length and old == value.type)):
+            is_widened = 0 < value.type.length < DIGITS_MAX and old == value.type._replace(length=DIGITS_MAX)
+            if old and (is_widened or (has_users and old == VARDECIMAL)):
                 return cast(value.node, old)
         if has_users and index < len(replaced) and (kept := _in_narrow_column(value, replaced[index])):
             return kept
