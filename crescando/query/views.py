@@ -27,7 +27,7 @@ from crescando.query.expansion import opened
 from crescando.query.joins import plan_select
 from crescando.query.plans import PlanContext
 from crescando.query.running import StatementRun, verified
-from crescando.schema import ColumnDef, DataType, TableSchema, dependent_views, sources_of
+from crescando.schema import DIGITS_MAX, ColumnDef, DataType, TableSchema, dependent_views, sources_of
 from crescando.sql.parser import parse, quote_name
 from crescando.sql.printer import quoted
 from crescando.sql.tree import Parsed
@@ -168,6 +168,15 @@ def _is_same_numeric(old: ColumnDef, new: ColumnDef) -> bool:
 
 def _replacement(old: TableSchema, view: TableSchema, *, has_users: bool) -> TableSchema:
     """Return the new definition of a view, which as in PostgreSQL can only append columns."""
+    if not view.view_sources:
+        # pg_restore --clean replaces a view by a row of NULLs, whose casts to decimals have 18 digits.
+        typed = (
+            replace(new, type=x.type)
+            if x.type.is_decimal and new.type is DataType.decimal(DIGITS_MAX, x.type.scale)
+            else new
+            for x, new in zip(old.columns, view.columns, strict=False)
+        )
+        view = replace(view, columns=(*typed, *view.columns[len(old.columns) :]))
     for at, column in enumerate(old.columns):
         if not any(
             (new.name, new.enum) == (column.name, column.enum)

@@ -23,6 +23,8 @@ def bind_comment(node: Node, names: Resolver) -> None:
     name, part = Name(local, schema, database), node.text("part")
     if (local if kind == "schema" else schema) in SYSTEM_SCHEMAS:
         raise unsupported("a comment on a system object")
+    if kind == "database" and not has_database(names.schemas, local):
+        return  # As in PostgreSQL: an old dump can be restored under another name.
     if schema:
         names.namespace(schema)
     entry = _entry("domain" if node.args.get("of_domain") else kind, name, names)
@@ -40,8 +42,6 @@ def bind_comment(node: Node, names: Resolver) -> None:
 def _entry(kind: str, name: Name, names: Resolver) -> TableSchema:
     """Find an object. A built-in database or schema gets its entry with its first comment."""
     if kind == "database":
-        if not has_database(names.schemas, name.local):
-            raise PostgresError("3D000", f'database "{name}" does not exist')
         return new_entry(DATABASE_ENTRY + name.local, Namespace(name.local))
     if kind == "schema":
         if (namespace := names.namespace(name.local)).is_temporary:

@@ -114,7 +114,7 @@ def test_the_server_restores_its_own_dump(archive, server, expected, option):
 @pytest.mark.parametrize("options", [["-e"], ["-1", "--if-exists"]])
 def test_clean_replaces_existing_objects(server, theirs, expected, tmp_path, options):
     run("pg_dump", "-Fc", "-f", tmp_path / "archive", theirs)
-    target = new_database(server.conninfo, "" if options[1:] else SCRIPT)
+    target = new_database(server.conninfo, SCRIPT)
     for _ in range(2):
         run("pg_restore", "--clean", *options, "-d", target, tmp_path / "archive")
         assert behavior(target) == expected
