@@ -1,0 +1,2 @@
+{{ config(materialized="table", unlogged=true, contract={"enforced": true}) }}
+select id, city from {{ ref("customers") }}

@@ -1,0 +1,2 @@
+{{ config(materialized="incremental") }}
+select count(*) as n_orders from {{ ref("staged") }}

@@ -1,0 +1,1 @@
+select city, rank() over (order by amount desc) as place from {{ ref("revenue") }}

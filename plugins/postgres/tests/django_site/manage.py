@@ -1,0 +1,9 @@
+"""A Django project that connects with libpq's environment variables."""
+
+import os
+
+from django.core.management import execute_from_command_line
+
+if __name__ == "__main__":
+    os.environ["DJANGO_SETTINGS_MODULE"] = "settings"
+    execute_from_command_line()
