@@ -281,6 +281,8 @@ class Expressions(Cursor, ABC):
         *qualifiers, name = self.qualified()
         if not qualifiers:
             return Node("column", this=name)
+        if self.is_postgres and self.keys[self.at] == "(":
+            raise self.unsupported(f"the user-defined function {qualifiers[-1].name}.{name.name}")
         return Node(
             "column", this=name, **dict(zip(("table", "db", "catalog"), qualifiers[::-1], strict=False))
         )

@@ -15,7 +15,7 @@ from crescando.sql.postgres.comments import bind_comment
 from crescando.sql.postgres.ddl_names import bind_schema_definition, resolve_names
 from crescando.sql.postgres.deparse import record_query, recorded
 from crescando.sql.postgres.elements import bind_element, stored
-from crescando.sql.postgres.literals import unsupported
+from crescando.sql.postgres.literals import cast_node, unsupported
 from crescando.sql.postgres.reader import column_type_of, declared_of
 from crescando.sql.postgres.scope import (
     columns_of,
@@ -116,6 +116,8 @@ def _stored_query(
         if value.type.name == "numeric" and not value.type.is_array:
             # pg_dump can declare a view as a row of NULLs, and replace it when other views use it.
             old = type_of(replaced[index]) if index < len(replaced) else None
+            if old and old.name == "numeric" and not old.is_array and value.is_null:
+                return replace(value, node=cast_node(value.node, replaced[index].type))
             if old is None and value.is_null and not value.type.length:
                 return cast(value.node, VARDECIMAL)
             is_widened = 0 < value.type.length < DIGITS_MAX and old == value.type._replace(length=DIGITS_MAX)

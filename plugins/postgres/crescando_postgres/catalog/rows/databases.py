@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from crescando.names import DATABASE_ENTRY, Namespace
 from crescando_postgres.catalog import builtin
-from crescando_postgres.catalog.builtin import OWNER_OID
+from crescando_postgres.catalog.builtin import OWNER, OWNER_OID
 from crescando_postgres.catalog.entries import Entry
 from crescando_postgres.catalog.relations import RELATIONS, Row, rows_of
 from crescando_postgres.catalog.snapshot import Snapshot
@@ -29,7 +29,10 @@ def _databases(snapshot: Snapshot) -> Iterator[Row]:
 
 @rows_of("pg_namespace", "snapshot")
 def _namespaces(snapshot: Snapshot) -> Iterator[Row]:
-    return ({"oid": oid, "nspname": name, "nspowner": OWNER_OID} for name, oid in snapshot.namespaces.items())
+    for name, oid in snapshot.namespaces.items():
+        # pg_dump writes REVOKE unless public has PostgreSQL's initial privileges.
+        privileges = [f"{OWNER}=UC/{OWNER}", f"=U/{OWNER}"] if name == "public" else None
+        yield {"oid": oid, "nspname": name, "nspowner": OWNER_OID, "nspacl": privileges}
 
 
 def _comment(catalog: str, oid: int, comment: str, number: int = 0) -> Row:
