@@ -26,6 +26,7 @@ def bind_comment(node: Node, names: Resolver) -> None:
     if kind == "database" and not has_database(names.schemas, local):
         return  # As in PostgreSQL: an old dump can be restored under another name.
     if schema:
+        names.check_database(name)
         names.namespace(schema)
     entry = _entry("domain" if node.args.get("of_domain") else kind, name, names)
     if kind == "sequence" and (found := find_sequence(names.schemas, entry.stored_name)):
