@@ -52,6 +52,7 @@ d + INTERVAL 1 MONTH | d - INTERVAL '2 hours' | tz + INTERVAL (h) MONTH | date_t
 date_trunc('day', tz) | tz < ts | tz > '2024-01-31 05:00' | date_add(d, 3) | d - DATE '2024-01-01' | sqrt(abs(m))
 avg(i) OVER () | sum(n) OVER () / 2 | rank() OVER (ORDER BY i) | CASE i WHEN 7 THEN 'a' END | ln(f) | epoch(tz)
 CAST(ts AS timestamp) | bitand(i, 3) | coalesce(i, 0.5) | i NOT IN (1, 7) | add_micros(ts, n) | sign(i)
+octet_length(y) | json_get_text('[5]', 0)
 """
 NATIVE_QUERIES = """
 SELECT ID, mixed FROM Item ORDER BY I LIMIT 1 | SELECT * FROM totals JOIN ITEM USING (I)

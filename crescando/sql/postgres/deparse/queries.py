@@ -206,12 +206,13 @@ class Deparser(Expressions):
             return self._joined(inner.this)
         alias = quote_ident(item.label) + _name_list(item.aliases)
         if item.table:
-            name = item.table.name
-            return (
+            name, sample = item.table.name, inner.args.get("sample")
+            sql = (
                 f"{Mention('table', name)} {alias}"
                 if item.aliases
                 else str(Mention("table", name, item.label))
             )
+            return f"{sql} TABLESAMPLE {sample.value} ({self.expression(sample.this)})" if sample else sql
         if inner.key == "subquery":
             return f"{'LATERAL ' * (inner is not node)}{self.subquery(inner.this)} {alias}"
         if inner.this.key != "function":

@@ -14,6 +14,7 @@ from crescando.engine.functions.registry import IMPLICIT, NAMES
 from crescando.schema import ColumnDef
 from crescando.sql.aggregates import SIGNATURES
 from crescando.sql.postgres.deparse.constants import type_name
+from crescando.sql.postgres.overloads import is_implicit
 from crescando.sql.postgres.system import type_named
 from crescando.sql.postgres.types import BOOL, DATE, FLOAT4, INT8, UNKNOWN, Type, type_of
 from crescando.sql.tree import COMPARISONS, Node
@@ -230,12 +231,19 @@ def _call(name: str, operands: Sequence[Operand]) -> str:
         if each.name == "cast":
             return f"$1::{type_name(type_named(each.result))}"
         kinds = entry.extended(each.arguments, len(parameters))
-        if len(kinds) == len(parameters):
+        if len(kinds) == len(parameters) and all(map(_fits, operands, map(type_named, kinds))):
             typed = [f"{x}::{type_name(type_named(y))}" for x, y in zip(parameters, kinds, strict=True)]
             if each.name.isidentifier():
                 return f'"{each.name}"({", ".join(typed)})'
             return " ".join([*typed[:-1], each.name, typed[-1]])
     raise NoEquivalentError
+
+
+def _fits(operand: Operand, kind: Type) -> bool:
+    """Return whether an overload takes an operand. The store's dialect sees JSON and UUIDs as strings."""
+    if operand.type == UNKNOWN or operand.type.is_stored_as_string:
+        return kind.is_stored_as_string
+    return is_implicit(operand.type, kind)
 
 
 def _of_time(name: str, operands: Sequence[Operand]) -> str:
