@@ -22,6 +22,8 @@ class Calls(Expressions, ABC):
             self.accept("pg_catalog .", "information_schema .")
         name = self.identifier(is_label=self.key() in ("left", "right"))
         node = Node("function", name.start, this=name.this if self.is_postgres else name.this.lower())
+        if self.is_postgres and self.accept("."):  # Other schemas have no functions, as the binder reports.
+            node.args["this"] = f"{name.this}.{self.label()}"
         self.expect("(")
         if self.key() != ")":
             self._arguments(node)

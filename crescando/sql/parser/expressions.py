@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from typing import Any
 
 from crescando.errors import PredicateError
-from crescando.sql.dialects import INTERVAL_UNITS, SYSTEM_SCHEMAS, Level
+from crescando.sql.dialects import INTERVAL_UNITS, Level
 from crescando.sql.lexer import Parameter, number
 from crescando.sql.parser.cursor import Cursor
 from crescando.sql.tree import OPERATOR_KEYS, Node
@@ -53,7 +53,7 @@ class Expressions(Cursor, ABC):
     def is_call(self) -> bool:
         """Return whether the name that follows is that of a function."""
         if self.keys[self.at + 1] == ".":
-            return self.is_postgres and self.key() in SYSTEM_SCHEMAS and self.key(3) == "("
+            return self.is_postgres and self.key(3) == "("
         return self.keys[self.at + 1] == "("
 
     def subquery(self) -> Node:

@@ -153,7 +153,9 @@ class Sources(Calls, ABC):
                 item, self.scope = sampled(item, sample.value, self.expression(sample.this)), scope
         alias = node.alias or name
         names = [each.name for each in node.args["alias"].columns] if node.alias else []
-        self.scope.add(alias, renamed(columns, names) if names else columns)
+        added = self.scope.add(alias, renamed(columns, names) if names else columns)
+        if (names or type(columns) is not tuple) and len({each.name for each in added}) < len(added):
+            names = _distinguish(alias, added)
         if item.this.key == "relation":
             self.scope.catalogs[alias] = -item.this.value.id
         self.size += len(columns)
@@ -243,6 +245,18 @@ class Sources(Calls, ABC):
         return Node("table", call.start, this=function("generate_series", *(x.node for x in bounds[:-1]))), [
             Value.of(kind, name)
         ]
+
+
+def _distinguish(alias: str, columns: Sequence[Value]) -> list[str]:
+    """Point the columns of an item at distinct names, which ``*`` needs if it is expanded; return them."""
+    names: dict[str, None] = {}
+    written = {each.name for each in columns}
+    for number, each in enumerate(columns):
+        name = each.name
+        while name in names or (name != each.name and name in written):
+            name = f"{name} {number}"
+        names[name], each.node = None, column(alias, name)
+    return list(names)
 
 
 def _is_subquery(node: Node) -> bool:

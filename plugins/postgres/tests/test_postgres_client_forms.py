@@ -18,6 +18,22 @@ SCRIPTS = {
         SELECT count(*), count(k) < 700 FROM drawn LEFT JOIN drawn d (k) TABLESAMPLE BERNOULLI (25) ON k = n
         SELECT DISTINCT count(*) FROM drawn a TABLESAMPLE BERNOULLI (25), drawn b WHERE b.n < 9 GROUP BY a.n
     """,
+    "columns of one name": """
+        CREATE TABLE bulk (a int, b numeric(5, 1), c varchar(3))
+        INSERT INTO bulk SELECT * FROM unnest('{1,2}'::int8[], '{1.25,NULL}'::numeric[], '{x}'::varchar[])
+        INSERT INTO bulk SELECT * FROM (SELECT 3.5 x, 2.55 x, 7 "x 1") s WHERE "x 1" = 7
+        WITH w AS (SELECT 5.5 x, 6.66 x) INSERT INTO bulk SELECT w.* FROM w
+        SELECT * FROM (SELECT * FROM bulk, bulk b) s ORDER BY 1, 4
+        SELECT * FROM (SELECT 1 x, 2 x) s UNION SELECT 1.5, 2.5 ORDER BY 1
+        SELECT to_json(s) FROM (SELECT 1 x, 2 x) s
+        SELECT x FROM (SELECT 1 x, 2 x) s
+        SELECT s.x FROM (SELECT 1 x, 2 x) s
+        CREATE TABLE twice AS SELECT * FROM (SELECT 1 x, 2 x) s
+    """,
+    "functions of a schema": """
+        SELECT public.lower('A')
+        SELECT * FROM public.absent()
+    """,
     "guarded DDL": """
         DO 'BEGIN CREATE TYPE hue AS ENUM (''a;''); EXCEPTION WHEN duplicate_object THEN null; END'
         DO 'BEGIN CREATE TYPE hue AS ENUM (''b''); EXCEPTION WHEN duplicate_object THEN null; END'
@@ -48,6 +64,7 @@ def test_a_script_has_the_same_outcomes(ours, referee, name):  # noqa: F811
 @pytest.mark.parametrize(
     "statement",
     [
+        "CREATE FUNCTION pg_temp.f() RETURNS int AS 'SELECT 1' LANGUAGE sql; SELECT * FROM pg_temp.f()",
         "DO 'BEGIN PERFORM 1; END'",
         "DO 'BEGIN DROP TABLE a; DROP TABLE b; EXCEPTION WHEN undefined_table THEN NULL; END'",
         "DO 'BEGIN DROP TABLE a; EXCEPTION WHEN undefined_table THEN DROP TABLE b; END'",

@@ -64,3 +64,4 @@ class Line(models.Model):
     pk = models.CompositePrimaryKey("order", "number")
     order = models.ForeignKey(Order, models.CASCADE)
     number = models.IntegerField()
+    discount = models.DecimalField(max_digits=3, decimal_places=1, default=0)
