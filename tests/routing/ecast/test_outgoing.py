@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from crescando.routing.batch import Submission
+from crescando.routing.control import Publish
 from crescando.routing.ecast.limits import CONFIG_CREDIT_BYTES
 from crescando.routing.ecast.outgoing import SendQueue
 from crescando.routing.rubberband import CreateTable, Suspect
@@ -189,3 +190,13 @@ def test_what_becomes_stable_while_it_waits_is_not_sent_again() -> None:
     outgoing.drop_stable(6)
     assert len(outgoing) == 0
     assert outgoing.in_flight_bytes == 0
+
+
+def test_an_oversized_configuration_message_is_sent_alone_and_counts_mostly_as_data() -> None:
+    large = of(configure(1, Publish(1, writes=bytes(3 << 20))))
+    outgoing = filled(large, of(configure(2, Publish(2))), of(write(3)), credit=4 << 20)
+
+    assert large.config_bytes < large.n_bytes / 2
+    assert numbers(outgoing.take()) == [1]
+    outgoing.drop_stable(1)
+    assert numbers(outgoing.take()) == [2, 3]

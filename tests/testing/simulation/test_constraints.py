@@ -96,10 +96,10 @@ def unclaimed_keys(monkeypatch):
 def eager_counters(monkeypatch):
     original = Generation.__init__
 
-    def init(self, backend, writes, earlier=None):
+    def init(self, backend, current, writes, earlier=None):
         for each in supplied_keys(writes):
             backend.take_values(each.schema, each.column, 0, each.key, is_exact=False)
-        original(self, backend, writes, earlier)
+        original(self, backend, current, writes, earlier)
 
     monkeypatch.setattr(Generation, "__init__", init)
 

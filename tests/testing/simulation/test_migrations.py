@@ -20,7 +20,9 @@ def test_seeds_are_correct():
         verdict = WORLD.attempt(seed)
         assert verdict.is_correct, (seed, verdict.violations[:3])
         counted.update(verdict.counted)
-    assert {name for name in WORLD.situations if not counted[name]} <= scaled({"rollbacks", "failed_migrations"}, set())
+    assert {name for name in WORLD.situations if not counted[name]} <= scaled(
+        {"rollbacks", "failed_migrations"}, set()
+    )
 
 
 def writes_not_logged(monkeypatch):
@@ -38,7 +40,14 @@ def drafts_outlive_processes(monkeypatch):
 
 
 @full_only
-@pytest.mark.parametrize(("plant", "symptom"), [(writes_not_logged, "atomicity"), (drafts_outlive_processes, "leftover")])
-def test_a_planted_bug_is_found(plant, symptom, monkeypatch):
+@pytest.mark.parametrize(
+    ("plant", "symptom", "first"),
+    [(writes_not_logged, "atomicity", 6), (drafts_outlive_processes, "leftover", 2)],
+)
+def test_a_planted_bug_is_found(plant, symptom, first, monkeypatch):
     plant(monkeypatch)
-    assert any(each.startswith(symptom) for seed in range(100) for each in WORLD.attempt(seed).violations)
+    assert any(
+        each.startswith(symptom)
+        for seed in range(first, first + 100)
+        for each in WORLD.attempt(seed).violations
+    )
