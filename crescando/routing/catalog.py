@@ -58,7 +58,7 @@ from crescando.routing.named_locks import NamedLock, after_set_lock
 from crescando.routing.sequences import Counter, after_set, surviving
 from crescando.routing.views import check_views
 from crescando.schema import ColumnDef, TableSchema
-from crescando.sequences import with_sequence_rules
+from crescando.sequences import sequences_of, used_sequences, with_sequence_rules
 from crescando.types import HIDDEN, ProcessId
 from crescando.user_types import TYPE_ENTRY
 
@@ -172,6 +172,8 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
         else:
             tables = published(self.tables, draft, message, next_columns)
         changed = replace(self, drafts=drafts)._changed(tables, draft.process)
+        if isinstance(message, Publish):
+            _check_sequences(changed.tables, self.tables)
         return self._respecting_locks(changed, set(draft.held))
 
     def _respecting_locks(self, after: Catalog, own: Container[int]) -> Catalog:
@@ -394,12 +396,27 @@ def _check_temporary(tables: Sequence[TableSchema], changed: Sequence[TableSchem
     uses = [(x, source.table) for x in tables for source in x.view_sources]
     uses += [(x, key.table) for x in tables for key in x.constraints if type(key) is ForeignKey]
     uses += [(x, TYPE_ENTRY + used.name) for x in changed if not x.is_hidden for used in x.used_types]
+    targets = {name: (x.temporary_of, x.kind, x.local_name) for name, x in temporary.items()}
+    for each in sequences_of(temporary.values()):
+        targets[each.name] = each.host.temporary_of, "sequence", each.local_name
+    uses += [(x, name) for x in changed if not x.is_hidden for name in sorted(used_sequences(x))]
     for user, name in uses:
-        if name in temporary and temporary[name].temporary_of != user.temporary_of:
+        owner, kind, local_name = targets.get(name, (None, "", ""))
+        if owner and owner != user.temporary_of:
             raise Refusal(
-                f"{user.stored_name!r} cannot depend on the temporary {temporary[name].kind} "
-                f"{temporary[name].local_name!r}; make both temporary or both permanent"
+                f"{user.stored_name!r} cannot depend on the temporary {kind} {local_name!r}; "
+                "make both temporary or both permanent"
             )
+
+
+def _check_sequences(tables: Sequence[TableSchema], before: Sequence[TableSchema]) -> None:
+    """Refuse a new use of a sequence that is gone; a draft does not lock the sequences that it names."""
+    new, old = (
+        {name for x in entries if not x.is_hidden for name in used_sequences(without_hidden_columns(x))}
+        for entries in (difference(tables, before), difference(before, tables))
+    )
+    if (added := new - old) and (missing := added - {each.name for each in sequences_of(tables)}):
+        raise Refusal(f"{OUTDATED}; sequence {min(missing)!r} was dropped or renamed")
 
 
 def _check_types(

@@ -29,6 +29,18 @@ def store():
         yield opened
 
 
+def test_like_copies_the_comments_of_indexes():
+    with crescando.open() as store, store.subsession(dialect="postgres") as own:
+        own.sql("CREATE TABLE a (x int, y int)")
+        for name, kind in (("x", "UNIQUE"), ("y", "")):
+            own.sql(f"CREATE {kind} INDEX {name} ON a ({name})")
+            own.sql(f"COMMENT ON INDEX {name} IS '{name}'")
+        own.sql("CREATE TABLE b (LIKE a INCLUDING ALL)")
+        own.sql("CREATE TABLE c (LIKE a INCLUDING COMMENTS)")
+        assert set(store.schemas()["b"].comments) == {("index", "b_x_idx", "x"), ("index", "b_y_idx", "y")}
+        assert not store.schemas()["c"].comments
+
+
 def test_the_table_api_and_feeds(store):
     table = store.table("sales.orders")
     assert store.tables() == ("orders", "sales.orders")

@@ -165,6 +165,38 @@ def test_the_counters_of_a_released_store_are_sequences(tmp_path):
         assert largest < run(store, f"""SELECT nextval('"{sequence.host.name}_k_seq"')""")[0][0]
 
 
+USERS = [
+    "CREATE TABLE d (x int DEFAULT nextval('q'))",
+    "ALTER TABLE a ALTER x SET DEFAULT nextval('q')",
+    "CREATE VIEW d AS SELECT nextval('q')",
+]
+
+
+@pytest.mark.parametrize("user", USERS)
+@pytest.mark.parametrize("change", ["DROP SEQUENCE q", "ALTER SEQUENCE q RENAME TO r"])
+def test_a_commit_needs_the_sequences_of_its_definitions(store, user, change):
+    run(store, "CREATE SEQUENCE q")
+    with store.subsession(dialect="postgres") as own:
+        own.sql("BEGIN")
+        own.sql(user)
+        run(store, change)
+        with pytest.raises(errors.CrescandoError) as caught:
+            own.sql("COMMIT")
+    assert caught.value.sqlstate == "40001"
+    assert "d" not in store.tables()
+    assert run(store, "INSERT INTO a DEFAULT VALUES RETURNING x") == [(None,)]
+
+
+@pytest.mark.parametrize("user", USERS[:2])  # The view would become temporary.
+def test_a_permanent_object_cannot_use_a_temporary_sequence(store, user):
+    with store.subsession(dialect="postgres") as own:
+        own.sql("CREATE TEMP SEQUENCE q")
+        own.sql("CREATE TEMP TABLE e (x int DEFAULT nextval('q'))")
+        own.sql("ALTER TABLE e ALTER x TYPE bigint")
+        with pytest.raises(errors.CrescandoError, match="temporary sequence 'q'"):
+            own.sql(user)
+
+
 def test_format_3_declares_the_name_of_a_sequence(store):
     table = catalog.table_of(store.schemas()["c"], 2)
     table = replace(table, columns=(replace(table.columns[0], declared="nextval numbers"),))

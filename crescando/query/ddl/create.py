@@ -133,16 +133,21 @@ def _schema(node: Node, name: str, outputs: tuple[ColumnDef, ...], catalog: Cata
 
 def _with_copied(schema: TableSchema, source: TableSchema) -> TableSchema:
     """Add the constraints, indexes and comments of LIKE. Only checks keep their names."""
+    names = {}
     for each in source.constraints:
         if isinstance(each, Unique):
-            each = structs.replace(each, name=changes.index_name(schema, each.columns) * each.is_index)
+            names[each.name] = changes.index_name(schema, each.columns) * each.is_index
+            each = structs.replace(each, name=names[each.name])
         schema = changes.with_constraint(schema, each)
     for index in source.indexes:
-        name = changes.index_name(schema, [column or "expr" for column in index.key_columns])
+        name = names[index.name] = changes.index_name(schema, [x or "expr" for x in index.key_columns])
         schema = structs.replace(schema, indexes=(*schema.indexes, structs.replace(index, name=name)))
-    return with_originals(
-        structs.replace(schema, comments=schema.comments + source.comments), source.originals
+    comments = tuple(
+        (kind, part, comment)
+        for kind, old, comment in source.comments
+        if (part := names.get(old) if kind == "index" else old)
     )
+    return with_originals(structs.replace(schema, comments=schema.comments + comments), source.originals)
 
 
 def _resolve_references(run: StatementRun, catalog: Catalog, new: TableSchema) -> None:

@@ -32,7 +32,9 @@ def expanded(node: Node, names: Resolver) -> list[Node]:
         if isinstance(x, Check) and "constraints" in included
     }
     keys = (x for x in source.constraints if isinstance(x, Unique) and "indexes" in included)
-    comments = (x for x in source.comments if x[0] == "column" or (x[0] == "constraint" and x[1] in checks))
+    comments = (
+        x for x in source.comments if x[0] in ("column", "index") or (x[0] == "constraint" and x[1] in checks)
+    )
     rest = replace(
         source,
         constraints=(*checks.values(), *keys),
