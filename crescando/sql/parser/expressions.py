@@ -20,6 +20,8 @@ _VALUES = ("string", "number", "typed", "parameter")
 _INTERVAL_FIELDS = ("year", "month", "day", "hour", "minute", "second")
 _CLOCKS = ("current_timestamp", "current_date", "localtimestamp", "current_time", "localtime")
 _SIZED_TYPES = ("time", "timestamp", "timestamptz", "interval", "char", "character", "varchar", "numeric")
+_OF_EXTENSIONS = ("uuid_generate_v4", "gen_random_uuid")
+"""Built-in functions that a dump can qualify with the schema of an extension."""
 _SESSION_WORDS = ("current_user", "current_role", "session_user", "user", "current_catalog")
 
 
@@ -276,6 +278,8 @@ class Expressions(Cursor, ABC):
                 return special
         elif kind != "quoted":
             return self._parenthesized() if key == "(" and not self.is_query() else self._value()
+        if key == "public" and self.is_postgres and self.key(2) in _OF_EXTENSIONS and self.key(3) == "(":
+            self.expect("public .")
         if self.is_call():
             return self.call()
         *qualifiers, name = self.qualified()

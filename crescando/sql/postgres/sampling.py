@@ -20,5 +20,5 @@ def sampled(table: Node, method: str, percentage: Value) -> Node:
     ):
         raise PostgresError("2202H", "sample percentage must be between 0 and 100")
     where = Node("where", this=binary(binary(function("random"), "*", literal(100)), "<", limit))
-    query = Node("select", expressions=[Node("star")], from_=Node("from", this=table), where=where)
+    query = Node("select", expressions=[Node("star")], from_=Node("from", this=table), joins=[], where=where)
     return Node("subquery", this=query)

@@ -39,6 +39,7 @@ INDEXES = """
 USING hash (s) | (i) WHERE v = 'a' AND d IS NULL | ((i::text)) | (coalesce(i, 0))
 """
 VIEWS = """
+SELECT id FROM part TABLESAMPLE bernoulli (50)
 SELECT * FROM part WHERE w > 1 ORDER BY at DESC LIMIT 1 OFFSET 2 | SELECT 1 AS a UNION ALL SELECT id FROM part
 SELECT p.i, count(*) FROM item LEFT JOIN part p ON p.i = item.id GROUP BY 1 HAVING max(w) > 0.5
 SELECT DISTINCT s AS t, CASE WHEN b THEN 'a' END AS k FROM item, totals WHERE id IN (SELECT i FROM part)
