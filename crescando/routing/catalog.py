@@ -33,7 +33,7 @@ from crescando.errors import (
     UnknownTableError,
 )
 from crescando.hidden import intended_name, without_hidden_columns
-from crescando.names import namespace_of
+from crescando.names import SEQUENCE_ENTRY, namespace_of
 from crescando.namespaces import placed
 from crescando.references import linked, retargeted, with_names
 from crescando.remarks import without_dropped
@@ -410,13 +410,21 @@ def _check_temporary(tables: Sequence[TableSchema], changed: Sequence[TableSchem
 
 
 def _check_sequences(tables: Sequence[TableSchema], before: Sequence[TableSchema]) -> None:
-    """Refuse a new use of a sequence that is gone; a draft does not lock the sequences that it names."""
+    """Refuse a draft that others' changes of sequences have outdated; it locks neither names nor uses."""
+    if (shared := _shared_names(tables)) and (taken := shared - _shared_names(before)):
+        raise Refusal(Refused.TABLE_EXISTS(table=min(taken)))
     new, old = (
         {name for x in entries if not x.is_hidden for name in used_sequences(without_hidden_columns(x))}
         for entries in (difference(tables, before), difference(before, tables))
     )
     if (added := new - old) and (missing := added - {each.name for each in sequences_of(tables)}):
         raise Refusal(f"{OUTDATED}; sequence {min(missing)!r} was dropped or renamed")
+
+
+def _shared_names(tables: Sequence[TableSchema]) -> set[str]:
+    """Return the names that denote both a created sequence and a table or view."""
+    names = {each.name for each in tables}
+    return {name for name in names if SEQUENCE_ENTRY + name in names}
 
 
 def _check_types(

@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from crescando.constraints import ViewSource
 from crescando.errors import OUTDATED
 from crescando.hidden import hidden_columns, intended_name, without_hidden_columns
 from crescando.routing.base import Refusal
@@ -121,12 +122,19 @@ def _check_column_ids(table: TableSchema, known: Collection[int], unused: int) -
         raise Refusal(f"the column ids of table {table.name!r} must ascend, and new ones begin at {unused}")
 
 
+def _provides(table: TableSchema, source: ViewSource) -> bool:
+    if not set(source.columns) <= set(table.column_names):
+        return False
+    used = zip(source.columns, source.types, strict=False)
+    return bool(table.view) or all(table.column(name).type.value == kind for name, kind in used)
+
+
 def _check_sources(views: Iterable[TableSchema], catalog: Mapping[str, TableSchema]) -> None:
     """Refuse a view whose source has changed since it was defined; a draft does not lock sources."""
     for view in views:
         for source in view.view_sources:
             table = catalog.get(source.table)
-            if table is None or not set(source.columns) <= set(table.column_names):
+            if table is None or not _provides(table, source):
                 raise Refusal(
                     f"{OUTDATED}; view {view.name!r} uses {source.table!r}, which is missing or differs"
                 )

@@ -197,6 +197,24 @@ def test_a_permanent_object_cannot_use_a_temporary_sequence(store, user):
             own.sql(user)
 
 
+@pytest.mark.parametrize(
+    ("first", "second", "sqlstate"),
+    [
+        ("CREATE SEQUENCE q", "CREATE TABLE q (x int)", "42P07"),
+        ("CREATE TABLE q (x int)", "CREATE SEQUENCE q", "42P07"),
+        ("CREATE VIEW v AS SELECT x + 1 AS y FROM a", "ALTER TABLE a ALTER x TYPE text", "40001"),
+    ],
+)
+def test_a_commit_fails_after_conflicting_ddl(store, first, second, sqlstate):
+    with store.subsession(dialect="postgres") as own:
+        own.sql("BEGIN")
+        own.sql(first)
+        run(store, second)
+        with pytest.raises(errors.CrescandoError) as caught:
+            own.sql("COMMIT")
+    assert caught.value.sqlstate == sqlstate
+
+
 def test_format_3_declares_the_name_of_a_sequence(store):
     table = catalog.table_of(store.schemas()["c"], 2)
     table = replace(table, columns=(replace(table.columns[0], declared="nextval numbers"),))
