@@ -1,0 +1,1 @@
+"""Keeps a store equal to the tables of a PostgreSQL publication."""
