@@ -130,6 +130,21 @@ class PostgresServer:
 
         return psycopg.connect(self.conninfo, autocommit=True)
 
+    def kill(self) -> None:
+        """Send SIGKILL to the postmaster and its children, and keep the data for `restart`."""
+        postmaster = self._servers.pop()
+        postmaster.send_signal(signal.SIGSTOP)  # It must not fork while its children are listed.
+        os.waitid(os.P_PID, postmaster.pid, os.WSTOPPED)
+        for pid in _children(postmaster.pid):
+            os.kill(pid, signal.SIGKILL)
+        # A new postmaster refuses to start while a process is attached to the old shared memory.
+        self._group.wait_until(lambda: not _children(postmaster.pid), "exit of the backends")
+        self._group.kill("data")
+
+    def restart(self) -> None:
+        """Start the server after `kill`, and wait for the end of crash recovery."""
+        self._serve("data", self._port)
+
     def close(self) -> None:
         """End the server and remove what it kept; harmless when there is nothing."""
         while self._servers:
@@ -149,6 +164,17 @@ def program_folder() -> Path | None:
         return found[-1].parent
     on_path = shutil.which("initdb")
     return Path(on_path).parent if on_path else None
+
+
+def _children(parent: int) -> list[int]:
+    """Return the child processes that have not exited."""
+    found = []
+    for process in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):
+            state, ppid = (process / "stat").read_bytes().rpartition(b")")[2].split()[:2]
+            if int(ppid) == parent and state != b"Z":
+                found.append(int(process.name))
+    return found
 
 
 def _user() -> str | None:

@@ -1,6 +1,7 @@
 """Servers for the tests, on loopback."""
 
 import os
+from contextlib import closing
 
 import pytest
 from crescando_postgres import ServerThread
@@ -37,3 +38,18 @@ def server():
 def fresh_server():
     """Like `server`, with an empty store for one test."""
     yield from _serve()
+
+
+@pytest.fixture(scope="session")
+def source_server():
+    from postgres_source import SourceServer
+
+    with closing(SourceServer()) as running:
+        yield running
+
+
+@pytest.fixture
+def source(source_server):
+    """An empty database of a real PostgreSQL with ``wal_level = logical``."""
+    with source_server.database() as database:
+        yield database

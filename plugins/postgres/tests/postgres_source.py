@@ -1,0 +1,67 @@
+"""A real PostgreSQL server for a follower to follow."""
+
+from contextlib import contextmanager
+from itertools import count
+
+import pytest
+
+from benchmarks.peers.databases import postgres_server
+from benchmarks.peers.processes import HOST, free_ports
+from tests.nodes.clusters import until
+from tests.sql.differential import postgres_unavailable
+
+SETTINGS = {
+    **postgres_server.SETTINGS,
+    "wal_level": "logical",
+    "max_wal_senders": "10",
+    # Only flushed WAL is decoded. Without fsync it still survives the death of the processes.
+    "synchronous_commit": "on",
+    "full_page_writes": "on",
+    "shared_buffers": "16MB",
+    "max_wal_size": "64MB",
+    "max_connections": "40",
+}
+
+
+class SourceServer(postgres_server.PostgresServer):
+    """Listens on loopback with trust authentication; the superuser is ``bench``."""
+
+    def __init__(self, **settings):
+        if reason := postgres_unavailable():
+            pytest.skip(reason)
+        (self.port,) = free_ports(1)
+        self._numbers = count()
+        super().__init__(1 << 29, port=self.port, settings={**SETTINGS, **settings})
+
+    @contextmanager
+    def database(self):
+        """Yield a new database, and then drop it with its replication slots."""
+        name = f"source{next(self._numbers)}"
+        with self.connect() as connection:
+            connection.execute(f"CREATE DATABASE {name} STRATEGY file_copy")
+        yield Source(self, name)
+        if not self._servers:
+            self.restart()
+        with self.connect() as connection:
+            terminate = f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '{name}'"
+            until(lambda: not connection.execute(terminate).fetchall(), "the source has no clients")
+            connection.execute(f"DROP DATABASE {name} WITH (FORCE)")
+
+
+class Source:
+    """One database. `kill` and `restart` act on its server."""
+
+    def __init__(self, server, name):
+        self.url = f"postgresql://bench@{HOST}:{server.port}/{name}"
+        self.kill, self.restart = server.kill, server.restart
+
+    def connect(self):
+        import psycopg
+
+        return psycopg.connect(self.url, autocommit=True)
+
+    def execute(self, statement, parameters=None):
+        """Run a statement or script on a new connection, and return its rows, if any."""
+        with self.connect() as connection:
+            cursor = connection.execute(statement, parameters)
+            return cursor.fetchall() if cursor.description else None
