@@ -229,7 +229,7 @@ class Authority:
         write_private(target, b"".join(parts))
         return target
 
-    def ensure(self, *names: str) -> Path:
+    def ensure(self, *names: str, lifetime: datetime.timedelta = NODE_LIFETIME) -> Path:
         """Return a node's certificate file, issuing it if it is missing, unusable or due for renewal.
 
         An existing administrator privilege is preserved.
@@ -243,7 +243,7 @@ class Authority:
                 names = (*names, right)
             if not finding.fault and not finding.is_due and finding.names == names:
                 return path
-        return self.issue(*names)
+        return self.issue(*names, lifetime=lifetime)
 
     def rotate(self, *, is_forced: bool = False) -> list[Path]:
         """Renew the certificates that are due, or all if ``is_forced``, and return their paths.

@@ -17,6 +17,7 @@ from typing import Any
 import crescando
 from crescando.cli.clusters import ADMIN, add_cluster_options, connected, find_file, url_of
 from crescando.cli.output import printable
+from crescando.cli.target import open_directory
 from crescando.errors import SpecError
 
 
@@ -87,7 +88,7 @@ def _run(args: argparse.Namespace) -> int:
         from crescando.durability.backup import open_backup
 
         open_backup(args.directory)  # Validate before --db creates a store.
-    with connected(*find_file(args.file)) if args.db is None else crescando.open(args.db) as store:
+    with connected(*find_file(args.file)) if args.db is None else open_directory(args.db) as store:
         done = (crescando.backup if is_backup else crescando.restore)(store, args.directory)
     if args.json:
         print(json.dumps(asdict(done)))

@@ -53,6 +53,15 @@ def is_missing(target: str) -> bool:
     return target != MEMORY and "://" not in target and not (Path(target).expanduser() / MARKER).exists()
 
 
+def open_directory(target: str, **options: Any) -> crescando.Store[Any]:
+    """Connect to the store that serves a directory, or else open the directory."""
+    from crescando.cluster.served import served_url
+
+    if target and served_url(target):
+        return crescando.connect(target, **options)
+    return crescando.open(target, **options)
+
+
 @contextmanager
 def open_target(
     args: argparse.Namespace, *, create: bool, atomic_statements: bool = False
@@ -72,7 +81,7 @@ def open_target(
             target, tls=args.tls, client=args.client, transport=args.transport, **options
         )
     elif not is_missing(target):
-        opened = crescando.open(target, **options)
+        opened = open_directory(target, **options)
     elif create:
         opened = _new_store(target, options)
     else:

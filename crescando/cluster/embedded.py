@@ -13,6 +13,7 @@ import warnings
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from dataclasses import replace
+from datetime import timedelta
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -26,6 +27,7 @@ from crescando.client.data.answer import Answer
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.cluster.closing import close_at_exit
 from crescando.cluster.router_group import RouterGroup
+from crescando.cluster.served import LIFETIME, published
 from crescando.cluster.standbys import Standbys
 from crescando.composition.assembly import Assembly
 from crescando.composition.components import Components
@@ -135,8 +137,7 @@ class Cluster(Administration):
             self._standbys.start(me)
 
     def _stop(self) -> None:
-        if self._server is not None:
-            self._server.stop()
+        self._stop_serving()
         for process in self._processes.values():
             if process.pump is not None:
                 process.pump.stop()
@@ -175,16 +176,39 @@ class Cluster(Administration):
     def _session_ended(self, client: ProcessId) -> None:
         self._backends.pop(client, None)
 
-    def serve(self, address: str, tls: Path | str) -> str:
+    def serve(self, address: str, tls: Path | str | None) -> str:
         """Accept connections from remote clients; see `Store.serve`."""
         if self._server is not None:
             raise SpecError("the store is already serving; it can listen on only one address")
+        if tls is not None:
+            return self._listen(address, None, tls)
+        if self.path is None:
+            raise SpecError("a store without a data directory needs certificates; use serve(tls=...)")
+        try:
+            listen = partial(self._listen, address, LIFETIME)
+            return self._directory_lock.enter_context(published(self.path, listen))
+        except BaseException:
+            self._loop.call(self._stop_serving)
+            raise
+
+    def _listen(self, address: str, lifetime: timedelta | None, tls: Path | str) -> str:
         server = EmbeddedServer(
-            self._loop, self._transport, self._processes, self._routers.members, tls, self.components
+            self._loop,
+            self._transport,
+            self._processes,
+            self._routers.members,
+            tls,
+            self.components,
+            lifetime,
         )
         url = server.start(address)
         self._server = server
         return url
+
+    def _stop_serving(self) -> None:
+        if self._server is not None:
+            self._server.stop()
+            self._server = None
 
     def serve_metrics(self, port: int = 9400, *, host: str = "127.0.0.1") -> str:
         """Serve ``/metrics``, ``/healthz`` and ``/readyz`` until the store is closed; return the base URL.

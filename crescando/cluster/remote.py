@@ -27,6 +27,7 @@ from crescando.client.data.answer import Answer
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.client.futures.workers import in_thread
 from crescando.cluster.closing import close_at_exit
+from crescando.cluster.served import CERTIFICATE, names_directory, served_url
 from crescando.composition.components import Components, make_client, make_client_transport
 from crescando.errors import (
     CredentialsError,
@@ -104,6 +105,8 @@ class RemoteCluster(Administration):
         Default timeout of administrative requests, in seconds.
     transport : str or callable
         The cluster's transport plug-in.
+    directory : Path, optional
+        The data directory in which an embedded store publishes its address.
 
     Raises
     ------
@@ -119,10 +122,12 @@ class RemoteCluster(Administration):
         connect_s: float = CONNECT_S,
         timeout_s: float = TIMEOUT_S_DEFAULT,
         transport: Choice = "tls",
+        directory: Path | None = None,
     ) -> None:
         super().__init__(self.connect, timeout_s=timeout_s)
         self.on_shutdown: Callable[[], object] | None = None
         self._entries = tuple(entries)
+        self._directory = directory
         self._reserves = Reserves()
         self._backends: dict[object, LoopBackend] = {}
         self._nodes: list[ProcessId] = []
@@ -275,11 +280,20 @@ class RemoteCluster(Administration):
         """Look for a working router; all sessions share one search."""
 
         async def search() -> StoreConfig | None:
+            self._relocate()
             return decode_config(self._description.config) if await self._refresh() else None
 
         if self._search is None or self._search.done():
             self._search = self._loop.loop.create_task(search())
         return self._search
+
+    def _relocate(self) -> None:
+        """Adopt the new address and certificate of a served directory after a restart."""
+        with suppress(CredentialsError):
+            if self._directory is not None and (url := served_url(self._directory)):
+                self._credentials.refresh()
+                (address,) = parse_url(url)
+                self._addresses.learn(ProcessAddress(NODE, node.node, *address) for node in self._nodes)
 
     def _session_ended(self, key: object) -> None:
         self._backends.pop(key, None)
@@ -492,9 +506,9 @@ def _latest_incarnation(node: str, known: list[ProcessId], *, is_added: bool) ->
 
 
 def connect(
-    url: str,
+    url: str | Path,
     *,
-    tls: Path | str,
+    tls: Path | str | None = None,
     client: str = "app",
     transport: Choice = "tls",
     connect_s: float = CONNECT_S,
@@ -502,13 +516,14 @@ def connect(
     atomic_statements: bool = False,
     dialect: str = "crescando",
 ) -> Store[RemoteCluster]:
-    """Connect to a running cluster.
+    """Connect to a running cluster, or to the store that serves a data directory.
 
     Parameters
     ----------
-    url : str
+    url : str or path
         ``crescando://host:port,host:port``, listing one or more nodes, preferably the routers. One
-        reachable node is enough to discover the others.
+        reachable node is enough to discover the others. Or a data directory that ``crescando-postgres`` or
+        `Store.serve` serves on this host, in which case ``tls`` and ``client`` are ignored.
     tls : path
         The client's credentials file, as written by ``crescando certs issue client/NAME``, or its
         directory. Changing the cluster requires a certificate issued with ``--admin``.
@@ -534,7 +549,7 @@ def connect(
     Raises
     ------
     SpecError
-        If the URL is invalid.
+        If the URL is invalid, or the directory is not being served.
     PluginError
         If a plug-in that clients need is missing here or has another version.
     CredentialsError
@@ -544,13 +559,25 @@ def connect(
     DeadlineError
         If no router is found within ``connect_s``.
     """
+    directory = None
+    if names_directory(url):
+        directory = Path(url).expanduser().absolute()
+        if (found := served_url(directory)) is None:
+            raise SpecError(
+                f"no running store serves the directory {str(url)!r}; start its server, use crescando.open(), "
+                f"or give a URL of the form {SCHEME}host:port"
+            )
+        url, tls = found, directory / CERTIFICATE
     entries = parse_url(url)
+    if tls is None:
+        raise SpecError("a cluster URL needs tls, the client's credentials file or its directory")
     checked_atomic(atomic_statements)
     checked_dialect(dialect)
     cluster = RemoteCluster(
         entries,
         client_credentials(tls, client),
         transport=transport,
+        directory=directory,
         connect_s=checked_timeout(connect_s, CONNECT_S),
         timeout_s=checked_timeout(timeout_s, TIMEOUT_S_DEFAULT),
     )
@@ -569,9 +596,9 @@ def connect(
 
 
 async def connect_async(
-    url: str,
+    url: str | Path,
     *,
-    tls: Path | str,
+    tls: Path | str | None = None,
     client: str = "app",
     transport: Choice = "tls",
     connect_s: float = CONNECT_S,
@@ -594,7 +621,7 @@ async def connect_async(
     return await in_thread(opening)
 
 
-def parse_url(url: str) -> tuple[tuple[str, int], ...]:
+def parse_url(url: object) -> tuple[tuple[str, int], ...]:
     """Return the addresses in a cluster URL; raise `SpecError` if it is invalid."""
     if not isinstance(url, str) or not url.startswith(SCHEME):
         raise SpecError(f"a cluster URL must have the form {SCHEME}host:port,host:port, not {url!r}")

@@ -283,11 +283,18 @@ def _parse(
             hint = f"; did you mean {near!r}?" if near else f"; valid options are {', '.join(sorted(known))}"
             raise SpecError(f"unknown option {name!r}{hint}")
         parsed[lower] = reader(lower, value)
+    if _is_directory(parsed.get("url")):
+        parsed["url"] = parsed["tls"] = os.path.abspath(os.path.expanduser(parsed["url"]))
     for name in ("url", "tls", "table"):
         if name not in parsed:
             instead = f", or the driver's {ENVIRONMENT[name]}" if name in ENVIRONMENT else ""
             raise SpecError(f"{what} needs the option {name}{instead}")
     return parsed
+
+
+def _is_directory(url: str | None) -> bool:
+    """Return whether the option names a served data directory, which supplies the certificate too."""
+    return url is not None and "://" not in url and os.path.isdir(os.path.expanduser(url))
 
 
 def _connection_info(parsed: dict[str, Any]) -> ConnectionInfo:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
+from datetime import timedelta
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -52,6 +53,8 @@ class EmbeddedServer:
         A certificate file that names every process and ``node/store``, or a CA directory that issues one.
     components : Components, optional
         The store's plug-ins; the built-in ones by default.
+    lifetime : timedelta, optional
+        The validity period of an issued certificate, instead of the CA's default.
     """
 
     def __init__(
@@ -62,7 +65,9 @@ class EmbeddedServer:
         routers: Callable[[], tuple[ProcessId, ...]],
         tls: Path | str,
         components: Components | None = None,
+        lifetime: timedelta | None = None,
     ) -> None:
+        self._lifetime = lifetime
         self._components = components or Components.of(ClusterSpec())
         self._encode, self._decoder = self._components.codec
         self._loop = loop
@@ -140,12 +145,12 @@ class EmbeddedServer:
         return FileCredentials(self._issue(processes))
 
     def _issue(self, processes: Iterable[ProcessId]) -> Path:
-        from crescando.certificates import Authority
+        from crescando.certificates import NODE_LIFETIME, Authority
 
         names = sorted(
             {f"{process.role}/{process.node}" for process in processes if process.role != "client"}
         )
-        return Authority(self._tls).ensure(f"{NODE}/{NAME}", *names)
+        return Authority(self._tls).ensure(f"{NODE}/{NAME}", *names, lifetime=self._lifetime or NODE_LIFETIME)
 
     def _admit(self, process: ProcessId) -> None:
         """Reissue the certificate to include a new process, if the CA is on this host."""

@@ -20,6 +20,12 @@ DEFAULT_ADDRESS = "127.0.0.1:5432"
 BACKLOG = 1024
 
 
+class TlsContext(ssl.SSLContext):
+    """A context with the hash of its certificate, so that a reload replaces both at once."""
+
+    channel_binding: bytes | None = None
+
+
 class Endpoint:
     """An address to listen on. Any address other than loopback requires TLS.
 
@@ -55,11 +61,13 @@ class Endpoint:
         self._addresses = list(dict.fromkeys((family, where) for family, _, _, _, where in found))
         is_loopback = all(ipaddress.ip_address(where[0]).is_loopback for _, where in self._addresses)
         self.requires_tls = require_tls or not is_loopback
-        self.tls: ssl.SSLContext | None = None
-        self.channel_binding: bytes | None = None
+        self.tls: TlsContext | None = None
+        self._files: tuple[Path, Path] | None = None
         self._sockets: list[socket.socket] = []
         if certificate is not None and key is not None:
-            self.tls, self.channel_binding = _load_tls(Path(certificate), Path(key))
+            self.tls = _load_tls(Path(certificate), Path(key))
+            # Links stay unresolved, since a renewal often redirects them.
+            self._files = Path(certificate).absolute(), Path(key).absolute()
         elif certificate is not None or key is not None:
             raise SpecError("TLS needs both a certificate and a key (--ssl-cert and --ssl-key)")
         elif self.requires_tls:
@@ -74,6 +82,15 @@ class Endpoint:
     def address(self) -> str:
         """``HOST:PORT``; after `bind`, with the selected port."""
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+    @property
+    def channel_binding(self) -> bytes | None:
+        """The hash of the current certificate."""
+        return None if self.tls is None else self.tls.channel_binding
+
+    def read_tls(self) -> TlsContext | None:
+        """Return a new value for ``tls`` from the files; raise `SpecError` if they are invalid."""
+        return None if self._files is None else _load_tls(*self._files)
 
     def bind(self) -> list[socket.socket]:
         """Return the listening sockets, which the first call opens."""
@@ -117,11 +134,11 @@ def _split(address: str) -> tuple[str, int]:
     return host, int(port)
 
 
-def _load_tls(certificate: Path, key: Path) -> tuple[ssl.SSLContext, bytes | None]:
+def _load_tls(certificate: Path, key: Path) -> TlsContext:
     def refuse_passphrase() -> NoReturn:
         raise SpecError(f"the TLS key {key} is encrypted; give a key without a passphrase")
 
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context = TlsContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_TICKET
     context.num_tickets = 0  # PostgreSQL clients do not resume sessions.
@@ -134,7 +151,8 @@ def _load_tls(certificate: Path, key: Path) -> tuple[ssl.SSLContext, bytes | Non
         raise SpecError(f"{certificate} and {key} must be a PEM certificate and its private key") from None
     except OSError as error:
         raise SpecError(f"cannot read {error.filename}: {error.strerror}") from None
-    return context, _end_point_hash(leaf)
+    context.channel_binding = _end_point_hash(leaf)
+    return context
 
 
 def _end_point_hash(certificate: x509.Certificate) -> bytes | None:

@@ -10,6 +10,7 @@ import crescando
 
 PUBLIC_MODULES = {"crescando.constraints", "crescando.errors", "crescando.schema", "crescando.user_types"}
 PUBLIC_MODULES |= {"crescando.names", "crescando.namespaces", "crescando.originals", "crescando.sequences"}
+PUBLIC_MODULES |= {"crescando.nodes.server.systemd"}
 FRONT_END = ("crescando.sql.", "crescando.datatypes.", "crescando.engine.functions.")
 
 

@@ -1,0 +1,89 @@
+"""Access to a running embedded store through its data directory.
+
+The store serves as usual, over mutual TLS, and keeps its URL and certificates in a private subdirectory.
+
+Invariants:
+
+- Every start creates a new CA, so the credentials in a copy of the directory end with that run.
+- The URL is valid only while its file is locked. The lock ends with the process and is not copied.
+- Clients never probe the store's own lock, which could make a starting store fail.
+"""
+
+from __future__ import annotations
+
+import datetime
+import os
+import shutil
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+from crescando.durability.disk import unwritable
+from crescando.errors import CredentialsError
+
+ACCESS = "access"
+CERTIFICATE = f"{ACCESS}/client.pem"
+_URL = f"{ACCESS}/url"
+
+LIFETIME = datetime.timedelta(days=100 * 365)
+"""The certificates are never renewed, so they must outlast any run."""
+
+
+@contextmanager
+def published(root: Path, listen: Callable[[Path], str]) -> Iterator[str]:
+    """Create a CA, call `listen` with its directory, and publish the resulting URL. `root` must be locked."""
+    import fcntl
+
+    from crescando.certificates import Authority, write_private
+
+    folder = root / ACCESS
+    with ExitStack() as stack:
+        try:
+            shutil.rmtree(folder, ignore_errors=True)
+            folder.mkdir(mode=0o700)
+            stack.callback(shutil.rmtree, folder, ignore_errors=True)
+            authority = Authority.create(folder, lifetime=LIFETIME)
+            authority.issue("client/local", path=root / CERTIFICATE, lifetime=LIFETIME)
+            url = listen(folder)
+            # Locked before clients can find it, so that a stopped client cannot hold up the start.
+            write_private(draft := folder / "url.new", url.encode())
+            fcntl.flock(stack.enter_context(draft.open("r+b")), fcntl.LOCK_EX)
+            draft.replace(root / _URL)
+        except OSError as error:
+            raise unwritable(str(folder), error) from error
+        yield url
+
+
+def served_url(directory: str | os.PathLike[str]) -> str | None:
+    """Return the URL of the store that serves a directory, or None.
+
+    Raises
+    ------
+    CredentialsError
+        If this user may not connect.
+    """
+    path = Path(directory).expanduser() / _URL
+    hint = "run this as the user of the program that serves it"
+    try:
+        file = path.open("r+", errors="replace")  # Also for writing, which fails on a read-only mount.
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    except OSError as error:
+        raise CredentialsError(str(directory), f"cannot access the store: {error.strerror}; {hint}") from None
+    import fcntl
+
+    with file:
+        try:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except BlockingIOError:
+            if (owner := os.fstat(file.fileno()).st_uid) != os.geteuid():
+                raise CredentialsError(str(directory), f"the store belongs to UID {owner}; {hint}") from None
+            return file.read()
+    return None
+
+
+def names_directory(target: object) -> bool:
+    """Return whether a target is a path, rather than a URL or an address that lacks its scheme."""
+    if isinstance(target, str):
+        return bool(target) and (":" not in target or os.path.isdir(os.path.expanduser(target)))
+    return isinstance(target, os.PathLike)

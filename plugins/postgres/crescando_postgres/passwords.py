@@ -1,0 +1,41 @@
+"""Passwords from files and environment variables."""
+
+from __future__ import annotations
+
+import codecs
+import os
+from pathlib import Path
+
+from crescando.errors import SpecError
+
+_PASSWORD_BYTES = 1024
+
+
+class Password:
+    """The password in a file or else in an environment variable; `initial` is None if there is neither."""
+
+    def __init__(self, path: str | None, variable: str) -> None:
+        self.initial = os.environ.get(variable) if path is None else read_password(path)
+        # A pipe, as from process substitution, can be read only once.
+        self._path = path if path is not None and Path(path).expanduser().is_file() else None
+
+    def current(self) -> str | None:
+        """Read the file again."""
+        return self.initial if self._path is None else read_password(self._path)
+
+
+def read_password(path: str) -> str:
+    """Return the content of a file, without a byte order mark and final line breaks."""
+    try:
+        with Path(path).expanduser().open("rb") as file:
+            content = file.read(_PASSWORD_BYTES + 1)
+    except OSError as error:
+        raise SpecError(f"cannot read the password file {path}: {error.strerror}") from None
+    if len(content) > _PASSWORD_BYTES:
+        raise SpecError(f"the password file {path} is longer than {_PASSWORD_BYTES} bytes")
+    # Windows PowerShell redirects output as UTF-16.
+    is_wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) and b"\0" in content
+    try:
+        return content.decode("utf-16" if is_wide else "utf-8-sig", "surrogateescape").rstrip("\r\n")
+    except UnicodeError:
+        raise SpecError(f"the password file {path} is not valid UTF-16; save it as UTF-8") from None
