@@ -124,6 +124,10 @@ LOCK_SEEDS ?= 1000
 soak-locks: $(READY) ## Simulate the row locks of two clients under faults (LOCK_SEEDS=1000)
 	$(BIN)/python -m crescando.testing soak --world locks --seeds $(LOCK_SEEDS)
 
+MIGRATION_SEEDS ?= 200
+soak-migrations: $(READY) ## Simulate transactions with DDL under faults (MIGRATION_SEEDS=200)
+	$(BIN)/python -m crescando.testing soak --world migrations --seeds $(MIGRATION_SEEDS)
+
 ROUNDS ?= 200
 soak-elastic: $(READY) ## Simulate a crash at each stage of each ring change (ROUNDS=200)
 	$(BIN)/python -m crescando.testing soak-elastic --rounds $(ROUNDS)
