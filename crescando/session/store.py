@@ -1048,7 +1048,7 @@ class Store(Session, Generic[C]):
         cluster: C,
         shutdown: Callable[[float], None],
         description: str,
-        serve: Callable[[str, Path | str], str] | None = None,
+        serve: Callable[[str, Path | str | None], str] | None = None,
         timeout_s: float = TIMEOUT_S_DEFAULT,
         atomic_statements: bool = False,
         dialect: str = NATIVE,
@@ -1144,16 +1144,17 @@ class Store(Session, Generic[C]):
         for session in self._sessions.copy().values():
             session._finish_writes(stall_s)
 
-    def serve(self, address: str = "127.0.0.1:0", *, tls: Path | str) -> str:
+    def serve(self, address: str = "127.0.0.1:0", *, tls: Path | str | None = None) -> str:
         """Accept network clients on this embedded store until it is closed.
 
         Parameters
         ----------
         address : str
             The ``host:port`` to listen on. Port 0 selects a free port.
-        tls : Path or str
+        tls : Path or str, optional
             A certificate authority directory created by ``crescando certs init``, or one credentials file
-            that names every process of the store and ``node/store``.
+            that names every process of the store and ``node/store``. Without it, the store keeps its address
+            and certificates in its data directory, which clients of the same user then pass instead of a URL.
 
         Returns
         -------

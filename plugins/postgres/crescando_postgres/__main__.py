@@ -2,32 +2,33 @@
 
 from __future__ import annotations
 
+from crescando_postgres import hangup
+
+# isort: split
 import argparse
 import asyncio
 import logging
 import math
-import os
 import signal
 import sys
 from collections.abc import Sequence
 from concurrent.futures import Future, InvalidStateError
 from contextlib import closing, suppress
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 import crescando
 from crescando.errors import ClosedError, CrescandoError, SpecError
-from crescando_postgres import auth
+from crescando_postgres import auth, service
 from crescando_postgres.endpoint import DEFAULT_ADDRESS, Endpoint
 from crescando_postgres.limits import MIB, Limits
+from crescando_postgres.passwords import Password
 from crescando_postgres.server import Server, connection_url, new_event_loop
 
 PROGRAM = "crescando-postgres"
 PASSWORD_VARIABLE = "CRESCANDO_PASSWORD"
 READ_ONLY_PASSWORD_VARIABLE = "CRESCANDO_READONLY_PASSWORD"
 
-_PASSWORD_BYTES = 1024
 _STORE_DESCRIPTORS = 128
 _SIGNALS = signal.SIGINT, signal.SIGTERM
 
@@ -110,19 +111,6 @@ def make_parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _read_password(path: str | None, variable: str) -> str | None:
-    if path is None:
-        return os.environ.get(variable)
-    try:
-        with Path(path).expanduser().open("rb") as file:
-            content = file.read(_PASSWORD_BYTES + 1)
-        if len(content) > _PASSWORD_BYTES:
-            raise SpecError(f"the password file {path} is longer than {_PASSWORD_BYTES} bytes")
-        return content.decode("utf-8-sig", "surrogateescape").rstrip("\r\n")
-    except OSError as error:
-        raise SpecError(f"cannot read the password file {path}: {error.strerror}") from None
-
-
 def _fit_descriptors(limits: Limits) -> Limits:
     """Raise the limit on open files, or else allow fewer connections so that the store can open files."""
     if sys.platform == "win32":
@@ -163,6 +151,7 @@ def _open_store(args: argparse.Namespace) -> crescando.Store[Any]:
         )
     else:
         store = crescando.open(args.db, atomic_statements=True)
+        service.share_directory(store)
     return store
 
 
@@ -183,7 +172,7 @@ def _serve(server: Server, announcement: str, *, is_embedded: bool) -> None:
         server.on_store_stopped = end
         async with server:
             crescando.tune_interpreter()
-            print(announcement, flush=True)
+            service.announce(announcement)
             await stopped
 
     for number in _SIGNALS:
@@ -201,9 +190,10 @@ def _serve(server: Server, announcement: str, *, is_embedded: bool) -> None:
 
 def _run(args: argparse.Namespace) -> None:
     # Opening the store comes last: it may take long, and it creates the directory.
-    given = _read_password(args.password_file, PASSWORD_VARIABLE)
+    owner = Password(args.password_file, PASSWORD_VARIABLE)
+    reader = Password(args.readonly_password_file, READ_ONLY_PASSWORD_VARIABLE)
+    given, read_only_password = owner.initial, reader.initial
     password = auth.generate_password() if given is None else given
-    read_only_password = _read_password(args.readonly_password_file, READ_ONLY_PASSWORD_VARIABLE)
     auth.Logins(password, read_only_password)
     limits = Limits(
         max_connections=args.max_connections,
@@ -223,7 +213,8 @@ def _run(args: argparse.Namespace) -> None:
         server = Server(
             store, endpoint, password=password, read_only_password=read_only_password, limits=limits
         )
-        _serve(server, f"listening on {url}", is_embedded="://" not in args.db)
+        with hangup.handled_by(lambda: service.reload(server, owner, reader)):
+            _serve(server, f"listening on {url}", is_embedded="://" not in args.db)
 
 
 def main(argv: Sequence[str] | None = None) -> int:

@@ -319,7 +319,8 @@ class Connection(asyncio.BufferedProtocol):
 
     async def _authenticate(self, user: str) -> None:
         output = self._output
-        binding = self._server.endpoint.channel_binding if output.is_tls else None
+        # The certificate may have been reloaded since the handshake.
+        binding = output.transport.get_extra_info("sslcontext").channel_binding if output.is_tls else None
         exchange = auth.Exchange(self._server.logins, user, binding)
         output.write(messages.authentication_sasl(exchange.mechanisms))
         mechanism, client_first = messages.parse_sasl_initial_response(await self._read_password_message())

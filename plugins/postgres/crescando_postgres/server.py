@@ -69,6 +69,8 @@ class Server:
         self.endpoint = Endpoint(listen) if isinstance(listen, str) else listen
         self.password = auth.generate_password() if password is None else password
         self.logins = auth.Logins(self.password, read_only_password)
+        self._read_only_password = read_only_password
+        self._reloading = threading.Lock()
         self.limits = limits or Limits()
         self.shared = Shared(store)
         self.on_store_stopped: Callable[[], object] | None = None
@@ -105,6 +107,19 @@ class Server:
             self._listeners.append(
                 await loop.create_server(lambda: Connection(self), sock=each, backlog=BACKLOG)
             )
+
+    def reload(self, *, password: str | None = None, read_only_password: str | None = None) -> None:
+        """Read the certificate and key again, and replace the given passwords. Any thread may call this.
+
+        Connections stay open. If a file or password is invalid, it raises `SpecError` and changes nothing.
+        """
+        with self._reloading:
+            password = self.password if password is None else password
+            if read_only_password is None:
+                read_only_password = self._read_only_password
+            tls = self.endpoint.read_tls()
+            self.logins.set_passwords(password, read_only_password)
+            self.endpoint.tls, self.password, self._read_only_password = tls, password, read_only_password
 
     async def close(self) -> None:
         """Stop listening, roll back open transactions and disconnect the clients with SQLSTATE 57P01.
@@ -230,6 +245,11 @@ class ServerThread:
         return (
             f"host={self.host} port={self.port} dbname={auth.DATABASE} user={auth.USER} password='{password}'"
         )
+
+    def reload(self, *, password: str | None = None, read_only_password: str | None = None) -> None:
+        """See `Server.reload`."""
+        self.server.reload(password=password, read_only_password=read_only_password)
+        self.password, self.url = self.server.password, self.server.url
 
     def close(self) -> None:
         """Close the server and wait for its thread. The store stays open."""
