@@ -564,8 +564,8 @@ def connect(
         directory = Path(url).expanduser().absolute()
         if (found := served_url(directory)) is None:
             raise SpecError(
-                f"no running store serves the directory {str(url)!r}; start its server, use crescando.open(), "
-                f"or give a URL of the form {SCHEME}host:port"
+                f"no running store serves the directory {str(url)!r}; start its server, use "
+                f"crescando.open(), or give a URL of the form {SCHEME}host:port"
             )
         url, tls = found, directory / CERTIFICATE
     entries = parse_url(url)

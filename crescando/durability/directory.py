@@ -114,8 +114,8 @@ def locked(path: str | os.PathLike[str]) -> Iterator[LocalDisk]:
     except filelock.Timeout:
         raise DiskError(
             str(root),
-            "is in use by another store; close that one, or reach it with crescando.connect() once its server "
-            "has started or its program has called serve()",
+            "is in use by another store; close that one, or reach it with crescando.connect() once its "
+            "server has started or its program has called serve()",
         ) from None
     except OSError as error:
         raise unwritable(str(root), error) from error
