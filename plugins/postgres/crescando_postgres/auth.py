@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import hashlib
 import hmac
+import re
 import secrets
 import stringprep
 import unicodedata
+from base64 import b64decode, b64encode
 
 from scramp import ScramException, ScramMechanism
 
@@ -19,6 +21,11 @@ DATABASE = "crescando"
 
 _PLAIN, _BOUND = "SCRAM-SHA-256", "SCRAM-SHA-256-PLUS"
 _ITERATIONS = 4096
+
+_DIGIT = "[A-Za-z0-9+/]"
+_SALT = f"(?:{_DIGIT}{{4}})+(?:{_DIGIT}{{2}}==|{_DIGIT}{{3}}=)?"
+_STORED = re.compile(rf"{_PLAIN}\$([1-9][0-9]{{0,8}}):({_SALT})\$({_DIGIT}{{43}}=):({_DIGIT}{{43}}=)")
+_BEFORE_PASSWORD = [re.compile(rf"(?i)\b(?:{x})\b") for x in ("create|alter", "role|user|group", "password")]
 
 _PROHIBITED = tuple(
     getattr(stringprep, f"in_table_{table}")
@@ -35,15 +42,22 @@ def generate_password() -> str:
 
 
 class Logins:
-    """The verifiers of the users. They are computed once, so a login costs only a few hashes."""
+    """The verifiers of the two built-in users. They are computed once, so a login costs only a few hashes."""
 
     def __init__(self, password: str, read_only_password: str | None = None) -> None:
         self._secret = secrets.token_bytes()
-        self._verifiers = {USER: self._derive(USER, password)}
+        self.replace(password, read_only_password)
+
+    def replace(self, password: str, read_only_password: str | None = None) -> None:
+        """Set both passwords for later logins, or raise `SpecError` and change nothing."""
+        verifiers = {USER: _derive(USER, password, self._salt(USER))}
         if read_only_password == password:
             raise SpecError(f"the passwords of {USER} and {READ_ONLY_USER} must differ")
         if read_only_password is not None:
-            self._verifiers[READ_ONLY_USER] = self._derive(READ_ONLY_USER, read_only_password)
+            verifiers[READ_ONLY_USER] = _derive(
+                READ_ONLY_USER, read_only_password, self._salt(READ_ONLY_USER)
+            )
+        self._verifiers = verifiers
 
     def verifier(self, user: str) -> _Verifier:
         """Return the user's verifier; for an unknown user, a mock one that matches no password."""
@@ -53,19 +67,47 @@ class Logins:
     def _salt(self, user: str) -> bytes:
         return hmac.digest(self._secret, user.encode(), "sha256")[:16]
 
-    def _derive(self, user: str, password: str) -> _Verifier:
-        if not password:
-            raise SpecError(f"the password of {user} is empty")
-        if "\0" in password:
-            raise SpecError(f"the password of {user} contains a NUL character, which clients cannot send")
-        try:
-            secret = _prepared(password).encode(errors="surrogateescape")
-        except UnicodeEncodeError:
-            raise SpecError(f"the password of {user} contains a surrogate, which has no encoding") from None
-        salt = self._salt(user)
-        salted = hashlib.pbkdf2_hmac("sha256", secret, salt, _ITERATIONS)
-        stored_key = hashlib.sha256(hmac.digest(salted, b"Client Key", "sha256")).digest()
-        return salt, stored_key, hmac.digest(salted, b"Server Key", "sha256"), _ITERATIONS
+
+def _derive(user: str, password: str, salt: bytes) -> _Verifier:
+    if not password:
+        raise SpecError(f"the password of {user} is empty")
+    if "\0" in password:
+        raise SpecError(f"the password of {user} contains a NUL character, which clients cannot send")
+    try:
+        secret = _prepared(password).encode(errors="surrogateescape")
+    except UnicodeEncodeError:
+        raise SpecError(f"the password of {user} contains a surrogate, which has no encoding") from None
+    salted = hashlib.pbkdf2_hmac("sha256", secret, salt, _ITERATIONS)
+    stored_key = hashlib.sha256(hmac.digest(salted, b"Client Key", "sha256")).digest()
+    return salt, stored_key, hmac.digest(salted, b"Server Key", "sha256"), _ITERATIONS
+
+
+def stored_verifier(user: str, password: str) -> str:
+    """Return a role's verifier in the form of RFC 5803. Clients may send that in place of the password."""
+    if not password or _parsed(password):
+        return password
+    salt, stored_key, server_key = (
+        b64encode(each).decode() for each in _derive(user, password, secrets.token_bytes(16))[:3]
+    )
+    return f"{_PLAIN}${_ITERATIONS}:{salt}${stored_key}:{server_key}"
+
+
+def _parsed(stored: str) -> _Verifier | None:
+    found = _STORED.fullmatch(stored)
+    return (b64decode(found[2]), b64decode(found[3]), b64decode(found[4]), int(found[1])) if found else None
+
+
+def without_password(text: str) -> str:
+    """Return a query string for logs and other sessions. It ends where a role's password could begin."""
+    if "password" not in text.lower():
+        return text
+    # Words suffice, so this also covers malformed statements and those inside DO.
+    end = 0
+    for pattern in _BEFORE_PASSWORD:
+        if not (found := pattern.search(text, end)):
+            return text
+        end = found.end()
+    return f"{text[:end]} <redacted>"
 
 
 def _prepared(password: str) -> str:
@@ -84,11 +126,14 @@ def _prepared(password: str) -> str:
 
 
 class Exchange:
-    """One client's authentication. ``channel_binding`` is the hash of the certificate, if TLS is in use."""
+    """One client's authentication. ``channel_binding`` is the hash of the certificate, if TLS is in use.
 
-    def __init__(self, logins: Logins, user: str, channel_binding: bytes | None) -> None:
+    ``stored`` is the `stored_verifier` of a user that is not built in.
+    """
+
+    def __init__(self, logins: Logins, user: str, channel_binding: bytes | None, stored: str = "") -> None:
         self._user = user
-        self._verifier = logins.verifier(user)
+        self._verifier = _parsed(stored) or logins.verifier(user)
         self._binding = ("tls-server-end-point", channel_binding) if channel_binding else None
         self.mechanisms = (_BOUND, _PLAIN) if channel_binding else (_PLAIN,)
 

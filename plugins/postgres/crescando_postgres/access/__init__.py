@@ -1,0 +1,1 @@
+"""Roles and privileges: the statements that change them, and their enforcement."""
