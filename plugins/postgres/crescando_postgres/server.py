@@ -118,7 +118,7 @@ class Server:
             if read_only_password is None:
                 read_only_password = self._read_only_password
             tls = self.endpoint.read_tls()
-            self.logins.set_passwords(password, read_only_password)
+            self.logins.replace(password, read_only_password)
             self.endpoint.tls, self.password, self._read_only_password = tls, password, read_only_password
 
     async def close(self) -> None:
