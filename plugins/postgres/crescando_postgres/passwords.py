@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import codecs
+import logging
 import os
 from pathlib import Path
 
 from crescando.errors import SpecError
 
 _PASSWORD_BYTES = 1024
+
+_log = logging.getLogger(__name__)
 
 
 class Password:
@@ -36,6 +39,11 @@ def read_password(path: str) -> str:
     # Windows PowerShell redirects output as UTF-16.
     is_wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) and b"\0" in content
     try:
-        return content.decode("utf-16" if is_wide else "utf-8-sig", "surrogateescape").rstrip("\r\n")
+        password = content.decode("utf-16" if is_wide else "utf-8-sig", "surrogateescape").rstrip("\r\n")
     except UnicodeError:
         raise SpecError(f"the password file {path} is not valid UTF-16; save it as UTF-8") from None
+    if password != password.strip() or "\n" in password:
+        _log.warning(
+            "the password file %s has surrounding spaces or several lines, which clients must send too", path
+        )
+    return password
