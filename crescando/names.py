@@ -36,9 +36,13 @@ DATABASE_ENTRY = "crescando$database$"
 TOMBSTONE_ENTRY = "crescando$dropped$"
 """Records that a database has no schema ``public``, which otherwise exists without an entry."""
 
-Kind = Literal["table", "view", "type", "sequence", "schema", "database", "tombstone"]
+ROLES_ENTRY = "crescando$roles$"
+"""The one entry with the roles of the PostgreSQL server. It belongs to no database."""
+
+Kind = Literal["table", "view", "roles", "type", "sequence", "schema", "database", "tombstone"]
 
 ENTRY_KINDS: dict[str, Kind] = {
+    ROLES_ENTRY: "roles",
     TYPE_ENTRY: "type",
     SEQUENCE_ENTRY: "sequence",
     SCHEMA_ENTRY: "schema",

@@ -56,13 +56,14 @@ def without_originals_on(entry: TableSchema, column: str) -> TableSchema:
 
 
 def without_dropped(old: TableSchema, new: TableSchema) -> TableSchema:
-    """Remove the remarks on what a change drops. A restore records remarks before their constraints."""
-    if not (new.comments or new.originals):
+    """Remove the remarks and grants on what a change drops. A restore records remarks before constraints."""
+    if not (new.comments or new.originals or new.acls):
         return new
     parts, expressions = parts_of(old) - parts_of(new), _expressions_of(old) - _expressions_of(new)
     return replace(
         new,
         comments=tuple(each for each in new.comments if each[:2] not in parts),
+        acls=tuple(each for each in new.acls if each[:2] not in parts),
         originals=tuple(each for each in new.originals if each[:2] not in expressions),
     )
 

@@ -296,6 +296,10 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         Set by PostgreSQL's dialect: how its clients see the stored expressions and the query.
     options : tuple of (str, str)
         Set by SQL: the settings of a database, or the ``ON COMMIT`` action of a temporary table.
+    owner : int
+        Set by the PostgreSQL server: the OID of the role that owns the object, or 0 for the main login.
+    acls : tuple
+        Set by ``GRANT``: the kind and the name of a part, and its access control list.
     """
 
     name: str
@@ -320,6 +324,8 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     originals: tuple[Original, ...] = ()
     has_generated: bool = False
     options: tuple[tuple[str, str], ...] = ()
+    owner: int = 0
+    acls: tuple[tuple[str, str, tuple[tuple[int, str], ...]], ...] = ()
 
     @property
     def stable_id(self) -> int:
@@ -444,6 +450,7 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
                 (kind, names.get(part, part) if kind in ("column", "sequence") else part, comment)
                 for kind, part, comment in self.comments
             ),
+            acls=tuple((kind, names.get(part, part), acl) for kind, part, acl in self.acls),
             originals=after_column_rename(self.originals, names),
         )
 

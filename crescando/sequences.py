@@ -180,9 +180,14 @@ def nextval_sql(name: str) -> str:
     return f"nextval({_quoted(name)})"
 
 
+def calls_in(sql: str) -> list[tuple[str, str]]:
+    """Return the function and the sequence of each call in a stored expression or query."""
+    return [(x[1].lower(), _name_in(x)) for x in _USE.finditer(sql) if x[1]]
+
+
 def sequences_in(sql: str) -> list[str]:
     """Return the sequence of each call in a stored expression or query."""
-    return [_name_in(x) for x in _USE.finditer(sql) if x[1]] if sql and _MENTION.search(sql) else []
+    return [name for _, name in calls_in(sql)] if sql and _MENTION.search(sql) else []
 
 
 def with_calls_as_columns(default: str) -> str:

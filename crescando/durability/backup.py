@@ -300,11 +300,14 @@ def _lacks_rows(store: Session, schema: TableSchema, job: str, summary: Backup) 
 def _definition(schema: TableSchema) -> object:
     """Return what an existing table must share with that of the backup."""
     columns = [(x.name, x.type, x.nullable, x.enum, x.domain) for x in schema.columns]
-    return columns, schema.primary_key, schema.partition_key, schema.partition, schema.view
+    access = schema.options if schema.kind == "roles" else (schema.owner, schema.acls)
+    return columns, schema.primary_key, schema.partition_key, schema.partition, schema.view, access
 
 
 def _exists(table: str) -> SpecError:
     kind, name = ENTRY_KINDS.get(marker_of(table), "table"), table.removeprefix(marker_of(table))
+    if kind == "roles":
+        return SpecError("the store already has roles; restore into an empty store")
     return SpecError(f"{kind} {name!r} already exists; drop it, or restore into an empty store")
 
 

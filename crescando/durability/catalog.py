@@ -146,6 +146,8 @@ def table_of(schema: TableSchema, next_column: int) -> stored.Table:
         options=schema.options,
         first_id=schema.first_id,
         originals=schema.originals,
+        owner=schema.owner,
+        acls=schema.acls,
     )
 
 
@@ -183,6 +185,8 @@ def _schema(table: stored.Table) -> TableSchema:
         options=table.options,
         first_id=table.first_id,
         originals=table.originals,
+        owner=table.owner,
+        acls=table.acls,
     ).without_length_checks()
 
 

@@ -197,6 +197,8 @@ class Table(Struct, frozen=True, omit_defaults=True):
     options: tuple[tuple[str, str], ...] = ()
     first_id: int = -1
     originals: tuple[tuple[str, str, str], ...] = ()
+    owner: int = 0
+    acls: tuple[tuple[str, str, tuple[tuple[int, str], ...]], ...] = ()
 
 
 class Counter(Struct, frozen=True, array_like=True):

@@ -105,6 +105,9 @@ class SequenceFunctions:
 
     def evaluate(self, calls: Sequence[Call]) -> list[Any]:
         """Evaluate calls in order. Unless one sets a sequence, each sequence is advanced only once."""
+        if authorize := self._current.authorize:
+            for function, name in {(function, x[0]) for function, x in calls if x and x[0] is not None}:
+                authorize(function, str(name))
         is_batch = all(function != "setval" for function, _ in calls)
         counts = Counter(x[0] for function, x in calls if function == "nextval" and is_batch)
         taken = {name: self._take(name, n) for name, n in counts.items() if name is not None}

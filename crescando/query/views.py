@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from crescando.access import with_initial_access
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.views import following_views
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
@@ -28,6 +29,7 @@ from crescando.query.joins import plan_select
 from crescando.query.plans import PlanContext
 from crescando.query.running import StatementRun, verified
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, TableSchema, dependent_views, sources_of
+from crescando.sql.clock import CLOCK
 from crescando.sql.parser import parse, quote_name
 from crescando.sql.printer import quoted
 from crescando.sql.tree import Parsed
@@ -79,8 +81,9 @@ def create_view(
                 change.commit([new, *sources, *views])
             return
         run.check()
+        view = with_initial_access(located(view, catalog), catalog, CLOCK.get().path.role)
         try:
-            created = run.wait(run.dispatcher.backend.create_table(located(view, catalog)))
+            created = run.wait(run.dispatcher.backend.create_table(view))
         except RefusedError:
             if exact not in (catalog := run.catalog()):
                 raise

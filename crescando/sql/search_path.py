@@ -74,12 +74,14 @@ class SearchPath(Struct, frozen=True, cache_hash=True):
     """A session's database, and the items of its ``search_path``.
 
     `temporary` is its temporary schema. It is empty until that is needed, so that sessions share their plans.
+    `role` is the OID of `user`, who owns new objects; it is 0 for a built-in login.
     """
 
     database: str = DATABASE
     items: tuple[str, ...] = ("$user", SCHEMA)
     user: str = DATABASE
     temporary: str = ""
+    role: int = 0
 
     def with_setting(self, setting: str) -> SearchPath:
         """Return the path for a value of ``search_path``."""

@@ -31,6 +31,7 @@ DEFINITIONS = frozenset(
         "truncate",
         "lock table",
         "comment",
+        "set access",
         "set comment",
         "owner",
         "analyze",

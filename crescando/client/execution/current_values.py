@@ -22,12 +22,15 @@ class CurrentValues:
     ----------
     is_read_only : callable
         Set by a server, whose read-only transactions need not begin one in the store.
+    authorize : callable or None
+        Set by a server: receives a function and its sequence's name, which a statement may have computed.
     """
 
     def __init__(self) -> None:
         self._values: dict[tuple[int, int], int] = {}
         self._latest: tuple[int, int] | None = None
         self.is_read_only: Callable[[], bool] = bool
+        self.authorize: Callable[[str, str], None] | None = None
 
     def record(self, schema: TableSchema, column: ColumnDef, value: int) -> None:
         """Note a value that was generated for a column."""

@@ -9,6 +9,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from crescando.access import with_new_sequences
 from crescando.client.alteration import apply_alteration
 from crescando.client.alteration.definitions import Alteration, without_constraint
 from crescando.client.execution.dispatcher import Catalog
@@ -65,6 +66,7 @@ def alter(run: StatementRun, parsed: Parsed) -> None:
                 _apply(draft, action, -2 - number, parsed)
                 draft.table = without_dropped(before, draft.table)  # A later action may reuse a name.
             draft.table = with_originals(draft.table, node.args.get("originals", ()))
+            draft.table = with_new_sequences(draft.table, old, current)
             alteration = draft.finished()
             return with_fields(alteration, table=with_links(alteration.table, current))
 

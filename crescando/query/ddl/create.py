@@ -8,6 +8,7 @@ from typing import Any
 
 from msgspec import structs
 
+from crescando.access import with_initial_access
 from crescando.client.alteration import prepared_schema
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Catalog
@@ -33,6 +34,7 @@ from crescando.schema import (
     RangePartition,
     TableSchema,
 )
+from crescando.sql.clock import CLOCK
 from crescando.sql.constant import to_stored
 from crescando.sql.tree import Node, Parsed, identifier
 
@@ -40,8 +42,9 @@ from crescando.sql.tree import Node, Parsed, identifier
 def create_table(run: StatementRun, context: PlanContext, params: ParamValues) -> None:
     """Execute CREATE TABLE. With AS, it runs the query, creates the table and then inserts the rows."""
     run.dispatcher.before_ddl(None)
-    # Without its schema, the table would land in the default one.
-    entries = {name: each for name, each in (run.planned_for or {}).items() if marker_of(name)}
+    # Without its schema, the table would land in the default one. A role may read only what was authorized.
+    role = CLOCK.get().path.role
+    entries = {name: each for name, each in (run.planned_for or {}).items() if role or marker_of(name)}
     context, node = replace(context, catalog=verified(run.catalog(), entries)), context.parsed.tree
     name, answer = changes.resolved(node.this, context.catalog), None
     if name in context.catalog:
@@ -52,7 +55,7 @@ def create_table(run: StatementRun, context: PlanContext, params: ParamValues) -
     if node.expression is not None:
         answer = plan_query(context, node.expression.copy()).run(run, params)
         outputs = _outputs(replace(context.parsed, tree=node.expression.copy()), answer, context.catalog)
-    schema = _schema(node, name, outputs, context.catalog)
+    schema = with_initial_access(_schema(node, name, outputs, context.catalog), context.catalog, role)
     for key in schema.enforced:
         if isinstance(key, ForeignKey) and key.table in context.catalog:
             run.dispatcher.before_ddl(key.table)  # The referenced table gets a new version.

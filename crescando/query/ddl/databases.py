@@ -18,13 +18,15 @@ from crescando.query.ddl.user_types import commit_catalog, unused_oid, with_type
 from crescando.query.running import StatementRun
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sequences import sequences_of, unlinked, with_sequences_renamed
+from crescando.sql.clock import CLOCK
 from crescando.sql.tree import Parsed
 
 _CREATION_ORDER = ("schema", "tombstone", "type", "sequence", "table", "view")
 
 
 def _entries_of(catalog: Catalog, database: str) -> list[TableSchema]:
-    return [each for each in catalog.values() if each.namespace.database == database and not each.is_hidden]
+    entries = (each for each in catalog.values() if each.namespace.database == database)
+    return [each for each in entries if not each.is_hidden and each.kind != "roles"]
 
 
 def _require_unused(name: str, catalog: Catalog) -> None:
@@ -49,9 +51,8 @@ def create_database(run: StatementRun, parsed: Parsed) -> None:
         _require_unused(name, catalog)
         require_room(catalog, "database")
         run.check()
-        entry = create_entry(
-            run, replace(database_entry(catalog, name), options=(INCOMPLETE,) * bool(template))
-        )
+        options, owner = (INCOMPLETE,) * bool(template), CLOCK.get().path.role
+        entry = create_entry(run, replace(database_entry(catalog, name), options=options, owner=owner))
         if not template:
             return
         try:

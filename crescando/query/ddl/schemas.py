@@ -7,6 +7,7 @@ from typing import cast
 
 from msgspec.structs import replace
 
+from crescando.access import with_initial_access
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.views import following_views
 from crescando.client.execution.dispatcher import Catalog
@@ -17,6 +18,7 @@ from crescando.namespaces import new_entry, require_room
 from crescando.query.ddl.user_types import commit_catalog, with_type_replaced, without_objects
 from crescando.query.running import StatementRun
 from crescando.schema import TableSchema
+from crescando.sql.clock import CLOCK
 from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.tree import Parsed
 
@@ -32,11 +34,14 @@ def create_schema(run: StatementRun, parsed: Parsed) -> None:
             return
         _require_unused(new, catalog)
         run.check()
+        entry = with_initial_access(new_entry(new.entry, new), catalog, CLOCK.get().path.role)
         if tombstone := catalog.get(TOMBSTONE_ENTRY + new.prefix):
             change.commit((), [tombstone])
+            if entry.owner or entry.acls:
+                create_entry(run, entry)
         else:
             require_room(catalog, "schema")
-            create_entry(run, new_entry(new.entry, new))
+            create_entry(run, entry)
 
     change.run(attempt)
 
@@ -71,7 +76,7 @@ def require_free_prefix(new: Namespace, catalog: Catalog) -> None:
 
 def _entries_of(catalog: Catalog, namespace: Namespace) -> list[TableSchema]:
     entries = (each for each in catalog.values() if each.namespace == namespace and not each.is_hidden)
-    return [each for each in entries if each.kind not in ("database", "tombstone")]
+    return [each for each in entries if each.kind not in ("roles", "database", "tombstone")]
 
 
 def drop_schemas(run: StatementRun, parsed: Parsed) -> None:

@@ -9,6 +9,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from crescando.access import OWN, acl_of, with_acl, with_initial_access
 from crescando.client.alteration import apply_alteration
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.definitions import Alteration
@@ -24,6 +25,7 @@ from crescando.query.ddl.sequence_options import with_options
 from crescando.query.running import StatementRun
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.sequences import SERIALS, Sequence, check_within, find_sequence, nextval_sql, used_sequences
+from crescando.sql.clock import CLOCK
 from crescando.sql.tree import Parsed
 from crescando.user_types import VALUE
 
@@ -61,6 +63,7 @@ def create_sequence(run: StatementRun, parsed: Parsed) -> None:
                 return
             raise PostgresError("42P07", f'relation "{name}" already exists')
         entry = new_entry(SEQUENCE_ENTRY + name, namespace_of(name, catalog), with_options(_COLUMN, options))
+        entry = with_initial_access(entry, catalog, CLOCK.get().path.role)
         entry, *owners = _with_owner(catalog, entry, options)
         state = _restarted(entry.columns[0], options)
         try:
@@ -269,9 +272,11 @@ def _detach(run: StatementRun, change: SchemaChange, catalog: Catalog, old: Sequ
     table, column = old
     counted = replace(_COLUMN, type=column.type, identity=column.identity, declared=column.declared)
     entry = new_entry(SEQUENCE_ENTRY + old.name, table.namespace, counted)
+    entry = with_acl(replace(entry, owner=table.owner), OWN, acl_of(table, ("sequence", column.name)))
     comments = tuple(("", "", text) for *part, text in table.comments if part == ["sequence", column.name])
     fields = {"identity": None, "default": nextval_sql(old.name), "owns": (old.name, *column.owns)}
     new = with_column_changed(table, column.name, declared="", sequence="", **fields)
+    new = with_acl(new, ("sequence", column.name), None)
     change.announce([table.name])
     after = _succeed(change, catalog, old, replace(entry, comments=comments), [new])
     run.dispatcher.home.current_values.follow(old, Sequence(after[entry.name], *after[entry.name].columns))

@@ -10,6 +10,7 @@ from crescando.client.execution import temporary
 from crescando.names import namespace_of
 from crescando.query import views
 from crescando.query.ddl import alter, databases, drop, ignored, indexes, schemas, sequences, user_types
+from crescando.query.ddl.access import set_access
 from crescando.query.ddl.changes import name_of
 from crescando.query.ddl.comments import set_comment
 from crescando.query.ddl.create import create_table
@@ -54,6 +55,7 @@ _CHANGES: dict[str, Callable[[StatementRun, Parsed], None]] = {
     "drop index": indexes.drop_index,
     "drop table": drop.drop_table,
     "drop view": drop.drop_view,
+    "set access": set_access,
     "set comment": set_comment,
     "truncate": drop.truncate,
 }

@@ -30,6 +30,7 @@ from crescando.query.ddl.alter import without_column
 from crescando.query.running import StatementRun, verified
 from crescando.remarks import with_originals, with_type_changed
 from crescando.schema import ColumnDef, TableSchema, dependent_views, sources_of
+from crescando.sql.clock import CLOCK
 from crescando.sql.printer import quoted, quoted_name
 from crescando.sql.tree import Parsed, identifier
 from crescando.user_types import OIDS, TYPE_ENTRY, VALUE, Domain, EnumType, enums_in
@@ -45,16 +46,11 @@ def create_type(run: StatementRun, parsed: Parsed) -> None:
         oid = unused_oid(name, verified(catalog, run.planned_for).values())
         field = "domain" if column.domain else "enum"
         numbered = replace(column, **{field: replace(getattr(column, field), oid=oid)})
+        entry = new_entry(TYPE_ENTRY + name, namespace_of(name, catalog), numbered)
+        entry = with_originals(replace(entry, owner=CLOCK.get().path.role), parsed.tree.args["originals"])
         run.check()
         try:
-            run.wait(
-                change.backend.create_table(
-                    with_originals(
-                        new_entry(TYPE_ENTRY + name, namespace_of(name, catalog), numbered),
-                        parsed.tree.args["originals"],
-                    )
-                )
-            )
+            run.wait(change.backend.create_table(entry))
         except RefusedError:
             verified(run.catalog(), run.planned_for)  # Another session may have taken the name.
             raise

@@ -46,6 +46,9 @@ _OTHER_COLUMN_ACTIONS = (
 class Alterations(Elements):
     """The part of the parser that reads ALTER. An action on a column or constraint names it in ``this``."""
 
+    new_owner = ""
+    """The role that OWNER TO or AUTHORIZATION has named."""
+
     def alter(self, node: Node) -> None:
         """Read the rest of an ALTER statement.
 
@@ -121,7 +124,9 @@ class Alterations(Elements):
         if phrase := self.accept("owner to", "cluster on", "set tablespace"):
             if self.is_postgres and self.peek().kind not in ("word", "quoted"):
                 raise self.error()
-            self.take()
+            name = self.take().value
+            if phrase == "owner to":
+                self.new_owner = name
             return Node("ignored", -1, phrase)
         if self._accept_parameters() or (self.is_postgres and self.accept(*_STORAGE_ACTIONS)):
             return Node("ignored", -1, "storage")

@@ -71,7 +71,7 @@ class Parser(Alterations):
         return node
 
     def _is_owner_change(self) -> bool:
-        """Recognize ``ALTER anything OWNER TO role``, alone; objects have no owners."""
+        """Recognize ``ALTER anything OWNER TO role``, alone, which the store's dialect ignores."""
         keys = self.keys[: len(self.tokens) - 1]
         is_alone = self.key(1) in ("function", "procedure", "aggregate") or {",", "rename"}.isdisjoint(keys)
         return not self.is_postgres and keys[0] == "alter" and keys[-3:-1] == ["owner", "to"] and is_alone

@@ -32,13 +32,13 @@ class SchemaParser(Parser):
             if self.expect("rename to", "owner to") == "rename to":
                 args["to"] = self.plain_name()
             else:
-                self.label()
+                self.new_owner = self.label()
         else:
             args["may_exist"] = bool(self.accept("if not exists"))
             args["this"] = None if self.key() == "authorization" else self.plain_name()
             if self.accept("authorization") and not self.accept(*_OWN_ROLE):
                 role = self.plain_name()
-                args["this"] = node.this or role
+                args["this"], self.new_owner = node.this or role, role.name
             if self.key() in ("create", "grant"):
                 raise self.unsupported("a statement inside CREATE SCHEMA", "send it separately")
         return node

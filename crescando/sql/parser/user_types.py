@@ -70,8 +70,11 @@ class TypeParser(Parser):
     def _type_action(self, kind: str) -> Node:
         if self.accept("set schema"):
             return Node("rename", schema=self.label())
-        if key := self.accept("rename to", "owner to"):
-            return Node("rename" if key == "rename to" else "ignored", to=self.label())
+        if self.accept("rename to"):
+            return Node("rename", to=self.label())
+        if self.accept("owner to"):
+            self.new_owner = self.label()
+            return Node("ignored")
         if kind == "domain":
             return self._domain_action()
         self.refuse("add attribute", "alter attribute", "drop attribute", "rename attribute", "set")

@@ -38,6 +38,13 @@ _OTHERS = frozenset({
     "security", "set", "show", "start", "unlisten",
 })
 # fmt: on
+_OF_SERVER = {
+    **dict.fromkeys(("role", "user", "group"), "ROLE"),
+    "database": "DATABASE",
+    "default": "DEFAULT PRIVILEGES",
+    "owned": "OWNED",
+}
+"""The objects whose DDL the server parses, and how their command tags end."""
 
 
 @dataclass(slots=True)
@@ -74,6 +81,8 @@ class Translated:
     """Whether the schemas must be fetched first, because running it would not reveal a change."""
     absent: tuple[str, ...] = ()
     """The entries of the schemas in the search path that do not exist. Executions need not verify them."""
+    new_owner: str = ""
+    """The role that OWNER TO or AUTHORIZATION names. Only the server applies it."""
     is_write: bool = field(init=False)
     """Whether the statement can change the store."""
     is_direct: bool = field(init=False)
@@ -153,8 +162,8 @@ class Statement:
         reader = self.reader = Reader(text)
         while reader.accept(";"):
             pass
-        if verb in ("create", "alter", "drop") and reader.key(1) == "database":
-            self.tag += " DATABASE"
+        if verb in ("create", "alter", "drop") and reader.key(1) in _OF_SERVER:
+            self.tag += f" {_OF_SERVER[reader.key(1)]}"
             return
         try:
             if verb == "lock" or verb in _DEFINITIONS:
@@ -204,7 +213,7 @@ class Statement:
     ) -> tuple[Translated, Template | None]:
         """Return the translation, and the template of a query or write."""
         if self.kind in ("empty", "other"):
-            if self.tag.endswith(" DATABASE") and not system:
+            if self.tag.partition(" ")[2] and not system:
                 raise unsupported(f"{self.tag} outside the PostgreSQL server")
             return Translated(self.kind, self.tag), None
         binder = Binder(self.text, schemas, oids, self.reader.n_parameters, system)
@@ -245,6 +254,7 @@ class Statement:
             or (self.kind == "query" and names_unread_type(binder.used))
             or binder.names.has_skipped_schema(),
             absent=absent,
+            new_owner=self.reader.new_owner,
         )
         return translated, None if self.kind == "ddl" else template
 

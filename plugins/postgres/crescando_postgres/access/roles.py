@@ -8,13 +8,11 @@ from functools import lru_cache
 import msgspec
 from msgspec.structs import replace
 
-from crescando.names import PUBLIC
+from crescando.names import PUBLIC, ROLES_ENTRY
 from crescando.namespaces import new_entry
 from crescando.schema import TableSchema
 from crescando_postgres.auth import READ_ONLY_USER, USER
 from crescando_postgres.errors import PgError
-
-ROLES_ENTRY = "crescando$roles$"
 
 Catalog = Mapping[str, TableSchema]
 
