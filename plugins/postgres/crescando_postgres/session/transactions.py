@@ -13,6 +13,7 @@ from typing import NamedTuple
 import crescando
 from crescando.errors import CrescandoError, OperationError
 from crescando.sql.parser.control import LEVELS, Control
+from crescando_postgres.activity.tracking import Activity
 from crescando_postgres.advisory import AdvisoryLocks
 from crescando_postgres.errors import PgError
 from crescando_postgres.session.interrupts import Interrupts
@@ -63,12 +64,18 @@ class Transaction:
         self._savepoints: list[_Savepoint] = []
         self._irreversible: list[str] = []
         """The warning for each change that no rollback undoes."""
-        self.is_open = False
+        self.is_open, self.activity = False, Activity()
         self.reset()
 
     def reset(self, is_commit: bool = True) -> None:
         """Start the next implicit transaction. The store's transaction must have ended."""
-        settings = self._settings
+        settings, activity = self._settings, self.activity
+        if activity.transaction_s:
+            activity.transaction_s = 0.0
+            if is_commit:
+                activity.n_commits += 1
+            else:
+                activity.counts["rollback"] += 1
         if settings.state is not settings.committed:
             settings.end_transaction(is_commit)
         if settings.clock.start_s:

@@ -1,0 +1,110 @@
+"""The sessions of one server, and the counters of those that have ended."""
+
+from __future__ import annotations
+
+import threading
+from collections import defaultdict
+from collections.abc import Callable
+from dataclasses import dataclass
+from time import time
+from typing import TYPE_CHECKING
+
+from crescando.names import BUILT_IN_DATABASES, DATABASE_ENTRY, has_database
+
+if TYPE_CHECKING:
+    import crescando
+    from crescando_postgres.errors import PgError
+    from crescando_postgres.output import Output
+    from crescando_postgres.session.executor import Executor
+
+STATES = ACTIVE, IDLE, IN_TRANSACTION, ABORTED = (
+    "active",
+    "idle",
+    "idle in transaction",
+    "idle in transaction (aborted)",
+)
+
+Totals = defaultdict[str, float]
+
+
+@dataclass(frozen=True, eq=False)
+class Backend:
+    """A session as others see it. Any thread may read it; only the loop may `cancel` or `terminate` it."""
+
+    pid: int
+    user: str
+    database: str
+    address: tuple[str | None, int | None]
+    store: crescando.Session
+    executor: Executor
+    output: Output
+    awaits_client: Callable[[], bool]
+    cancel: Callable[[], None]
+    terminate: Callable[[PgError], None]
+
+    @property
+    def state(self) -> str:
+        """One of `STATES`. An implicit transaction is active until its Sync."""
+        transaction = self.executor.transaction
+        if transaction.activity.step:
+            return ACTIVE
+        if transaction.is_explicit:
+            return ABORTED if transaction.is_failed else IN_TRANSACTION
+        return ACTIVE if transaction.activity.transaction_s else IDLE
+
+
+class Backends:
+    """The sessions by process ID. It is thread-safe."""
+
+    def __init__(self, store: crescando.Session) -> None:
+        self.store, self.started_s = store, time()
+        self._open: dict[int, Backend] = {}
+        self._ended: dict[tuple[str, int], Totals] = {}
+        self._lock = threading.Lock()
+
+    def add(self, backend: Backend) -> None:
+        self._open[backend.pid] = backend
+
+    def get(self, pid: int) -> Backend | None:
+        return self._open.get(pid)
+
+    def all(self) -> list[Backend]:
+        return list(self._open.copy().values())
+
+    def remove(self, pid: int, ending: str) -> None:
+        """Keep the counters of a session that has ended, and count how it did."""
+        with self._lock:
+            if (backend := self._open.pop(pid, None)) is None:
+                return
+            if (key := self._key(backend.database)) not in self._ended:
+                self._forget_dropped()
+                self._ended[key] = Totals(int)
+            _add(self._ended[key], backend)
+            self._ended[key][ending] += 1
+
+    def totals(self) -> defaultdict[str, Totals]:
+        """Return the counters of each database since the server started."""
+        with self._lock:
+            self._forget_dropped()
+            ended, backends = {name: x.copy() for (name, _), x in self._ended.items()}, self.all()
+        totals = defaultdict(lambda: Totals(int), ended)
+        for each in backends:
+            _add(totals[each.database], each)
+            totals[each.database]["open"] += 1
+        return totals
+
+    def _key(self, database: str) -> tuple[str, int]:
+        """Distinguish a database from a dropped one of the same name."""
+        entry = (
+            None if database in BUILT_IN_DATABASES else self.store.schemas().get(DATABASE_ENTRY + database)
+        )
+        return database, -1 if entry is None else entry.id
+
+    def _forget_dropped(self) -> None:
+        schemas, ended = self.store.schemas(), self._ended.items()
+        self._ended = {x: y for x, y in ended if has_database(schemas, x[0]) and x == self._key(x[0])}
+
+
+def _add(totals: Totals, backend: Backend) -> None:
+    for name, value in backend.executor.transaction.activity.totals().items():
+        totals[name] += value
