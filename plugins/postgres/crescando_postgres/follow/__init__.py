@@ -1,1 +1,23 @@
-"""Keeps a store equal to the tables of a PostgreSQL publication."""
+"""Keeps tables of a store equal to those of a PostgreSQL publication."""
+
+from importlib import import_module
+from typing import TYPE_CHECKING, Any
+
+from crescando_postgres.follow.problems import FollowError
+from crescando_postgres.follow.status import Status
+
+if TYPE_CHECKING:
+    from crescando_postgres.follow.follower import Follower, unfollow
+
+__all__ = ["FollowError", "Follower", "Status", "unfollow"]
+
+
+def __getattr__(name: str) -> Any:
+    # Imported lazily, since the driver is optional.
+    if name not in __all__:
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    try:
+        import_module("psycopg")
+    except ImportError:
+        raise FollowError("following needs psycopg; run pip install 'psycopg[binary]>=3.2'") from None
+    return getattr(import_module(f"{__name__}.follower"), name)

@@ -1,0 +1,87 @@
+"""The options of ``crescando-postgres`` that concern following."""
+
+from __future__ import annotations
+
+import argparse
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import NoReturn
+
+import crescando
+from crescando.errors import SpecError
+from crescando_postgres import follow
+from crescando_postgres.passwords import Password
+
+PASSWORD_VARIABLE = "CRESCANDO_SOURCE_PASSWORD"
+
+
+class Parser(argparse.ArgumentParser):
+    """Does not repeat a misplaced URL or password in its errors."""
+
+    def error(self, message: str) -> NoReturn:
+        """Print the usage and the message, and exit."""
+        super().error(re.sub(r"(?s)(://|password[ =]).*", r"\1...", message))
+
+
+def add_options(parser: argparse.ArgumentParser) -> None:
+    """Add the group of options."""
+    add = parser.add_argument_group("following a PostgreSQL database").add_argument
+    add("--follow", metavar="URL", help="copy tables from this database, and keep them current")
+    add("--publication", metavar="NAME", help="the source's publication that lists the tables")
+    add(
+        "--source-password-file",
+        metavar="FILE",
+        help=f"the source's password (default: ${PASSWORD_VARIABLE})",
+    )
+    add("--slot", metavar="NAME", help="the replication slot to create (default: crescando_PUBLICATION)")
+    add(
+        "--as-text", metavar="SCHEMA.TABLE.COLUMN", action="append", help="store a column as text; repeatable"
+    )
+    add("--recopy", action="store_true", help="copy the tables again if the slot is lost")
+    add("--unfollow", action="store_true", help="drop the slot, make the tables writable, and exit")
+
+
+class Following:
+    """The options, checked before the store is opened."""
+
+    def __init__(self, args: argparse.Namespace) -> None:
+        if args.db.startswith(("postgres://", "postgresql://")):
+            raise SpecError("--db names the crescando store; give a PostgreSQL URL to --follow")
+        if args.follow is None and not args.unfollow:
+            for name in ("publication", "source_password_file", "slot", "as_text", "recopy"):
+                if getattr(args, name):
+                    raise SpecError(f"--{name.replace('_', '-')} needs --follow URL")
+        elif args.publication is None:
+            raise SpecError(f"--{'unfollow' if args.unfollow else 'follow'} needs --publication NAME")
+        if args.unfollow and "://" not in args.db and not Path(args.db).expanduser().is_dir():
+            raise SpecError(f"there is no data directory {args.db}")
+        self._args, self._password = args, Password(args.source_password_file, PASSWORD_VARIABLE).initial
+
+    @contextmanager
+    def running(self, store: crescando.Session) -> Iterator[None]:
+        """Run the follower, if the options ask for one."""
+        args = self._args
+        if args.follow is None:
+            yield
+            return
+        follower = follow.Follower(
+            store,
+            args.follow,
+            args.publication,
+            slot=args.slot,
+            password=self._password,
+            as_text=args.as_text or (),
+            recopy=args.recopy,
+            progress=True,
+        )
+        with follower:
+            yield
+        if args.db == ":memory:":  # Nothing could resume from the slot.
+            self.end(store)
+
+    def end(self, store: crescando.Session) -> None:
+        """Serve ``--unfollow``."""
+        follow.unfollow(store, self._args.follow, self._args.publication, password=self._password)
+        print(f'no longer following publication "{self._args.publication}"')

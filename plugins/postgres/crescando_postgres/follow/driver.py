@@ -1,0 +1,208 @@
+"""Connections to the source, through psycopg's wrapper of libpq. Every wait for a result can be stopped."""
+
+from __future__ import annotations
+
+import re
+import selectors
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Self
+
+import psycopg
+from psycopg import pq
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
+
+from crescando_postgres.follow.problems import FollowError, SourceError, StoppedError, TransientError
+
+VERSION_MIN = 14
+
+_POLL_S, _IDLE_S = 0.1, 0.02
+_DEFAULTS = {
+    "fallback_application_name": "crescando",
+    "connect_timeout": "10",
+    "keepalives_idle": "15",
+    "keepalives_interval": "5",
+    "keepalives_count": "3",
+    "tcp_user_timeout": "60000",
+}
+# The formats are those that the conversion reads. Without row_security = off, a policy would hide rows from
+# the copy but not from the stream. The keepalives free the lock of a follower whose host has vanished.
+_SETTINGS = """
+    SET DateStyle = 'ISO, MDY'; SET TimeZone = 'UTC'; SET IntervalStyle = postgres; SET bytea_output = hex;
+    SET extra_float_digits = 3; SET search_path = ''; SET standard_conforming_strings = on; SET jit = off;
+    SET row_security = off; SET statement_timeout = 0; SET lock_timeout = 0; SET idle_session_timeout = 0;
+    SET idle_in_transaction_session_timeout = 0; SET default_transaction_isolation = 'read committed';
+    SET tcp_keepalives_idle = 15; SET tcp_keepalives_interval = 5; SET tcp_keepalives_count = 3;
+    SELECT set_config(name, '0', false) FROM pg_settings WHERE name = 'transaction_timeout'
+"""
+_LOGIN_FIXES = {
+    "password": "check the user, and the password in --source-password-file or CRESCANDO_SOURCE_PASSWORD",
+    "walsender|WAL sender": "run ALTER ROLE ... REPLICATION for the user on the source",
+    "max_wal_senders": "raise max_wal_senders on the source and restart it",
+    "pg_hba": "allow the user and this host in the source's pg_hba.conf",
+    "does not exist": "check the URL",
+}
+_TRANSIENT = ("08", "40", "55006", "57")
+
+
+class Address:
+    """The connection parameters. No message repeats the URL, since it can contain the password."""
+
+    def __init__(self, url: str, password: str | None) -> None:
+        given = {}
+        with suppress(psycopg.Error, UnicodeError):
+            given = conninfo_to_dict(url) | ({} if password is None else {"password": password})
+        # Part of a password with an unescaped @ or / lands in another parameter, which libpq would print.
+        is_ambiguous = re.match(r"\w+://[^@/]*[@/][^?]*@", url) or "@" in str(given.get("host"))[1:]
+        if not given or is_ambiguous or re.search("[^0-9,]", str(given.get("port", ""))):
+            raise FollowError(
+                "the source's URL is invalid; write postgresql://USER@HOST:PORT/DATABASE, "
+                "and percent-encode characters such as @, / and %"
+            )
+        if re.search("[\0\ud800-\udfff]", password or ""):
+            raise FollowError("the source's password must be UTF-8 without NUL characters")
+        self.parameters = {**_DEFAULTS, **given, "client_encoding": "UTF8"}
+
+
+class Link:
+    """One connection. It raises `StoppedError` once ``stop`` is set."""
+
+    def __init__(self, address: Address, stop: threading.Event, *, is_replication: bool = False) -> None:
+        mode = {"replication": "database" if is_replication else "false"}
+        try:
+            self._connection = psycopg.connect(
+                make_conninfo("", **address.parameters | mode), autocommit=True
+            )
+        except psycopg.Error as error:
+            raise _login_error(error) from None
+        self._pq, self._stop = self._connection.pgconn, stop
+        self._selector = selectors.DefaultSelector()
+        self._selector.register(self._pq.socket, selectors.EVENT_READ)
+        self._lock, self._is_waiting = threading.RLock(), False
+        self.version = self._pq.server_version // 10_000
+        self.is_copying = False
+        try:
+            if self.version < VERSION_MIN:
+                raise FollowError(
+                    f"the source is PostgreSQL {self.version}; upgrade it to {VERSION_MIN} or later"
+                )
+            self.run(_SETTINGS)
+        except BaseException:
+            self.close()
+            raise
+
+    def run(self, sql: str) -> list[list[str]]:
+        """Return the rows of the last statement, with empty strings for NULL, or begin a COPY."""
+        with self._using():
+            self._pq.send_query(sql.encode())
+            while self._pq.flush():
+                self.wait(0.001)
+            return self._results()
+
+    def receive(self, n_max: int) -> list[memoryview]:
+        """Return the COPY messages that have arrived, up to about ``n_max`` bytes. Without any, pause."""
+        messages: list[memoryview] = []
+        with self._using():
+            get, has_read = self._pq.get_copy_data, False
+            while n_max > 0:
+                size, message = get(1)
+                if size > 0:
+                    messages.append(message)
+                    n_max -= size
+                    has_read = False
+                elif size:
+                    self._results()
+                    self.is_copying = False
+                    break
+                elif has_read:
+                    break
+                else:
+                    self._pq.consume_input()
+                    has_read = True
+        if self.is_copying and not messages:
+            self.wait(_IDLE_S)
+        return messages
+
+    def send(self, message: bytes) -> None:
+        """Send a COPY message. Any thread may call this."""
+        with self._using():
+            self._pq.put_copy_data(message)
+            self._pq.flush()
+
+    def wait(self, timeout_s: float = _POLL_S) -> None:
+        """Wait until input arrives."""
+        self._selector.select(timeout_s)
+        if self._stop.is_set():
+            raise StoppedError
+
+    def close(self) -> None:
+        """Disconnect."""
+        with self._lock:
+            if self._is_waiting:  # A backend that waits for a lock would not notice.
+                with suppress(psycopg.Error):
+                    self._connection.cancel_safe(timeout=1)
+            self._selector.close()
+            self._connection.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()
+
+    @contextmanager
+    def _using(self) -> Iterator[None]:
+        if self._stop.is_set():
+            raise StoppedError
+        try:
+            with self._lock:
+                yield
+        except psycopg.Error as error:
+            raise TransientError(f"lost the connection to the source: {_first_line(error)}") from None
+
+    def _results(self) -> list[list[str]]:
+        last, self._is_waiting = None, True
+        while True:
+            while self._pq.is_busy():
+                self.wait()
+                self._pq.consume_input()
+            if (result := self._pq.get_result()) is None:
+                break
+            last = result
+            if result.status in (pq.ExecStatus.COPY_OUT, pq.ExecStatus.COPY_BOTH, pq.ExecStatus.COPY_IN):
+                self.is_copying = True
+                break
+        self._is_waiting = False
+        if last is None:
+            return []
+        if last.status == pq.ExecStatus.FATAL_ERROR:
+            raise _error_of(last)
+        return [
+            [(last.get_value(row, column) or b"").decode() for column in range(last.nfields)]
+            for row in range(last.ntuples)
+        ]
+
+
+def _first_line(error: Exception) -> str:
+    return " ".join(str(error).removeprefix("connection failed: ").partition("\n")[0].split())
+
+
+def _login_error(error: Exception) -> FollowError:
+    message = f"cannot connect to the source: {_first_line(error)}"
+    for symptom, fix in _LOGIN_FIXES.items():
+        if re.search(symptom, message):
+            return FollowError(f"{message}; {fix}")
+    return TransientError(f"{message}; check the URL, and that the source is running")
+
+
+def _error_of(result: pq.abc.PGresult) -> FollowError:
+    fields = pq.DiagnosticField
+    sqlstate, message, hint = (
+        (result.error_field(each) or b"").decode(errors="replace")
+        for each in (fields.SQLSTATE, fields.MESSAGE_PRIMARY, fields.MESSAGE_HINT)
+    )
+    if not sqlstate:
+        return TransientError("lost the connection to the source")
+    message = f"the source reports: {message}" + (f". {hint}" if hint else "")
+    return TransientError(message) if sqlstate.startswith(_TRANSIENT) else SourceError(message, sqlstate)

@@ -1,0 +1,264 @@
+"""The life cycle of a follower: its first start, standing by, retries, and the end of following."""
+
+from __future__ import annotations
+
+import logging
+import re
+import threading
+from collections.abc import Iterable
+from contextlib import closing
+from time import monotonic
+from typing import NoReturn, Self
+
+from crescando.mirror import DivergedError, Mirror, end_mirror, mirrors
+
+import crescando
+from crescando.errors import ClosedError
+from crescando_postgres.follow import source
+from crescando_postgres.follow.driver import Address, Link
+from crescando_postgres.follow.mapping import Mapper
+from crescando_postgres.follow.problems import (
+    FollowError,
+    StoppedError,
+    TransientError,
+    cannot_resume,
+    retry_delay_s,
+)
+from crescando_postgres.follow.publication import describe
+from crescando_postgres.follow.records import Note
+from crescando_postgres.follow.replication import Replication
+from crescando_postgres.follow.source import Options, Slot
+from crescando_postgres.follow.status import Status, running
+from crescando_postgres.follow.tables import OutdatedError
+from crescando_postgres.follow.tracker import Tracker
+from crescando_postgres.follow.values import convert
+
+_log = logging.getLogger(__name__)
+
+_NAME_BYTES = 63
+_STANDBY_S = 0.25
+_UNLOCK_S = 2.0
+_OTHER_SOURCE = "the URL names another database than the one that the store follows"
+
+
+class Follower:
+    """Keeps tables of a store equal to those of a publication, from construction until `close`.
+
+    It runs on threads of its own, and retries after every failure. It is also a context manager.
+
+    Parameters
+    ----------
+    store : Store
+        The target. The caller closes it after the follower.
+    url : str
+        The libpq URL or connection string of the source.
+    publication : str
+        The name of the publication.
+    slot : str, optional
+        The replication slot to create; by default ``crescando_`` and the publication's name.
+    password : str, optional
+        The source's password, unless libpq finds it.
+    as_text : iterable of str
+        Columns to store as text, each as ``schema.table.column``.
+    recopy : bool
+        Whether to copy the tables again if the slot cannot continue them.
+    progress : bool
+        Whether to show a progress bar if standard error is a terminal.
+
+    Raises
+    ------
+    FollowError
+        If an argument is invalid, or the store does not follow the publication yet and cannot begin to.
+    """
+
+    def __init__(
+        self,
+        store: crescando.Session,
+        url: str,
+        publication: str,
+        *,
+        slot: str | None = None,
+        password: str | None = None,
+        as_text: Iterable[str] = (),
+        recopy: bool = False,
+        progress: bool = False,
+    ) -> None:
+        address, note = Address(url, password), _note(store, publication)
+        columns = frozenset([as_text] if isinstance(as_text, str) else as_text)
+        self._options = Options(
+            address, publication, _slot(publication, slot, note), columns, recopy, progress
+        )
+        self._store, self._mapper = store, Mapper(store, columns)
+        self._tracker, self._stop = Tracker(publication), threading.Event()
+        if note is None:
+            self._register()
+        running[self._tracker.status] = store
+        self._thread = threading.Thread(target=self._run, name="crescando-follow", daemon=True)
+        self._thread.start()
+
+    @property
+    def status(self) -> Status:
+        """The state, the lag and any problem."""
+        return self._tracker.status()
+
+    def wait(self, timeout: float | None = None) -> None:
+        """Wait until this follower has applied all that the source has durably committed by now.
+
+        Raises
+        ------
+        FollowError
+            If an attempt fails for another reason than an unreachable source, or the follower is closed.
+        TimeoutError
+            After ``timeout`` seconds.
+        """
+        self._tracker.wait(timeout)
+
+    def close(self) -> None:
+        """Stop. The tables stay read-only, and the source retains its log for the next follower."""
+        self._stop.set()
+        self._tracker.wake.set()
+        self._thread.join()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()
+
+    def _register(self) -> None:
+        """Check the source, and record the slot's name before it exists, so that no crash can orphan it."""
+        options = self._options
+        with Link(options.address, self._stop) as link:
+            source.check_settings(link)
+            Link(options.address, self._stop, is_replication=True).close()
+            tables = describe(link, options.publication).values()
+            slot, note = Slot(link, options.slot), Note(source.identify(link), options.slot)
+            is_taken = slot.exists()
+        if _note(self._store, options.publication) is not None:  # Another server was faster.
+            return
+        if is_taken:
+            raise slot.taken()
+        if unknown := options.as_text - {
+            f"{table}.{each.name}" for table in tables for each in table.columns
+        }:
+            raise FollowError(
+                f"--as-text {min(unknown)} names no published column; write SCHEMA.TABLE.COLUMN"
+            )
+        self._mapper.check(tables, frozenset())
+        with closing(Mirror(self._store, options.publication, convert)) as mirror:
+            if not mirror.note:
+                mirror.note = note.encode()
+                mirror.flush(0)
+
+    def _run(self) -> None:
+        tracker = self._tracker
+        try:
+            while not self._stop.is_set():
+                started_s = monotonic()
+                try:
+                    self._attempt()
+                except (StoppedError, ClosedError):
+                    return
+                except Exception as error:  # noqa: BLE001 - the tracker logs it
+                    wasted_s = monotonic() - max(started_s, tracker.progressed_s)
+                    tracker.state = "connecting" if isinstance(error, TransientError) else "blocked"
+                    tracker.fail(error, started_s)
+                    delay_s = retry_delay_s(error, wasted_s)
+                    tracker.wake.wait(delay_s)
+                    tracker.wake.clear()
+        finally:
+            del running[tracker.status]
+            tracker.close()
+
+    def _attempt(self) -> NoReturn:
+        with Link(self._options.address, self._stop) as link:
+            while not Slot(link, self._options.slot).try_lock():
+                self._tracker.stand_by()
+                link.wait(_STANDBY_S)
+            source.check_settings(link)
+            suspects: set[int] = set()
+            while True:
+                position = self._tracker.position
+                try:
+                    self._replicate(link, suspects)
+                except OutdatedError as error:
+                    # Without a flush since, the copies of the earlier suspects were discarded.
+                    suspects = {*error.oids, *(suspects if self._tracker.position == position else ())}
+
+    def _replicate(self, link: Link, suspects: set[int]) -> NoReturn:
+        options = self._options
+        if (note := _note(self._store, options.publication)) is None:
+            _log.warning('the store no longer follows publication "%s"', options.publication)
+            raise StoppedError
+        # Checked first, because the lock of another database gives no right to take over the mirror.
+        identity = source.identify(link)
+        if identity != note.source and not options.may_recopy:
+            raise FollowError(f"{_OTHER_SOURCE}; correct it, or start with --recopy to replace the tables")
+        with closing(Mirror(self._store, options.publication, convert)) as mirror:
+            self._tracker.position, self._tracker.end = mirror.position, source.probe(link)[0]
+            loss = Slot(link, options.slot).loss(mirror.position) if mirror.position else None
+            if loss and not options.may_recopy:
+                raise loss
+            is_new = loss or not mirror.position or identity != note.source
+            replication = Replication(
+                self._store, mirror, self._mapper, link, options, self._tracker, self._stop
+            )
+            replication.copy(suspects, identity if is_new else None)
+            try:
+                replication.follow()
+            except DivergedError as error:
+                if not options.may_recopy:
+                    raise cannot_resume(str(error)) from None
+                raise OutdatedError(*Note.decode(mirror.note).tables) from None
+
+
+def unfollow(
+    store: crescando.Session, url: str | None, publication: str, *, password: str | None = None
+) -> None:
+    """Drop a publication's slot, and make its tables ordinary ones. Close its followers first.
+
+    If the source no longer exists, pass None as ``url``, which changes only the store.
+
+    Raises
+    ------
+    FollowError
+        If the store does not follow the publication, a follower is active, or the source is unreachable.
+    """
+    if (note := _note(store, publication)) is None:
+        raise FollowError(
+            f'the store does not follow a publication "{publication}"; check the name and the store'
+        )
+    if url is None:
+        end_mirror(store, publication)
+        _log.warning("if the source still exists, run SELECT pg_drop_replication_slot('%s') there", note.slot)
+        return
+    with Link(Address(url, password), threading.Event()) as link:
+        if source.identify(link) != note.source:
+            raise FollowError(f"{_OTHER_SOURCE}; correct it, or omit it if that database is gone")
+        slot, end_s = Slot(link, note.slot), monotonic() + _UNLOCK_S
+        while not slot.try_lock():
+            if monotonic() > end_s:
+                raise FollowError(f'a follower of publication "{publication}" is active; stop it first')
+            link.wait()
+        slot.drop()
+        end_mirror(store, publication)
+
+
+def _note(store: crescando.Session, publication: str) -> Note | None:
+    if (
+        not (publication.isprintable() and 0 < len(publication.encode()) <= _NAME_BYTES)
+        or "://" in publication
+    ):
+        raise FollowError(f"the publication must be a name of 1 to {_NAME_BYTES} bytes")
+    state = mirrors(store).get(publication)
+    return Note.decode(state.note) if state and state.note else None
+
+
+def _slot(publication: str, given: str | None, note: Note | None) -> str:
+    if given is not None and not re.fullmatch(f"[a-z0-9_]{{1,{_NAME_BYTES}}}", given):
+        raise FollowError(f"a slot's name has 1 to {_NAME_BYTES} lower-case letters, digits and underscores")
+    if note is None:
+        return given or re.sub("[^a-z0-9]", "_", f"crescando_{publication.lower()}")[:_NAME_BYTES]
+    if given not in (None, note.slot):
+        raise FollowError(f'the store follows this publication with the slot "{note.slot}"; omit --slot')
+    return note.slot

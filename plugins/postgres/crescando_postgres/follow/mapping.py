@@ -1,0 +1,132 @@
+"""The store's tables, schemas and types for those of the source."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable, Set
+
+from msgspec.structs import replace
+
+from crescando import ColumnDef, DataType, Session, TableSchema
+from crescando.constraints import quoted
+from crescando.datatypes import POSTGRES
+from crescando.datatypes.registry import PRECISION_MAX
+from crescando.names import Namespace
+from crescando.sql.postgres import oids
+from crescando.sql.postgres.reader import column_type_of
+from crescando.sql.postgres.types import WITH_PRECISION, Type
+from crescando.sql.printer import quoted as literal
+from crescando.user_types import LABELS_MAX, TYPE_ENTRY, EnumType
+from crescando_postgres.follow.problems import FollowError
+from crescando_postgres.follow.publication import Base, Column, Enum, Table
+
+_log = logging.getLogger(__name__)
+
+_NAMES = {each.oid: name for name, each in POSTGRES.items()}
+
+
+class Mapper:
+    """Derives definitions."""
+
+    def __init__(self, session: Session, as_text: Set[str]) -> None:
+        self._session, self._as_text = session, as_text
+        self._noticed: set[str] = set()
+
+    def is_text(self, table: Table, column: Column) -> bool:
+        """Return whether the user has asked for a column as text."""
+        return f"{table}.{column.name}" in self._as_text
+
+    def check(self, tables: Iterable[Table], followed: Set[str]) -> None:
+        """Raise unless these tables can be copied into the store."""
+        catalog = self._session.schemas()
+        for table in tables:
+            table.check()
+            if (name := table.stored_name) in catalog and name not in followed:
+                raise FollowError(
+                    f"the store already has a {catalog[name].kind} {table}; "
+                    "drop or rename it, or remove the table from the publication"
+                )
+
+    def prerequisites(self, tables: Iterable[Table]) -> list[str]:
+        """Return the DDL for the schemas, enums and labels that the store lacks."""
+        schemas, enums = set(), dict[Enum, None]()
+        for table in tables:
+            schemas.add(table.schema)
+            enums |= {enum: None for each in table.columns if (enum := self._enum_of(table, each))}
+        catalog = self._session.schemas()
+        return [
+            f"CREATE SCHEMA {quoted(each)}"
+            for each in sorted(schemas | {each.schema for each in enums})
+            if not Namespace(schema=each).exists_in(catalog)
+        ] + [statement for each in enums for statement in self._enum_ddl(each)]
+
+    def prepare(self, tables: Iterable[Table]) -> None:
+        """Run the `prerequisites`."""
+        with self._session.subsession(dialect="postgres") as session:
+            for statement in self.prerequisites(tables):
+                session.sql(statement)
+
+    def table(self, table: Table) -> TableSchema:
+        """Return a table without constraints other than its key, since the source enforces them."""
+        for name in table.generated:
+            self.notice(f"the generated column {table}.{name} is not published; compute it in a view")
+        columns = tuple(self.column(table, each) for each in table.columns)
+        return TableSchema(table.stored_name, columns, "".join(table.key[:1]), table.key)
+
+    def column(self, table: Table, column: Column) -> ColumnDef:
+        """Return a column, after the `prerequisites` have run."""
+        enum = self._enum_of(table, column)
+        kind = Type("anyenum", enum=self._stored_enum(enum)) if enum else _built_in(column.base)
+        found = ColumnDef("", DataType.STRING)
+        if kind is None or column.base.n_arrays > 1 or self.is_text(table, column):
+            self.notice(f"column {table}.{column.name} of type {column.type_name} is stored as text")
+        else:
+            found = column_type_of(kind._replace(is_array=bool(column.base.n_arrays))).value
+        return replace(found, name=column.name, nullable=column.name not in table.key)
+
+    def notice(self, message: str) -> None:
+        """Log a message, but not again on a retry."""
+        if message not in self._noticed:
+            self._noticed.add(message)
+            _log.warning("%s", message)
+
+    def _enum_of(self, table: Table, column: Column) -> Enum | None:
+        enum = column.base.enum
+        return enum if enum and len(enum.labels) <= LABELS_MAX and not self.is_text(table, column) else None
+
+    def _stored_enum(self, enum: Enum) -> EnumType | None:
+        entry = self._session.schemas().get(TYPE_ENTRY + Namespace(schema=enum.schema).prefix + enum.name)
+        return None if entry is None else entry.columns[0].enum
+
+    def _enum_ddl(self, enum: Enum) -> list[str]:
+        """Labels are only added, since rows keep a renamed one until their table is copied again."""
+        name, labels = f"{quoted(enum.schema)}.{quoted(enum.name)}", [label for _, label in enum.labels]
+        if (stored := self._stored_enum(enum)) is None:
+            return [f"CREATE TYPE {name} AS ENUM ({', '.join(map(literal, labels))})"]
+        ranks = [stored.ranks[each] for each in labels if each in stored.ranks]
+        if ranks != sorted(ranks):
+            raise FollowError(
+                f"the labels of enum {name} have another order in the store than on the source; "
+                "rename the type on the source, or name its columns in --as-text"
+            )
+        places = [f" BEFORE {literal(each)}" for each in labels[1:]] + [""]
+        return [
+            f"ALTER TYPE {name} ADD VALUE {literal(label)}{place}"
+            for label, place in reversed(list(zip(labels, places, strict=False)))
+            if label not in stored.ranks
+        ]
+
+
+def _built_in(base: Base) -> Type | None:
+    """Return the type, without a modifier that the store lacks: the source has already applied it."""
+    if (name := _NAMES.get(base.oid)) is None:
+        return None
+    if base.modifier < 0:
+        return Type(name)
+    if name in WITH_PRECISION:
+        digits = base.modifier & 0xFFFF
+        return Type(name, digits + 1 if digits <= 6 else 0)
+    if name == "numeric":
+        precision, scale = divmod(base.modifier - oids.HEADER, 1 << 16)
+        return Type(name, precision, scale) if scale <= precision <= PRECISION_MAX else Type(name)
+    return Type(name, base.modifier - oids.HEADER)

@@ -1,0 +1,83 @@
+"""What the store records about the source, to decide whether the log suffices to update a table.
+
+The log has no DDL. A table whose definition no longer matches its record is therefore copied again.
+"""
+
+from __future__ import annotations
+
+import hashlib
+
+import msgspec
+from msgspec import Struct
+
+from crescando_postgres.follow.mapping import Mapper
+from crescando_postgres.follow.publication import Table
+
+
+class Record(Struct, frozen=True, array_like=True):
+    """Digests of a table's definition. They cover its first columns, so that further ones can be added."""
+
+    name: str
+    n_columns: int
+    n_attributes: int
+    last_label: int
+    definition: str
+    files: str
+    versions: str
+
+    @staticmethod
+    def of(
+        table: Table, mapper: Mapper, n_columns: int | None = None, last_label: int | None = None
+    ) -> Record:
+        """Return the record of a table, without the enum labels whose OID is above ``last_label``."""
+        columns = table.columns[:n_columns]
+        enums = [each.base.enum for each in columns if each.base.enum]
+        labels = [label for each in enums for label in each.labels]
+        last = max(labels, default=(0, ""))[0] if last_label is None else last_label
+        definition = _digest(
+            [(x.number, x.name, x.oid, x.modifier, mapper.is_text(table, x)) for x in columns],
+            [(each.schema, each.name) for each in enums],
+            [each for each in labels if each[0] <= last],
+            (table.stored_name, table.key, table.membership, sorted(table.leaf_keys)),
+            # The source does not publish the truncation of one partition.
+            table.is_partitioned and table.files,
+        )
+        n_attributes = (
+            table.n_attributes if columns == table.columns else table.columns[len(columns)].number - 1
+        )
+        versions = _digest([each.version for each in columns])
+        return Record(
+            table.stored_name, len(columns), n_attributes, last, definition, _digest(table.files), versions
+        )
+
+    def leads_to(self, table: Table, mapper: Mapper) -> bool:
+        """Return whether logged changes, and added columns and labels, explain the table's present state."""
+        now = Record.of(table, mapper, self.n_columns, self.last_label)
+        added = table.columns[self.n_columns :]
+        if now.definition != self.definition:
+            return False
+        if now.files != self.files:
+            # A rewrite can compute new values without logging them, and erases the columns' missing values.
+            return not added and now.versions == self.versions
+        return not added or (added[0].number > self.n_attributes and not table.is_partitioned)
+
+
+class Note(Struct, array_like=True):
+    """The follower's state, which the store keeps together with the position."""
+
+    source: str
+    slot: str
+    tables: dict[int, Record] = {}
+
+    @staticmethod
+    def decode(note: str) -> Note:
+        """Invert `encode`."""
+        return msgspec.json.decode(note, type=Note)
+
+    def encode(self) -> str:
+        """Return the note as JSON."""
+        return msgspec.json.encode(self).decode()
+
+
+def _digest(*facts: object) -> str:
+    return hashlib.blake2b(msgspec.json.encode(facts), digest_size=8).hexdigest()

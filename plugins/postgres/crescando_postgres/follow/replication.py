@@ -1,0 +1,262 @@
+"""The main loop of the active follower.
+
+Invariants:
+
+- A flush happens only between source transactions, at a position that every table has reached.
+- Only stored positions are acknowledged, so a slot that is ahead of the store reveals lost changes.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections import deque
+from collections.abc import Set
+from contextlib import closing
+from functools import partial
+from math import inf
+from time import monotonic
+from typing import NamedTuple, NoReturn
+
+from crescando.mirror import Mirror
+
+import crescando
+from crescando.errors import CrescandoError
+from crescando_postgres.follow import pgoutput
+from crescando_postgres.follow.additions import Addition
+from crescando_postgres.follow.driver import Link
+from crescando_postgres.follow.mapping import Mapper
+from crescando_postgres.follow.problems import FollowError, TransientError, retry_delay_s
+from crescando_postgres.follow.publication import Table, describe
+from crescando_postgres.follow.snapshot import copy_tables
+from crescando_postgres.follow.source import Options, Slot, probe
+from crescando_postgres.follow.stream import streaming
+from crescando_postgres.follow.tables import OutdatedError, Tables
+from crescando_postgres.follow.tracker import Tracker
+from crescando_postgres.follow.values import UnfitValueError
+
+_log = logging.getLogger(__name__)
+
+BATCH_S, BACKLOG_BATCH_S = 0.1, 0.5
+"""How long a batch collects transactions, and how long if more are always waiting."""
+
+QUIET_S = 2.0
+"""How often the position is stored while no followed table changes."""
+
+CATALOG_S, CATALOG_SHARE = 1.0, 0.02
+"""The source's catalog is read at most this often, and for at most this share of the time."""
+
+_RECEIVE_BYTES = 1 << 16
+
+
+class _Probe(NamedTuple):
+    """The end of the source's log after a local time, and its tables if they were read in between."""
+
+    time_s: float
+    end: int
+    published: dict[int, Table] | None
+
+
+class Replication:
+    """Brings one `Mirror` up to date and keeps it so, until any exception."""
+
+    def __init__(
+        self,
+        store: crescando.Session,
+        mirror: Mirror,
+        mapper: Mapper,
+        link: Link,
+        options: Options,
+        tracker: Tracker,
+        stop: threading.Event,
+    ) -> None:
+        self._store, self._mirror, self._mapper, self._link = store, mirror, mapper, link
+        self._options, self._tracker, self._stop = options, tracker, stop
+        self._slot = Slot(link, options.slot)
+        self._tables = Tables(mirror, mapper, partial(describe, link, options.publication))
+        self._horizon = self._acknowledged = mirror.position
+        self._n_transactions, self._committed_s = 0, -inf
+        self._probes: deque[_Probe] = deque()
+        self._extended: dict[int, Table] | None = None
+        self._flushed_s = self._described_s = self._next_catalog_s = self._next_addition_s = -inf
+        self._addition: Addition | None = None
+        self._has_failed_addition = False
+        self._added_s = -inf
+
+    def copy(self, suspects: Set[int], new_source: str | None) -> None:
+        """Copy the tables that the log cannot update; with ``new_source``, all of them from a new slot."""
+        tables, mirror = self._tables, self._mirror
+        old = set(tables.since) if new_source else tables.outdated() | (tables.since.keys() & suspects)
+        copied = [each for each in tables.followed() if each.oid in old]
+        if new_source or len(copied) < len(old):  # A new table may be the replacement of a dropped one.
+            copied += tables.added()
+        self._mapper.check(copied, mirror.tables.keys())
+        self._mapper.prepare([*tables.followed(), *copied])
+        if not (old or new_source):
+            return
+        self._tracker.state = "copying"
+        for name in {tables.note.tables[oid].name for oid in old} - {each.stored_name for each in copied}:
+            self._mapper.notice(f"table {name} has left the publication, and is dropped")
+            mirror.drop(name)
+        targets = [(each, mirror.create(self._mapper.table(each))) for each in copied]
+        if new_source:
+            self._slot.drop()
+            tables.note.source = new_source
+        self._horizon = (
+            self._copy(targets, bool(new_source)) if copied or new_source else probe(self._link)[0]
+        )
+        tables.replace(old, copied, self._horizon)
+        if old and copied:
+            _log.warning("copied again: %s", ", ".join(map(str, copied)))
+        if self._start() == self._horizon:
+            self._flush(self._horizon)
+
+    def _copy(self, targets: list[tuple[Table, crescando.Table]], keeps_slot: bool) -> int:
+        try:
+            return copy_tables(
+                self._store, self._options, targets, self._tracker, self._stop, keeps_slot=keeps_slot
+            )
+        except CrescandoError as error:
+            if keeps_slot and not isinstance(error, TransientError):
+                self._slot.drop()  # Without its copy, it would only retain the source's log.
+            raise
+
+    def follow(self) -> NoReturn:
+        """Apply changes."""
+        try:
+            while True:
+                self._slot.wait_until_free()
+                with streaming(
+                    self._options, self._start(), lambda: self._acknowledged, self._stop
+                ) as stream:
+                    self._receive(stream)
+        except UnfitValueError as error:
+            # Unless it is a new enum label, only a new copy can get past the value.
+            self._tables.refresh()
+            raise OutdatedError(*self._tables.having(error.column)) from None
+        finally:
+            if self._addition is not None:
+                self._addition.close()
+
+    def _start(self) -> int:
+        return min(self._tables.since.values(), default=self._horizon)
+
+    def _receive(self, stream: Link) -> None:
+        """Return when the stream must be read again for added tables."""
+        reached, transaction, apply = self._start(), 0, self._tables.apply
+        stepped_s = monotonic()
+        while stream.is_copying:
+            messages = stream.receive(_RECEIVE_BYTES)
+            for message in map(bytes, messages):
+                if message[0] == pgoutput.KEEPALIVE:
+                    if not transaction:
+                        reached = max(reached, *pgoutput.keepalive(message))
+                elif (kind := message[pgoutput.KIND]) == pgoutput.BEGIN:
+                    (transaction,) = pgoutput.begin(message)
+                elif kind != pgoutput.COMMIT:
+                    apply(kind, message, transaction)
+                else:
+                    (reached, time_us), transaction = pgoutput.commit(message), 0
+                    self._n_transactions += 1
+                    self._committed_s = time_us / 1e6
+                    is_full = self._mirror.is_full and reached >= self._horizon
+                    if is_full or monotonic() - stepped_s > BACKLOG_BATCH_S:
+                        if self._step(reached):
+                            return
+                        stepped_s = monotonic()
+            if not (messages or transaction) and monotonic() - stepped_s > BATCH_S:
+                if self._step(reached):
+                    return
+                stepped_s = monotonic()
+        raise TransientError("the source has shut down")
+
+    def _step(self, reached: int) -> bool:
+        """Do what is due between transactions, and return whether tables were added."""
+        tables, tracker = self._tables, self._tracker
+        clock_offset_s = self._probe()
+        if reached < self._horizon:
+            return False
+        current_s, settled_s = self._committed_s + clock_offset_s, None
+        has_progressed = bool(self._n_transactions)
+        while self._probes and self._probes[0].end <= reached:
+            time_s, _, published = self._probes.popleft()
+            current_s, has_progressed = max(current_s, time_s), True
+            if published is not None:
+                # Only now have all rows arrived that were written without the added columns.
+                for table in () if published is self._extended else published.values():
+                    tables.extend(table, len(table.columns))
+                self._extended, settled_s = published, time_s
+        is_due = reached > self._mirror.position and monotonic() - self._flushed_s > QUIET_S
+        if is_due or self._n_transactions or tables.has_changed:
+            self._flush(reached)
+        tracker.position, tracker.current_s = reached, max(tracker.current_s, current_s)
+        added = tables.added()
+        if has_progressed:
+            tracker.state, tracker.progressed_s = "following", monotonic()
+            if not (added and self._has_failed_addition):
+                self._has_failed_addition = False
+                tracker.recover()
+        if settled_s is not None and not added:
+            tracker.settle(settled_s)
+        if self._addition is not None:
+            return self._addition.snapshot.done() and self._end_addition(self._addition, reached)
+        if added and (
+            monotonic() > self._next_addition_s or self._added_s < tracker.wanted_s < self._described_s
+        ):
+            self._begin_addition(added)
+        return False
+
+    def _probe(self) -> float:
+        """Read the source's state, and return the difference between the local clock and its clock."""
+        now_s, tables, published = monotonic(), self._tables, None
+        if (
+            tables.may_be_outdated
+            or now_s > self._next_catalog_s
+            or self._tracker.wanted_s > self._described_s
+        ):
+            tables.refresh()
+            self._described_s, published = now_s, tables.published
+            self._next_catalog_s = now_s + max(CATALOG_S, (monotonic() - now_s) / CATALOG_SHARE)
+        asked_s = monotonic()
+        self._tracker.end, source_s = probe(self._link)
+        self._probes.append(_Probe(now_s, self._tracker.end, published))
+        return asked_s - source_s
+
+    def _flush(self, position: int) -> None:
+        self._mirror.flush(position)
+        self._acknowledged = position if self._addition is None else self._addition.held
+        self._tracker.position = position
+        self._tracker.transactions += self._n_transactions
+        self._tables.has_changed, self._n_transactions, self._flushed_s = False, 0, monotonic()
+
+    def _begin_addition(self, added: list[Table]) -> None:
+        self._added_s = self._described_s
+        try:
+            self._mapper.check(added, frozenset())
+            self._mapper.prepare(added)
+            schemas = {each: self._mapper.table(each) for each in added}
+            self._addition = Addition(self._store, self._mirror, self._options, schemas, self._tracker)
+        except FollowError as error:
+            self._fail_addition(error)
+
+    def _end_addition(self, addition: Addition, reached: int) -> bool:
+        self._addition = None
+        with closing(addition):
+            try:
+                snapshot = addition.snapshot.result()
+            except CrescandoError as error:
+                self._fail_addition(error)
+                return False
+            self._tables.refresh()
+            if not all(map(self._tables.can_continue, addition.tables)):
+                return False
+            addition.adopt()
+        self._tables.since = dict.fromkeys(self._tables.since, reached)
+        self._tables.replace((), addition.tables, snapshot)
+        self._horizon, self._extended = max(reached, snapshot), None
+        return True
+
+    def _fail_addition(self, error: CrescandoError) -> None:
+        self._tracker.fail(error, self._added_s)
+        self._has_failed_addition = True
+        self._next_addition_s = monotonic() + retry_delay_s(error, monotonic() - self._added_s)

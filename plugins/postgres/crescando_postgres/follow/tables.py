@@ -1,0 +1,147 @@
+"""Pass the changes of followed tables to the store, and compare their definitions with the source's."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from crescando.mirror import UNCHANGED, Mirror
+
+from crescando import ColumnDef
+from crescando_postgres.follow import pgoutput
+from crescando_postgres.follow.mapping import Mapper
+from crescando_postgres.follow.publication import Table
+from crescando_postgres.follow.records import Note, Record
+
+
+class OutdatedError(Exception):
+    """The stream must restart after DDL or a new copy. ``oids`` need one even if their records match."""
+
+    def __init__(self, *oids: int) -> None:
+        super().__init__()
+        self.oids = oids
+
+
+class Tables:
+    """Keeps the mirror's note in step with its tables.
+
+    Attributes
+    ----------
+    published : dict of int to Table
+        The source's latest known definitions, which can be ahead of the stream.
+    since : dict of int to int
+        For each followed table, the position before which it already has the transactions.
+    may_be_outdated : bool
+        Whether `refresh` must precede the next flush.
+    has_changed : bool
+        Whether definitions or copies wait for a flush.
+    """
+
+    def __init__(self, mirror: Mirror, mapper: Mapper, describe: Callable[[], dict[int, Table]]) -> None:
+        self._mirror, self._mapper, self._describe = mirror, mapper, describe
+        self.note = Note.decode(mirror.note)
+        self.published = describe()
+        self.since = dict.fromkeys(self.note.tables, mirror.position)
+        self.may_be_outdated = self.has_changed = False
+        self._relations: dict[int, pgoutput.Relation] = {}
+        self._verified: dict[int, str] = {}
+        """The stored names of the tables whose columns are those of their latest Relation message."""
+
+    def added(self) -> list[Table]:
+        """Return the published tables that are not followed."""
+        return [table for oid, table in self.published.items() if oid not in self.since]
+
+    def followed(self) -> list[Table]:
+        """Return the other published tables."""
+        return [table for oid, table in self.published.items() if oid in self.since]
+
+    def outdated(self) -> set[int]:
+        """Return the followed tables that must be copied again or dropped."""
+        return {
+            oid
+            for oid, record in self.note.tables.items()
+            if oid not in self.published or not record.leads_to(self.published[oid], self._mapper)
+        }
+
+    def can_continue(self, copied: Table) -> bool:
+        """Return whether the log suffices to update a copy that was made with this definition."""
+        now = self.published.get(copied.oid)
+        if now is None or self._mapper.prerequisites([now]):
+            return False
+        return Record.of(copied, self._mapper).leads_to(now, self._mapper)
+
+    def having(self, column: ColumnDef) -> list[int]:
+        """Return the followed tables that have a column of this name and type."""
+        return [
+            table.oid
+            for table in self.followed()
+            for each in table.columns
+            if each.name == column.name and self._mapper.column(table, each).type is column.type
+        ]
+
+    def refresh(self) -> None:
+        """Read the source's catalog, and raise `OutdatedError` unless the stream can continue."""
+        if (published := self._describe()) != self.published:
+            self.published = published
+            if self.outdated() or self._mapper.prerequisites(self.followed()):
+                raise OutdatedError
+        self.may_be_outdated = False
+
+    def replace(self, old: Iterable[int], copied: Iterable[Table], position: int) -> None:
+        """Forget tables, and record those that were copied at a position."""
+        for oid in old:
+            del self.note.tables[oid], self.since[oid]
+        for table in copied:
+            self.note.tables[table.oid], self.since[table.oid] = Record.of(table, self._mapper), position
+        self._mirror.note, self.has_changed = self.note.encode(), True
+
+    def extend(self, table: Table, n_columns: int) -> None:
+        """Add the columns that a table lacks among its first ones, and update its record."""
+        old = self.note.tables.get(table.oid)
+        if old is None or n_columns < old.n_columns or not old.leads_to(table, self._mapper):
+            return
+        for column in table.columns[old.n_columns : n_columns]:
+            value = None if column.missing is None else column.missing.encode()
+            self._mirror.add_column(old.name, self._mapper.column(table, column), value)
+            self._verified.pop(table.oid, None)
+        if (new := Record.of(table, self._mapper, n_columns)) != old:
+            self.note.tables[table.oid] = new
+            self._mirror.note, self.has_changed = self.note.encode(), True
+
+    def apply(self, kind: int, message: bytes, position: int) -> None:
+        """Handle a message of the transaction that commits at a position."""
+        if kind in (pgoutput.UPDATE, pgoutput.INSERT, pgoutput.DELETE):
+            (oid,) = pgoutput.table_oid(message)
+            if oid not in self.since or position < self.since[oid]:
+                return
+            name = self._verified.get(oid) or self._verify(oid)
+            if kind == pgoutput.UPDATE:
+                self._mirror.update(name, *pgoutput.update(message))
+            elif kind == pgoutput.DELETE:
+                self._mirror.delete(name, pgoutput.row(message)[0])
+            elif UNCHANGED in (row := pgoutput.row(message)[0]):
+                raise OutdatedError(
+                    oid
+                )  # An update has moved the row into a filter, without its TOAST value.
+            else:
+                self._mirror.insert(name, row)
+        elif kind == pgoutput.RELATION:
+            # One follows all DDL, including that which leaves the message unchanged.
+            (oid,) = pgoutput.table_oid(message)
+            self._relations[oid], self.may_be_outdated = pgoutput.relation(message), True
+            self._verified.pop(oid, None)
+        elif kind == pgoutput.TRUNCATE:
+            for oid in pgoutput.truncated(message):
+                if oid in self.since and position >= self.since[oid]:
+                    self._mirror.truncate(self.note.tables[oid].name)
+
+    def _verify(self, oid: int) -> str:
+        (columns, key), record = self._relations[oid], self.note.tables[oid]
+        if len(columns) > len(self.published[oid].columns):
+            self.refresh()
+        table = self.published[oid]
+        expected = [(x.name, x.oid, x.modifier) for x in table.columns[: max(len(columns), record.n_columns)]]
+        if columns != expected or (key and key != {name for name, _, _ in columns} & set(table.index)):
+            raise OutdatedError(oid)
+        self.extend(table, len(columns))
+        self._verified[oid] = record.name
+        return record.name

@@ -1,0 +1,111 @@
+"""The progress of a follower, which its threads write and any thread reads."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from math import inf
+from time import monotonic
+
+from crescando.errors import CrescandoError, MemoryFullError
+from crescando_postgres.follow.problems import FollowError, TransientError
+from crescando_postgres.follow.status import State, Status
+
+_log = logging.getLogger(__name__)
+
+_SILENCE_S = 2.0
+"""After this long without news of the source, the copy no longer counts as current."""
+
+
+class Tracker:
+    """Times are those of `time.monotonic`."""
+
+    def __init__(self, publication: str) -> None:
+        self._publication = publication
+        self.state: State = "connecting"
+        self.position = self.end = self.copied_rows = self.transactions = 0
+        self.current_s = -inf
+        """The latest time at which the source is known to have had the state of the copy."""
+        self.progressed_s = -inf
+        """When the follower last had no unfinished work."""
+        self.wanted_s = -inf
+        """When `wait` was last called."""
+        self.wake = threading.Event()
+        """Ends the pause before a retry."""
+        self._problem: str | None = None
+        self._settled_s = self._failed_s = -inf
+        self._changed = threading.Condition()
+
+    def status(self) -> Status:
+        """Return the present state."""
+        age_s, n_bytes = max(0.0, monotonic() - self.current_s), max(0, self.end - self.position)
+        is_current = self.state == "following" and not n_bytes and age_s < _SILENCE_S
+        return Status(
+            self._publication,
+            self.state,
+            0.0 if is_current else None if age_s == inf else age_s,
+            n_bytes if self.end and self.position else None,
+            self.position,
+            self._problem,
+            self.copied_rows,
+            self.transactions,
+        )
+
+    def fail(self, error: Exception, started_s: float) -> None:
+        """Report the failure of an attempt. A problem is logged once, however often it recurs."""
+        with self._changed:
+            if (problem := _explained(error)) != self._problem:
+                trace = None if isinstance(error, CrescandoError | MemoryError) else error
+                _log.error(
+                    'the copy of publication "%s" is behind: %s', self._publication, problem, exc_info=trace
+                )
+            self._problem = problem
+            if not isinstance(error, TransientError):
+                self._failed_s = started_s
+            self._changed.notify_all()
+
+    def recover(self) -> None:
+        """Forget the problem."""
+        with self._changed:
+            if self._problem is not None:
+                _log.warning('publication "%s" is being followed again', self._publication)
+            self._problem, self._failed_s = None, -inf
+
+    def stand_by(self) -> None:
+        """Record that another follower is active, which alone knows the lag."""
+        self.state, self.end, self.current_s, self.progressed_s = "standby", 0, -inf, monotonic()
+        self.recover()
+
+    def settle(self, time_s: float) -> None:
+        """Record that the store has all rows and definitions that the source had at a time."""
+        with self._changed:
+            self._settled_s = time_s
+            self._changed.notify_all()
+
+    def close(self) -> None:
+        """End all waits."""
+        with self._changed:
+            self.state = "closed"
+            self._changed.notify_all()
+
+    def wait(self, timeout_s: float | None) -> None:
+        """See `Follower.wait`."""
+        with self._changed:
+            self.wanted_s = now_s = monotonic()
+            self.wake.set()
+            if not self._changed.wait_for(
+                lambda: max(self._settled_s, self._failed_s) >= now_s or self.state == "closed", timeout_s
+            ):
+                raise TimeoutError(f"the follower has not caught up: {self._problem or self.state}")
+            if self._settled_s < now_s:
+                raise FollowError("the follower is closed" if self.state == "closed" else self._problem)
+
+
+def _explained(error: Exception) -> str:
+    if isinstance(error, FollowError):
+        return str(error)
+    if isinstance(error, MemoryFullError | MemoryError):
+        return "the store's memory is full; give it more, or publish fewer tables, columns or rows"
+    if isinstance(error, CrescandoError):
+        return f"the store reports: {error}"
+    return f"internal error: {type(error).__name__}; see the log"

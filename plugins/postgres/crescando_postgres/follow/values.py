@@ -1,0 +1,39 @@
+"""Convert the source's text format to Arrow, with the conversion of ``COPY``."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import lru_cache
+from typing import Any
+
+import pyarrow as pa
+
+from crescando import ColumnDef, TableSchema
+from crescando.errors import StatementError
+from crescando.sql.parser.copy import Copy
+from crescando_postgres.copy.conversion import Converter
+from crescando_postgres.copy.splitting import Block
+
+TEXT_FORMAT = Copy(is_in=True)
+
+
+class UnfitValueError(Exception):
+    """The store's type for a column cannot hold one of the source's values."""
+
+    def __init__(self, column: ColumnDef, cause: str) -> None:
+        super().__init__(cause)
+        self.column = column
+
+
+@lru_cache(maxsize=4096)
+def _converter(column: ColumnDef) -> Converter:
+    return Converter(TEXT_FORMAT, TableSchema("", (column,), ""), [column])
+
+
+def convert(column: ColumnDef, fields: Sequence[Any] | pa.Array) -> pa.Array:
+    """Return the values of one column, given as bytes or None."""
+    array = fields if isinstance(fields, pa.Array) else pa.array(fields, pa.large_binary())
+    try:
+        return _converter(column).convert(Block([array], int)).column(0).combine_chunks()
+    except StatementError as error:
+        raise UnfitValueError(column, str(error)) from None
