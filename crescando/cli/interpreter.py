@@ -14,6 +14,7 @@ from crescando.cli import copying
 from crescando.cli.output import count_rows, print_data, print_table, printable
 from crescando.cli.pg_dumps import ON_SEQUENCE, SKIPPED, depends_on_dialect, is_pg_dump
 from crescando.cli.scripts import keyword, read_script, script_name, split_commands
+from crescando.cli.sequences import ScriptSequences
 from crescando.cli.sqlite_dumps import SqliteDump
 from crescando.client.data.columns import string_column
 from crescando.constraints import quoted
@@ -63,9 +64,11 @@ class Interpreter:
     dialect: str | None = None
     _is_pg_dump: bool = False
     _read_depth: int = 0
+    _sequences: ScriptSequences = field(init=False)
     _dump: SqliteDump = field(init=False)
 
     def __post_init__(self) -> None:
+        self._sequences = ScriptSequences(self.session)
         self._dump = SqliteDump(self.session, self.schemas)
 
     def execute(self, command: str, *, is_dumped: bool = False) -> None:
@@ -151,24 +154,22 @@ class Interpreter:
     def _run(self, statement: str) -> Any:
         if SKIPPED.fullmatch(statement):
             return None
-        if ON_SEQUENCE.match(statement):
-            return self._run_on_sequence(statement)
         if self._is_postgres and self._is_pg_dump:
-            return self._run_dumped(statement)
+            return (self._run_on_sequence if ON_SEQUENCE.match(statement) else self._run_dumped)(statement)
         if self._is_postgres:
             return self._sql(statement, POSTGRES)
-        return None if self._dump.execute(statement) else self._sql(self._dump.prepare(statement), NATIVE)
+        if self._sequences.execute(statement) or self._dump.execute(statement):
+            return None
+        return self._sql(self._dump.prepare(statement), NATIVE)
 
     def _run_on_sequence(self, statement: str) -> Any:
-        """A dump of data can name sequences that its target lacks, so that is only a warning."""
+        """Only warn if the target of a dump lacks a sequence, or has kept it from an earlier load."""
         try:
-            result = self._sql(statement, POSTGRES)
+            self._sql(statement, POSTGRES)
         except StatementError as error:
-            if error.sqlstate != "42P01" or statement.lower().startswith("create"):
+            if error.sqlstate != ("42P07" if keyword(statement) == "CREATE" else "42P01"):
                 raise
             report(f"crescando: warning: skipped a statement on a sequence: {error}")
-            return None
-        return result if self.dialect == POSTGRES and not self._is_pg_dump else None
 
     def _run_dumped(self, statement: str) -> Any:
         """Run a statement of a dump. The store's dialect accepts some that PostgreSQL's refuses."""

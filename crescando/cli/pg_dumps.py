@@ -8,7 +8,6 @@ from crescando.sql.lexicon import OPAQUE
 
 SKIPPED = re.compile(r"(?is)select\s+(?:pg_catalog\.)?set_config\('search_path',\s*'(?:public)?',\s*false\)")
 ON_SEQUENCE = re.compile(r"(?i)(?:create|alter|drop)\s+sequence\s|select\s+(?:pg_catalog\.)?setval\(")
-"""Begins the statements that run in PostgreSQL's dialect in any script."""
 
 _DUMP = re.compile(
     r"(?m)^(?:-- PostgreSQL database (?:cluster )?dump"

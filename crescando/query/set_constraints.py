@@ -41,7 +41,9 @@ def set_constraints(transaction: TransactionDispatcher, control: Control) -> Cal
     return execute
 
 
-def _found(ref: ConstraintRef, defers: bool, catalog: Catalog, path: SearchPath) -> list[ConstraintName]:
+def _found(
+    ref: ConstraintRef, defers: bool | None, catalog: Catalog, path: SearchPath
+) -> list[ConstraintName]:
     """Return the constraints with a name, in the first schema that has any."""
     searched = [path.namespace(ref.schema)] if ref.schema else path.listed(implicit=True) + path.fallback
     if ref.schema and not path.has(searched[0], catalog):

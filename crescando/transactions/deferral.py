@@ -61,15 +61,19 @@ class Deferral:
             for owner, key, values in self._pending
         )
 
-    def switch(self, names: Collection[ConstraintName] | None, is_deferred: bool) -> list[Unverified]:
-        """Set the mode of some constraints, or of all. Remove and return what must be verified now."""
-        self._modes = (
-            {None: is_deferred} if names is None else {**self._modes, **dict.fromkeys(names, is_deferred)}
-        )
+    def switch(self, names: Collection[ConstraintName] | None, is_deferred: bool | None) -> list[Unverified]:
+        """Set the mode of some constraints, or of all. Remove and return what must be verified now.
+
+        If `is_deferred` is None, the modes remain, and all pending values are returned.
+        """
+        if is_deferred is not None:
+            self._modes = (
+                {None: is_deferred} if names is None else {**self._modes, **dict.fromkeys(names, is_deferred)}
+            )
         due: dict[tuple[str, ForeignKey | Unique], dict[Values, bool]] = {}
         pending, self._pending = self._pending, []
         for each in pending:
-            if self.applies_to(each.table, each.key):
+            if is_deferred is not None and self.applies_to(each.table, each.key):
                 self._pending.append(each)
             else:
                 due.setdefault((each.table, each.key), {}).update(each.values)

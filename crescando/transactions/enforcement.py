@@ -129,7 +129,7 @@ class Enforcement:
         """Verify the constraints that wait for the commit."""
         return self.switch(None, False)
 
-    def switch(self, names: Collection[ConstraintName] | None, is_deferred: bool) -> Steps[None]:
+    def switch(self, names: Collection[ConstraintName] | None, is_deferred: bool | None) -> Steps[None]:
         """Execute SET CONSTRAINTS, where None means all. It has no effect if a verification fails."""
         mark, self._marks = self.deferred.mark(), {}
         try:

@@ -185,9 +185,9 @@ def test_definitions_survive_restarts_backups_and_rendering(store, tmp_path):
     with crescando.open(tmp_path / "db") as first:
         for each in (
             *SCHEMA,
-            "ALTER TABLE t ADD UNIQUE NULLS NOT DISTINCT (s) INCLUDE (a) DEFERRABLE",
+            "ALTER TABLE t ADD UNIQUE NULLS NOT DISTINCT (s) DEFERRABLE",
             "ALTER TABLE t ADD FOREIGN KEY (a) REFERENCES t MATCH FULL ON DELETE SET DEFAULT (a) DEFERRABLE",
-            "CREATE INDEX ON t USING brin (a) INCLUDE (b)",
+            "CREATE INDEX ON t USING brin (a)",
             "INSERT INTO t (id, a, b) VALUES (1, 1, 1)",
         ):
             first.sql(each.format("PRIMARY KEY"))

@@ -72,7 +72,7 @@ def test_every_clause_survives_a_round_trip(store):
     )
     assert first.indexes == (
         Index("by_n", ('"n"',)),
-        Index("i", ('lower("key")', '"n" DESC'), '"t_id" > 0', included=("u",)),
+        Index("i", ('lower("key")', '"n" DESC'), '"t_id" > 0'),
     )
     run(store, f'DROP TABLE "order lines"; {create_table_statement(first)}')
     second = schema(store, "order lines")
@@ -272,3 +272,10 @@ def test_bodies_stay_in_one_statement():
         "END",
     ]
     assert split_statements(";\n".join(statements)) == statements
+
+
+def test_a_unique_index_outlasts_its_included_columns(store):
+    run(store, "CREATE TABLE u (a INT, b INT); CREATE UNIQUE INDEX i ON u (a) INCLUDE (b)")
+    store.sql("ALTER TABLE u DROP b")
+    with pytest.raises(errors.ConstraintError):
+        store.sql("INSERT INTO u VALUES (1), (1)")

@@ -36,7 +36,9 @@ def with_new_identity(schema: TableSchema, column: str, node: Node, catalog: Cat
     """Make a column an identity column, with the SEQUENCE NAME of its options."""
     local, tables = node.text("sequence"), {**catalog, schema.name: schema}
     if local and ((name := schema.namespace.prefix + local) in tables or find_sequence(tables, name)):
-        raise StatementError(f'relation "{local}" already exists', sqlstate="42P07")
+        if node.args.get("is_postgres"):
+            raise StatementError(f'relation "{local}" already exists', sqlstate="42P07")
+        local = ""
     return changes.with_identity(
         changes.with_column_changed(schema, column, sequence=local), column, node.value
     )

@@ -64,7 +64,8 @@ class Control:
     chains: bool = False
     constraints: tuple[ConstraintRef, ...] = ()
     """Those that SET CONSTRAINTS names; empty for ALL."""
-    defers: bool = False
+    defers: bool | None = False
+    """None verifies the pending values, and changes no mode."""
 
     @property
     def level(self) -> str | None:

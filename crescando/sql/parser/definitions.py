@@ -180,7 +180,7 @@ class Parser(Alterations):
         args["this"] = self.only_relation()
         args["method"] = self.plain_name().name if self.accept("using") else ""
         args["expressions"] = self.items(lambda: self._index_key(is_unique))
-        args["columns"] = self.items(self.plain_name) if self.accept("include") else []
+        args["columns"] = self.included()
         node.value = self.nulls_distinct() | self.attributes("an index", *["is_enforced"] * is_unique)
         args["where"] = self.stored() if self.accept("where") else None
 

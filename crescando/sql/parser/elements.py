@@ -201,6 +201,11 @@ class Elements(Stored):
         options = self.enclosed(self.sequence_options) if self.key() == "(" else {}
         if "owner" in options or "restart" in options:
             raise self.unsupported("OWNED BY or RESTART in the options of an identity", "use START")
+        identity, name = self.identity_of(options, is_always=is_always), options.get("name", "")
+        return Node("identity", -1, identity, sequence=name, is_postgres=self.is_postgres)
+
+    def identity_of(self, options: dict[str, Any], *, is_always: bool = False) -> Identity:
+        """Convert the result of `sequence_options`."""
         step = options.get("step", 1)
         bound = options.get("minimum" if step > 0 else "maximum")
         start = options.get("start", (1 if step > 0 else -1) if bound is None else bound)
@@ -210,9 +215,7 @@ class Elements(Stored):
             for x in ("minimum", "maximum", "cycles", "cache")
             if x in options and self.is_postgres
         }
-        return Node(
-            "identity", -1, Identity(start, step, is_always, **kept), sequence=options.get("name", "")
-        )
+        return Identity(start, step, is_always, **kept)
 
     def sequence_options(self) -> dict[str, Any]:
         """Read the options of an identity column or a sequence; see `sequence_option`."""
@@ -308,13 +311,18 @@ class Elements(Stored):
                 args["name"] = self.identifier().name
             self.refuse("using", hint="list the columns")
             args["columns"] = self.items(self.plain_name if self.is_postgres else self.key_column)
-            args["expressions"] = self.items(self.plain_name) if self.accept("include") else []
+            args["expressions"] = self.included()
         if is_primary:
             self.attributes("a primary key")
         elif node.key == "unique":
             node.value |= self.attributes(
                 "a unique constraint", "is_enforced", "is_deferred", "is_deferrable"
             )
+
+    def included(self) -> list[Node]:
+        """Read INCLUDE. The store's dialect ignores it, so that a key outlasts these columns."""
+        columns = self.items(self.plain_name) if self.accept("include") else []
+        return columns if self.is_postgres else []
 
     def nulls_distinct(self) -> dict[str, Any]:
         """Consume the treatment of NULL in a unique key, and return the field that it sets."""

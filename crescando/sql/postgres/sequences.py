@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from crescando.engine.functions.formatting import quote_ident
 from crescando.errors import PostgresError
+from crescando.names import SEQUENCE_ENTRY
 from crescando.sequences import FUNCTIONS, find_sequence, owned_by
 from crescando.sql.postgres import functions
 from crescando.sql.postgres.expressions import Expressions
@@ -100,12 +101,14 @@ def bind_sequence_names(node: Node, names: Resolver) -> None:
         node.key, node.value = "alter sequence", {}
         return
     new = [node.name] if verb == "create" else [x.text("to") for x in node.expressions if x.key == "rename"]
-    for name in filter(is_sequence, new):
+    # As in 0.2.0, the sequence of a column does not reserve its name.
+    for name in (each for each in new if SEQUENCE_ENTRY + each in names.schemas):
         if not node.args.get("may_exist"):
             raise PostgresError("42P07", f'relation "{name}" already exists')
         node.key = "owner"  # It has no effect.
     for each in node.expressions if verb in ("drop", "truncate") else ():
-        if is_sequence(each.name):
+        is_skipped = node.args.get("may_be_missing") and SEQUENCE_ENTRY + each.name not in names.schemas
+        if is_sequence(each.name) and not is_skipped:
             raise PostgresError(
                 "42809", f'"{each.name}" is not a {kind or "table"}', hint="Use DROP SEQUENCE."
             )

@@ -10,7 +10,7 @@ from time import monotonic, time
 from typing import Any
 
 import crescando
-from crescando.errors import CrescandoError, TableChangedError
+from crescando.errors import ConstraintError, CrescandoError, TableChangedError
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.parser.control import Control
@@ -248,6 +248,9 @@ class Executor:
 
     async def _change_schema(self, plan: Plan, parameters: tuple[Any, ...]) -> Result:
         translated, transaction = plan.translated, self.transaction
+        if transaction.is_open and self.settings.get("crescando.ddl_commits") == "on":
+            with suppress(ConstraintError):  # The checks stay pending, and may concern other tables.
+                await transaction.set_constraints(Control("set constraints", defers=None))
         before = self._store.schemas()
         self.interrupts.is_changing = not transaction.is_open
         await self.interrupts.wait(self._submit(plan, parameters, self._session(plan)))

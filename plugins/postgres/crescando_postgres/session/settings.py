@@ -19,7 +19,6 @@ SERVER_VERSION, SERVER_VERSION_NUMBER = "15.0", "150000"
 CUSTOM_SETTINGS_MAX = 200
 VALUE_LENGTH_MAX = 16_384
 
-"""Whether DDL may commit the earlier writes of its transaction, where it would otherwise be refused."""
 
 LOCK_IDLE_TIMEOUT = "crescando.lock_idle_timeout"
 """How long a transaction can be idle before it loses its row locks to a waiter."""
@@ -163,7 +162,7 @@ _SETTINGS = {
         _Setting("array_nulls", "on", _always("on"), "on"),
         _Setting("bytea_output", "hex", _one_of("hex"), "hex"),
         _Setting("client_encoding", "UTF8", _encoding, "UTF8"),
-        _Setting("crescando.ddl_commits", "off", boolean),  # Without effect, since DDL rolls back.
+        _Setting("crescando.ddl_commits", "off", boolean),
         _Setting(LOCK_IDLE_TIMEOUT, "10s", _duration),
         _Setting("DateStyle", "ISO, MDY", _date_style, "ISO, MDY"),
         _Setting("default_transaction_deferrable", "off", boolean),
