@@ -21,6 +21,7 @@ import crescando
 from crescando.errors import ClosedError, CrescandoError, SpecError
 from crescando_postgres import auth, service
 from crescando_postgres.endpoint import DEFAULT_ADDRESS, Endpoint
+from crescando_postgres.follow import command as follow
 from crescando_postgres.limits import MIB, Limits
 from crescando_postgres.passwords import Password
 from crescando_postgres.server import Server, connection_url, new_event_loop
@@ -53,7 +54,7 @@ def _seconds(text: str) -> float:
 def make_parser() -> argparse.ArgumentParser:
     """Return the parser of the command's options."""
     # Without abbreviations, "--password SECRET" is not taken for --password-file and echoed as a file name.
-    parser = argparse.ArgumentParser(
+    parser = follow.Parser(
         prog=PROGRAM, description="Serve a crescando store to PostgreSQL clients.", allow_abbrev=False
     )
     add = parser.add_argument_group("store").add_argument
@@ -69,6 +70,8 @@ def make_parser() -> argparse.ArgumentParser:
         ("--transport", "NAME", "tls", "the cluster's transport plug-in"),
     ):
         add(flag, metavar=metavar, default=default, help=f"with a URL: {meaning} (default: {default})")
+
+    follow.add_options(parser)
 
     add = parser.add_argument_group("connections").add_argument
     add(
@@ -189,6 +192,11 @@ def _serve(server: Server, announcement: str, *, is_embedded: bool) -> None:
 
 
 def _run(args: argparse.Namespace) -> None:
+    following = follow.Following(args)
+    if args.unfollow:
+        with _open_store(args) as store:
+            following.end(store)
+        return
     # Opening the store comes last: it may take long, and it creates the directory.
     owner = Password(args.password_file, PASSWORD_VARIABLE)
     reader = Password(args.readonly_password_file, READ_ONLY_PASSWORD_VARIABLE)
@@ -209,7 +217,7 @@ def _run(args: argparse.Namespace) -> None:
     )
     endpoint.bind()
     url = connection_url(endpoint, auth.USER, password if given is None else None)
-    with closing(endpoint), _open_store(args) as store:
+    with closing(endpoint), _open_store(args) as store, following.running(store):
         server = Server(
             store, endpoint, password=password, read_only_password=read_only_password, limits=limits
         )
