@@ -172,6 +172,7 @@ _SETTINGS = {
         _Setting("extra_float_digits", "1", _one_of("1", "2", "3"), "1, 2 or 3"),
         _Setting("IntervalStyle", "postgres", _interval_style),
         _Setting("jit", "off", boolean),
+        _Setting("password_encryption", "scram-sha-256", _one_of("scram-sha-256"), "scram-sha-256"),
         _Setting("role", "none", _one_of("none"), "NONE"),
         _Setting("search_path", DEFAULT_SETTING, _search_path),
         _Setting("session_authorization", "", None),
@@ -223,6 +224,11 @@ class Settings:
     ) -> None:
         self._locking, self.clock = locking, Clock()
         self.path = SearchPath(user=user)
+        self.login = 0
+        """The OID of `user`, or 0 for a built-in login. `path` has the current role."""
+        self.assume: Callable[[str], int] | None = None
+        """Authorizes SET ROLE, and returns the role's OID."""
+        self._assumed: dict[str, int] = {}
         self.user, self._is_read_only_login, self._warn = user, is_read_only, warn
         self._initial: Mapping[str, str] = {
             "session_authorization": user,
@@ -254,7 +260,11 @@ class Settings:
             for name in ("statement_timeout", "lock_timeout", LOCK_IDLE_TIMEOUT)
         )
         self.zone = zones.setting_of(self.get("timezone"))
-        self.path = self.path.with_setting(self.get("search_path"))
+        user = self.user if (role := self.get("role")) == "none" else role
+        path = SearchPath(
+            self.path.database, (), user, self.path.temporary, self._assumed.get(user, self.login)
+        )
+        self.path = path.with_setting(self.get("search_path"))
         self.clock = self.clock._replace(zone=self.zone, path=self.path)
         self.has_iso_intervals = self.get("intervalstyle") == "iso_8601"
         self.default_isolation = self.get("default_transaction_isolation")
@@ -300,8 +310,8 @@ class Settings:
         self.restore(State(session if is_local else {**session, name: value}, {**current, name: value}))
 
     def reset_all(self) -> None:
-        """Return every setting to its value at the start of the session."""
-        self.restore(State(self._initial, self._initial))
+        """Return every setting but the role to its value at the start of the session."""
+        self.restore(State(*({**self._initial, "role": x.get("role", "none")} for x in self.state)))
 
     def checked_default(self, name: str, value: str) -> str:
         """Return the value for ALTER DATABASE SET, which every login must be able to apply."""
@@ -313,6 +323,9 @@ class Settings:
         if len(value) > VALUE_LENGTH_MAX or len(name) > VALUE_LENGTH_MAX:
             raise PgError("54000", f"a setting can have at most {VALUE_LENGTH_MAX:,} characters")
         if name in ("role", "session_authorization") and value == self.user:
+            return value
+        if name == "role" and value.lower() != "none" and self.assume:
+            self._assumed[value] = self.assume(value)
             return value
         if (setting := _SETTINGS.get(name)) is None:
             if not _CUSTOM_NAME.fullmatch(name):
