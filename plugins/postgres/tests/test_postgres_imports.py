@@ -11,6 +11,7 @@ import crescando
 PUBLIC_MODULES = {"crescando.constraints", "crescando.errors", "crescando.schema", "crescando.user_types"}
 PUBLIC_MODULES |= {"crescando.names", "crescando.namespaces", "crescando.originals", "crescando.sequences"}
 PUBLIC_MODULES |= {"crescando.nodes.server.systemd"}
+PUBLIC_MODULES |= {"crescando.cluster.service_monitor", "crescando.transactions.lock_listing"}
 FRONT_END = ("crescando.sql.", "crescando.datatypes.", "crescando.engine.functions.")
 
 

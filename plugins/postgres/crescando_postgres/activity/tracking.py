@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import re
 from collections import Counter
@@ -64,6 +65,14 @@ class Activity:
             self.counts["slow"] += 1
             line = f"{self.label} duration: {1000 * elapsed_s:.3f} ms  {step}: {without_password(self.query)}"
             _log.info("%s", _escaped(line))
+
+    async def sleep(self, seconds: float) -> None:
+        """Wait for ``pg_sleep``."""
+        self.is_sleeping = True
+        try:
+            await asyncio.sleep(seconds)
+        finally:
+            self.is_sleeping = False
 
     def totals(self) -> dict[str, float]:
         """Return all counters. Any thread may call this."""

@@ -15,6 +15,7 @@ from crescando.sql.postgres import oids
 from crescando.sql.postgres.inputs import parser
 from crescando.sql.routines import SystemSession
 from crescando.sql.search_path import SearchPath
+from crescando_postgres.activity.tracking import LOGGED_LENGTH_MAX, MONITORING
 from crescando_postgres.advisory import AdvisoryLocks
 from crescando_postgres.catalog.builtin import OWNER, OWNER_OID
 from crescando_postgres.catalog.definitions import Definitions
@@ -47,6 +48,11 @@ class Session(SystemSession):
     sleep_s: float = 0.0
     waits: list[Callable[[], Awaitable[None]]] = field(default_factory=list)
     """The acquisitions and releases of advisory locks."""
+
+    @property
+    def is_urgent(self) -> bool:
+        """See `SystemSession.is_urgent`."""
+        return bool(MONITORING.search(self.executor.activity.query, 0, LOGGED_LENGTH_MAX))
 
     @property
     def path(self) -> SearchPath:

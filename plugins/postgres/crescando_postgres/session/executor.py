@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 from math import inf
@@ -67,6 +66,7 @@ class Executor:
             store, self.settings, is_read_only, self._warn, self.interrupts, self.locks
         )
         self._runner.current_values.is_read_only = lambda: self.transaction.is_read_only
+        self.activity, self.backends = self.transaction.activity, shared.backends
         self.is_in_script = False
         """Whether the current Query message has several statements, which then count as a block."""
         self.statements, self.portals = statement_registry(), portal_registry()
@@ -177,7 +177,7 @@ class Executor:
             return self._complete(plan, parameters, replan, started)
         if transaction.is_open:
             self._locking.active_s = monotonic()
-        return _result(plan, started)
+        return _result(plan, started, self.activity.counts)
 
     async def _complete(
         self, plan: Plan, parameters: tuple[Any, ...], replan: Replan | None, started: Any
@@ -206,7 +206,7 @@ class Executor:
                         await self._apply_effects(session)
                 finally:
                     self._locking.active_s, started = monotonic(), None
-                return _result(plan, outcome)
+                return _result(plan, outcome, self.activity.counts)
             except TableChangedError:
                 pass
             except CrescandoError as error:
@@ -230,7 +230,7 @@ class Executor:
         for wait in session.waits:
             await self.interrupts.run(wait())
         if session.sleep_s:
-            await self.interrupts.run(asyncio.sleep(session.sleep_s))
+            await self.interrupts.run(self.activity.sleep(session.sleep_s))
         for assignment in session.assignments:
             self._set(*assignment)
 
@@ -486,10 +486,11 @@ class Executor:
         )
 
 
-def _result(plan: Plan, outcome: Any) -> Result:
+def _result(plan: Plan, outcome: Any, counts: dict[str, int]) -> Result:
     kind = plan.translated.kind
     if kind not in _WRITES:
         return Result(plan.translated.tag, plan.fields, outcome, range(len(outcome)), kind == "query")
+    counts[kind] += outcome.affected
     tag, rows = (
         f"{'INSERT 0' if kind == 'insert' else plan.translated.tag} {outcome.affected}",
         outcome.returned,

@@ -16,6 +16,7 @@ from crescando.sql.postgres.resolver import NoTemporarySchemaError
 from crescando.sql.postgres.translator import Translator
 from crescando.sql.scripts import Piece
 from crescando.sql.search_path import SearchPath
+from crescando_postgres.activity.backends import Backends
 from crescando_postgres.catalog import CATALOG, Snapshots
 from crescando_postgres.errors import PgError, within
 from crescando_postgres.session.commands import Declare, parse_command
@@ -43,7 +44,7 @@ class Shared:
     """The state that the sessions of one server share."""
 
     def __init__(self, store: crescando.Session) -> None:
-        self.databases = Databases(store)
+        self.databases, self.backends = Databases(store), Backends(store)
         self.translator, self.snapshots = Translator(CATALOG), Snapshots()
         self.prepared: OrderedDict[tuple[str, tuple[int, ...], str, SearchPath], Plan] = OrderedDict()
 
