@@ -383,6 +383,14 @@ class Refused(Enum):
     COLUMN_EXISTS = "42701", "column {column!r} of table {table!r} already exists; choose another name"
     INVALID_SCHEMA = "42P16", "invalid schema: {problem}"
     LOAD_INTO_VIEW = "42809", "{view!r} is a view; load the rows into one of its tables"
+    FOLLOWED = (
+        "25006",
+        "table {table!r} follows another database and is read-only; change it there, or end the following",
+    )
+    KEY_TO_FOLLOWED = (
+        "25006",
+        "table {table!r} follows another database, so a foreign key to it cannot be enforced; omit the key",
+    )
     TABLE_REFERENCED = (
         "2BP01",
         "table {target!r} cannot be dropped, because foreign key {key!r} of table {table!r} references it; "

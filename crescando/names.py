@@ -39,7 +39,13 @@ TOMBSTONE_ENTRY = "crescando$dropped$"
 ROLES_ENTRY = "crescando$roles$"
 """The one entry with the roles of the PostgreSQL server. It belongs to no database."""
 
-Kind = Literal["table", "view", "roles", "type", "sequence", "schema", "database", "tombstone"]
+MIRROR_ENTRY = "crescando$mirror$"
+"""Begins the name of the table that stores the position of a `mirror.Mirror`."""
+
+FOLLOWED = "followed"
+"""Among the `options` of a table that only a mirror can change, with the mirror's name."""
+
+Kind = Literal["table", "view", "mirror", "roles", "type", "sequence", "schema", "database", "tombstone"]
 
 ENTRY_KINDS: dict[str, Kind] = {
     ROLES_ENTRY: "roles",

@@ -33,7 +33,7 @@ from crescando.datatypes import DataType as DataType
 from crescando.datatypes.registry import DIGITS_MAX as DIGITS_MAX
 from crescando.datatypes.strings import StringType as StringType
 from crescando.errors import PluginError, SpecError, UnknownColumnError
-from crescando.names import ENTRY_KINDS, PUBLIC, Kind, Namespace, marker_of
+from crescando.names import ENTRY_KINDS, FOLLOWED, MIRROR_ENTRY, PUBLIC, Kind, Namespace, marker_of
 from crescando.originals import Original, after_column_rename
 from crescando.registry import Choice, Plugin, select
 from crescando.types import HIDDEN, ProcessId
@@ -295,7 +295,7 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     originals : tuple of (str, str, str)
         Set by PostgreSQL's dialect: how its clients see the stored expressions and the query.
     options : tuple of (str, str)
-        Set by SQL: the settings of a database, or the ``ON COMMIT`` action of a temporary table.
+        The settings of a database, the ``ON COMMIT`` action of a temporary table, or `followed`.
     owner : int
         Set by the PostgreSQL server: the OID of the role that owns the object, or 0 for the main login.
     acls : tuple
@@ -334,8 +334,15 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def kind(self) -> Kind:
-        """``"table"``, ``"view"``, or the kind of object without rows of which this is the catalog entry."""
+        """``"table"``, ``"view"``, or the kind of other object of which this is the catalog entry."""
+        if self.options and self.name.startswith(MIRROR_ENTRY):
+            return "mirror"
         return ENTRY_KINDS.get(marker_of(self.name), "view") if self.view else "table"
+
+    @property
+    def followed(self) -> str:
+        """If the table is a read-only copy that follows another database, the name of its mirror."""
+        return dict(self.options).get(FOLLOWED, "") if self.options else ""
 
     @property
     def stored_name(self) -> str:
@@ -468,6 +475,7 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         has_generated = any(column.generated for column in self.columns)
         has_defaults = has_generated or any(column.default or column.identity for column in self.columns)
         has_rules = bool(has_defaults or self.enforced or referenced_by or self.view or self.locked_by)
+        has_rules |= bool(self.followed)
         plain = (
             x
             for x in self.enforced

@@ -127,7 +127,9 @@ def _result(store: Session, future: Future[T], what: str) -> T:
 
 def _pinned_state(pinned: Pinned, counters: Mapping[tuple[int, int], tuple[int, bool]]) -> State:
     schemas = sorted(pinned.ticket.tables, key=lambda schema: schema.id)
-    tables = tuple(table_of(each, max(column.id for column in each.columns) + 1) for each in schemas)
+    # A source discards its log, so followed tables are restored as ordinary ones.
+    kept = (replace(x, options=()) if x.followed else x for x in schemas if x.kind != "mirror")
+    tables = tuple(table_of(each, max(column.id for column in each.columns) + 1) for each in kept)
     keys = (each.key for each in sequences_of(schemas))
     saved = tuple(Counter(*key, counters[key][0], 1, counters[key][1]) for key in keys if key in counters)
     return settled(State(tables, schemas[-1].id + 1, counters=saved))

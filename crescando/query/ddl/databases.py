@@ -67,7 +67,11 @@ def create_database(run: StatementRun, parsed: Parsed) -> None:
 
 def _copy(run: StatementRun, change: SchemaChange, catalog: Catalog, old: str, new: str) -> list[TableSchema]:
     """Copy the objects and rows of a database; return the definitions that its new tables are to get."""
-    sources = {x.id: x for x in _entries_of(catalog, old) if x.kind != "database" and not x.temporary_of}
+    sources = {
+        x.id: x
+        for x in _entries_of(catalog, old)
+        if x.kind not in ("database", "mirror") and not x.temporary_of
+    }
     require_room(catalog, "schema", sum(each.kind == "schema" for each in sources.values()))
     copies = _moved({each.name: each for each in sources.values()}, old, new)
     for name in list(copies):
@@ -95,7 +99,7 @@ def _copy(run: StatementRun, change: SchemaChange, catalog: Catalog, old: str, n
             change.result(
                 change.backend.set_last_value(host.id, host.column(sequence.column.name).id, *state)
             )
-    return [replace(on_copy(each, created[each.name]), first_id=-1) for each in tables]
+    return [replace(on_copy(each, created[each.name]), first_id=-1, options=()) for each in tables]
 
 
 def _without_rules(table: TableSchema) -> TableSchema:
