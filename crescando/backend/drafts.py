@@ -64,10 +64,11 @@ class DraftRequests(CatalogRequests):
         locks: Sequence[tuple[int, int]] = (),
         tables: Sequence[TableSchema] = (),
         released: Sequence[int] = (),
+        merged: Sequence[int] = (),
     ) -> Future[Catalog]:
         """See `Backend.stage`."""
         done: Future[Catalog] = Future()
-        message = Stage(owner, next(_STAMPS), tuple(locks), tuple(tables), tuple(released))
+        message = Stage(owner, next(_STAMPS), tuple(locks), tuple(tables), tuple(released), tuple(merged))
 
         def is_staged(_: object, *, is_last: bool) -> bool:
             if self._stored.draft(self.core.me, owner).stamp >= message.stamp:
@@ -80,7 +81,12 @@ class DraftRequests(CatalogRequests):
         return done
 
     def publish(
-        self, owner: int, tables: Sequence[TableSchema] = (), dropped: Sequence[int] = ()
+        self,
+        owner: int,
+        tables: Sequence[TableSchema] = (),
+        dropped: Sequence[int] = (),
+        *,
+        is_mirror: bool = False,
     ) -> Future[Catalog]:
         """See `Backend.publish`."""
         done: Future[Catalog] = Future()
@@ -100,13 +106,20 @@ class DraftRequests(CatalogRequests):
                 with suppress(ClosedError):
                     self.call_later(LOCK_POLL_S, roll_back)
 
-        self._change_catalog(Publish(owner, tuple(tables), tuple(dropped)), done, is_ended, waits=False)
+        message = Publish(owner, tuple(tables), tuple(dropped), is_mirror=is_mirror)
+        self._change_catalog(message, done, is_ended, waits=False)
         if not (tables or dropped):
             done.add_done_callback(repeat_if_lost)
         return done
 
     def publication(
-        self, owner: int, tables: Sequence[TableSchema], dropped: Sequence[int], writes: Sequence[Request]
+        self,
+        owner: int,
+        tables: Sequence[TableSchema],
+        dropped: Sequence[int],
+        writes: Sequence[Request],
+        *,
+        is_mirror: bool = False,
     ) -> Request:
         """See `Backend.publication`."""
         message = Publish(
@@ -116,5 +129,6 @@ class DraftRequests(CatalogRequests):
             tuple(sorted({each.shape.table for each in writes})),
             encode_writes((each.shape, each.parameters) for each in writes),
             any(each.shape.may_grow for each in writes),
+            is_mirror,
         )
         return Request(writes[0].shape, (), (FULL_RING,), entry=encode_message(message), is_config=True)

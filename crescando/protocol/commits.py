@@ -18,7 +18,7 @@ import msgspec
 from crescando.engine.base import Partials
 from crescando.engine.expressions.row_hash import WORD
 from crescando.engine.statement.shape import Kind, Shape, encode_parameters
-from crescando.errors import LOCKED
+from crescando.errors import LOCKED, Refused, RefusedError, StatementError
 from crescando.schema import TableSchema
 from crescando.types import Scope
 
@@ -36,11 +36,15 @@ HeldLock = tuple[int, int]
 
 
 class CommitCertificate(msgspec.Struct, frozen=True, array_like=True):
-    """The sum of the checks' digests modulo 2**64, the key ranges of each step, and the row locks."""
+    """The sum of the checks' digests modulo 2**64, the key ranges of each step, and the row locks.
+
+    Only a commit that `is_mirror` can write to followed tables.
+    """
 
     expected: int
     ranges: tuple[Scope, ...]
     locks: tuple[HeldLock, ...] = ()
+    is_mirror: bool = False
 
 
 encode_certificate = msgspec.msgpack.Encoder().encode
@@ -107,6 +111,17 @@ def unwritable(schema: TableSchema) -> str:
     """Return why a table takes no writes at this version, or an empty string."""
     if schema.view:
         return f"{schema.name!r} is a view and cannot be written; write to its tables"
+    if schema.followed:
+        return Refused.FOLLOWED(table=schema.name)
     if schema.locked_by:
         return f"{LOCKED}: {schema.name!r}; retry when that has ended"
     return ""
+
+
+def require_writable(schema: TableSchema) -> None:
+    """Raise the error for a write to a view or a followed table."""
+    if schema.view:
+        raise StatementError(unwritable(schema), sqlstate="42809")
+    if schema.options and schema.followed:
+        # After a refusal, the caller checks whether its catalog is outdated.
+        raise RefusedError(unwritable(schema))

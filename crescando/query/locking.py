@@ -23,6 +23,7 @@ from crescando.client.execution.handles import PENDING, ReadHandle, StepsHandle
 from crescando.client.execution.local_rows import hashable
 from crescando.client.expressions.expression import Literal
 from crescando.errors import StatementError
+from crescando.protocol.commits import require_writable
 from crescando.query.plans import ParamValues, PlanContext, SqlPlan
 from crescando.query.running import StatementRun
 from crescando.query.select import TableQuery, plan_query, row_bounds
@@ -258,6 +259,8 @@ def _locked_tables(context: PlanContext, node: Node) -> list[tuple[str, TableSch
         if item.key != "table" or item.this.key != "identifier" or item.args.get("joins"):
             return []
         schema = named_table(context.parsed, item, context.catalog)
+        if schema.followed:
+            require_writable(schema)
         if not schema.primary_key or (item.alias and item.args["alias"].columns):
             return []
         tables.append((item.alias or schema.name, schema))

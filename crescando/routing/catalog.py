@@ -53,6 +53,7 @@ from crescando.routing.control import (
 )
 from crescando.routing.definitions import canonical, check_layout, checked, locked, reserved
 from crescando.routing.drafts import Draft, published, released, staged
+from crescando.routing.followed import check_followed
 from crescando.routing.loads import Loads
 from crescando.routing.named_locks import NamedLock, after_set_lock
 from crescando.routing.sequences import Counter, after_set, surviving
@@ -167,6 +168,9 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
         drafts = tuple(each for each in self.drafts if each is not draft)
         next_columns = dict(zip(map(_id_of, self.tables), self.next_columns, strict=True))
         if isinstance(message, Stage):
+            merged = [x for x in drafts if x.process == draft.process and x.owner in message.merged]
+            drafts = tuple(each for each in drafts if each not in merged)
+            draft = draft._replace(held=tuple(key for x in (draft, *merged) for key in x.held))
             tables, after = staged(self.tables, draft, message, next_columns, self.next_table)
             drafts = (*drafts, after)
         else:
@@ -174,12 +178,15 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
         changed = replace(self, drafts=drafts)._changed(tables, draft.process)
         if isinstance(message, Publish):
             _check_sequences(changed.tables, self.tables)
-        return self._respecting_locks(changed, set(draft.held))
+        is_mirror = isinstance(message, Publish) and message.is_mirror
+        return self._respecting_locks(changed, set(draft.held), is_mirror)
 
-    def _respecting_locks(self, after: Catalog, own: Container[int]) -> Catalog:
-        """Return the next catalog, unless it changes an entry that is locked or held, other than `own`."""
+    def _respecting_locks(self, after: Catalog, own: Container[int], is_mirror: bool = False) -> Catalog:
+        """Return the next catalog, unless it changes a followed table, or a locked entry besides `own`."""
         held = self.held
         for each in difference(self.tables, after.tables):
+            if each.followed and not is_mirror:
+                check_followed(each, after.by_id(each.id))
             if (each.locked_by or each.id in held) and each.id not in own:
                 raise locked(each)
         return after
@@ -210,8 +217,10 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
     def _created(self, schema: TableSchema, sender: ProcessId | None) -> TableSchema:
         schema = canonical(replace(schema, locked_by=None, temporary_of=None))
         if not schema.is_hidden:
-            return schema.with_ids(self.next_table)
+            return (replace(schema, options=()) if schema.followed else schema).with_ids(self.next_table)
         original = self.original(schema)
+        if original.followed:
+            check_followed(original, None)
         if original.locked_by is None or original.locked_by != sender:
             raise reserved(schema)
         return replace(self._numbered(schema, original), id=self.next_table, version=1)

@@ -134,6 +134,8 @@ class Stage(msgspec.Struct, frozen=True, array_like=True, tag="stage"):
     locks: tuple[tuple[int, int], ...] = ()
     tables: tuple[TableSchema, ...] = ()
     released: tuple[int, ...] = ()
+    merged: tuple[int, ...] = ()
+    """Other drafts of the sender, which end and pass their entries to this one."""
 
 
 class Publish(msgspec.Struct, frozen=True, array_like=True, tag="publish"):
@@ -149,6 +151,8 @@ class Publish(msgspec.Struct, frozen=True, array_like=True, tag="publish"):
         See `protocol.commits.encode_writes`. Routers do not decode them.
     may_grow : bool
         Whether the writes may add data.
+    is_mirror : bool
+        Whether it may change followed tables.
     """
 
     owner: int
@@ -157,6 +161,7 @@ class Publish(msgspec.Struct, frozen=True, array_like=True, tag="publish"):
     written: tuple[int, ...] = ()
     writes: bytes = b""
     may_grow: bool = False
+    is_mirror: bool = False
 
 
 class SetCounter(msgspec.Struct, frozen=True, array_like=True, tag="set_counter"):

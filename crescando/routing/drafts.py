@@ -18,7 +18,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from crescando.constraints import ViewSource
-from crescando.errors import OUTDATED
+from crescando.errors import OUTDATED, Refused
 from crescando.hidden import hidden_columns, intended_name, without_hidden_columns
 from crescando.routing.base import Refusal
 from crescando.routing.control import Publish, Stage
@@ -91,6 +91,9 @@ def published(
         by_id[key] = _replacing(by_id[key], replace(new, locked_by=None), next_columns)
     if any(key not in by_id or by_id[key].view for key in message.written):
         raise Refusal("a commit cannot write to a view, or to a table that it drops")
+    for key in () if message.is_mirror else message.written:
+        if by_id[key].followed:
+            raise Refusal(Refused.FOLLOWED(table=by_id[key].name))
     _check_sources(final.values(), {each.name: each for each in by_id.values()})
     return list(by_id.values())
 

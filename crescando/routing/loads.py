@@ -218,6 +218,8 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
             raise Refusal(f"table {table.name!r} {LOAD_OUTDATED}")
         if table.view:
             raise Refusal(Refused.LOAD_INTO_VIEW(view=table.name))
+        if table.followed:
+            raise Refusal(Refused.FOLLOWED(table=table.name))
         if body.write not in WRITES or body.rule not in RULES:
             raise Refusal(f"loads do not support write mode {body.write!r} with rule {body.rule!r}")
         if not 0 < len(body.job) <= NAME_MAX:

@@ -79,7 +79,7 @@ def checked_atomic(atomic_statements: object) -> bool:
 
 
 def _is_table(schema: TableSchema) -> bool:
-    return not (schema.view or schema.is_hidden)
+    return schema.is_listed and not schema.view
 
 
 def _names(catalog: Catalog, is_listed: Callable[[TableSchema], bool]) -> tuple[str, ...]:

@@ -62,7 +62,11 @@ def _type_of(column: ColumnDef, table: TableSchema, catalog: Catalog) -> Row:
 
 def _tables(table: TableSchema, catalog: Catalog) -> Iterator[Row]:
     kind = "VIEW" if table.view else "LOCAL TEMPORARY" if table.namespace.is_temporary else "BASE TABLE"
-    yield {"table_type": kind, "is_insertable_into": yes(not table.view), "is_typed": "NO"}
+    yield {
+        "table_type": kind,
+        "is_insertable_into": yes(not (table.view or table.followed)),
+        "is_typed": "NO",
+    }
 
 
 def _views(table: TableSchema, catalog: Catalog) -> Iterator[Row]:
@@ -85,7 +89,7 @@ def _columns(table: TableSchema, catalog: Catalog) -> Iterator[Row]:
             "is_identity": yes(column.identity),
             "is_generated": "ALWAYS" if column.generated else "NEVER",
             "generation_expression": column.generated or None,
-            "is_updatable": yes(not table.view),
+            "is_updatable": yes(not (table.view or table.followed)),
         }
         if identity := column.identity:
             row["identity_generation"] = "ALWAYS" if identity.is_always else "BY DEFAULT"

@@ -53,7 +53,7 @@ from crescando.errors import (
     TransactionTooLargeError,
     is_contention,
 )
-from crescando.protocol.commits import unwritable
+from crescando.protocol.commits import require_writable
 from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength, RowLock
@@ -421,6 +421,8 @@ class TransactionDispatcher(Dispatcher):
         locker, home = self._locker, self._home
         assert locker is not None
         assert request.schema is not None
+        if request.schema.options and request.schema.followed:
+            return request
         if request.schema.locked_by or (
             self._rounds.locks.table_lockers and self.table_locks.is_locked(request.schema)
         ):
@@ -908,8 +910,7 @@ class TransactionDispatcher(Dispatcher):
         """Return the steps that execute writes under the rules of their table."""
         schema, writes = overlay.layout.schema, list(chain.from_iterable(parts))
         skips_duplicates = getattr(sources[0], "skips_duplicates", False)
-        if schema.view:
-            raise StatementError(unwritable(schema), sqlstate="42809")
+        require_writable(schema)
         write: Write = overlay.write
         if parts[0][0].arbiters is not None or (schema.has_rules and any(map(depends_on_rows, writes))):
             write = partial(write_resolving, overlay, self.backend)
@@ -970,6 +971,7 @@ class TransactionDispatcher(Dispatcher):
             for schema in tables:
                 delete = layout_of(self, schema).delete(None, ())
                 self._check_schema(delete)
+                require_writable(schema)
                 yield from self._await_table(schema) if self._locker else ()
                 overlay = self.overlay_of(schema)
                 marks[overlay] = overlay.mark()

@@ -49,14 +49,15 @@ class Guard:
         return self.read(-1 if self.n_rows else 1, aggregates=(Aggregate("sum", weight, "digest"),))
 
 
-def guarded_write(guards: Sequence[Guard], writes: Sequence[Request]) -> Request:
+def guarded_write(guards: Sequence[Guard], writes: Sequence[Request], *, is_mirror: bool = False) -> Request:
     """Return the commit that applies all `writes` if all guards hold."""
     steps = [*(guard.check() for guard in guards), *writes]
     ranges = tuple(each.ranges for each in steps)
+    expected = -sum(each.n_rows for each in guards) & WORD
     return Request(
         writes[0].shape,
         (),
         merged(chain.from_iterable(ranges)),
         steps=tuple(BatchStep(each.shape, each.parameters, each.schema) for each in steps),
-        entry=encode_certificate(CommitCertificate(-sum(each.n_rows for each in guards) & WORD, ranges)),
+        entry=encode_certificate(CommitCertificate(expected, ranges, (), is_mirror)),
     )

@@ -176,18 +176,30 @@ class Backend(Protocol):
         locks: Sequence[tuple[int, int]] = (),
         tables: Sequence[TableSchema] = (),
         released: Sequence[int] = (),
+        merged: Sequence[int] = (),
     ) -> Future[Any]:
         """Change what a draft holds, without waiting for locks; see `routing.control.Stage`."""
         ...
 
     def publish(
-        self, owner: int, tables: Sequence[TableSchema] = (), dropped: Sequence[int] = ()
+        self,
+        owner: int,
+        tables: Sequence[TableSchema] = (),
+        dropped: Sequence[int] = (),
+        *,
+        is_mirror: bool = False,
     ) -> Future[Any]:
         """End a draft; see `routing.control.Publish`. A rollback is resent, so no `owner` may be reused."""
         ...
 
     def publication(
-        self, owner: int, tables: Sequence[TableSchema], dropped: Sequence[int], writes: Sequence[Request]
+        self,
+        owner: int,
+        tables: Sequence[TableSchema],
+        dropped: Sequence[int],
+        writes: Sequence[Request],
+        *,
+        is_mirror: bool = False,
     ) -> Request:
         """Return the request for `publish` together with writes to tables that the draft holds."""
         ...

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from crescando.client.execution.locks import interruptibly, table_of
 from crescando.errors import RefusedError, StatementError, is_contention
+from crescando.protocol.commits import require_writable
 from crescando.query.running import StatementRun
 from crescando.schema import TableSchema, sources_of
 from crescando.sql.tree import Parsed
@@ -28,6 +29,8 @@ def lock_tables(run: StatementRun, parsed: Parsed) -> None:
 
 def _lock(transaction: TransactionDispatcher, table: TableSchema, mode: LockMode, waits: bool) -> bool:
     """Lock a table; return False if its name may have another meaning by now."""
+    if table.followed and mode is not LockMode.ACCESS_SHARE:
+        require_writable(table)
     if interruptibly(transaction.table_locks.acquire(table, mode, waits=waits)):
         return False
     if table.locked_by and mode >= LockMode.ROW_EXCLUSIVE:

@@ -23,6 +23,7 @@ from typing import Any
 from crescando.engine.base import Failed, Results
 from crescando.engine.statement.shape import Kind, Operation, Parameter, Shape
 from crescando.engine.write_results import Count, Written
+from crescando.errors import LOCKED
 from crescando.protocol.commits import CONFLICT, CommitCertificate, unwritable
 from crescando.roles.membership import submit_config
 from crescando.roles.storage.lock_history import LockHistory
@@ -102,7 +103,7 @@ class Certifier:
         """Queue a delivered commit, whose steps `is_commit` has accepted."""
         first = steps[0]
         layout, is_divided = self._layout_of(config)
-        if failed := _refusal(steps, config, self._accepted):
+        if failed := _refusal(steps, config, self._accepted, certificate.is_mirror):
             self.n_aborts += 1
             self._reporter.refuse(first.sender, failed)
             return
@@ -263,7 +264,9 @@ def is_commit(certificate: CommitCertificate, shapes: Sequence[Shape]) -> bool:
     return has_write
 
 
-def _refusal(steps: Sequence[Operation], config: StoreConfig, accepted: dict[int, Shape]) -> Failed | None:
+def _refusal(
+    steps: Sequence[Operation], config: StoreConfig, accepted: dict[int, Shape], is_mirror: bool
+) -> Failed | None:
     """Return the failure of a commit that the Config alone rules out.
 
     `accepted` caches, by id, the shapes that this Config allows with any parameters.
@@ -275,10 +278,15 @@ def _refusal(steps: Sequence[Operation], config: StoreConfig, accepted: dict[int
         schema = config.catalog.by_id(step.shape.table)
         if schema is None or schema.version != step.shape.schema_version:
             return Failed(first.number, first.position, (), "schema", (), "a table was altered or dropped")
+        if is_mirror and schema.followed:
+            # Other sessions lock a followed table only for DDL that does not depend on its rows.
+            if schema.locked_by and schema.kind == "mirror":
+                return Failed(first.number, first.position, (), CONFLICT, (), LOCKED)
+            continue
         # A transaction that only validates its reads ends in a write that matches no row.
         is_void = type(step.shape.where) is Parameter and step.parameters == (False,)
         if step.shape.kind is not Kind.READ and not is_void and schema.has_rules and unwritable(schema):
-            kind = "invalid" if schema.view else CONFLICT
+            kind = "invalid" if schema.view or schema.followed else CONFLICT
             return Failed(first.number, first.position, (), kind, (), unwritable(schema))
         # Keys reserved by a load would reject rows, which no read could foresee.
         loads = config.loads.open if step.shape.columns else ()

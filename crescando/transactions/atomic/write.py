@@ -42,9 +42,8 @@ from crescando.errors import (
     ReadLostError,
     RefusedError,
     RowsRejectedError,
-    StatementError,
 )
-from crescando.protocol.commits import CONFLICT_MESSAGE, needs_commit, unwritable
+from crescando.protocol.commits import CONFLICT_MESSAGE, needs_commit, require_writable, unwritable
 from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
 from crescando.transactions.atomic.inserts import insert_guards
@@ -164,8 +163,7 @@ class AtomicWrite:
         self._updates: list[UpdateGuard] = []
         self.commit: Request | None = None
         for schema in map(_schema, self._writes):
-            if schema.view:
-                raise StatementError(unwritable(schema), sqlstate="42809")
+            require_writable(schema)
         dispatcher, writes = self._dispatcher, self._writes
         self._claims = Claims(dispatcher.backend, supplied_keys(writes) if self._generation.has_keys else ())
         self.is_plain = is_plain(dispatcher, request)

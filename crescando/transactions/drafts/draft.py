@@ -34,7 +34,7 @@ from crescando.errors import (
     RefusedError,
     is_contention,
 )
-from crescando.protocol.commits import HeldLock
+from crescando.protocol.commits import HeldLock, require_writable
 from crescando.schema import TableSchema
 from crescando.transactions.commit import leave_snapshot
 from crescando.transactions.drafts.backend import DraftDispatcher
@@ -85,6 +85,7 @@ class Draft:
     def create_copy(self, copy: TableSchema) -> None:
         """Create the hidden table with which a statement rewrites a locked one."""
         copy, original = self.catalog.numbered(copy)
+        require_writable(self.catalog.current()[original])
         abandoned = {x.id: None for x in self.catalog.current().values() if x.name == copy.name}
         self._update(Definitions({**abandoned, self._create(copy, original): copy}))
 

@@ -1,0 +1,23 @@
+"""Keep read-only tables equal to those of another database, given its stream of committed changes.
+
+`sink` is the entry point. It buffers `changes`, turns them into `writes`, and commits these together with
+its `state`. What is new, or too large for one commit, goes to hidden `copies` first.
+"""
+
+from crescando.mirror.changes import UNCHANGED, DivergedError, RawRow
+from crescando.mirror.copies import HiddenCopy
+from crescando.mirror.sink import Mirror
+from crescando.mirror.state import State, SupersededError, end_mirror, is_copying, mirrors
+
+__all__ = [
+    "UNCHANGED",
+    "DivergedError",
+    "HiddenCopy",
+    "Mirror",
+    "RawRow",
+    "State",
+    "SupersededError",
+    "end_mirror",
+    "is_copying",
+    "mirrors",
+]

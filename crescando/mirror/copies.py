@@ -1,0 +1,72 @@
+"""Hidden tables, in which a mirror prepares more rows than one commit can carry."""
+
+from __future__ import annotations
+
+from contextlib import closing
+
+from msgspec.structs import replace
+
+from crescando.client.alteration.attempts import SchemaChange
+from crescando.client.alteration.copies import fill
+from crescando.client.alteration.definitions import Alteration
+from crescando.client.futures.waiting import TIMEOUT_S_MAX
+from crescando.client.table import Table
+from crescando.errors import ConflictError
+from crescando.mirror.changes import Changes, KeyedChanges
+from crescando.mirror.link import WHAT, Link
+from crescando.mirror.writes import Convert, Writes
+from crescando.schema import TableSchema
+from crescando.transactions.drafts.catalog import NEW
+from crescando.transactions.sender import Sender
+from crescando.types import HIDDEN
+
+
+class HiddenCopy:
+    """The storage for a future table `schema`. It has a draft of its own, so it locks nothing.
+
+    Any thread may load rows into `table`. It is dropped with its session, and at a restart.
+    """
+
+    def __init__(self, link: Link, schema: TableSchema) -> None:
+        self._link, self.schema, self.owner = link, schema, link.new_draft()
+        name = f"{HIDDEN}{link.dispatcher.nonce().hex()}${schema.name}"
+        self.table = Table(link.dispatcher, name)
+        keys = schema.partition_key, schema.primary_key, schema.partition
+        try:
+            self._stage(TableSchema(name, schema.columns, *keys, NEW))
+        except BaseException:
+            self.discard()
+            raise
+
+    @property
+    def stored(self) -> TableSchema:
+        """The definition of the hidden table."""
+        if (found := self._link.backend.catalog().get(self.table.name)) is None:
+            raise ConflictError(f"the store has discarded the new copy of table {self.schema.name!r}; retry")
+        return found
+
+    def _stage(self, hidden: TableSchema) -> None:
+        self._link.result(self._link.backend.stage(self.owner, tables=[hidden]))
+
+    def discard(self) -> None:
+        """Drop the table, unless it has been published."""
+        self._link.discard(self.owner)
+
+    def copy_rows(self) -> None:
+        """Load the rows of the existing table `schema`."""
+        change = SchemaChange(self._link.dispatcher, TIMEOUT_S_MAX - 1, WHAT)
+        with change.pin([self.schema.name]) as pinned:
+            fill(change, pinned, self.schema, Alteration(self.schema), self.stored)
+
+    def apply(self, changes: Changes, convert: Convert) -> None:
+        """Write changes, in as many operations as they need."""
+        link, stored = self._link, self.stored
+        if added := changes.schema.columns[len(stored.columns) :]:
+            self._stage(replace(stored, columns=stored.columns + added))
+        needs_old_rows = isinstance(changes, KeyedChanges) and bool(changes.origins)
+        with closing(Sender(link.dispatcher)) as reader:
+            if needs_old_rows:
+                link.wait(reader.take_snapshot())
+            writes = Writes(link, reader, convert, changes, self.stored)
+            for each in list(writes) if needs_old_rows and reader.snapshot is None else writes:
+                link.write(each)

@@ -1,0 +1,100 @@
+"""A mirror's blocking requests to the store."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import Future
+from contextlib import closing, contextmanager, suppress
+from itertools import count
+from typing import Any, TypeVar
+
+from crescando.client.alteration.attempts import SchemaChange
+from crescando.client.execution.dispatcher import Catalog
+from crescando.client.execution.local_rows import physical_rows
+from crescando.client.execution.locks import result_steps
+from crescando.client.futures.pending import Pending
+from crescando.client.futures.waiting import Steps, wait
+from crescando.errors import LOCKED, OUTDATED, ClosedError, ConflictError, RefusedError
+from crescando.protocol.requests import Request, SchemaChanged
+from crescando.schema import TableSchema
+from crescando.session.store import Session
+from crescando.transactions.commit import position_of
+from crescando.transactions.drafts.draft import Draft
+from crescando.transactions.layout import Values
+from crescando.transactions.sender import Sender
+
+T = TypeVar("T")
+
+WHAT = "the update of the followed tables"
+
+
+class Link:
+    """Sends each request once, past the client's enforcement of read-only tables."""
+
+    def __init__(self, store: Session) -> None:
+        store._dispatcher.check_usable()
+        self.dispatcher = store._dispatcher.unordered
+        self.backend = self.dispatcher.backend
+        self.sender = Sender(self.dispatcher)
+
+    def wait(self, steps: Steps[T]) -> T:
+        """Return the result of steps."""
+        with closing(steps):
+            return wait(steps, self.dispatcher.timeout_s, what=WHAT, flush=self.backend.flush)
+
+    def result(self, future: Future[T]) -> T:
+        """Return the result of a request for the catalog."""
+        return self.wait(result_steps(future))
+
+    def _completed(self, request: Request, sender: Sender) -> Pending:
+        (pending,) = sent = sender.send([request])
+        self.wait(each for each in sent)
+        error = pending.exception()
+        if isinstance(error, SchemaChanged):
+            raise RefusedError(OUTDATED)
+        if isinstance(error, ConflictError) and LOCKED in str(error):
+            raise RefusedError(LOCKED)
+        return pending
+
+    def read(self, request: Request, sender: Sender | None = None) -> list[Values]:
+        """Return the rows of a read."""
+        return physical_rows(self._completed(request, sender or self.sender).result())
+
+    def write(self, request: Request) -> None:
+        """Execute a write or a commit."""
+        position_of(self._completed(request, self.sender))
+
+    def retrying(self, attempt: Callable[[Catalog], Any]) -> None:
+        """Call `attempt` with the current catalog until no lock or other DDL is in its way."""
+        SchemaChange(self.dispatcher, None, WHAT).run(attempt)
+
+    def new_draft(self) -> int:
+        """Return the `owner` of a new draft."""
+        owners: Iterator[int] = self.dispatcher.root.shared.setdefault(Draft, count())
+        return next(owners)
+
+    def discard(self, owner: int) -> None:
+        """Begin to roll a draft back."""
+        with suppress(ClosedError):
+            self.backend.publish(owner)
+
+    @contextmanager
+    def locking(self, tables: Iterable[TableSchema], merged: Sequence[int] = ()) -> Iterator[int]:
+        """Yield a draft, which the block must publish, with these versions and the `merged` drafts."""
+        owner = self.new_draft()
+        try:
+            self.result(self.backend.stage(owner, [(x.id, x.version) for x in tables], merged=merged))
+            yield owner
+        except BaseException:
+            self.discard(owner)
+            raise
+
+    def publish(
+        self, owner: int, tables: Sequence[TableSchema], dropped: Sequence[int], writes: Sequence[Request]
+    ) -> None:
+        """Commit a draft together with writes."""
+        if writes:
+            self.write(self.backend.publication(owner, tables, dropped, writes, is_mirror=True))
+            self.result(self.backend.refresh_catalog())
+        else:
+            self.result(self.backend.publish(owner, tables, dropped, is_mirror=True))

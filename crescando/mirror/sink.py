@@ -1,0 +1,279 @@
+"""Apply the transactions of a source in batches.
+
+Invariants:
+
+- Readers see nothing of a batch before `Mirror.flush`, and then all of it at one log position.
+- Only the mirror changes the rows, so whatever it has read is valid if its stamp is; see `state`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Any, Self
+
+from msgspec.structs import replace
+
+from crescando.access import with_initial_access
+from crescando.client.binder.sizes import bytes_of_all
+from crescando.client.execution.dispatcher import Catalog
+from crescando.client.execution.locks import table_of
+from crescando.client.table import Table
+from crescando.errors import ClosedError, Refused, RefusedError, SpecError, UnknownTableError, is_contention
+from crescando.mirror.changes import Changes, DivergedError, RawRow
+from crescando.mirror.copies import HiddenCopy
+from crescando.mirror.link import Link
+from crescando.mirror.state import State, StateRow
+from crescando.mirror.writes import Convert, Writes, size_of
+from crescando.names import FOLLOWED
+from crescando.namespaces import located
+from crescando.protocol.requests import Request
+from crescando.schema import ColumnDef, TableSchema
+from crescando.session.store import Session
+from crescando.transactions.commit import STEP_BYTES
+
+
+class Mirror:
+    """The only writer of some tables. Opening it supersedes all earlier instances of the same name.
+
+    One thread reports the source's changes in order, and calls `flush` between transactions. Rows are
+    identified by the primary key, which must be unique after every change, or else by all their values.
+    After any error, `close` it, and resume from the `position` of a new instance.
+
+    Parameters
+    ----------
+    bytes_max : int, optional
+        The size of buffered changes above which tables are replaced by copies; half the commit limit.
+
+    Attributes
+    ----------
+    note : str
+        Any string, which the next `flush` stores.
+    tables : dict
+        The definitions by name, including unflushed changes.
+    pending : int
+        The number of unflushed changes.
+    """
+
+    def __init__(self, store: Session, name: str, convert: Convert, *, bytes_max: int | None = None) -> None:
+        if not name:
+            raise SpecError("a mirror needs a name")
+        self._link = link = Link(store)
+        self._name, self._convert = name, convert
+        self._bytes_max = bytes_max or link.backend.request_bytes_max // 2
+        self._row = StateRow(link, name)
+        self.note, self._is_closed = self._row.state.note, False
+        self._changes: dict[str, Changes] = {}
+        self._copies: dict[str, HiddenCopy] = {}
+        self._staged: set[HiddenCopy] = set()
+        self._removed: dict[str, bool] = {}
+        """The tables that are no longer followed, and whether each is kept."""
+        self.pending = self._n_bytes = 0
+        self.tables = self._own_tables()
+
+    def _own_tables(self) -> dict[str, TableSchema]:
+        catalog = self._link.backend.catalog()
+        return {name: x for name, x in catalog.items() if x.followed == self._name and x.is_listed}
+
+    @property
+    def position(self) -> int:
+        """The source position of the latest `flush`; 0 before the first copy."""
+        return self._row.state.position
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the batch should end with the current transaction."""
+        return 8 * self._n_bytes > self._bytes_max
+
+    # Rows.
+
+    def _buffer(self, table: str, n_bytes: int) -> Changes:
+        while self._n_bytes > self._bytes_max:
+            self._spill(max(self._changes, key=lambda name: self._changes[name].n_bytes))
+        if (changes := self._changes.get(table)) is None:
+            changes = self._changes[table] = Changes.of(table_of(self.tables, table))
+        changes.n_bytes += n_bytes
+        self._n_bytes += n_bytes
+        self.pending += 1
+        return changes
+
+    def insert(self, table: str, row: RawRow) -> None:
+        """Add a row."""
+        self._buffer(table, size_of(row)).insert(row)
+
+    def update(self, table: str, old: RawRow | None, new: RawRow) -> None:
+        """Replace a row. `old` needs only its identifying values, and can be None if a primary key stays."""
+        self._buffer(table, size_of(new) + (size_of(old) if old else 0)).update(old, new)
+
+    def delete(self, table: str, old: RawRow) -> None:
+        """Remove a row."""
+        self._buffer(table, size_of(old)).delete(old)
+
+    def truncate(self, table: str) -> None:
+        """Remove all rows."""
+        self._forget_changes(table)
+        self._changes[table] = Changes.of(table_of(self.tables, table), is_truncated=True)
+        self.pending += 1
+
+    def _forget_changes(self, table: str) -> None:
+        if changes := self._changes.pop(table, None):
+            self._n_bytes -= changes.n_bytes
+
+    def _spill(self, table: str) -> None:
+        """Move the buffered changes of a table to its hidden copy."""
+        changes = self._changes[table]
+        try:
+            if (copy := self._copies.get(table)) is None:
+                stored = table_of(self._link.backend.catalog(), table)
+                copy = self._copies[table] = HiddenCopy(self._link, stored)
+                if not changes.is_truncated:
+                    copy.copy_rows()
+            copy.apply(changes, self._convert)
+        except BaseException as error:
+            self._fail(error)
+            raise
+        self._forget_changes(table)
+
+    # Definitions.
+
+    def stage(self, schema: TableSchema) -> HiddenCopy:
+        """Create an empty hidden table, which no `flush` publishes before `adopt`."""
+        schema.validate()
+        if schema.with_references(()).has_rules:
+            raise SpecError(f"followed table {schema.name!r} cannot have constraints or defaults; omit them")
+        self._existing(self._link.backend.catalog(), schema.name)
+        self._staged.add(copy := HiddenCopy(self._link, schema.with_ids(0)))
+        return copy
+
+    def adopt(self, copy: HiddenCopy) -> None:
+        """Follow a staged table. It replaces the rows and columns of a followed one of the same name."""
+        self._forget_table(name := copy.schema.name)
+        self._staged.remove(copy)
+        self._removed.pop(name, None)
+        self._copies[name], self.tables[name] = copy, copy.schema
+
+    def create(self, schema: TableSchema) -> Table:
+        """`stage` and `adopt` a table, whose initial rows the caller loads before it reports changes."""
+        self.adopt(copy := self.stage(schema))
+        return copy.table
+
+    def add_column(self, table: str, column: ColumnDef, value: Any = None) -> None:
+        """Append a column, with a raw value for the existing rows."""
+        changes = self._buffer(table, 0)
+        changes.add_column(column, value)
+        self.tables[table] = changes.schema
+
+    def release(self, table: str) -> None:
+        """Make a table an ordinary one, after its changes so far."""
+        self._buffer(table, 0)
+        self._removed[table] = True
+
+    def drop(self, table: str) -> None:
+        """Drop a table."""
+        self._forget_table(table_of(self.tables, table).name)
+        del self.tables[table]
+        self._removed[table] = False
+
+    def _forget_table(self, table: str) -> None:
+        self._forget_changes(table)
+        if copy := self._copies.pop(table, None):
+            copy.discard()
+        self.pending += 1
+
+    def _existing(self, catalog: Catalog, table: str) -> TableSchema | None:
+        if (found := catalog.get(table)) and found.followed != self._name:
+            raise RefusedError(f"{Refused.TABLE_EXISTS(table=table)}; drop or rename it")
+        return found
+
+    def _final(self, catalog: Catalog, table: str) -> TableSchema:
+        """Return the next definition of a table, with its present comments and privileges."""
+        new, old = self.tables[table], self._existing(catalog, table)
+        options = () if table in self._removed else ((FOLLOWED, self._name),)
+        if (copy := self._copies.get(table)) is None:
+            assert old is not None
+            return replace(old, columns=old.columns + new.columns[len(old.columns) :], options=options)
+        if old is None:
+            return replace(
+                with_initial_access(located(new, catalog), catalog), id=copy.stored.id, options=options
+            )
+        for name in set(old.column_names) - set(new.column_names):
+            old = old.without_column(name)
+        layout = {x: getattr(new, x) for x in ("columns", "primary_key", "partition_key", "partition")}
+        return replace(old, id=copy.stored.id, first_id=old.stable_id, options=options, **layout)
+
+    # Commits.
+
+    def flush(self, position: int) -> None:
+        """Commit all changes, `note` and a source position, as durably as the store commits any write.
+
+        Raises `SupersededError`, `DivergedError`, or an error of the store such as `MemoryFullError`.
+        """
+        attempt = partial(self._commit, State(position, self.note))
+        try:
+            try:
+                attempt(self._link.backend.catalog())
+            except RefusedError as error:
+                if not is_contention(error):
+                    raise
+                self._link.retrying(attempt)
+        except BaseException as error:
+            self._fail(error)
+            raise
+        self._changes, self._copies, self._removed = {}, {}, {}
+        self.pending = self._n_bytes = 0
+
+    def _commit(self, state: State, catalog: Catalog) -> None:
+        if self._is_closed:
+            raise ClosedError("the mirror is closed or has failed; open a new one")
+        writes = self._writes(catalog)
+        is_widened = any(len(self.tables[x].columns) != len(catalog[x].columns) for x in self._changes)
+        if self._copies or self._removed or is_widened or bool(state.position) != bool(self.position):
+            self._publish(state, catalog, writes)
+        else:
+            self._row.commit(catalog, state, writes)
+
+    def _writes(self, catalog: Catalog) -> list[Request]:
+        """Return the writes that fit into the commit, and spill the tables of the others."""
+        link, room = self._link, 3 * self._bytes_max // 2
+        writes: list[Request] = []
+        for table, changes in sorted(self._changes.items(), key=lambda item: item[1].n_bytes):
+            own, n_bytes = [], 0
+            if table not in self._copies:
+                for each in Writes(link, link.sender, self._convert, changes, table_of(catalog, table)):
+                    own.append(each)
+                    if (n_bytes := n_bytes + STEP_BYTES + bytes_of_all(each.parameters)) > room:
+                        break
+            if table in self._copies or n_bytes > room:
+                self._spill(table)
+            else:
+                writes += own
+                room -= n_bytes
+        return writes
+
+    def _publish(self, state: State, catalog: Catalog, writes: Sequence[Request]) -> None:
+        own, names = self._row.table(catalog), sorted({*self._changes, *self._copies, *self._removed})
+        old = [found for name in names if (found := self._existing(catalog, name))]
+        new = [self._final(catalog, name) for name in names if name in self.tables]
+        dropped = sorted({each.id for each in old} - {each.id for each in new})
+        with self._link.locking([own, *old], [each.owner for each in self._copies.values()]) as owner:
+            self._row.verify()
+            self._row.publish(owner, own, state, new, dropped, writes)
+        self.tables = self._own_tables()
+
+    def _fail(self, error: BaseException) -> None:
+        self.close()
+        if isinstance(error, DivergedError | UnknownTableError):  # A successor may have removed it.
+            self._link.retrying(lambda _: self._row.verify())
+
+    def close(self) -> None:
+        """Discard what has not been flushed. The tables stay read-only."""
+        self._is_closed = True
+        for copy in (*self._copies.values(), *self._staged):
+            copy.discard()
+        self._copies, self._staged = {}, set()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()

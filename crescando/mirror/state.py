@@ -1,0 +1,157 @@
+"""The stored state of a mirror: one row in an unlisted table.
+
+The row has a random *stamp*. Every commit of the mirror requires the previous stamp and writes a new one, so
+a commit applies at most once, and never after another instance has taken over.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from crescando.client.execution.dispatcher import Catalog
+from crescando.engine.statement.shape import Kind, Row
+from crescando.errors import OUTDATED, ConflictError, CrescandoError, Refused, RefusedError
+from crescando.mirror.copies import HiddenCopy
+from crescando.mirror.link import Link
+from crescando.names import FOLLOWED, MIRROR_ENTRY
+from crescando.protocol.requests import Request
+from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.session.store import Session
+from crescando.transactions.guarded import Guard, guarded_write
+from crescando.transactions.layout import Values, layout_of
+
+COPYING = "first copy", "incomplete"
+"""Among the `options` of the table while the position is 0."""
+
+_KEY = (0,)
+_COLUMNS = (
+    *(ColumnDef(name, DataType.INT64, False) for name in ("key", "stamp", "position")),
+    ColumnDef("note", DataType.STRING),
+)
+
+
+class State(NamedTuple):
+    """The source position that the tables reflect, or 0 before the first copy, and the follower's note."""
+
+    position: int = 0
+    note: str = ""
+
+
+class SupersededError(CrescandoError):
+    """Another instance has taken over a mirror, or it has been ended."""
+
+    sqlstate = "55006"
+
+
+class StateRow:
+    """Creates or takes over the state of a mirror. `state` is the committed one."""
+
+    def __init__(self, link: Link, name: str) -> None:
+        self._link, self._name = link, name
+        self.state, self._stamp = State(), 0
+        link.retrying(self._take_over)
+
+    def _take_over(self, catalog: Catalog) -> None:
+        try:
+            if MIRROR_ENTRY + self._name not in catalog:
+                self._create()
+                return
+            _, self._stamp, *state = _row_of(self._link, self.table(catalog))
+            self.state = State(*state)
+            self.commit(catalog, self.state, [])
+        except (SupersededError, RefusedError) as error:
+            if isinstance(error, RefusedError) and Refused.of(error.reason) is not Refused.TABLE_EXISTS:
+                raise
+            raise RefusedError(OUTDATED) from None
+
+    def _create(self) -> None:
+        link, self.state = self._link, State()
+        copy = HiddenCopy(link, TableSchema(MIRROR_ENTRY + self._name, _COLUMNS, "key", ("key",)).with_ids(0))
+        try:
+            self.publish(copy.owner, replace(copy.stored, name=copy.schema.name), self.state, [], [], [])
+        except BaseException:
+            copy.discard()
+            raise
+
+    def table(self, catalog: Catalog) -> TableSchema:
+        """Return the table of the state."""
+        if (found := catalog.get(MIRROR_ENTRY + self._name)) is None:
+            raise SupersededError(f"the following of {self._name!r} has been ended")
+        return found
+
+    def verify(self) -> None:
+        """Raise `SupersededError` unless the stamp is that of this instance."""
+        if _row_of(self._link, self.table(self._link.backend.catalog()))[1] != self._stamp:
+            raise SupersededError(f"another follower of {self._name!r} has taken over; stop one of them")
+
+    def _write(self, table: TableSchema, stamp: int, state: State) -> Request:
+        layout, values = layout_of(self._link.dispatcher, table), (*_KEY, stamp, *state)
+        n = len(values) - (state.note == self.state.note != "")
+        shape = layout.shared_shape(Kind.UPSERT, None, columns=layout.ids[:n])
+        return Request(shape, Row(layout.types[:n], values[:n]), layout.read_key(_KEY).ranges, schema=table)
+
+    def commit(self, catalog: Catalog, state: State, writes: Sequence[Request]) -> None:
+        """Store a state together with writes."""
+        link, table = self._link, self.table(catalog)
+        layout, stamp = layout_of(link.dispatcher, table), link.sender.seed()
+        own = self._write(table, stamp, state)
+        guard = Guard(layout, layout.equal((0, 1)), (*_KEY, self._stamp), own.ranges, 1)
+        try:
+            link.write(guarded_write([guard], [own, *writes], is_mirror=True))
+        except ConflictError:
+            self.verify()
+            raise RefusedError(OUTDATED) from None  # The votes were late.
+        self.state, self._stamp = state, stamp
+
+    def publish(
+        self,
+        owner: int,
+        table: TableSchema,
+        state: State,
+        tables: Sequence[TableSchema],
+        dropped: Sequence[int],
+        writes: Sequence[Request],
+    ) -> None:
+        """Store a state together with a draft. That takes no guard, so `verify` under the lock of `table`."""
+        options, stamp = ((FOLLOWED, self._name), COPYING), self._link.sender.seed()
+        final = replace(table, options=options[:1] if state.position else options)
+        self._link.publish(owner, [final, *tables], dropped, [self._write(table, stamp, state), *writes])
+        self.state, self._stamp = state, stamp
+
+
+def _row_of(link: Link, table: TableSchema) -> Values:
+    (row,) = link.read(layout_of(link.dispatcher, table).read_key(_KEY))
+    return row
+
+
+def is_copying(catalog: Mapping[str, TableSchema]) -> bool:
+    """Return whether some mirror has yet to publish its first copy."""
+    return any(COPYING in each.options for each in catalog.values())
+
+
+def mirrors(store: Session) -> dict[str, State]:
+    """Return the states of a store's mirrors by name, without taking over."""
+    link, found = Link(store), dict[str, State]()
+
+    def attempt(catalog: Catalog) -> None:
+        tables = (each for each in catalog.values() if each.kind == "mirror")
+        found.update({each.followed: State(*_row_of(link, each)[2:]) for each in tables})
+
+    link.retrying(attempt)
+    return found
+
+
+def end_mirror(store: Session, name: str) -> None:
+    """Make the tables of a mirror ordinary ones, and drop its state, if it exists."""
+    link = Link(store)
+
+    def attempt(catalog: Catalog) -> None:
+        if state := catalog.get(MIRROR_ENTRY + name):
+            tables = [x for x in catalog.values() if x.followed == name and x is not state]
+            with link.locking([state, *tables]) as owner:
+                link.publish(owner, [replace(each, options=()) for each in tables], [state.id], [])
+
+    link.retrying(attempt)
