@@ -34,6 +34,7 @@ const bytes = scaled(1024, " B", " KiB", " MiB", " GiB", " TiB");
 const duration = scaled(1000, " µs", " ms", " s");
 const percent = (share) => `${count(100 * share)}%`;
 
+const UNITS = { count, rate, bytes, duration };
 const FIGURES = [
   ["Throughput", "operations", rate, () => "operations, all replicas"],
   ["Scan latency", "latency_us", duration, () => "mean per cycle"],
@@ -53,14 +54,14 @@ const COLUMNS = [
 const span = (history) => history.at(-1).time_s - history[0].time_s;
 
 function figure({ totals, history }, [title, key, format, caption]) {
-  const known = history.map((sample) => sample[key]).filter((value) => value !== null);
+  const known = history.map((sample) => sample[key]).filter(Number.isFinite);
   const peak = known.length ? Math.max(...known) : null;
   if (peak === null) return html("section", {}, html("h2", {}, title), html("b", {}, "–"), note("no data"));
   const steps = history.map((sample, i) => {
-    if (sample[key] === null) return "";
+    if (!Number.isFinite(sample[key])) return "";
     const x = (sample.time_s - history[0].time_s) / (span(history) || 1);
     const point = `${100 * x} ${100 - (100 * sample[key]) / (peak || 1)}`;
-    return i && history[i - 1][key] !== null ? `L${point}` : `M${point}h0`;
+    return i && Number.isFinite(history[i - 1][key]) ? `L${point}` : `M${point}h0`;
   });
   const chart = svg("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none" }, svg("path", { d: steps.join("") }));
   const value = html("b", {}, format(totals[key]));
@@ -141,7 +142,8 @@ function render(view) {
   fill("name", view.name);
   fill("summary", `leader: ${view.leader ?? "none"} · charts: last ${Math.round(span(view.history))} s`);
   fill("warnings", ...view.warnings.map(({ message, hint }) => html("li", {}, message, note(hint))));
-  fill("figures", ...FIGURES.map((each) => figure(view, each)));
+  const service = (view.service ?? []).map(({ title, unit, caption }) => [title, title, UNITS[unit], () => caption]);
+  fill("figures", ...[...FIGURES, ...service].map((each) => figure(view, each)));
   fill("ring", ...(view.ring.length ? ring(view, colors) : list(view.ranges, rangeRow)));
   fill("nodes", html("tr", {}, ...headings), ...view.nodes.map((node) => nodeRow(node, colors)));
   fill("tables", ...list(view.tables, (name) => html("code", {}, name)));

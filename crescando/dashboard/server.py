@@ -18,7 +18,7 @@ from importlib.resources import files
 from typing import Any
 from urllib.parse import urlsplit
 
-from crescando.dashboard.view import view_of
+from crescando.dashboard.view import Service, view_of, with_service
 from crescando.errors import CrescandoError
 from crescando.nodes.monitor.health import Health
 from crescando.nodes.monitor.http_server import PLAIN, HttpServer, Response
@@ -39,8 +39,10 @@ _FILES = {
 class Dashboard:
     """Serves the page and calls `health` every `interval_s` seconds, from `start` until `stop`."""
 
-    def __init__(self, health: Callable[[], Health], interval_s: float = 1.0) -> None:
-        self._health = health
+    def __init__(
+        self, health: Callable[[], Health], interval_s: float = 1.0, service: Callable[[], Service] = Service
+    ) -> None:
+        self._health, self._service = health, service
         self._interval_s = interval_s
         self._host = ""
         self._server = HttpServer("dashboard", self._respond)
@@ -70,7 +72,7 @@ class Dashboard:
         while not self._stopped.is_set():
             try:
                 health = self._health()
-                view = view_of(health, previous)
+                view = with_service(view_of(health, previous), self._service())
             except (CrescandoError, OSError) as error:
                 self._error = str(error)
             except Exception:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
+from typing import Any, Literal, NamedTuple
 
 from crescando.administration.plans import describe
 from crescando.administration.status import changes_of
@@ -14,6 +14,32 @@ from crescando.types import RING_MAX
 
 _COUNTERS = ("operations", "cycles", "cycle_us", "commits", "aborts")
 _GAUGES = ("rows", "queued", "memory_bytes", "memory_limit", "feeds", "feed_lag")
+
+
+class Figure(NamedTuple):
+    """A chart of a service. A duration is in microseconds."""
+
+    title: str
+    value: float | None
+    unit: Literal["count", "rate", "bytes", "duration"]
+    caption: str
+
+
+class Service(NamedTuple):
+    """What a program in front of the store, such as the PostgreSQL server, adds to the page."""
+
+    figures: Sequence[Figure] = ()
+    warnings: Sequence[str] = ()
+
+
+def with_service(view: dict[str, Any], service: Service) -> dict[str, Any]:
+    """Return the state of a cluster with that of a service."""
+    return view | {
+        "is_healthy": view["is_healthy"] and not service.warnings,
+        "warnings": [{"message": each, "hint": ""} for each in service.warnings] + view["warnings"],
+        "totals": view["totals"] | {each.title: each.value for each in service.figures},
+        "service": [each._asdict() for each in service.figures],
+    }
 
 
 def view_of(health: Health, previous: Health | None) -> dict[str, Any]:

@@ -71,6 +71,7 @@ from crescando.schema import DataType, TableSchema
 from crescando.sql.bound import Bound, Source, parsed_from
 from crescando.sql.clock import carried
 from crescando.sql.parser.control import Control, parse_control
+from crescando.sql.routines import is_urgent
 from crescando.sql.tree import DEFINITIONS, Parsed
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.mode import Mode
@@ -662,7 +663,9 @@ class Executor:
     ) -> StatementHandle:
         return self._defer(
             dispatcher,
-            self._readers,
+            WorkerPool(1, "crescando-sql-urgent", is_daemon=True)
+            if is_urgent(params, planned_for)
+            else self._readers,
             self._reading,
             lambda run: self._retrying(text, run, lambda plan: plan.run(run, params)),
             planned_for,

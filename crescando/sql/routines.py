@@ -17,6 +17,11 @@ from crescando.schema import DataType, TableSchema
 class SystemSession(ABC):
     """The value of a parameter through which one execution of a statement reads a server's state."""
 
+    @property
+    def is_urgent(self) -> bool:
+        """Whether the statement observes or stops others, and so must run during an overload or an outage."""
+        return False
+
     @abstractmethod
     def columns(
         self, relation: TableSchema, names: Sequence[str], equal: Mapping[str, int | str]
@@ -30,6 +35,13 @@ class SystemSession(ABC):
     @abstractmethod
     def name_of(self, oid: int, kind: str) -> str:
         """Return how a value of an OID alias type is printed."""
+
+
+def is_urgent(params: object, tables: Mapping[str, object] | None) -> bool:
+    """Return whether a statement has an urgent `SystemSession` and uses no stored table."""
+    if type(params) is not dict or tables is None or any(tables.values()):
+        return False
+    return any(isinstance(each, SystemSession) and each.is_urgent for each in params.values())
 
 
 class Routine(NamedTuple):

@@ -8,6 +8,8 @@ Ordinary statements take no table lock: a writer's row locks stand for it, and q
 from __future__ import annotations
 
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from enum import IntEnum
 
 from crescando.client.execution.dispatcher import Dispatcher
@@ -21,7 +23,7 @@ from crescando.transactions.locks import Locker, LockTable, Name, lock_timeout
 REMOTE_WAIT_S = 30.0
 """How long a holder of table locks waits for another client's. No client can see a deadlock between them."""
 
-_NAMES = -2
+NAMES = -2
 """Stands for a table id in the locks on the names of new objects."""
 
 
@@ -69,13 +71,15 @@ class TableLocks:
                     break
             if not waits:
                 raise unavailable(table)
-            has_waited = yield from _await(self._locker, name, LockStrength.KEY_SHARE)
+            with self._requesting(table, mode):
+                has_waited = yield from _await(self._locker, name, LockStrength.KEY_SHARE)
         try:
             # New writers wait from now on.
             while mode >= LockMode.SHARE and (name := self._locked_row(table)) is not None:
                 if not waits:
                     raise unavailable(table)
-                has_waited = yield from _await(self._rows, name, LockStrength.UPDATE)
+                with self._requesting(table, mode):
+                    has_waited = yield from _await(self._rows, name, LockStrength.UPDATE)
         except BaseException:
             self.revert(mark)
             raise
@@ -83,8 +87,8 @@ class TableLocks:
 
     def reserve(self, name: str) -> Steps[bool]:
         """Lock the name of a new object, and return whether that needed a wait."""
-        is_free = self._locker.try_acquire((_NAMES, (), (name,)), LockStrength.UPDATE)
-        yield from self._locker.acquire((_NAMES, (), (name,)), LockStrength.UPDATE)
+        is_free = self._locker.try_acquire((NAMES, (), (name,)), LockStrength.UPDATE)
+        yield from self._locker.acquire((NAMES, (), (name,)), LockStrength.UPDATE)
         return not is_free
 
     def is_locked(self, table: TableSchema) -> bool:
@@ -95,7 +99,8 @@ class TableLocks:
         """Wait until no other transaction's table lock conflicts with a mode; return whether one did."""
         has_waited = False
         while (name := self._conflict(table, mode)) is not None:
-            has_waited = yield from _await(self._locker, name, LockStrength.KEY_SHARE)
+            with self._requesting(table, mode):
+                has_waited = yield from _await(self._locker, name, LockStrength.KEY_SHARE)
         return has_waited
 
     def await_writable(self, table: TableSchema) -> Steps[None]:
@@ -111,17 +116,27 @@ class TableLocks:
             waited_s = time.monotonic() - start_s
             if timeout_s and waited_s >= timeout_s:
                 raise lock_timeout()
-            if waited_s >= REMOTE_WAIT_S and any(x[0] not in (table.id, _NAMES) for x in self._locker.held):
+            if waited_s >= REMOTE_WAIT_S and any(x[0] not in (table.id, NAMES) for x in self._locker.held):
                 raise DeadlockError(
                     f"possible deadlock: another client has kept {table.name!r} locked for "
                     f"{REMOTE_WAIT_S:g} s; run the transaction again"
                 )
-            yield next(waits)
+            with self._requesting(table, LockMode.ROW_EXCLUSIVE):
+                yield next(waits)
 
     def close(self, _: object = None) -> None:
         """Release all locks; any thread may call this."""
         self._locker.close()
         self._table.table_lockers.discard(self._locker)
+
+    @contextmanager
+    def _requesting(self, table: TableSchema, mode: LockMode) -> Iterator[None]:
+        """Record a wait for `lock_listing`."""
+        self._locker.party.table_request = table.id, mode
+        try:
+            yield
+        finally:
+            self._locker.party.table_request = None
 
     def _conflict(self, table: TableSchema, mode: LockMode) -> Name | None:
         others = self._table.table_lockers - {self._locker}

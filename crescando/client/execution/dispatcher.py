@@ -178,6 +178,8 @@ class Party:
     """Holders of locks that wait together, such as the transaction and the advisory locks of a connection."""
 
     wait: Any = None
+    table_request: tuple[int, int] | None = None
+    """The id of the table whose lock it waits for, and the mode. `wait` names only what is in its way."""
 
 
 class Dispatcher:

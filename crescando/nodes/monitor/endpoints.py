@@ -7,14 +7,14 @@ store is not ready. Requests run in their own threads, so a stalled event loop y
 from __future__ import annotations
 
 import importlib.util
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from http import HTTPStatus
 
 from crescando.composition.hosting import Processes
 from crescando.errors import CrescandoError, SpecError
 from crescando.nodes.monitor.http_server import PLAIN, HttpServer, Response
 from crescando.nodes.monitor.inspection import describe_processes
-from crescando.nodes.monitor.metrics import exposition
+from crescando.nodes.monitor.metrics import Family, exposition
 from crescando.protocol.discovery import NodeStatus
 from crescando.routing.store import decode_config
 from crescando.runtime.loop import LoopThread
@@ -36,9 +36,17 @@ class MonitoringServer:
         Returns the state of the local processes. Must be thread-safe.
     readiness : callable
         Returns why they are not ready, or an empty string. Must be thread-safe.
+    families : callable, optional
+        Returns further metrics. Must be thread-safe.
     """
 
-    def __init__(self, describe: Callable[[], NodeStatus], readiness: Callable[[], str]) -> None:
+    def __init__(
+        self,
+        describe: Callable[[], NodeStatus],
+        readiness: Callable[[], str],
+        families: Callable[[], Sequence[Family]] = tuple,
+    ) -> None:
+        self._families = families
         self._describe = describe
         self._readiness = readiness
         self._server = HttpServer(
@@ -75,7 +83,7 @@ class MonitoringServer:
         try:
             match path:
                 case "/metrics":
-                    return HTTPStatus.OK, *exposition(self._describe(), accept)
+                    return HTTPStatus.OK, *exposition(self._describe(), accept, self._families())
                 case "/healthz":
                     problem = _liveness(self._describe())
                 case "/readyz":

@@ -203,6 +203,27 @@ def embedded_health(described: NodeStatus, *, is_durable: bool) -> Health:
     return replace(health, problems=tuple(replace(problem, hint="") for problem in health.problems))
 
 
+def client_health(name: str, replies: Mapping[str, NodeStatus | None]) -> Health:
+    """Assess a cluster without its file: the processes that respond, and the members that they name."""
+    results = {node: NodeReply(x, x.now_s, x.now_s) for node, x in replies.items() if x is not None}
+    config, now = _newest_config(results), [each.described for each in results.values()]
+    members = [router for each in now if each.config for router in each.routers]
+    members += [] if config is None else [*config.storages, *config.failed, *config.supers]
+    found: dict[tuple[str, str], NodeReply | str] = {each[:2]: "no reply" for each in members}
+    for each in now:
+        for host in each.hosts:
+            found[host.process[:2]] = NodeReply(structs.replace(each, hosts=(host,)), each.now_s, each.now_s)
+    nodes = tuple(
+        _health_of(
+            NodeEntry(role, node, "", 0), reply, is_retired=config is not None and node in config.retired
+        )
+        for (role, node), reply in sorted(found.items())
+    )
+    # Only the file shows whether rows survive a restart, so none are reported as lost.
+    health = _assess(name, nodes, config, is_durable=True)
+    return replace(health, problems=tuple(replace(x, hint="run: crescando status") for x in health.problems))
+
+
 def _assess(
     name: str, nodes: tuple[NodeHealth, ...], config: StoreConfig | None, *, is_durable: bool
 ) -> Health:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from crescando.administration.status import changes_of, replication_of
 from crescando.protocol.discovery import NodeStatus, ProcessState
@@ -48,14 +48,23 @@ _PER_PROCESS = {
 }
 
 
-def exposition(described: NodeStatus, accept: str) -> tuple[str, bytes]:
+class Family(NamedTuple):
+    """A metric of a service: its name without the prefix, and its values by those of its labels."""
+
+    name: str
+    description: str
+    labels: tuple[str, ...]
+    values: Mapping[tuple[str, ...], float]
+
+
+def exposition(described: NodeStatus, accept: str, families: Sequence[Family] = ()) -> tuple[str, bytes]:
     """Return the content type and body of a scrape, in the format that the Accept header selects."""
     from prometheus_client import CollectorRegistry, ProcessCollector
     from prometheus_client.exposition import choose_encoder
 
     # The global registry belongs to the application that embeds the store.
     registry = CollectorRegistry()
-    registry.register(_MetricsCollector(described))
+    registry.register(_MetricsCollector(described, families))
     ProcessCollector(registry=registry)
     encode, content_type = choose_encoder(accept)
     return content_type, encode(registry)
@@ -64,6 +73,7 @@ def exposition(described: NodeStatus, accept: str) -> tuple[str, bytes]:
 @dataclass(eq=False)
 class _MetricsCollector:
     described: NodeStatus
+    families: Sequence[Family]
 
     def collect(self) -> Iterator[Metric]:
         from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, InfoMetricFamily
@@ -71,12 +81,17 @@ class _MetricsCollector:
         described = self.described
         yield InfoMetricFamily("crescando_build", "Version of crescando.", {"version": described.version})
         processes = {(host.process.role, host.process.node): _values(host) for host in described.hosts}
-        for key, (name, description) in _PER_PROCESS.items():
+        own = (
+            Family(
+                *named, ("role", "node"), {x: values[key] for x, values in processes.items() if key in values}
+            )
+            for key, named in _PER_PROCESS.items()
+        )
+        for name, description, labels, values in (*own, *self.families):
             kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
-            family = kind(f"crescando_{name}", description, labels=("role", "node"))
-            for labels, values in processes.items():
-                if key in values:
-                    family.add_metric(labels, values[key])
+            family = kind(f"crescando_{name}", description, labels=labels)
+            for each in values.items():
+                family.add_metric(*each)
             if family.samples:
                 yield family
         # The configuration of a standby or a partitioned follower is stale.

@@ -11,6 +11,7 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Future, wait
+from contextlib import suppress
 from typing import Any, TypeVar
 
 from crescando.client.binder.template import Params
@@ -23,6 +24,7 @@ from crescando.client.futures.workers import WorkerPool
 from crescando.client.prepared import SCHEMA_ERRORS
 from crescando.errors import (
     DeadlineError,
+    OperationError,
     ReadCancelledError,
     ReadFailedError,
     SnapshotExpiredError,
@@ -38,10 +40,14 @@ from crescando.query.running import PlannedFor, verified
 from crescando.query.sequence_functions import FUNCTIONS_KEY, SequenceFunctions
 from crescando.sql.clock import carried
 from crescando.sql.information_schema import is_system_table
+from crescando.sql.routines import is_urgent
 from crescando.sql.tree import Node, Parsed
 from crescando.types import Position
 
 T = TypeVar("T")
+
+_URGENT_S = 1.0
+"""How long an urgent query waits for the current catalog before it uses the cached one."""
 
 
 class _QueryThreads:
@@ -179,9 +185,12 @@ class AnalyticQuery:
         values = {**bindings(self._parsed.keys, params), FUNCTIONS_KEY: functions}
 
         def current() -> Catalog:
-            ControlHandle(dispatcher, dispatcher.backend.refresh_catalog(), len, "the catalog").result(
-                seconds
-            )
+            refreshing = ControlHandle(dispatcher, dispatcher.backend.refresh_catalog(), len, "the catalog")
+            if is_urgent(params, planned_for):
+                with suppress(OperationError):
+                    refreshing.result(_URGENT_S)
+            else:
+                refreshing.result(seconds)
             return verified(dispatcher.catalog(), planned_for)
 
         # Reading would not reveal an added column, which can change what a name or ``*`` means.

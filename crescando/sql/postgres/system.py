@@ -55,6 +55,8 @@ class Function:
         Whether the body receives the session before the arguments.
     reads_schemas, is_volatile : bool
         Either keeps a call with constant arguments from being evaluated before its statement runs.
+    is_destructive : bool
+        Whether a call is refused where it could be evaluated for rows that the query then discards.
     """
 
     body: Callable[..., Any] | str
@@ -65,6 +67,7 @@ class Function:
     takes_session: bool = False
     reads_schemas: bool = False
     is_volatile: bool = False
+    is_destructive: bool = False
 
     def evaluate(self, session: object, strings: Sequence[str | None]) -> Any:
         """Call the body with arguments in their text form."""

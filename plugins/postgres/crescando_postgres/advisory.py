@@ -37,6 +37,7 @@ class AdvisoryLocks:
         self._locks, self._warn, self._loop = store.advisory_locks(), warn, asyncio.get_running_loop()
         self.lasting: list[Request] = []
         self.transactional: list[Request] = []
+        self.awaited: Request | None = None
         self.database = DATABASE
         self.close = self._locks.close
 
@@ -52,7 +53,11 @@ class AdvisoryLocks:
 
     async def acquire(self, request: Request) -> None:
         """Wait for a lock."""
-        await self._locks.acquire(key_in(self.database, request.key), shared=request.is_shared)
+        self.awaited = request
+        try:
+            await self._locks.acquire(key_in(self.database, request.key), shared=request.is_shared)
+        finally:
+            self.awaited = None
         self._record(request)
 
     async def try_acquire(self, request: Request) -> bool:

@@ -172,6 +172,21 @@ VIEWS = {
     "pg_user_mappings": "umid srvid srvname:name umuser usename:name umoptions:_text",
     "pg_publication_tables": "pubname:name schemaname:name tablename:name attnames:_name rowfilter:text",
     **{x.format(scope): y for x, y in STATISTICS.items() for scope in ("all", "user", "sys")},
+    "pg_stat_activity": """datid datname:name pid:int4 leader_pid:int4 usesysid usename:name
+        application_name:text client_addr:inet client_hostname:text client_port:int4 backend_start:timestamptz
+        xact_start:timestamptz query_start:timestamptz state_change:timestamptz wait_event_type:text
+        wait_event:text state:text backend_xid backend_xmin query_id:int8 query:text backend_type:text""",
+    "pg_locks": """locktype:text database relation page:int4 tuple:int2 virtualxid:text transactionid classid
+        objid objsubid:int2 virtualtransaction:text pid:int4 mode:text granted:bool fastpath:bool
+        waitstart:timestamptz""",
+    "pg_stat_database": """datid datname:name numbackends:int4 xact_commit:int8 xact_rollback:int8
+        blks_read:int8 blks_hit:int8 tup_returned:int8 tup_fetched:int8 tup_inserted:int8 tup_updated:int8
+        tup_deleted:int8 conflicts:int8 temp_files:int8 temp_bytes:int8 deadlocks:int8 checksum_failures:int8
+        checksum_last_failure:timestamptz blk_read_time:float8 blk_write_time:float8 session_time:float8
+        active_time:float8 idle_in_transaction_time:float8 sessions:int8 sessions_abandoned:int8
+        sessions_fatal:int8 sessions_killed:int8 stats_reset:timestamptz""",
+    "crescando_followers": """publication:text state:text lag_seconds:float8 lag_bytes:int8 position:text
+        problem:text copied_rows:int8 transactions:int8""",
 }
 """The views of ``pg_catalog``."""
 

@@ -1,0 +1,176 @@
+"""The system views of sessions, locks, databases and followers. Importing this module registers them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import asdict
+from datetime import UTC, datetime
+from weakref import WeakKeyDictionary
+
+from crescando.transactions.lock_listing import Holder, awaited_kind, list_locks
+from crescando_postgres.access.roles import roles_of
+from crescando_postgres.activity.backends import ABORTED, ACTIVE, IDLE, Backend
+from crescando_postgres.auth import USER, without_password
+from crescando_postgres.catalog.overloads import FUNCTIONS
+from crescando_postgres.catalog.relations import RELATIONS, Row, rows_of
+from crescando_postgres.catalog.session import Session
+from crescando_postgres.follow.status import statuses
+from crescando_postgres.types import table_oid
+
+SHOWN_LENGTH_MAX = 1023
+
+_HIDDEN = "<insufficient privilege>"
+_COUNTERS = {
+    "numbackends": "open",
+    "xact_commit": "commit",
+    "xact_rollback": "rollback",
+    "tup_inserted": "insert",
+    "tup_updated": "update",
+    "tup_deleted": "delete",
+    "deadlocks": "deadlock",
+    "sessions": "session",
+    **{f"sessions_{each}": each for each in ("abandoned", "fatal", "killed")},
+}
+
+_listings = WeakKeyDictionary[Session, dict[int, Holder]]()
+"""The locks as each running statement first saw them, so that its self-joins are consistent."""
+
+
+def _timestamp(seconds: float) -> datetime | None:
+    return datetime.fromtimestamp(seconds, UTC) if seconds else None
+
+
+def wait_event(backend: Backend) -> tuple[str, str] | tuple[None, None]:
+    """Return the type and the name of what a session waits for."""
+    if backend.output.is_blocked:
+        return "Client", "ClientWrite"
+    if backend.awaits_client():
+        return "Client", "ClientRead"
+    if kind := "advisory" if backend.executor.locks.awaited else awaited_kind(backend.store._dispatcher):
+        return "Lock", kind
+    return ("Timeout", "PgSleep") if backend.executor.activity.is_sleeping else (None, None)
+
+
+@rows_of("pg_stat_activity", "session")
+def _sessions(session: Session) -> Iterator[Row]:
+    roles, nulls = roles_of(session.store.schemas()), dict.fromkeys(RELATIONS["pg_stat_activity"].columns)
+    for each in session.executor.backends.all():
+        role = roles.by_name.get(each.user)
+        yield {
+            **nulls,
+            "datid": session.snapshot.databases.get(each.database),
+            "datname": each.database,
+            "pid": each.pid,
+            "usesysid": role and role.oid,
+            "usename": each.user,
+            "application_name": each.executor.settings.get("application_name"),
+            **(_details(each) if roles.may_see(session.path.user, each.user) else {"query": _HIDDEN}),
+        }
+
+
+def _details(backend: Backend) -> Row:
+    activity, state, (kind, event) = backend.executor.activity, backend.state, wait_event(backend)
+    # A transaction that AND CHAIN has begun has no statement yet.
+    transaction_s = 0.0 if state in (IDLE, ABORTED) else activity.transaction_s or activity.began_s
+    return {
+        "client_addr": backend.address[0],
+        "client_port": backend.address[1],
+        "backend_start": _timestamp(activity.connected_s),
+        "xact_start": _timestamp(transaction_s),
+        "query_start": _timestamp(activity.began_s),
+        "state_change": _timestamp(activity.began_s if state == ACTIVE else activity.ended_s),
+        "wait_event_type": kind,
+        "wait_event": event,
+        "state": state,
+        "query": without_password(activity.query[:SHOWN_LENGTH_MAX]),
+        "backend_type": "client backend",
+    }
+
+
+def _listing(session: Session) -> dict[int, Holder]:
+    if session not in _listings:
+        dispatchers = {each.pid: each.store._dispatcher for each in session.executor.backends.all()}
+        _listings[session] = list_locks(session.store._dispatcher, dispatchers)
+    return _listings[session]
+
+
+@FUNCTIONS.define("pg_blocking_pids", "int4 -> _int4", reads_schemas=True)
+def _blocking_pids(session: Session, pid: int) -> list[int]:
+    return sorted(_listing(session).get(pid, Holder()).blockers)
+
+
+@rows_of("pg_locks", "session")
+def _locks(session: Session) -> Iterator[Row]:
+    backends, nulls = session.executor.backends, dict.fromkeys(RELATIONS["pg_locks"].columns)
+    tables = {
+        x.id: table_oid(x) for store in (backends.store, session.store) for x in store.schemas().values()
+    }
+    for pid, holder in _listing(session).items():
+        if backend := backends.get(pid):
+            activity = backend.executor.activity
+            common = {
+                "database": session.snapshot.databases.get(backend.database),
+                "virtualtransaction": f"{pid}/{activity.n_commits + activity.counts['rollback']}",
+                "pid": pid,
+                "fastpath": False,
+            }
+            yield from (nulls | common | x for x in (*_data_locks(holder, tables), *_advisory_locks(backend)))
+
+
+def _data_locks(holder: Holder, tables: dict[int, int]) -> Iterator[Row]:
+    for lock in filter(None, (*holder.held, holder.awaited)):
+        row: Row = {"locktype": lock.kind, "relation": tables.get(lock.table), "granted": lock in holder.held}
+        if lock.kind == "tuple":
+            row["page"], row["tuple"] = divmod(lock.number, 1 << 15)
+        elif lock.kind == "object":
+            row["objid"] = lock.number
+        yield row | {"mode": f"{lock.mode.name.title().replace('_', '')}Lock"}
+
+
+def _advisory_locks(backend: Backend) -> Iterator[Row]:
+    locks = backend.executor.locks
+    granted = {awaited[:2]: False} if (awaited := locks.awaited) else {}
+    granted |= {each[:2]: True for each in locks.lasting + locks.transactional}
+    for (key, is_shared), is_granted in granted.items():
+        high, low = key if key[1:] else (key[0] >> 32, key[0])
+        yield {
+            "locktype": "advisory",
+            "classid": high % (1 << 32),
+            "objid": low % (1 << 32),
+            "objsubid": len(key),
+            "mode": "ShareLock" if is_shared else "ExclusiveLock",
+            "granted": is_granted,
+        }
+
+
+@rows_of("pg_stat_database", "session")
+def _databases(session: Session) -> Iterator[Row]:
+    backends = session.executor.backends
+    totals = backends.totals()
+    for name, oid in session.snapshot.databases.items():
+        yield {
+            "datid": oid,
+            "datname": name,
+            **{column: totals[name][counter] for column, counter in _COUNTERS.items()},
+            "session_time": 1e3 * totals[name]["session_s"],
+            "active_time": 1e3 * totals[name]["active_s"],
+            "stats_reset": _timestamp(backends.started_s),
+        }
+
+
+@rows_of("crescando_followers", "session")
+def _followers(session: Session) -> Iterator[Row]:
+    # A problem can quote the source's address or a row.
+    is_trusted = roles_of(session.store.schemas()).may_see(session.path.user, USER)
+    for each in statuses(session.executor.backends.store):
+        yield asdict(each) | {
+            "lag_seconds": each.lag_s,
+            "position": "{:X}/{:X}".format(*divmod(each.position, 1 << 32)),
+            "problem": each.problem if is_trusted else each.problem and _HIDDEN,
+        }
+
+
+FUNCTIONS.add(
+    "pg_postmaster_start_time", "-> timestamptz", lambda x: _timestamp(x.executor.backends.started_s)
+)
+FUNCTIONS.add("pg_stat_clear_snapshot", "-> text", lambda _: "")  # Each statement reads the views anew.
