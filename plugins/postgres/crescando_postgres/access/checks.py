@@ -1,0 +1,288 @@
+"""Checks the tree of a bound statement against a role's privileges. An unknown kind of DDL is denied."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+
+from crescando.names import Namespace, namespace_of
+from crescando.query.ddl.truncation import truncated
+from crescando.schema import TableSchema
+from crescando.sequences import Sequence, calls_in, find_sequence
+from crescando.sql.bound import Bound
+from crescando.sql.parser.locks import MODES
+from crescando.sql.postgres.statements import Translated
+from crescando.sql.tree import WRITES, Node, RowLock
+from crescando.user_types import TYPE_ENTRY
+from crescando_postgres.access.privileges import (
+    Rights,
+    Securable,
+    denied,
+    of_database,
+    of_entry,
+    of_schema,
+    of_sequence,
+)
+from crescando_postgres.access.roles import Catalog
+from crescando_postgres.errors import PgError
+
+SEQUENCE_CALLS = {
+    "nextval": "Uw",
+    "currval": "Ur",
+    "setval": "w",
+    "sequence_last_value": "r",
+    "sequence_is_called": "r",
+}
+"""The privileges of which each function needs one. The last two stand for a sequence in FROM."""
+
+_WRITES = {"insert": "a", "update": "w", "delete": "d"}
+_LOCKS = {"access share": "r", "row exclusive": "awdD"}
+_WITHOUT_EFFECT = ("analyze", "vacuum", "reindex", "comment")
+
+
+class Check:
+    """The check of one statement. It holds only while the entries in `consulted` are unchanged."""
+
+    def __init__(self, rights: Rights) -> None:
+        self._rights, self._catalog = rights, rights.catalog
+        self.consulted: set[str] = set()
+        self._named: set[str] = set()
+        self._opened: set[tuple[str, str]] = set()
+
+    def statement(self, translated: Translated) -> None:
+        """Raise unless the role may run a statement that is bound for the same catalog."""
+        used = [each for each in translated.used.values() if each]
+        self._named = {each.name for each in used if each.kind in ("table", "view")}
+        for each in used:
+            if each.kind not in ("schema", "database"):
+                self._rights.require_schema(each.namespace)
+        tree = tree_of(translated)
+        if translated.kind == "ddl":
+            self._definition(tree, translated.tag)
+        elif tree.key in WRITES:
+            self._write(tree)
+        else:
+            self._reads(tree.walk())
+
+    def _entry(self, name: str) -> TableSchema | None:
+        self.consulted.add(name)
+        return self._catalog.get(name)
+
+    # Queries and writes
+
+    def _relation(self, name: str, letters: str, rights: Rights | None = None) -> None:
+        """Check a table, or a view and, with its owner's privileges, whatever that reads."""
+        if (entry := self._entry(name)) is None:
+            raise PgError("42P01", f'relation "{name}" does not exist')
+        (rights or self._rights).require(target := of_entry(entry), letters)
+        if entry.view and (name, letters) not in self._opened:
+            self._opened.add((name, letters))
+            owner = Rights(self._catalog, target.owner)
+            for source in entry.view_sources:
+                self._relation(source.table, letters, owner)
+            for function, sequence in calls_in(entry.view):
+                self.call(function, sequence, owner if SEQUENCE_CALLS[function] == "r" else None)
+
+    def call(self, function: str, name: str, rights: Rights | None = None) -> None:
+        """Check one of the `SEQUENCE_CALLS`."""
+        if (sequence := find_sequence(self._catalog, name)) is None:
+            raise denied(f"for sequence {name:.200}")
+        (rights or self._rights).require(of_sequence(sequence), SEQUENCE_CALLS[function])
+
+    def _is_table(self, node: Node) -> bool:
+        """Return whether a node is a table or view, as opposed to a WITH query or a function."""
+        return node.key == "table" and node.this.key == "identifier" and node.name in self._named
+
+    def _reads(self, nodes: Iterable[Node]) -> None:
+        for node in nodes:
+            if self._is_table(node):
+                self._relation(node.name, "r")
+            elif node.key == "function" and node.this in SEQUENCE_CALLS:
+                # `Guard` checks a computed name when it is evaluated.
+                if (name := node.expressions[0]).this != "sequence_named":
+                    self.call(node.this, str(name.value))
+            elif isinstance(node.value, RowLock):
+                for each in filter(self._is_table, _locked(node, node.value.tables)):
+                    self._relation(each.name, "w")
+
+    def _write(self, tree: Node) -> None:
+        name, conflict = tree.this.name, tree.args.get("conflict")
+        self._relation(name, _WRITES[tree.key])
+        if conflict and conflict.expressions:
+            self._relation(name, "w")
+        if self._reads_target(tree):
+            self._relation(name, "r")
+        self._reads(each for each in tree.walk() if each is not tree.this)
+        self.defaults(table := self._catalog[name], _defaulted(tree, table))
+
+    def _reads_target(self, tree: Node) -> bool:
+        """Return whether a write may depend on the values in its table. In doubt, it does."""
+        args, alias = tree.args, tree.this.alias or tree.this.name
+        if (conflict := args.get("conflict")) and (conflict.args.get("keys") or conflict.text("constraint")):
+            return True
+        if (returning := args.get("returning")) and any(x.key == "star" for x in returning.expressions):
+            return True
+        parts = [args.get("where"), args.get("sources"), returning, *(x.expression for x in tree.expressions)]
+        pending = [(each, set(self._catalog[tree.this.name].column_names)) for each in parts if each]
+        while pending:
+            part, names = pending.pop()
+            for node in part.walk(lambda x, part=part: x.key == "select" and x is not part):  # type: ignore[misc]
+                if node.key == "column" and (node.table == alias if node.table else node.name in names):
+                    return True
+                if node.key == "select" and node is not part:
+                    pending.append((node, names - self._columns_of(node)))
+        return False
+
+    def _columns_of(self, select: Node) -> set[str]:
+        """Return the column names that the tables of a subquery hide."""
+        tables = (x for x in _items(select) if self._is_table(x) and not (x.alias and x.args["alias"].columns))
+        return {name for each in tables for name in self._catalog[each.name].column_names}
+
+    def defaults(self, table: TableSchema, columns: Collection[str]) -> None:
+        """Check the sequences that the defaults of some columns use. That of an identity is exempt."""
+        for column in (each for each in table.columns if each.name in columns):
+            if column.is_serial and column.has_sequence:
+                self._rights.require(of_sequence(Sequence(table, column)), SEQUENCE_CALLS["nextval"])
+            for call in calls_in(column.default):
+                self.call(*call)
+
+    # DDL
+
+    def _definition(self, tree: Node, tag: str) -> None:
+        rights, (verb, _, kind) = self._rights, tree.key.partition(" ")
+        names = [tree.name] if tree.this else [each.name for each in tree.expressions]
+        if tree.key == "owner":  # This changes at most the owner.
+            for each in subjects(self._catalog, tree, tag) if tag.startswith("ALTER") else ():
+                rights.require_owner(each)
+        elif tree.key == "set comment":
+            entry = tree.value[0]
+            rights.require_owner(
+                of_database(self._catalog, entry.namespace.database)
+                if entry.kind == "database"
+                else of_schema(self._catalog, entry.namespace)
+                if entry.kind == "schema"
+                else of_entry(entry)
+            )
+        elif verb == "lock":
+            for name in names:
+                self._relation(name, _LOCKS.get(MODES[tree.value], "wdD"))
+        elif verb == "truncate":
+            tables = [name for name in names if (found := self._entry(name)) and not found.view]
+            for table in truncated(self._catalog, tables, True) if tree.args["cascades"] else ():
+                tables.append(table.name)
+            for table in map(self._catalog.__getitem__, tables):
+                self._relation(table.name, "D")
+                if tree.args["restarts"] and any(x.has_sequence or x.owns for x in table.columns):
+                    rights.require_owner(of_entry(table))
+        elif kind == "schema":
+            self._schemas(verb, tree.value)
+        elif kind in ("table", "view", "index", "sequence", "type", "domain"):
+            self._object(tree, verb, kind, names)
+        elif tree.key not in _WITHOUT_EFFECT:
+            raise denied(f"for {tag}")
+
+    def _schemas(self, verb: str, namespaces: list[Namespace]) -> None:
+        for each in {"create": [], "alter": namespaces[:1]}.get(verb, namespaces):
+            self.consulted.add(each.entry)
+            if each.exists_in(self._catalog) and not each.is_temporary:
+                self._rights.require_owner(of_schema(self._catalog, each))
+        if verb != "drop":
+            self._rights.require(of_database(self._catalog, namespaces[0].database), "C")
+
+    def _object(self, tree: Node, verb: str, kind: str, names: list[str]) -> None:
+        rights, catalog = self._rights, self._catalog
+        if verb == "create":
+            self._creation(tree.name)
+        if verb != "create" or kind == "index" or tree.text("modifier") == "or replace":
+            self.consulted.update(names)
+            for name in names:
+                for each in _found(catalog, "table" if verb == "create" else kind, name):
+                    self.consulted.add(each.entry.name)
+                    rights.require_schema(each.entry.namespace)
+                    if not (verb == "drop" and rights.owns(of_schema(catalog, each.entry.namespace))):
+                        rights.require_owner(each)
+        if kind == "sequence" and (column := tree.value.get("owner")):
+            rights.require_owner(table := of_entry(catalog[column[0]]))
+            owners = [rights.oid] if verb == "create" else [x.owner for x in _found(catalog, kind, tree.name)]
+            if any(each != table.owner for each in owners):
+                raise PgError("55000", "sequence must have same owner as table it is linked to")
+        if verb == "alter" and kind in ("type", "domain"):
+            new = (tree.value.domain or tree.value.enum).name
+            if namespace_of(new, catalog) != namespace_of(tree.name, catalog):
+                self._creation(new)
+        if tree.key != "create view":  # A view is checked when it is read.
+            self._reads(tree.walk())
+            self._parts(tree)
+
+    def _parts(self, tree: Node) -> None:
+        for node in tree.walk():
+            if node.key == "like":
+                self._rights.require(of_entry(self._catalog[node.value.name]), "r")
+            elif node.key == "foreign key" and node.table != tree.name:
+                self._relation(node.table, "x")
+            elif node.key == "rename":
+                self._creation(tree.name if tree.key == "alter index" else node.text("to"))
+            elif tree.key == "alter table" and node.key in ("add column", "set type"):
+                # These evaluate their expressions for the existing rows.
+                domain = node.args["to"].value.domain
+                for sql in (domain.default if domain else "", *(x.value for x in node.walk() if x.key == "stored")):
+                    for call in calls_in(sql):
+                        self.call(*call)
+
+    def _creation(self, name: str) -> None:
+        namespace = namespace_of(name, self._catalog)
+        self._rights.require_schema(namespace, "C")
+        if namespace.is_temporary and not self._rights.has(of_database(self._catalog, namespace.database), "T"):
+            raise denied(f'to create temporary tables in database "{namespace.database}"')
+
+
+def tree_of(translated: Translated) -> Node:
+    """Return the bound tree, without binding a statement again for its literals."""
+    source = translated.source
+    assert isinstance(source, Bound)
+    return (source.lifted[0] if source.lifted else source).build().tree
+
+
+def subjects(catalog: Catalog, tree: Node, tag: str) -> list[Securable]:
+    """Return the object of an ALTER statement, if it exists."""
+    if tag == "ALTER SCHEMA":
+        return [of_schema(catalog, each) for each in tree.value[:1] if each.exists_in(catalog)]
+    return _found(catalog, tag.split()[1].lower(), tree.name)
+
+
+def _found(catalog: Catalog, kind: str, name: str) -> list[Securable]:
+    """Return the objects that a stored name can mean. An index has the owner of its table."""
+    if kind == "index":
+        pairs = ((x, y) for x in catalog.values() for y in x.constraint_names if x.namespace.prefix + y == name)
+        return [of_entry(table)._replace(kind=kind, name=index) for table, index in pairs]
+    if kind in ("type", "domain"):
+        name = TYPE_ENTRY + name
+    elif (kind == "sequence" or name not in catalog) and (sequence := find_sequence(catalog, name)):
+        return [of_sequence(sequence)]
+    return [of_entry(catalog[name])] if name in catalog else []
+
+
+def _items(node: Node) -> list[Node]:
+    return [each.this for each in (node.args.get("from_"), *(node.args.get("joins") or ())) if each]
+
+
+def _locked(node: Node, aliases: Collection[str]) -> Iterator[Node]:
+    """Yield the items of FROM to which a locking clause applies, also those of subqueries there."""
+    is_named = not aliases or (node.alias or (node.key == "table" and node.name)) in aliases
+    if is_named:
+        yield node
+    if node.key in ("subquery", "lateral"):
+        yield from _locked(node.this, () if is_named else aliases)
+    for each in _items(node):
+        yield from _locked(each, aliases)
+
+
+def _defaulted(tree: Node, table: TableSchema) -> set[str]:
+    """Return the columns to which a write assigns their defaults."""
+    found = {x.columns[0].name for x in tree.walk() if x.key == "assignment" and x.expression.key == "default"}
+    if tree.key == "insert":
+        source = tree.expression
+        given = [each.name for each in tree.columns] if source else []
+        found |= set(table.column_names).difference(given)
+        for row in source.expressions if source and source.key == "values" else ():
+            found.update(name for name, x in zip(given, row.expressions, strict=False) if x.key == "default")
+    return found

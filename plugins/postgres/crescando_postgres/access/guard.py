@@ -1,0 +1,141 @@
+"""Enforces the privileges of one session. The built-in logins have the role 0, and bypass it."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+import crescando
+from crescando.constraints import ForeignKey
+from crescando.errors import TableChangedError
+from crescando.schema import TableSchema
+from crescando.sql.parser.copy import Copy
+from crescando.sql.postgres.statements import Translated
+from crescando_postgres.access.checks import Check
+from crescando_postgres.access.privileges import Rights, denied, of_database, of_entry
+from crescando_postgres.access.roles import MAIN, READ_ONLY, Catalog, roles_of
+from crescando_postgres.auth import READ_ONLY_USER, USER
+from crescando_postgres.copy.tables import find_table
+from crescando_postgres.errors import PgError, concurrent_ddl
+
+if TYPE_CHECKING:
+    from crescando_postgres.session.settings import Settings
+
+Definitions = Mapping[str, TableSchema | None]
+
+_APPROVALS_MAX = 256
+
+
+class Guard:
+    """`store` is the session's, and `root` the server's, which is never in a transaction."""
+
+    def __init__(self, store: crescando.Session, root: crescando.Session, settings: Settings) -> None:
+        self._store, self._root, self._settings = store, root, settings
+        self._latest: tuple[Catalog, Catalog, Rights] | None = None
+        self._approvals: dict[int, tuple[Definitions, Definitions]] = {}
+        """By the identity of `Translated.used`, which statements share if only their literals differ."""
+        self._written = ""
+        settings.assume = self._assume
+        if settings.user not in (USER, READ_ONLY_USER):
+            role = roles_of(store.schemas()).required(settings.user, "28000")
+            if not role.login:
+                raise PgError("28000", f'role "{role.name}" is not permitted to log in')
+            settings.login = role.oid
+        store.sql_runner().current_values.authorize = self._check_call
+
+    def connect(self, database: str) -> dict[str, str]:
+        """Check the CONNECT privilege, and return the login's settings."""
+        if not self._settings.login:
+            return {}
+        rights = Rights(self._store.schemas(), self._settings.login)
+        if not (rights.groups and rights.has(of_database(rights.catalog, database), "c")):
+            raise denied(f'for database "{database}"')
+        return dict(rights.roles.by_oid[rights.oid].settings)
+
+    def _assume(self, name: str) -> int:
+        """Authorize SET ROLE, and return the value for `SearchPath.role`."""
+        roles, settings = self.rights.roles, self._settings
+        if settings.user != READ_ONLY_USER:
+            oid = roles.required(name, "22023").oid
+            if oid != READ_ONLY and roles.has(settings.login or MAIN, oid, is_inherited=False):
+                return 0 if oid == MAIN else oid
+        raise denied(f'to set role "{name:.100}"')
+
+    @property
+    def rights(self) -> Rights:
+        """The privileges of the current role."""
+        own, committed, latest = self._store.schemas(), self._root.schemas(), self._latest
+        oid = self._settings.path.role or (READ_ONLY if self._settings.user == READ_ONLY_USER else MAIN)
+        if latest is None or latest[0] is not own or latest[1] is not committed or latest[2].oid != oid:
+            self._approvals = {}
+            latest = self._latest = own, committed, Rights(_with_current_access(own, committed), oid)
+        return latest[2]
+
+    def approve(self, translated: Translated) -> Definitions:
+        """Raise unless the role may run a statement; return the definitions with which alone it may."""
+        rights, used, self._written = self.rights, translated.used, translated.target
+        if approval := self._approvals.get(id(used)):
+            return approval[1]
+        if rights.is_superuser:
+            return used
+        assert self._latest is not None
+        own, check = self._latest[0], Check(rights)
+        if any(own.get(name) != each for name, each in used.items()):
+            raise TableChangedError
+        check.statement(translated)
+        further = {name: own.get(name) for name in check.consulted - used.keys()}
+        if len(self._approvals) >= _APPROVALS_MAX:
+            self._approvals.clear()
+        approval = self._approvals[id(used)] = used, {**used, **further} if further else used
+        return approval[1]
+
+    def _check_call(self, function: str, name: str) -> None:
+        """Check a call in a worker. Only these functions can have a computed name."""
+        if (role := self._settings.path.role) and function in ("nextval", "currval", "setval"):
+            Check(Rights(self._store.schemas(), role)).call(function, name)
+
+    @asynccontextmanager
+    async def copying(self, copy: Copy) -> AsyncIterator[None]:
+        """Surround the start of the COPY of a table, during which its name must keep its meaning."""
+        if not (path := self._settings.path).role:
+            yield
+            return
+        table, columns = await find_table(self._store, copy, path)
+        rights, self._written = self.rights, table.name
+        rights.require_schema(table.namespace)
+        rights.require(of_entry(rights.catalog.get(table.name, table)), "a" if copy.is_in else "r")
+        if copy.is_in:
+            Check(rights).defaults(table, {each.name for each in table.columns if each not in columns})
+        yield
+        if (await find_table(self._store, copy, path))[0] != table:
+            raise concurrent_ddl()
+
+    def redact(self, error: PgError) -> None:
+        """Remove from an error the values of a table that the role cannot read."""
+        if not self._settings.path.role or not error.sqlstate.startswith(("21", "22", "23", "40", "55")):
+            return
+        rights = self.rights
+        if (table := rights.catalog.get(error.table or self._written)) is None:
+            return
+        tables = [table]
+        if error.message.startswith("update or delete"):  # The key is that of the referenced row.
+            keys = (x for x in table.constraints if isinstance(x, ForeignKey) and x.name == error.constraint)
+            tables = [rights.catalog.get(each.table, table) for each in keys]
+        if error.sqlstate != "40003" and not all(rights.has(of_entry(each), "r") for each in tables):
+            error.detail = ""
+
+
+def _with_current_access(own: Catalog, committed: Catalog) -> Catalog:
+    """Let a revocation also reach a transaction that sees the definitions of its snapshot."""
+    if own == committed:
+        return own
+    newer = {each.id: each for each in committed.values()}
+    return {
+        name: replace(x, owner=new.owner, acls=new.acls, options=new.options)
+        if (new := newer.get(x.id, x)).version > x.version
+        else x
+        for name, x in own.items()
+    }
