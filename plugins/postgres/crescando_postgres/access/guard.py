@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
@@ -65,10 +64,15 @@ class Guard:
         raise denied(f'to set role "{name:.100}"')
 
     @property
+    def role(self) -> int:
+        """The OID of the current role."""
+        return self._settings.path.role or (READ_ONLY if self._settings.user == READ_ONLY_USER else MAIN)
+
+    @property
     def rights(self) -> Rights:
         """The privileges of the current role."""
         own, committed, latest = self._store.schemas(), self._root.schemas(), self._latest
-        oid = self._settings.path.role or (READ_ONLY if self._settings.user == READ_ONLY_USER else MAIN)
+        oid = self.role
         if latest is None or latest[0] is not own or latest[1] is not committed or latest[2].oid != oid:
             self._approvals = {}
             latest = self._latest = own, committed, Rights(_with_current_access(own, committed), oid)
@@ -97,11 +101,10 @@ class Guard:
         if (role := self._settings.path.role) and function in ("nextval", "currval", "setval"):
             Check(Rights(self._store.schemas(), role)).call(function, name)
 
-    @asynccontextmanager
-    async def copying(self, copy: Copy) -> AsyncIterator[None]:
-        """Surround the start of the COPY of a table, during which its name must keep its meaning."""
+    async def start_copy(self, copy: Copy, start: Callable[[], Awaitable[None]]) -> None:
+        """Authorize the COPY of a table, and start it. The name must keep its meaning meanwhile."""
         if not (path := self._settings.path).role:
-            yield
+            await start()
             return
         table, columns = await find_table(self._store, copy, path)
         rights, self._written = self.rights, table.name
@@ -109,13 +112,13 @@ class Guard:
         rights.require(of_entry(rights.catalog.get(table.name, table)), "a" if copy.is_in else "r")
         if copy.is_in:
             Check(rights).defaults(table, {each.name for each in table.columns if each not in columns})
-        yield
+        await start()
         if (await find_table(self._store, copy, path))[0] != table:
             raise concurrent_ddl()
 
     def redact(self, error: PgError) -> None:
         """Remove from an error the values of a table that the role cannot read."""
-        if not self._settings.path.role or not error.sqlstate.startswith(("21", "22", "23", "40", "55")):
+        if not self._settings.path.role or not error.sqlstate.startswith(("22", "23")):
             return
         rights = self.rights
         if (table := rights.catalog.get(error.table or self._written)) is None:
@@ -124,7 +127,7 @@ class Guard:
         if error.message.startswith("update or delete"):  # The key is that of the referenced row.
             keys = (x for x in table.constraints if isinstance(x, ForeignKey) and x.name == error.constraint)
             tables = [rights.catalog.get(each.table, table) for each in keys]
-        if error.sqlstate != "40003" and not all(rights.has(of_entry(each), "r") for each in tables):
+        if not all(rights.has(of_entry(each), "r") for each in tables):
             error.detail = ""
 
 

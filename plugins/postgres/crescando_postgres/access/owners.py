@@ -11,6 +11,7 @@ from crescando.access import OWN, OWNER, merged
 from crescando.names import SCHEMA, SEQUENCE_ENTRY
 from crescando.namespaces import require_database
 from crescando.schema import TableSchema
+from crescando.sql.clock import Clock
 from crescando.sql.parser.cursor import Cursor
 from crescando.sql.postgres.statements import Translated
 from crescando_postgres.access.checks import subjects, tree_of
@@ -29,12 +30,23 @@ def new_owner(edit: Edit, name: str) -> int | None:
     return role.oid
 
 
+def owned_by(clock: Clock, owner: int | None) -> Clock:
+    """Return the clock of a statement that creates an object for the result of `new_owner`."""
+    return (
+        clock
+        if owner is None
+        else clock._replace(path=replace(clock.path, role=0 if owner == MAIN else owner))
+    )
+
+
 def alter_owner(translated: Translated, owner: int, edit: Edit) -> None:
     """Apply the OWNER TO of an ALTER statement."""
     for target in subjects(edit.catalog, tree_of(translated), translated.tag):
         is_linked = target.kind == "sequence" and (target.key != OWN or target.entry.columns[0].is_serial)
         if is_linked and target.owner != owner:
-            raise PgError("0A000", f'cannot change owner of sequence "{target.name}"', hint="Alter its table.")
+            raise PgError(
+                "0A000", f'cannot change owner of sequence "{target.name}"', hint="Alter its table."
+            )
         _transfer(edit, target, owner)
 
 
@@ -57,7 +69,11 @@ def _transfer(edit: Edit, target: Securable, owner: int) -> None:
     is_default = owner == MAIN and not (entry.kind == "schema" and entry.namespace.schema == SCHEMA)
     for each in (entry, *(edit.catalog[SEQUENCE_ENTRY + name] for x in entry.columns for name in x.owns)):
         acls = tuple(
-            (kind, part, acl if is_defaults(kind) else merged(*((OWNER if x == owner else x, y) for x, y in acl)))
+            (
+                kind,
+                part,
+                acl if is_defaults(kind) else merged(*((OWNER if x == owner else x, y) for x, y in acl)),
+            )
             for kind, part, acl in each.acls
         )
         edit.put(replace(each, owner=0 if is_default else owner, acls=acls))
@@ -111,7 +127,9 @@ def _affected(edit: Edit, names: list[str]) -> Iterator[tuple[int, TableSchema]]
         if role.oid not in OIDS:
             raise PgError("2BP01", f"the objects of role {role.name} are required by the database system")
         for entry in edit.catalog.values():
-            if not entry.is_hidden and (entry.kind == "database" or entry.namespace.database == edit.path.database):
+            if not entry.is_hidden and (
+                entry.kind == "database" or entry.namespace.database == edit.path.database
+            ):
                 yield role.oid, edit.latest(entry)
 
 

@@ -10,7 +10,7 @@ from crescando.sql.dialects import POSTGRES
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.inputs import VECTORS
 
-OWNER, OWNER_OID = "crescando", 10
+OWNER_OID = 10
 SYSTEM_OID, PUBLIC_OID = 11, 2200
 NAMESPACES = {"pg_catalog": SYSTEM_OID, "information_schema": 13000}
 METHODS = {"heap": 2, "btree": 403, "hash": 405, "gist": 783, "gin": 2742, "brin": 3580, "spgist": 4000}

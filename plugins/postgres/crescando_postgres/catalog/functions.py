@@ -49,7 +49,8 @@ _constant(
     None,
 )
 
-FUNCTIONS.add("current_user, session_user, current_role, user", "-> name", lambda session: session.user)
+FUNCTIONS.add("current_user, current_role, user", "-> name", lambda session: session.path.user)
+FUNCTIONS.add("session_user", "-> name", lambda session: session.user)
 FUNCTIONS.add("pg_backend_pid", "-> int4", lambda session: session.pid)
 FUNCTIONS.add("current_database, current_catalog", "-> name", lambda session: session.path.database)
 FUNCTIONS.add("pg_encoding_to_char", "int4 -> name", lambda _, code: "UTF8" if code == builtin.UTF8 else "")
@@ -155,49 +156,8 @@ def _hash_text(_: Session, value: str) -> int:
     return lookup3(value.encode())
 
 
-@_function("pg_get_userbyid", "oid -> name")
-def _user(session: Session, oid: int) -> str:
-    return next((x for x, y in session.roles.items() if y == oid), f"unknown (OID={oid})")
-
-
-@_function(
-    """has_table_privilege, has_column_privilege, has_any_column_privilege, has_schema_privilege,
-    has_database_privilege, has_sequence_privilege, has_function_privilege, has_type_privilege,
-    has_tablespace_privilege, pg_has_role""",
-    "text text text? text? -> bool",
-)
-def _has_privilege(session: Session, *arguments: str) -> bool:
-    wanted = {each.strip().lower() for each in arguments[-1].split(",")}
-    is_owner = not session.is_read_only or (len(arguments) > 2 and arguments[0] == builtin.OWNER)
-    return is_owner or bool(wanted & {"select", "usage", "connect", "execute"})
-
-
 @_function("pg_size_pretty", "int8 -> text")
 def _size(_: Session, size: int) -> str:
     units = ("bytes", "kB", "MB", "GB", "TB", "PB")
     power = next((n for n in range(5) if abs(size) < 10_240 << 10 * n), 5)
     return f"{(size + (1 << 10 * power) // 2) >> 10 * power} {units[power]}"
-
-
-_PRIVILEGES = {
-    **dict.fromkeys("FS", ("", "U")),
-    **dict.fromkeys("lT", ("U", "U")),
-    "c": ("", ""),
-    "d": ("Tc", "CTc"),
-    "f": ("X", "X"),
-    "L": ("", "rw"),
-    "n": ("", "UC"),
-    "p": ("", "sA"),
-    "r": ("", "arwdDxt"),
-    "s": ("", "rwU"),
-    "t": ("", "C"),
-}
-"""The default privileges of PUBLIC and of the owner, by kind of object."""
-
-
-@_function("acldefault", "char oid -> _text")
-def _default_privileges(session: Session, kind: str, owner: int) -> list[str]:
-    if kind not in _PRIVILEGES:
-        raise PgError("22023", f"unrecognized object type abbreviation: {kind}")
-    name = next((x for x, y in session.roles.items() if y == owner), str(owner))
-    return [f"{x}={y}/{name}" for x, y in zip(("", name), _PRIVILEGES[kind], strict=True) if y]

@@ -9,6 +9,7 @@ from crescando.constraints import Check
 from crescando.engine.functions.formatting import quote_ident
 from crescando.sequences import owned_by
 from crescando.sql.postgres import oids
+from crescando_postgres.access.privileges import of_sequence
 from crescando_postgres.catalog import builtin
 from crescando_postgres.catalog.builtin import TYPES
 from crescando_postgres.catalog.entries import index_of
@@ -143,6 +144,7 @@ def last_value(session: Session, oid: int) -> int | None:
     """Return the value that a sequence has last returned, if any."""
     if (part := session.snapshot.parts.get(oid)) is None or part.kind != "sequence":
         raise PgError("42809", f'"{session.name_of(oid, "regclass")}" is not a sequence')
+    session.rights.require(of_sequence(part.value), "rU")
     value, is_called = part.value.state(session.counters)
     return value if is_called else None
 

@@ -15,19 +15,18 @@ from crescando.sql.postgres import oids
 from crescando.sql.postgres.inputs import parser
 from crescando.sql.routines import SystemSession
 from crescando.sql.search_path import SearchPath
+from crescando_postgres.access.privileges import Rights
 from crescando_postgres.activity.tracking import LOGGED_LENGTH_MAX, MONITORING
 from crescando_postgres.advisory import AdvisoryLocks
-from crescando_postgres.catalog.builtin import OWNER, OWNER_OID
 from crescando_postgres.catalog.definitions import Definitions
 from crescando_postgres.catalog.lookup import Lookup
 from crescando_postgres.catalog.relations import RELATIONS, Relation, Row
 from crescando_postgres.catalog.sizes import Sizes
 from crescando_postgres.catalog.snapshot import Snapshot
+from crescando_postgres.catalog.visibility import visible
 
 if TYPE_CHECKING:
     from crescando_postgres.session.executor import Executor
-
-_OTHER_ROLE_OID = 16382
 
 
 @dataclass(eq=False)
@@ -37,7 +36,6 @@ class Session(SystemSession):
     user: str
     settings: dict[str, str]
     pid: int
-    is_read_only: bool
     take_snapshot: Callable[[], Snapshot]
     locks: AdvisoryLocks
     store: crescando.Session
@@ -90,10 +88,14 @@ class Session(SystemSession):
         every = self.snapshot.namespaces.items()
         return {x: y for x, y in every if Namespace(schema=x).is_temporary and x != self.path.temporary}
 
+    @cached_property
+    def rights(self) -> Rights:
+        return Rights(self.snapshot.schemas, self.executor.guard.role)
+
     @property
     def roles(self) -> dict[str, int]:
         """The OIDs by name."""
-        return {self.user: _OTHER_ROLE_OID, OWNER: OWNER_OID}
+        return {name: each.oid for name, each in self.rights.roles.by_name.items()}
 
     def columns(
         self, relation: TableSchema, names: Sequence[str], equal: Mapping[str, int | str]
@@ -116,6 +118,8 @@ class Session(SystemSession):
 
     def _gathered(self, relation: Relation) -> list[Row]:
         rows = _constant_rows(relation.name) + self.snapshot.rows(relation) + relation.rows("session", self)
+        if relation.namespace == "information_schema" and self.path.role:
+            rows = visible(relation.name, rows, self.rights, self.snapshot)
         if relation.namespace == "information_schema" and self.foreign_schemas:
             column = next((each for each in relation.columns if each.endswith("_schema")), "")
             return [row for row in rows if row.get(column) not in self.foreign_schemas]

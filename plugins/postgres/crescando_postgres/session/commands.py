@@ -10,6 +10,10 @@ from crescando.sql.parser.control import Control, read_control, read_modes
 from crescando.sql.parser.copy import Copy, read_copy
 from crescando.sql.parser.cursor import Cursor
 from crescando.sql.search_path import setting_of
+from crescando_postgres.access.edits import AccessCommand
+from crescando_postgres.access.grants import read_default_privileges, read_grant
+from crescando_postgres.access.owners import read_owned
+from crescando_postgres.access.role_commands import read_role_command
 from crescando_postgres.errors import PgError
 from crescando_postgres.session.database_commands import Assignments, DatabaseCommand, read_database_command
 from crescando_postgres.session.guarded import Guarded, read_guarded
@@ -85,6 +89,7 @@ class Close:
 
 Command = (
     DatabaseCommand
+    | AccessCommand
     | Control
     | Set
     | Show
@@ -181,13 +186,21 @@ def _reset(cursor: Cursor, verb: str) -> Command:
     return Reset("RESET") if cursor.accept("all") else Set("RESET", ((_setting_name(cursor), None),))
 
 
-def _database(cursor: Cursor, verb: str) -> Command:
+def _definition(cursor: Cursor, verb: str) -> Command:
     def read_set() -> Assignments:
         command = _PARSERS[cursor.expect("set", "reset")](cursor, "")
         if not isinstance(command, Set):
             raise cursor.error()
         return command.assignments
 
+    match verb, cursor.key():
+        case _, "role" | "user" | "group":
+            return read_role_command(cursor, verb, read_set)
+        case "alter", "default":
+            return read_default_privileges(cursor)
+        case "drop", "owned":
+            return read_owned(cursor, verb)
+    cursor.refuse("default conversion")
     return read_database_command(cursor, verb, read_set)
 
 
@@ -260,7 +273,9 @@ def _count(cursor: Cursor) -> int:
 
 _PARSERS: dict[str, Callable[[Cursor, str], Command]] = {
     **dict.fromkeys(("fetch", "move"), _fetch),
-    **dict.fromkeys(("create", "alter", "drop"), _database),
+    **dict.fromkeys(("create", "alter", "drop"), _definition),
+    **dict.fromkeys(("grant", "revoke"), read_grant),
+    "reassign": read_owned,
     "set": _set,
     "reset": _reset,
     "show": _show,
@@ -276,8 +291,8 @@ _PARSERS: dict[str, Callable[[Cursor, str], Command]] = {
 
 _NOT_SUPPORTED = {
     **dict.fromkeys(("prepare transaction", "commit prepared", "rollback prepared"), ""),
-    **dict.fromkeys(("set transaction snapshot", "call", "checkpoint", "cluster", "grant"), ""),
-    **dict.fromkeys(("import", "load", "reassign", "refresh", "revoke", "security label"), ""),
+    **dict.fromkeys(("set transaction snapshot", "call", "checkpoint", "cluster"), ""),
+    **dict.fromkeys(("import", "load", "refresh", "security label"), ""),
     **dict.fromkeys(("listen", "notify"), "Use a change feed of the Python API."),
     "merge": "Use INSERT ... ON CONFLICT.",
 }

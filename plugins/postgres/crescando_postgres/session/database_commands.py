@@ -28,7 +28,7 @@ _OPTIONS = {
 
 @dataclass(frozen=True, slots=True)
 class DatabaseCommand:
-    """`action` is "create", "drop", "rename", "set", "reset all", or "alter" for what has no effect.
+    """`action` is "create", "drop", "rename", "set", "reset all", or "alter" for the rest.
 
     `other` is the template or the new name.
     """
@@ -39,6 +39,7 @@ class DatabaseCommand:
     may_be_missing: bool = False
     is_forced: bool = False
     assignments: Assignments = ()
+    owner: str = ""
 
 
 def read_database_command(cursor: Cursor, verb: str, read_set: Callable[[], Assignments]) -> DatabaseCommand:
@@ -49,8 +50,9 @@ def read_database_command(cursor: Cursor, verb: str, read_set: Callable[[], Assi
         is_forced = bool(cursor.accept("with ( force )", "( force )"))
         return DatabaseCommand(verb, name, may_be_missing=may_be_missing, is_forced=is_forced)
     if verb == "create":
-        template = _options(cursor).get("template", "default")
-        return DatabaseCommand(verb, name, "" if template in ("default", *EMPTY_TEMPLATES) else template)
+        template = (options := _options(cursor)).get("template", "default")
+        template = "" if template in ("default", *EMPTY_TEMPLATES) else template
+        return DatabaseCommand(verb, name, template, owner=options.get("owner", ""))
     cursor.refuse("set tablespace", "refresh collation")
     if cursor.accept("rename to"):
         return DatabaseCommand("rename", name, cursor.identifier().name)
@@ -59,9 +61,8 @@ def read_database_command(cursor: Cursor, verb: str, read_set: Callable[[], Assi
     if cursor.key() in ("set", "reset"):
         return DatabaseCommand("set", name, assignments=read_set())
     if cursor.accept("owner to"):
-        cursor.label()
-    else:
-        _options(cursor)
+        return DatabaseCommand(verb, name, owner=cursor.label())
+    _options(cursor)
     return DatabaseCommand(verb, name)
 
 

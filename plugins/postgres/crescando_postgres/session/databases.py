@@ -17,6 +17,9 @@ from crescando.names import BUILT_IN_DATABASES, DATABASE_ENTRY, has_database
 from crescando.namespaces import database_entry, require_database
 from crescando.sql.bound import Bound
 from crescando.sql.tree import Node, Parsed
+from crescando_postgres.access.edits import Edit
+from crescando_postgres.access.owners import new_owner, owned_by
+from crescando_postgres.access.privileges import Rights, denied, of_database
 from crescando_postgres.advisory import key_in
 from crescando_postgres.errors import PgError
 from crescando_postgres.session.database_commands import EMPTY_TEMPLATES, DatabaseCommand
@@ -111,11 +114,13 @@ class Databases:
         """Run a command for a session that is not in a transaction."""
         action, name, current = command.action, command.name, settings.path.database
         schemas = await interrupts.run(store.schemas_nowait())
+        _authorize(command, rights := Edit(schemas, settings))
+        clock = owned_by(settings.clock, new_owner(rights, command.owner))
 
         async def change(key: str, value: Any = None, **args: str) -> None:
             build = partial(Parsed, key, Node(key, -1, value, this=name, **args), ())
             interrupts.is_changing = True
-            handle: Any = store.sql_runner().run_or_submit(Bound(key, build, build), (), {})
+            handle: Any = clock.run(store.sql_runner().run_or_submit, Bound(key, build, build), (), {})
             await interrupts.wait(handle)
 
         new = name if action == "create" else command.other
@@ -140,6 +145,16 @@ class Databases:
         elif action != "alter":
             checked = {x: y if y is None else settings.checked_default(x, y) for x, y in command.assignments}
             await change("alter database", partial(_assigned, checked))
+
+
+def _authorize(command: DatabaseCommand, rights: Rights) -> None:
+    if command.action in ("create", "rename"):
+        rights.require_createdb(command.action)
+    if has_database(rights.catalog, name := command.other if command.action == "create" else command.name):
+        if command.action != "create":
+            rights.require_owner(of_database(rights.catalog, name))
+        elif not rights.owns(of_database(rights.catalog, name)):
+            raise denied(f'to copy database "{name}"')
 
 
 def _assigned(changes: dict[str, str | None], old: dict[str, str]) -> dict[str, str]:

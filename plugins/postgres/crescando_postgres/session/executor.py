@@ -2,20 +2,31 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Sequence
 from contextlib import suppress
+from functools import partial
 from math import inf
 from time import monotonic, time
 from typing import Any
 
 import crescando
 from crescando.errors import ConstraintError, CrescandoError, TableChangedError
+from crescando.sql.bound import Bound
+from crescando.sql.clock import Clock
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.parser.control import Control
 from crescando.sql.postgres.diagnosis import concerns_value
 from crescando.sql.printer import quoted_name
+from crescando.sql.tree import Node, Parsed
 from crescando_postgres import catalog, messages
+from crescando_postgres.access.checks import tree_of
+from crescando_postgres.access.edits import AccessCommand, Edit
+from crescando_postgres.access.guard import Guard
+from crescando_postgres.access.lease import LEASE_S
+from crescando_postgres.access.owners import alter_database_owner, alter_owner, new_owner, owned_by
+from crescando_postgres.access.roles import Catalog, roles_of
 from crescando_postgres.advisory import AdvisoryLocks
 from crescando_postgres.errors import PgError, concurrent_ddl, from_exception, within
 from crescando_postgres.output import Output
@@ -55,12 +66,13 @@ class Executor:
         self, store: crescando.Session, output: Output, user: str, is_read_only: bool, shared: Shared
     ) -> None:
         self._store, self._output, self._shared = store, output, shared
-        self._is_read_only_login = is_read_only
+        self._has_revoked = False
         store.locking.is_default = True
         self._locking, self._runner = store.locking, store.sql_runner()
         self.locks = AdvisoryLocks(store, self._warn)
         self.interrupts = Interrupts()
         self.settings = Settings(user, is_read_only, self._warn, store.locking)
+        self.guard = Guard(store, shared.lease.store, self.settings)
         self.planner = Planner(store, shared, self.interrupts, self.settings)
         self.transaction = Transaction(
             store, self.settings, is_read_only, self._warn, self.interrupts, self.locks
@@ -82,7 +94,6 @@ class Executor:
             self.settings.user,
             self._all_settings(),
             self._output.process_id,
-            self._is_read_only_login,
             lambda: self._shared.snapshots.of(self._store.schemas(), self.settings.clock.path.database),
             self.locks,
             self._store,
@@ -107,6 +118,8 @@ class Executor:
             raise
         finally:
             self.close_portals(is_commit)
+        if self._has_revoked:
+            await self._outlast_leases()
         if is_commit and self.settings.path.temporary:
             await after_commit(self._store, self.settings.path)
 
@@ -125,7 +138,7 @@ class Executor:
         translated = plan.translated
         if translated.kind == "query":
             return self.transaction.reads_snapshot or translated.is_locking
-        return translated.is_write or translated.tag == "EXECUTE"
+        return translated.is_write or translated.tag == "EXECUTE" or type(plan.command) is AccessCommand
 
     # Statements
 
@@ -168,6 +181,8 @@ class Executor:
             transaction.open()
         if translated.needs_refresh or translated.reads_session or translated.derived:
             return self._complete(plan, parameters, replan, None)
+        if self.settings.path.role and monotonic() > self._shared.lease.end_s:
+            return self._complete(plan, parameters, replan, None)
         interrupts.is_changing = translated.is_write and not transaction.is_open
         try:
             started = self._submit(plan, parameters, None)
@@ -189,6 +204,8 @@ class Executor:
         translated = plan.translated
         if translated.needs_refresh and await self.planner.refresh() is not plan.schemas:
             plan, parameters = await self._renewed(plan, parameters, replan)
+        if started is None and self.settings.path.role and monotonic() > self._shared.lease.end_s:
+            await self.interrupts.run(self._shared.lease.renew())
         # The store may find out about another server's DDL only while it runs the statement.
         for _ in range(ATTEMPTS_MAX):
             try:
@@ -234,17 +251,24 @@ class Executor:
         for assignment in session.assignments:
             self._set(*assignment)
 
-    def _submit(self, plan: Plan, parameters: tuple[Any, ...], session: catalog.Session | None) -> Any:
+    def _submit(
+        self,
+        plan: Plan,
+        parameters: tuple[Any, ...],
+        session: catalog.Session | None,
+        clock: Clock | None = None,
+    ) -> Any:
         """Return the store's result of a statement, or a handle for it. That of DDL is always a handle."""
         translated = plan.translated
-        source, clock = translated.source, self.settings.clock
+        source, clock = translated.source, clock or self.settings.clock
+        used = self.guard.approve(translated) if self.settings.path.role else translated.used
         if clock.zone != plan.zone:  # A portal keeps its zone, and sessions share the store's plan.
             clock = clock._replace(zone=plan.zone)
         values: Any = parameters[: len(translated.parameter_oids)]
         if not translated.is_direct:
             clock = clock.started()  # Binding can read the time, which must not precede now().
             source, values = translated.source_for(parameters), clock.run(translated.bind, values, session)
-        return clock.run(self._runner.run_or_submit, source, values, translated.used)
+        return clock.run(self._runner.run_or_submit, source, values, used)
 
     async def _change_schema(self, plan: Plan, parameters: tuple[Any, ...]) -> Result:
         translated, transaction = plan.translated, self.transaction
@@ -252,8 +276,19 @@ class Executor:
             with suppress(ConstraintError):  # The checks stay pending, and may concern other tables.
                 await transaction.set_constraints(Control("set constraints", defers=None))
         before = self._store.schemas()
+        owner = new_owner(Edit(before, self.settings), translated.new_owner)
+        transfer = None
+        if owner and translated.tag.startswith("ALTER"):
+            # The trial also keeps the statement's other actions from taking effect before a refusal.
+            (transfer := partial(alter_owner, translated, owner))(trial := Edit(before, self.settings))
+            transfer = transfer if trial.changed else None
+        if transfer and not transaction.is_open and len(tree_of(translated).expressions) > 1:
+            transaction.open()
         self.interrupts.is_changing = not transaction.is_open
-        await self.interrupts.wait(self._submit(plan, parameters, self._session(plan)))
+        clock = owned_by(self.settings.clock, owner)
+        await self.interrupts.wait(self._submit(plan, parameters, self._session(plan), clock))
+        if transfer:
+            await self._change_access(AccessCommand(translated.tag, transfer))
         if translated.tag != "SELECT":
             return Result(translated.tag)
         ending = [each.value for each in scan(plan.text, POSTGRES) if each.kind == "word"][-3:]
@@ -265,6 +300,29 @@ class Executor:
                 )
                 return Result(f"SELECT {n}")
         return Result("CREATE TABLE AS")
+
+    async def _change_access(self, command: AccessCommand) -> None:
+        edits: list[Edit] = []
+
+        def changed(schemas: Catalog) -> list[crescando.TableSchema]:
+            edits[:] = [Edit(schemas, self.settings)]
+            command.apply(edits[0])
+            return list(edits[0].changed.values())
+
+        build = partial(Parsed, command.tag, Node("set access", -1, changed), ())
+        self.interrupts.is_changing = not self.transaction.is_open
+        handle: Any = self._runner.run_or_submit(Bound(command.tag, build, build), (), {})
+        await self.interrupts.wait(handle)
+        for warning in edits[0].warnings:
+            self._warn(warning)
+        self._has_revoked |= command.may_revoke and bool(roles_of(edits[0].catalog).stored)
+        if self._has_revoked and not self.transaction.is_open:
+            await self._outlast_leases()
+
+    async def _outlast_leases(self) -> None:
+        """Wait until no server relies on a catalog from before a revocation; see `Lease`."""
+        self._has_revoked = False
+        await asyncio.sleep(1.1 * LEASE_S)  # A timer can fire a little early.
 
     async def query(self, text: str, is_last: bool) -> Result:
         """Run a query that is part of another statement."""
@@ -312,6 +370,8 @@ class Executor:
                 if is_local and not is_in_block:
                     self._warn(_outside_block("SET LOCAL", "WARNING"))
                 for name, value in assignments:
+                    if name == "role" and value not in (None, "none", self.settings.user):
+                        await self.planner.refresh()
                     self._set(name, value, is_local)
                 return Result(tag)
             case commands.Show():
@@ -329,6 +389,18 @@ class Executor:
                 if transaction.is_open or (is_in_block and command.action in ("create", "drop", "rename")):
                     raise PgError("25001", f"{tag} cannot run inside a transaction block")
                 await self._shared.databases.execute(command, self._store, self.settings, self.interrupts)
+                owner = new_owner(Edit(self._store.schemas(), self.settings), command.owner)
+                if owner and command.action == "alter":
+                    await self._change_access(
+                        AccessCommand(tag, partial(alter_database_owner, command.name, owner))
+                    )
+                return Result(tag)
+            case AccessCommand(tag):
+                transaction.check_writable(tag)
+                transaction.has_queried = True
+                if not transaction.is_open and (transaction.is_explicit or not is_last):
+                    transaction.open()
+                await self._change_access(command)
                 return Result(tag)
             case Guarded(text, ignored):
                 try:  # A statement that fails has no effect, so this needs no savepoint.
@@ -414,6 +486,7 @@ class Executor:
                 raise PgError("25001", "DISCARD ALL cannot run inside a transaction block")
             self.statements.discard_named()
             self.portals.discard_named()
+            self.settings.set("role", None)
         if tag in ("DISCARD SEQUENCES", "DISCARD ALL"):
             self._runner.current_values.discard()
         if tag in ("RESET", "DISCARD ALL"):

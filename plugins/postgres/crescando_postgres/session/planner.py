@@ -16,6 +16,7 @@ from crescando.sql.postgres.resolver import NoTemporarySchemaError
 from crescando.sql.postgres.translator import Translator
 from crescando.sql.scripts import Piece
 from crescando.sql.search_path import SearchPath
+from crescando_postgres.access.lease import Lease
 from crescando_postgres.activity.backends import Backends
 from crescando_postgres.catalog import CATALOG, Snapshots
 from crescando_postgres.errors import PgError, within
@@ -45,6 +46,7 @@ class Shared:
 
     def __init__(self, store: crescando.Session) -> None:
         self.databases, self.backends = Databases(store), Backends(store)
+        self.lease = Lease(store)
         self.translator, self.snapshots = Translator(CATALOG), Snapshots()
         self.prepared: OrderedDict[tuple[str, tuple[int, ...], str, SearchPath], Plan] = OrderedDict()
 
@@ -143,6 +145,8 @@ class Planner:
             schemas = await self.refresh()
         except CrescandoError:  # The statement's own error is the more useful one.
             return False
+        if error.sqlstate == "42501":  # A grant can be in any entry.
+            return schemas != plan.schemas
         used = plan.translated.used
         return any(_definition(schemas.get(name)) != _definition(each) for name, each in used.items())
 

@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 
 from crescando.sql.postgres.zones import catalog_rows
-from crescando_postgres.catalog.builtin import OWNER
 from crescando_postgres.catalog.relations import RELATIONS, Row, rows_of
 from crescando_postgres.catalog.session import Session
 from crescando_postgres.session.settings import display_name
@@ -20,19 +19,6 @@ def _settings(session: Session) -> Iterator[Row]:
 @rows_of("pg_timezone_names", "session")
 def _zones(_: Session) -> Iterator[Row]:
     return (dict(zip(RELATIONS["pg_timezone_names"].columns, each, strict=True)) for each in catalog_rows())
-
-
-@rows_of("pg_roles", "session")
-def _roles(session: Session) -> Iterator[Row]:
-    for name, oid in session.roles.items():
-        row = {"oid": oid, "rolname": name, "rolsuper": name == OWNER, "rolcreatedb": name == OWNER}
-        yield row | {"rolinherit": True, "rolcanlogin": True, "rolconnlimit": -1}
-
-
-@rows_of("pg_user", "session")
-def _users(session: Session) -> Iterator[Row]:
-    for name, oid in session.roles.items():
-        yield {"usename": name, "usesysid": oid, "usesuper": name == OWNER, "usecreatedb": name == OWNER}
 
 
 @rows_of("pg_prepared_statements", "session")

@@ -6,10 +6,12 @@ from collections.abc import Iterator
 
 from crescando.constraints import Check, ForeignKey
 from crescando.schema import TableSchema
+from crescando_postgres.access.privileges import of_entry, of_sequence
 from crescando_postgres.catalog import builtin
-from crescando_postgres.catalog.builtin import OWNER, OWNER_OID, TYPES, Type
+from crescando_postgres.catalog.builtin import OWNER_OID, TYPES, Type
 from crescando_postgres.catalog.entries import Entry
 from crescando_postgres.catalog.introspection import expression_reference
+from crescando_postgres.catalog.privileges import acl_column, owner_column
 from crescando_postgres.catalog.relations import RELATIONS, Row, rows_of
 from crescando_postgres.catalog.rows.types import type_with
 from crescando_postgres.catalog.sizes import PAGE_BYTES
@@ -35,7 +37,9 @@ def _class(oid: int, name: str, namespace: int, kind: str, width: int) -> Row:
 def class_row(entry: Entry, oid: int, name: str, kind: str, width: int) -> Row:
     """Return the ``pg_class`` row of an entry or of one of its indexes."""
     persistence = "t" if entry.table.namespace.is_temporary else "p"
-    return _class(oid, name, entry.namespace_oid, kind, width) | {"relpersistence": persistence}
+    target = of_sequence(entry.parts[oid].value) if kind == "S" else of_entry(entry.table)
+    row = _class(oid, name, entry.namespace_oid, kind, width) | {"relpersistence": persistence}
+    return row | {"relowner": target.owner, "relacl": None if kind == "i" else acl_column(target)}
 
 
 def attribute_row(relation: int, number: int, name: str, kind: Type) -> Row:
@@ -125,12 +129,20 @@ def _rules(entry: Entry) -> Iterator[Row]:
 @rows_of("pg_tables", "entry")
 def _tables(entry: Entry) -> Iterator[Row]:
     if entry.kind == "table":
-        row: Row = {"schemaname": entry.schema, "tablename": entry.name, "tableowner": OWNER}
+        row: Row = {
+            "schemaname": entry.schema,
+            "tablename": entry.name,
+            "tableowner": owner_column(entry.table),
+        }
         yield row | {"hasindexes": bool(entry.each("index")), "hastriggers": _has_triggers(entry.table)}
 
 
 @rows_of("pg_views", "entry")
 def _views(entry: Entry) -> Iterator[Row]:
     if entry.kind == "view":
-        row: Row = {"schemaname": entry.schema, "viewname": entry.name, "viewowner": OWNER}
+        row: Row = {
+            "schemaname": entry.schema,
+            "viewname": entry.name,
+            "viewowner": owner_column(entry.table),
+        }
         yield row | {"definition": lambda session: session.definitions.view(entry.table, False)}

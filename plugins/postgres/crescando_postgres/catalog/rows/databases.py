@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from crescando.names import DATABASE_ENTRY, Namespace
+from crescando_postgres.access.privileges import of_database, of_schema
 from crescando_postgres.catalog import builtin
-from crescando_postgres.catalog.builtin import OWNER, OWNER_OID
+from crescando_postgres.catalog.builtin import OWNER_OID
 from crescando_postgres.catalog.entries import Entry
+from crescando_postgres.catalog.privileges import acl_column
 from crescando_postgres.catalog.relations import RELATIONS, Row, rows_of
 from crescando_postgres.catalog.snapshot import Snapshot
 
@@ -22,7 +24,14 @@ def _tablespaces() -> Iterator[Row]:
 @rows_of("pg_database", "snapshot")
 def _databases(snapshot: Snapshot) -> Iterator[Row]:
     for name, oid in snapshot.databases.items():
-        row = {"oid": oid, "datname": name, "datdba": OWNER_OID, "encoding": builtin.UTF8}
+        own = of_database(snapshot.schemas, name)
+        row = {
+            "oid": oid,
+            "datname": name,
+            "datdba": own.owner,
+            "datacl": acl_column(own),
+            "encoding": builtin.UTF8,
+        }
         row.update(datallowconn=True, datconnlimit=-1, dattablespace=_DEFAULT_TABLESPACE)
         yield row | {"datlocprovider": "c", "datcollate": "C", "datctype": "C"}
 
@@ -30,9 +39,8 @@ def _databases(snapshot: Snapshot) -> Iterator[Row]:
 @rows_of("pg_namespace", "snapshot")
 def _namespaces(snapshot: Snapshot) -> Iterator[Row]:
     for name, oid in snapshot.namespaces.items():
-        # pg_dump writes REVOKE unless public has PostgreSQL's initial privileges.
-        privileges = [f"{OWNER}=UC/{OWNER}", f"=U/{OWNER}"] if name == "public" else None
-        yield {"oid": oid, "nspname": name, "nspowner": OWNER_OID, "nspacl": privileges}
+        own = of_schema(snapshot.schemas, Namespace(snapshot.database, name))
+        yield {"oid": oid, "nspname": name, "nspowner": own.owner, "nspacl": acl_column(own)}
 
 
 def _comment(catalog: str, oid: int, comment: str, number: int = 0) -> Row:

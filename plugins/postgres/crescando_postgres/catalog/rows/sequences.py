@@ -6,11 +6,14 @@ from collections.abc import Iterator
 from functools import partial
 
 from crescando.sequences import Sequence
-from crescando_postgres.catalog.builtin import OWNER, TYPES
+from crescando_postgres.access.privileges import of_sequence
+from crescando_postgres.catalog.builtin import TYPES
 from crescando_postgres.catalog.entries import Entry
 from crescando_postgres.catalog.introspection import last_value
+from crescando_postgres.catalog.privileges import owner_column
 from crescando_postgres.catalog.relations import RELATIONS, Row, rows_of
 from crescando_postgres.catalog.rows.classes import attribute_row, class_row
+from crescando_postgres.catalog.session import Session
 from crescando_postgres.types import field_of
 
 _COLUMNS = {"last_value": "int8", "log_cnt": "int8", "is_called": "bool"}
@@ -40,8 +43,18 @@ def _sequences(entry: Entry) -> Iterator[Row]:
         yield dict(zip(names, _parameters(each), strict=True), seqrelid=oid)
 
 
+def _last(oid: int, sequence: Sequence, session: Session) -> int | None:
+    return last_value(session, oid) if session.rights.has(of_sequence(sequence), "rU") else None
+
+
 @rows_of("pg_sequences", "entry")
 def _summaries(entry: Entry) -> Iterator[Row]:
     for oid, each in entry.each("sequence"):
-        values = entry.schema, each.local_name, OWNER, *_parameters(each), partial(last_value, oid=oid)
+        values = (
+            entry.schema,
+            each.local_name,
+            owner_column(entry.table),
+            *_parameters(each),
+            partial(_last, oid, each),
+        )
         yield dict(zip(RELATIONS["pg_sequences"].columns, values, strict=True))

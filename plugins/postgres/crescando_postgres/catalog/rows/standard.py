@@ -10,17 +10,16 @@ from crescando.names import Namespace
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sequences import Sequence
 from crescando.sql.information_schema import named, table_rows, yes
+from crescando_postgres.access.privileges import of_schema
+from crescando_postgres.access.roles import roles_of
 from crescando_postgres.catalog import builtin
-from crescando_postgres.catalog.builtin import OWNER, TYPES
+from crescando_postgres.catalog.builtin import TYPES
 from crescando_postgres.catalog.entries import Entry
 from crescando_postgres.catalog.overloads import procedures
 from crescando_postgres.catalog.relations import RELATIONS, Row, rows_of
 from crescando_postgres.catalog.session import Session
 from crescando_postgres.catalog.snapshot import Snapshot
 from crescando_postgres.types import field_of
-
-_PRIVILEGES = ("INSERT", "SELECT", "UPDATE", "REFERENCES", "DELETE", "TRUNCATE", "TRIGGER")
-"""The first four also apply to columns."""
 
 
 def _of_entry(name: str, entry: Entry) -> list[Row]:
@@ -54,7 +53,9 @@ def _catalog(snapshot: Snapshot) -> Iterator[Row]:
 @rows_of("schemata", "snapshot")
 def _schemas(snapshot: Snapshot) -> Iterator[Row]:
     for name in snapshot.namespaces:
-        yield {"catalog_name": snapshot.database, "schema_name": name, "schema_owner": OWNER}
+        schema = of_schema(snapshot.schemas, Namespace(snapshot.database, name))
+        owner = roles_of(snapshot.schemas).name_of(schema.owner)
+        yield {"catalog_name": snapshot.database, "schema_name": name, "schema_owner": owner}
 
 
 @rows_of("character_sets", "snapshot")
@@ -166,21 +167,6 @@ def _sequences(entry: Entry) -> Iterator[Row]:
             row.update(start_value=str(own.start), increment=str(own.step), cycle_option=yes(own.cycles))
             row["minimum_value"], row["maximum_value"] = map(str, each.bounds)
             yield row | {"data_type": builtin.format_type(field.oid)}
-
-
-@rows_of("table_privileges role_table_grants", "session")
-def _table_privileges(session: Session) -> Iterator[Row]:
-    grants = [(x, y) for x in session.roles for y in _PRIVILEGES if x == OWNER or y == "SELECT"]
-    for entry in session.snapshot.entries.values():
-        for role, privilege in grants if entry.table.is_listed else ():
-            row = _named("table", entry) | {"grantor": OWNER, "grantee": role, "privilege_type": privilege}
-            row.update(is_grantable=yes(role == OWNER), with_hierarchy=yes(privilege == "SELECT"))
-            yield row | {"columns": entry.numbers if privilege in _PRIVILEGES[:4] else ()}
-
-
-@rows_of("column_privileges", "session")
-def _column_privileges(session: Session) -> Iterator[Row]:
-    return (row | {"column_name": name} for row in _table_privileges(session) for name in row["columns"])
 
 
 def _data_type(prefix: str, name: str, snapshot: Snapshot) -> Row:

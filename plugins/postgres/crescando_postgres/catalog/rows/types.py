@@ -68,8 +68,9 @@ def _defined(entry: Entry) -> Iterator[Row]:
     for oid, _ in entry.each("default"):
         row["typdefaultbin"] = expression_reference(oid)
         row["typdefault"] = lambda session: session.definitions.default(entry.table, column, False)
-    yield row
-    yield _type(Type(f"_{entry.name}", entry.oid + 1, 0, -1, "A", entry.oid), entry.namespace_oid)
+    owner = {"typowner": entry.table.owner or OWNER_OID}
+    yield row | owner
+    yield _type(Type(f"_{entry.name}", entry.oid + 1, 0, -1, "A", entry.oid), entry.namespace_oid) | owner
 
 
 @rows_of("pg_enum", "entry")
