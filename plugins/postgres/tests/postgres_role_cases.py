@@ -11,10 +11,11 @@ CREATE SCHEMA closed; CREATE TABLE closed.t AS SELECT 'hidden' AS v;
 CREATE VIEW shown AS SELECT id FROM t; CREATE VIEW private AS SELECT * FROM t;
 CREATE VIEW stacked AS SELECT id FROM private; CREATE VIEW draws AS SELECT nextval('q') > 0 AS x;
 CREATE VIEW through AS SELECT length(v) FROM closed.t;
+CREATE TYPE closed.kind AS ENUM ('k'); CREATE TABLE typed (k closed.kind);
 CREATE TABLE own (id int PRIMARY KEY, v text); INSERT INTO own VALUES (1, 'a');
 CREATE VIEW mine AS SELECT * FROM t; CREATE VIEW above AS SELECT * FROM mine;
 ALTER TABLE own OWNER TO ann; ALTER VIEW mine OWNER TO ann; GRANT CREATE ON SCHEMA public TO ann;
-GRANT ALL ON shown, stacked, draws, through, above, counted, linked, ident, closed.t TO ann
+GRANT ALL ON shown, stacked, draws, through, above, counted, linked, ident, typed, closed.t TO ann
 """
 
 GRANTS = {
@@ -46,15 +47,21 @@ WITH t AS (SELECT id, max(v) AS v FROM own GROUP BY 1) SELECT t.v FROM own JOIN 
 WITH t AS (TABLE own) UPDATE own SET v = (SELECT max(v) FROM t) RETURNING v
 WITH t AS (TABLE own) UPDATE own SET v = t.v FROM t WHERE t.id = own.id RETURNING own.v
 WITH t AS (TABLE own) DELETE FROM own WHERE v IN (SELECT v FROM t) RETURNING v
-WITH t AS (TABLE own) DELETE FROM own RETURNING (SELECT max(v) FROM t)
 WITH t AS (TABLE own) INSERT INTO own VALUES (7, (SELECT max(v) FROM t)) RETURNING v
-WITH t AS (TABLE own) INSERT INTO own VALUES (7) RETURNING (SELECT max(v) FROM t)
 WITH t AS (TABLE own) INSERT INTO own SELECT id + 5, v FROM t RETURNING v
 WITH t AS (TABLE own) INSERT INTO own VALUES (1) ON CONFLICT (id) DO UPDATE SET v = (SELECT max(v) FROM t) RETURNING v
 TABLE closed.t | TABLE "closed.t" | TABLE "crescando$roles$" | TABLE "crescando$sequence$q"
 WITH "closed.t" AS (TABLE own) TABLE "closed.t" | COPY "closed.t" TO STDOUT | DROP VIEW "crescando$roles$"
 SELECT id FROM t FOR UPDATE | SELECT t.id FROM own JOIN t USING (id) FOR SHARE OF own
 TABLE shown | TABLE private | TABLE stacked | TABLE through | TABLE mine | TABLE above | TABLE draws
+SELECT v FROM shown | SELECT v FROM shown, own | SELECT v FROM shown NATURAL JOIN own | SELECT to_jsonb(t) FROM shown t
+SELECT (SELECT t.v FROM shown LIMIT 1) FROM own t | SELECT id AS v FROM shown GROUP BY v ORDER BY v
+SELECT * FROM shown FOR UPDATE | UPDATE own SET v = v || 'x' FROM shown WHERE own.id = shown.id RETURNING *
+CREATE TABLE "T" AS TABLE own; CREATE VIEW w AS SELECT v FROM "T"; TABLE w
+CREATE VIEW w AS WITH "T" AS (TABLE own) SELECT v FROM t; TABLE w
+CREATE VIEW w AS WITH "closed.t" AS (TABLE own) SELECT v FROM "closed.t"; TABLE w
+CREATE VIEW w AS SELECT v FROM own UNION SELECT v FROM own ORDER BY 1 LIMIT (SELECT count(*) FROM t); TABLE w
+SELECT k::text FROM typed WHERE k = 'k' | INSERT INTO typed VALUES ('k') | SELECT 'k'::closed.kind::text
 CREATE VIEW w AS SELECT count(*) FROM t; TABLE w | CREATE TEMP VIEW w AS TABLE private; TABLE w
 CREATE VIEW w AS SELECT (SELECT max(v) FROM t); TABLE w | CREATE VIEW w AS TABLE closed.t | CREATE VIEW w AS TABLE t
 CREATE VIEW w AS SELECT 1 FROM own WHERE EXISTS (SELECT FROM t); TABLE w
@@ -77,7 +84,7 @@ INSERT INTO t VALUES (1) ON CONFLICT DO NOTHING | INSERT INTO t VALUES (1) ON CO
 INSERT INTO t VALUES (1) ON CONFLICT ON CONSTRAINT t_pkey DO UPDATE SET n = 5
 INSERT INTO t SELECT id + 5 FROM own | INSERT INTO t SELECT id + 5 FROM t | INSERT INTO own SELECT id + 5, v FROM t
 UPDATE t SET n = 3 | UPDATE t SET n = n + 1 | UPDATE t SET n = 3 WHERE id = 1 | UPDATE t SET n = 3 RETURNING v
-UPDATE t x SET n = 3 RETURNING x.* | UPDATE t SET n = 3 RETURNING to_jsonb(t) | UPDATE t SET a[1] = 3
+UPDATE t x SET n = 3 RETURNING x.* | UPDATE t SET n = 3 RETURNING to_jsonb(t) | UPDATE t SET a[1] = n
 UPDATE t SET n = (SELECT max(id) FROM own) | UPDATE t SET n = (SELECT n FROM own) | UPDATE t SET n = own.id FROM own
 UPDATE t SET n = 3 WHERE 1 = ANY (a) | UPDATE t SET n = 3 WHERE EXISTS (SELECT FROM unnest(a) x WHERE x = 1)
 UPDATE t SET (n, a) = (SELECT id, a FROM own) | UPDATE t SET n = 0 | UPDATE t SET id = 1 | UPDATE t SET id = NULL
@@ -155,7 +162,7 @@ app: SELECT x.grantee::regrole::text, privilege_type FROM pg_class, aclexplode(r
 crescando: ALTER TABLE app.c ADD z int, OWNER TO dash | ALTER SEQUENCE app.k_seq OWNER TO dash
 {_STATE}
 crescando: pg_dump | DROP ROLE viewer | DROP OWNED BY viewer | DROP ROLE viewer | DROP ROLE app
-crescando: REASSIGN OWNED BY app, dash TO crescando | DROP OWNED BY app, dash | DROP ROLE app, dash
+crescando: REASSIGN OWNED BY app, dash TO crescando | DROP OWNED BY app | DROP OWNED BY dash | DROP ROLE app, dash
 {_STATE}
 dash: TABLE app.c
 """

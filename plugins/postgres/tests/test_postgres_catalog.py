@@ -257,7 +257,8 @@ def test_execute_passes_an_array(db):
 
 def test_a_query_sees_only_its_own_session(db, loaded):
     text = (
-        "SELECT current_user, setting, has_table_privilege(name, 'insert') FROM pg_settings WHERE name = $1"
+        "SELECT current_user, setting, has_schema_privilege('public', 'create') "
+        "FROM pg_settings WHERE name = $1"
     )
     with connect(loaded.read_only_conninfo) as other:
         db.execute("SET application_name = 'own'")

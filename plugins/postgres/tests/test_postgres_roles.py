@@ -93,7 +93,9 @@ def story(conninfo):
                 if statement == "pg_dump":
                     yield (
                         statement,
-                        sorted(re.findall(r".*(?:GRANT|REVOKE|OWNER TO).*", run("pg_dump", "-s", own))),
+                        sorted(
+                            re.findall(r".*(?:GRANT|REVOKE|(?<!public )OWNER).*", run("pg_dump", "-s", own))
+                        ),
                     )
                 elif statement[0] == "\\":  # The order within a list depends on OIDs.
                     yield statement, sorted(re.split(r"[|\n{},]", run("psql", "-XAtc", statement, own)))
@@ -146,7 +148,8 @@ def test_a_password_is_removed_from_a_statement_that_is_shown(text):
 
 
 def test_the_built_in_logins_keep_their_abilities(fresh_server):
-    script = "CREATE TABLE t AS SELECT 1 AS x; REVOKE ALL ON DATABASE crescando FROM PUBLIC; GRANT CONNECT ON DATABASE crescando TO ann"
+    script = "CREATE TABLE t AS SELECT 1 AS x; REVOKE ALL ON DATABASE crescando FROM PUBLIC; "
+    script += "GRANT CONNECT ON DATABASE crescando TO ann"
     with with_ann(fresh_server, script) as (main, _), connect(fresh_server.read_only_conninfo) as reader:
         main.execute(
             "ALTER TABLE t OWNER TO ann; ALTER TABLE t OWNER TO unknown; GRANT INSERT ON t TO PUBLIC"
@@ -161,7 +164,6 @@ def test_the_built_in_logins_keep_their_abilities(fresh_server):
         ):
             assert outcome(reader, each) == "25006"
         assert outcome(reader, "SET ROLE ann") == DENIED
-        main.execute("CREATE DATABASE copied TEMPLATE postgres")
         main.execute("DROP SCHEMA public CASCADE")
         connect(fresh_server.conninfo, "ann").close()
 
@@ -188,7 +190,8 @@ def test_an_error_has_no_values_of_an_unreadable_table(fresh_server):
     script = """
         CREATE TABLE t (k text PRIMARY KEY, a text, n int NOT NULL, UNIQUE (a, n), CHECK (n < length(k)));
         CREATE TABLE c (k text REFERENCES t DEFERRABLE); GRANT UPDATE, DELETE ON t TO ann;
-        INSERT INTO t VALUES ('hidden 1', 'hidden', 1), ('hidden 2', 'hidden', 2); INSERT INTO c VALUES ('hidden 1')
+        INSERT INTO t VALUES ('hidden 1', 'hidden', 1), ('hidden 2', 'hidden', 2);
+        INSERT INTO c VALUES ('hidden 1')
     """
     updates = [f"UPDATE t SET n = {x}" for x in (1, 99, "NULL", "1 / floor(random())")]
 

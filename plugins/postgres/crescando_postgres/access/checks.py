@@ -134,7 +134,9 @@ class Check:
 
     def _columns_of(self, select: Node) -> set[str]:
         """Return the column names that the tables of a subquery hide."""
-        tables = (x for x in _items(select) if self._is_table(x) and not (x.alias and x.args["alias"].columns))
+        tables = (
+            x for x in _items(select) if self._is_table(x) and not (x.alias and x.args["alias"].columns)
+        )
         return {name for each in tables for name in self._catalog[each.name].column_names}
 
     def defaults(self, table: TableSchema, columns: Collection[str]) -> None:
@@ -201,7 +203,7 @@ class Check:
                     if not (verb == "drop" and rights.owns(of_schema(catalog, each.entry.namespace))):
                         rights.require_owner(each)
         if kind == "sequence" and (column := tree.value.get("owner")):
-            rights.require_owner(table := of_entry(catalog[column[0]]))
+            table = of_entry(catalog[column[0]])
             owners = [rights.oid] if verb == "create" else [x.owner for x in _found(catalog, kind, tree.name)]
             if any(each != table.owner for each in owners):
                 raise PgError("55000", "sequence must have same owner as table it is linked to")
@@ -224,14 +226,19 @@ class Check:
             elif tree.key == "alter table" and node.key in ("add column", "set type"):
                 # These evaluate their expressions for the existing rows.
                 domain = node.args["to"].value.domain
-                for sql in (domain.default if domain else "", *(x.value for x in node.walk() if x.key == "stored")):
+                for sql in (
+                    domain.default if domain else "",
+                    *(x.value for x in node.walk() if x.key == "stored"),
+                ):
                     for call in calls_in(sql):
                         self.call(*call)
 
     def _creation(self, name: str) -> None:
         namespace = namespace_of(name, self._catalog)
         self._rights.require_schema(namespace, "C")
-        if namespace.is_temporary and not self._rights.has(of_database(self._catalog, namespace.database), "T"):
+        if namespace.is_temporary and not self._rights.has(
+            of_database(self._catalog, namespace.database), "T"
+        ):
             raise denied(f'to create temporary tables in database "{namespace.database}"')
 
 
@@ -252,7 +259,9 @@ def subjects(catalog: Catalog, tree: Node, tag: str) -> list[Securable]:
 def _found(catalog: Catalog, kind: str, name: str) -> list[Securable]:
     """Return the objects that a stored name can mean. An index has the owner of its table."""
     if kind == "index":
-        pairs = ((x, y) for x in catalog.values() for y in x.constraint_names if x.namespace.prefix + y == name)
+        pairs = (
+            (x, y) for x in catalog.values() for y in x.constraint_names if x.namespace.prefix + y == name
+        )
         return [of_entry(table)._replace(kind=kind, name=index) for table, index in pairs]
     if kind in ("type", "domain"):
         name = TYPE_ENTRY + name
@@ -278,7 +287,9 @@ def _locked(node: Node, aliases: Collection[str]) -> Iterator[Node]:
 
 def _defaulted(tree: Node, table: TableSchema) -> set[str]:
     """Return the columns to which a write assigns their defaults."""
-    found = {x.columns[0].name for x in tree.walk() if x.key == "assignment" and x.expression.key == "default"}
+    found = {
+        x.columns[0].name for x in tree.walk() if x.key == "assignment" and x.expression.key == "default"
+    }
     if tree.key == "insert":
         source = tree.expression
         given = [each.name for each in tree.columns] if source else []
