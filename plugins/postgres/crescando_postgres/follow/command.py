@@ -48,7 +48,7 @@ class Following:
 
     def __init__(self, args: argparse.Namespace) -> None:
         if args.db.startswith(("postgres://", "postgresql://")):
-            raise SpecError("--db names the crescando store; give a PostgreSQL URL to --follow")
+            raise SpecError("--db takes a directory or a crescando:// URL; give a PostgreSQL URL to --follow")
         if args.follow is None and not args.unfollow:
             for name in ("publication", "source_password_file", "slot", "as_text", "recopy"):
                 if getattr(args, name):

@@ -10,18 +10,16 @@ from contextlib import closing
 from time import monotonic
 from typing import NoReturn, Self
 
-from crescando.mirror import DivergedError, Mirror, end_mirror, mirrors
-
 import crescando
-from crescando.errors import ClosedError
+from crescando.mirror import DivergedError, Mirror, end_mirror, mirrors
 from crescando_postgres.follow import source
 from crescando_postgres.follow.driver import Address, Link
 from crescando_postgres.follow.mapping import Mapper
 from crescando_postgres.follow.problems import (
     FollowError,
     StoppedError,
-    TransientError,
     cannot_resume,
+    is_transient,
     retry_delay_s,
 )
 from crescando_postgres.follow.publication import describe
@@ -107,7 +105,7 @@ class Follower:
         Raises
         ------
         FollowError
-            If an attempt fails for another reason than an unreachable source, or the follower is closed.
+            If an attempt fails for another reason than an outage, or the follower is closed.
         TimeoutError
             After ``timeout`` seconds.
         """
@@ -157,11 +155,11 @@ class Follower:
                 started_s = monotonic()
                 try:
                     self._attempt()
-                except (StoppedError, ClosedError):
+                except StoppedError:
                     return
                 except Exception as error:  # noqa: BLE001 - the tracker logs it
                     wasted_s = monotonic() - max(started_s, tracker.progressed_s)
-                    tracker.state = "connecting" if isinstance(error, TransientError) else "blocked"
+                    tracker.state = "connecting" if is_transient(error) else "blocked"
                     tracker.fail(error, started_s)
                     delay_s = retry_delay_s(error, wasted_s)
                     tracker.wake.wait(delay_s)

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from crescando.errors import CrescandoError
+from crescando import errors
 
 
-class FollowError(CrescandoError):
+class FollowError(errors.CrescandoError):
     """A publication cannot be followed. The message has the cause and the fix."""
 
 
@@ -30,6 +30,13 @@ def cannot_resume(cause: str) -> FollowError:
     return FollowError(f"{cause}; start with --recopy to copy the tables again")
 
 
+def is_transient(error: Exception) -> bool:
+    """Return whether an error stems from an outage of the source or the store."""
+    lost = errors.LostError, errors.ReadLostError, errors.LoadLostError, errors.LoadGoneError
+    silent = errors.DeadlineError, errors.NoQuorumError, errors.TransportError
+    return isinstance(error, (TransientError, *lost, *silent))
+
+
 def retry_delay_s(error: Exception, wasted_s: float) -> float:
     """Return the pause after a failure. A copy that keeps failing must not keep the source busy."""
-    return 0.5 if isinstance(error, TransientError) else min(2 + 5 * wasted_s, 600)
+    return 0.5 if is_transient(error) else min(2 + 5 * wasted_s, 600)

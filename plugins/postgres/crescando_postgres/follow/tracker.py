@@ -8,7 +8,7 @@ from math import inf
 from time import monotonic
 
 from crescando.errors import CrescandoError, MemoryFullError
-from crescando_postgres.follow.problems import FollowError, TransientError
+from crescando_postgres.follow.problems import FollowError, is_transient
 from crescando_postgres.follow.status import State, Status
 
 _log = logging.getLogger(__name__)
@@ -60,7 +60,7 @@ class Tracker:
                     'the copy of publication "%s" is behind: %s', self._publication, problem, exc_info=trace
                 )
             self._problem = problem
-            if not isinstance(error, TransientError):
+            if not is_transient(error):
                 self._failed_s = started_s
             self._changed.notify_all()
 
