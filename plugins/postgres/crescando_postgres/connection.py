@@ -321,7 +321,8 @@ class Connection(asyncio.BufferedProtocol):
         output = self._output
         # The certificate may have been reloaded since the handshake.
         binding = output.transport.get_extra_info("sslcontext").channel_binding if output.is_tls else None
-        exchange = auth.Exchange(self._server.logins, user, binding)
+        stored = await self._server.shared.lease.verifier(user)
+        exchange = auth.Exchange(self._server.logins, user, binding, stored)
         output.write(messages.authentication_sasl(exchange.mechanisms))
         mechanism, client_first = messages.parse_sasl_initial_response(await self._read_password_message())
         output.write(messages.authentication_sasl_continue(exchange.challenge(mechanism, client_first)))
@@ -330,7 +331,7 @@ class Connection(asyncio.BufferedProtocol):
             output.write(messages.authentication_sasl_final(exchange.verify(client_final)))
         except PgError:
             # An unknown user name may be a password that was typed in the wrong field.
-            name = user if user in (auth.USER, auth.READ_ONLY_USER) else "an unknown user"
+            name = user if stored or user in (auth.USER, auth.READ_ONLY_USER) else "an unknown user"
             _log.warning("password authentication failed for %s from %s", name, self._peer)
             raise
         output.write(messages.AUTHENTICATION_OK)

@@ -86,7 +86,8 @@ class Session:
 
     async def start(self, defaults: Mapping[str, str] | None = None) -> None:
         """Apply the database's defaults and the startup parameters, and report that the session is ready."""
-        self._settings.start(self._parameters, defaults or {})
+        of_role = self._executor.guard.connect(self._parameters.get("database", ""))
+        self._settings.start(self._parameters, {**(defaults or {}), **of_role})
         self._executor.locks.database = self._settings.path.database
         self._transaction.reset()
         self._ready()
@@ -269,6 +270,7 @@ class Session:
             raise report
         if report.position and self._script:
             report.position += self._script[0].start
+        self._executor.guard.redact(report)
         schema = localize(report, self._settings.path, self._store.schemas())
         self._script.clear()
         with suppress(PgError):
@@ -569,7 +571,7 @@ class Session:
             with within(text, copy.query):
                 return await self._copy_out(copy, is_last)
         self._copy = CopyIn(self._store, copy, may_join=self._is_extended, clock=self._settings.clock)
-        await self._interrupts.run(self._copy.start())
+        await self._interrupts.run(self._executor.guard.start_copy(copy, self._copy.start))
         self._output.write(messages.copy_in_response(self._copy.n_columns, copy.is_binary))
         return ""
 
@@ -580,7 +582,8 @@ class Session:
                 result = await self._executor.query(copy.query, is_last)
                 source.start_with(result.fields, result.rows)
             else:
-                await self._interrupts.run(source.start(self._settings.path))
+                start = partial(source.start, self._settings.path)
+                await self._interrupts.run(self._executor.guard.start_copy(copy, start))
             output.write(messages.copy_out_response(source.n_columns, copy.is_binary))
             async for data in source.messages():
                 output.write(data)
