@@ -11,6 +11,7 @@ from crescando.sql.parser.copy import Copy
 from crescando.sql.postgres.resolver import Resolver
 from crescando.sql.search_path import Name, SearchPath
 from crescando_postgres.errors import PgError
+from crescando_postgres.follow.gate import awaiting_copy
 
 LEASE_S = 600.0
 """The lease of a load or a pin, and so the longest pause that a client may make in a large COPY."""
@@ -18,15 +19,14 @@ LEASE_S = 600.0
 
 async def find_table(session: Session, copy: Copy, path: SearchPath) -> tuple[TableSchema, list[ColumnDef]]:
     """Return the current definitions of the table and of the copied columns."""
-    names, written = (
-        Resolver(await session.schemas_nowait(), path=path),
-        Name(copy.table, copy.schema, copy.database),
-    )
+    schemas = await session.schemas_nowait()
+    names, written = Resolver(schemas, path=path), Name(copy.table, copy.schema, copy.database)
     if copy.schema in SYSTEM_SCHEMAS:
         raise PgError(
             "42P01", f'relation "{written}" does not exist', hint="For a system catalog, copy a query."
         )
-    table = names.required(written)
+    with awaiting_copy(schemas):
+        table = names.required(written)
     if table.view:
         hint = "" if copy.is_in else "Try the COPY (SELECT ...) TO variant."
         raise PgError(

@@ -20,6 +20,7 @@ from crescando_postgres.access.lease import Lease
 from crescando_postgres.activity.backends import Backends
 from crescando_postgres.catalog import CATALOG, Snapshots
 from crescando_postgres.errors import PgError, within
+from crescando_postgres.follow.gate import awaiting_copy
 from crescando_postgres.session.commands import Declare, parse_command
 from crescando_postgres.session.databases import Databases
 from crescando_postgres.session.interrupts import Interrupts
@@ -79,7 +80,8 @@ class Planner:
             self._settings.use(self._settings.path.with_temporary())
         except PgError:
             if await self.refresh() is schemas:
-                raise
+                with awaiting_copy(schemas):
+                    raise
         return await self.translate(text, declared)
 
     async def check_syntax(self, source: str, statements: list[Piece]) -> None:
