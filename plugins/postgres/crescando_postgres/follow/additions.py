@@ -6,9 +6,8 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
-from crescando.mirror import Mirror
-
 import crescando
+from crescando.mirror import HiddenCopy, Mirror
 from crescando_postgres.follow.publication import Table
 from crescando_postgres.follow.snapshot import copy_tables
 from crescando_postgres.follow.source import Options
@@ -24,22 +23,21 @@ class Addition:
 
     def __init__(
         self,
-        store: crescando.Session,
         mirror: Mirror,
         options: Options,
         tables: dict[Table, crescando.TableSchema],
         tracker: Tracker,
     ) -> None:
         self.tables, self.held = list(tables), mirror.position
-        self._mirror, self._staged = mirror, []
+        self._mirror, self._staged = mirror, list[HiddenCopy]()
         with ExitStack() as stack:
             for schema in tables.values():
                 self._staged.append(mirror.stage(schema))
                 stack.callback(self._staged[-1].discard)
             self._discards = stack.pop_all()
         self._stop, self._thread = threading.Event(), ThreadPoolExecutor(1, "crescando-follow-copy")
-        targets = [(table, each.table) for table, each in zip(tables, self._staged, strict=True)]
-        self.snapshot = self._thread.submit(copy_tables, store, options, targets, tracker, self._stop)
+        targets = list(zip(tables, self._staged, strict=True))
+        self.snapshot = self._thread.submit(copy_tables, options, targets, tracker, self._stop)
 
     def adopt(self) -> None:
         """Have the mirror's next flush publish the finished copies."""

@@ -198,9 +198,7 @@ class Follower:
             if loss and not options.may_recopy:
                 raise loss
             is_new = loss or not mirror.position or identity != note.source
-            replication = Replication(
-                self._store, mirror, self._mapper, link, options, self._tracker, self._stop
-            )
+            replication = Replication(mirror, self._mapper, link, options, self._tracker, self._stop)
             replication.copy(suspects, identity if is_new else None)
             try:
                 replication.follow()

@@ -18,10 +18,8 @@ from math import inf
 from time import monotonic
 from typing import NamedTuple, NoReturn
 
-from crescando.mirror import Mirror
-
-import crescando
 from crescando.errors import CrescandoError
+from crescando.mirror import HiddenCopy, Mirror
 from crescando_postgres.follow import pgoutput
 from crescando_postgres.follow.additions import Addition
 from crescando_postgres.follow.driver import Link
@@ -62,7 +60,6 @@ class Replication:
 
     def __init__(
         self,
-        store: crescando.Session,
         mirror: Mirror,
         mapper: Mapper,
         link: Link,
@@ -70,7 +67,7 @@ class Replication:
         tracker: Tracker,
         stop: threading.Event,
     ) -> None:
-        self._store, self._mirror, self._mapper, self._link = store, mirror, mapper, link
+        self._mirror, self._mapper, self._link = mirror, mapper, link
         self._options, self._tracker, self._stop = options, tracker, stop
         self._slot = Slot(link, options.slot)
         self._tables = Tables(mirror, mapper, partial(describe, link, options.publication))
@@ -98,24 +95,24 @@ class Replication:
         for name in {tables.note.tables[oid].name for oid in old} - {each.stored_name for each in copied}:
             self._mapper.notice(f"table {name} has left the publication, and is dropped")
             mirror.drop(name)
-        targets = [(each, mirror.create(self._mapper.table(each))) for each in copied]
+        targets = [(each, mirror.stage(self._mapper.table(each))) for each in copied]
         if new_source:
             self._slot.drop()
             tables.note.source = new_source
         self._horizon = (
             self._copy(targets, bool(new_source)) if copied or new_source else probe(self._link)[0]
         )
+        for _, target in targets:
+            mirror.adopt(target)
         tables.replace(old, copied, self._horizon)
         if old and copied:
             _log.warning("copied again: %s", ", ".join(map(str, copied)))
         if self._start() == self._horizon:
             self._flush(self._horizon)
 
-    def _copy(self, targets: list[tuple[Table, crescando.Table]], keeps_slot: bool) -> int:
+    def _copy(self, targets: list[tuple[Table, HiddenCopy]], keeps_slot: bool) -> int:
         try:
-            return copy_tables(
-                self._store, self._options, targets, self._tracker, self._stop, keeps_slot=keeps_slot
-            )
+            return copy_tables(self._options, targets, self._tracker, self._stop, keeps_slot=keeps_slot)
         except CrescandoError as error:
             if keeps_slot and not isinstance(error, TransientError):
                 self._slot.drop()  # Without its copy, it would only retain the source's log.
@@ -235,7 +232,7 @@ class Replication:
             self._mapper.check(added, frozenset())
             self._mapper.prepare(added)
             schemas = {each: self._mapper.table(each) for each in added}
-            self._addition = Addition(self._store, self._mirror, self._options, schemas, self._tracker)
+            self._addition = Addition(self._mirror, self._options, schemas, self._tracker)
         except FollowError as error:
             self._fail_addition(error)
 

@@ -13,6 +13,7 @@ import pyarrow as pa
 import crescando
 from crescando.constraints import quoted
 from crescando.errors import CrescandoError, PostgresError
+from crescando.mirror import HiddenCopy
 from crescando.sql.printer import quoted as literal
 from crescando_postgres.copy.incoming import BLOCK_BYTES
 from crescando_postgres.copy.splitting import splitter
@@ -28,9 +29,8 @@ _CHANGED = "a table was altered or truncated as its copy began; the copy restart
 
 
 def copy_tables(
-    store: crescando.Session,
     options: Options,
-    targets: Sequence[tuple[Table, crescando.Table]],
+    targets: Sequence[tuple[Table, HiddenCopy]],
     tracker: Tracker,
     stop: threading.Event,
     *,
@@ -41,10 +41,9 @@ def copy_tables(
     with Link(options.address, stop) as link, _bar(link, tables, options.shows_progress) as advance:
         position = _open_snapshot(link, options, tables, stop, keeps_slot)
         for table, target in targets:
-            load = store.begin_load(target.name, job=f"~copy-{secrets.token_hex()}", lease_s=LEASE_S)
+            load, part = target.begin_load()
             try:
-                part = store.stage(load.ticket, 0, 0)
-                for rows in _read(link, table, load.ticket.schema.columns):
+                for rows in _read(link, table, target.schema.columns):
                     part.write(rows, nan_is_null=False)
                     tracker.copied_rows += len(rows)
                     advance(table, len(rows))
