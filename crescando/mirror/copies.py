@@ -7,8 +7,9 @@ from contextlib import closing
 from msgspec.structs import replace
 
 from crescando.client.alteration.attempts import SchemaChange
-from crescando.client.alteration.copies import fill
+from crescando.client.alteration.copies import begin_insertion, fill
 from crescando.client.alteration.definitions import Alteration
+from crescando.client.bulk.load import Load, StagedPart
 from crescando.client.futures.waiting import TIMEOUT_S_MAX
 from crescando.client.table import Table
 from crescando.errors import ConflictError
@@ -51,6 +52,11 @@ class HiddenCopy:
     def discard(self) -> None:
         """Drop the table, unless it has been published."""
         self._link.discard(self.owner)
+
+    def begin_load(self) -> tuple[Load, StagedPart]:
+        """Begin a bulk load of whole rows, and return it with its only part."""
+        dispatcher = self._link.dispatcher
+        return begin_insertion(dispatcher, self.stored, None, dispatcher.timeout_s)
 
     def copy_rows(self) -> None:
         """Load the rows of the existing table `schema`."""

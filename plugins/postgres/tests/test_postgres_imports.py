@@ -12,6 +12,7 @@ PUBLIC_MODULES = {"crescando.constraints", "crescando.errors", "crescando.schema
 PUBLIC_MODULES |= {"crescando.names", "crescando.namespaces", "crescando.originals", "crescando.sequences"}
 PUBLIC_MODULES |= {"crescando.nodes.server.systemd"}
 PUBLIC_MODULES |= {"crescando.cluster.service_monitor", "crescando.transactions.lock_listing"}
+PUBLIC_MODULES |= {"crescando.mirror"}
 FRONT_END = ("crescando.sql.", "crescando.datatypes.", "crescando.engine.functions.")
 
 
