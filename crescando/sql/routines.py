@@ -50,9 +50,11 @@ class Routine(NamedTuple):
     `body` is a template in DuckDB's SQL, with ``{}`` for the next argument and ``{all}`` for all. Or it is a
     Python function, which receives the session or None, and the arguments as strings; it returns None or a
     value whose `str` DuckDB can cast, and may raise `CrescandoError`. A volatile one is called for each row.
+    A destructive one is refused where it could be called for rows that the query then discards.
     """
 
     name: str
     result: DataType
     body: str | Callable[[Any, Sequence[str | None]], Any]
     is_volatile: bool = False
+    is_destructive: bool = False

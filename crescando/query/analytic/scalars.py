@@ -42,6 +42,7 @@ from crescando.query.analytic.common_types import (
 )
 from crescando.query.analytic.draws import Draws, is_random
 from crescando.query.analytic.pushdown import Pushdown, TableScan
+from crescando.query.analytic.routines import may_discard_rows
 from crescando.query.analytic.scope import CompiledField, NameScope, Query, find
 from crescando.query.analytic.terms import Bindings, Callback, TermWriter, bounded, can_fail, sql_type
 from crescando.query.sequence_functions import (
@@ -246,6 +247,12 @@ class ScalarCompiler(StatementTranslator):
         return CompiledField("array", bounded(sql), kind)
 
     def _routine_call(self, node: Node) -> CompiledField:
+        if node.value.is_destructive and may_discard_rows(node):
+            raise self.parsed.unsupported(
+                node,
+                f"{node.value.name} could affect rows that this query discards; "
+                "choose the rows in a subquery, and call it in the outer select list",
+            )
         arguments = [self.value(each).sql for each in node.expressions]
         sql = self._context.bindings.routine(node.value, self._context.session(node), arguments)
         return CompiledField(f"{node.value.name}()", sql, node.value.result)

@@ -99,11 +99,6 @@ class Calls(Expressions, ABC):
             x.type.category in (kind.category, "string", "unknown") or kind == TEXT for x, kind in pairs
         ):
             raise functions.missing(name, arguments)
-        if entry.is_destructive and _may_discard_rows(node):
-            hint = (
-                f"Choose the rows first: SELECT {name}(...) FROM (SELECT ... WHERE ... LIMIT ...) AS chosen."
-            )
-            raise unsupported(f"{name} in a condition, in FROM or before LIMIT", hint)
         self.has_effects |= entry.is_volatile
         # In CASE, an error must wait until its branch is taken.
         is_late = self.has_effects or entry.reads_schemas or (nodes and self.n_cases)
@@ -290,22 +285,6 @@ def _missing(call: Node) -> PostgresError:
     return PostgresError("42883", f"function {call.this} does not exist or is not supported")
 
 
-def _may_discard_rows(call: Node) -> bool:
-    """Return whether DuckDB could evaluate a call for more rows than PostgreSQL does."""
-    if not any(each.key == "column" for each in call.walk(lambda each: each.key == "select")):
-        return False
-    node, is_output = call, False
-    while (query := node.parent) is not None:
-        if query.args.get("limit") or query.args.get("offset"):
-            return True
-        if query.key == "select" and node.arg_key == "expressions":
-            is_output = True
-        elif query.key == "select":
-            is_filtered = node.key != "with" and any(map(query.args.get, ("where", "joins", "having")))
-            if is_filtered or not is_output:
-                return True
-        node = query
-    return False
 
 
 def _check_plain(call: Node) -> None:

@@ -55,8 +55,6 @@ class Function:
         Whether the body receives the session before the arguments.
     reads_schemas, is_volatile : bool
         Either keeps a call with constant arguments from being evaluated before its statement runs.
-    is_destructive : bool
-        Whether a call is refused where it could be evaluated for rows that the query then discards.
     """
 
     body: Callable[..., Any] | str
@@ -85,7 +83,7 @@ class Function:
         """Return a call."""
         body = self.body if isinstance(self.body, str) else self.evaluate
         passed = TEXT if result.data_type.is_packed else result  # DuckDB cannot cast a string to it.
-        routine = Routine(name, passed.data_type, body, self.is_volatile or is_volatile)
+        routine = Routine(name, passed.data_type, body, self.is_volatile or is_volatile, self.is_destructive)
         node = Node(
             "routine",
             -1,

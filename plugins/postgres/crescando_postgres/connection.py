@@ -65,6 +65,7 @@ class Host(Protocol):
     logins: auth.Logins
     limits: Limits
     shared: Shared
+    defaults: dict[str, str]
     buffered_bytes: int
     read_buffer: memoryview
     turns: Turns
@@ -214,15 +215,18 @@ class Connection(asyncio.BufferedProtocol):
     # The task
 
     async def _run(self) -> None:
+        ending = "abandoned"
         try:
             parameters = await self._reader.run(self._read_startup())
             if parameters is not None:
                 await self._reader.run(self._authenticate(parameters["user"]))
                 session = self._open_session(parameters)
                 await session.start(
-                    await self._server.shared.databases.enter(parameters["database"], self.terminate)
+                    self._server.defaults | await self._server.shared.databases.enter(parameters["database"], self.terminate)
                 )
+                session.register(self.terminate)
                 await self._reader.run(self._serve(session))
+                ending = "closed"
         except (asyncio.CancelledError, EOFError):
             pass
         except Exception as error:  # noqa: BLE001 - from_exception logs what is unexpected
@@ -240,6 +244,9 @@ class Connection(asyncio.BufferedProtocol):
                 await self._session.close()
             except Exception:  # noqa: BLE001 - the connection must close in any case
                 _log.exception("cannot close the session of %s", self._peer)
+        if self._farewell is not None:
+            ending = "killed" if self._farewell.sqlstate in ("57P01", "40003") else "fatal"
+        self._server.shared.backends.remove(self._output.process_id, ending)
         self._output.transport.close()
         await self._server.shared.databases.leave(self.terminate)
         if not self._lost.done():

@@ -12,12 +12,16 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Self
 from urllib.parse import quote
 
+from crescando.errors import SpecError
 from crescando_postgres import auth
+from crescando_postgres.activity import signals  # noqa: F401  # Registers its functions.
+from crescando_postgres.activity.monitor import Monitor
 from crescando_postgres.connection import READ_AHEAD_BYTES, Connection
 from crescando_postgres.endpoint import BACKLOG, DEFAULT_ADDRESS, Endpoint
 from crescando_postgres.errors import PgError
 from crescando_postgres.limits import Limits
 from crescando_postgres.session import Shared
+from crescando_postgres.session.settings import SLOW_LOG, duration
 from crescando_postgres.turns import Turns
 
 if TYPE_CHECKING:
@@ -73,6 +77,9 @@ class Server:
         self._reloading = threading.Lock()
         self.limits = limits or Limits()
         self.shared = Shared(store)
+        self.defaults = {"max_connections": str(self.limits.max_connections)}
+        self._monitor = Monitor(store, self.shared.backends, self.limits.max_connections)
+        self._has_logged_stop = False
         self.on_store_stopped: Callable[[], object] | None = None
         self.buffered_bytes = 0
         # The loop fills and empties this within one callback, so all connections can share it.
@@ -103,10 +110,25 @@ class Server:
         loop = asyncio.get_running_loop()
         sockets = self.endpoint.bind()
         self._check()
+        self._monitor.watch()
         for each in sockets:
             self._listeners.append(
                 await loop.create_server(lambda: Connection(self), sock=each, backlog=BACKLOG)
             )
+
+    def log_slow_statements(self, min_duration_ms: int | None) -> None:
+        """Set ``log_min_duration_statement`` for new sessions; None turns the log off."""
+        if (value := "-1" if min_duration_ms is None else duration(str(min_duration_ms))) is None:
+            raise SpecError(f"min_duration_ms must be a non-negative integer or None, not {min_duration_ms!r}")
+        self.defaults[SLOW_LOG] = value
+
+    def serve_metrics(self, port: int = 9400, *, host: str = "127.0.0.1") -> str:
+        """Like ``Cluster.serve_metrics``, with the server and its followers, until the server closes."""
+        return self._monitor.endpoints.start(host, port)
+
+    def serve_dashboard(self, port: int = 9300, *, host: str = "127.0.0.1") -> str:
+        """Like ``Cluster.serve_dashboard``, with the server and its followers, until the server closes."""
+        return self._monitor.dashboard.start(host, port)
 
     def reload(self, *, password: str | None = None, read_only_password: str | None = None) -> None:
         """Read the certificate and key again, and replace the given passwords. Any thread may call this.
@@ -129,6 +151,7 @@ class Server:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
+        self._monitor.stop()
         while self._listeners:
             self._listeners.pop().close()
         self.endpoint.close()
@@ -155,7 +178,7 @@ class Server:
         """Enforce all timeouts with one timer, which costs less than a timer for each message."""
         interval_s = min(_CHECK_INTERVAL_S, self.limits.login_timeout_s, self.limits.stall_timeout_s)
         self._timer = asyncio.get_running_loop().call_later(interval_s, self._check)
-        now = monotonic()
+        now = self._monitor.heartbeat_s = monotonic()
         for connection in (*self._pending, *self._admitted.values()):
             connection.check(now)
         self.shared.databases.end_orphans()
@@ -165,6 +188,9 @@ class Server:
                 connection.terminate(self._farewell())
             if self.on_store_stopped is not None:
                 self.on_store_stopped()
+            elif not (self._has_logged_stop or self.store.is_closed):
+                self._has_logged_stop = True
+                _log.error("the store is unavailable: %s", self.store.stop_reason)
 
     # Called by connections
 

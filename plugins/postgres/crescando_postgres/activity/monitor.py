@@ -14,6 +14,7 @@ import crescando
 from crescando.cluster.service_monitor import Family, Figure, Service, ServiceMonitor
 from crescando_postgres.activity.backends import ACTIVE, STATES, Backends
 from crescando_postgres.activity.views import wait_event
+from crescando_postgres.follow.gate import is_copying
 from crescando_postgres.follow.status import State, statuses
 
 STALL_S = 10.0
@@ -51,7 +52,7 @@ class Monitor(ServiceMonitor):
     def _readiness(self) -> str:
         if not self.heartbeat_s:
             return "the server is not accepting connections"
-        return self.outage()
+        return self.outage() or ("the first copy is not complete" if is_copying(self._store) else "")
 
     def _sessions(self) -> tuple[Counter[str], int]:
         """Count the sessions by state, and those that wait for a lock."""

@@ -16,6 +16,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import lru_cache, partial
 from operator import call
+from time import time
 from types import NoneType
 from typing import Any
 
@@ -25,6 +26,8 @@ from crescando.sql.parser.control import Control
 from crescando.sql.parser.copy import Copy
 from crescando.sql.scripts import Piece, located_statements
 from crescando_postgres import messages
+from crescando_postgres.access.roles import roles_of
+from crescando_postgres.activity.backends import Backend
 from crescando_postgres.copy import CopyIn, CopyOut
 from crescando_postgres.errors import PgError, from_exception, localize, within
 from crescando_postgres.output import CHUNK_BYTES, Output
@@ -71,7 +74,8 @@ class Session:
         self._store, self._output, self._parameters = store, output, parameters
         self._executor = executor = Executor(store, output, parameters["user"], is_read_only, shared)
         self._transaction, self._settings = executor.transaction, executor.settings
-        self._interrupts = executor.interrupts
+        self._interrupts, self._activity = executor.interrupts, executor.activity
+        self._settings.is_superuser = self._is_superuser
         self._reported: dict[str, str] = {}
         self._reported_state: State | None = None
         self._is_handling = self._is_extended = self._is_skipping = self._is_copy_done = False
@@ -92,6 +96,19 @@ class Session:
         self._transaction.reset()
         self._ready()
 
+    def register(self, terminate: Callable[[PgError], None]) -> None:
+        """Let other sessions see this one, and end it with `terminate`."""
+        output, user, database = self._output, self._settings.user, self._settings.path.database
+        host, port, *_ = output.transport.get_extra_info("peername") or (None, None)
+        self._activity.label = f"[{output.process_id}] {user}@{database}"
+        self._executor.backends.add(
+            Backend(output.process_id, user, database, (host and host.partition("%")[0], port), self._store, self._executor, output, lambda: not self._is_handling, self.cancel, terminate)
+        )
+
+    def _is_superuser(self) -> bool:
+        role = roles_of(self._store.schemas()).by_name.get(self._settings.path.user)
+        return role is not None and role.superuser
+
     def cancel(self) -> None:
         """Interrupt the current statement, if there is one."""
         if self._is_handling or self._copy is not None:
@@ -109,6 +126,8 @@ class Session:
     async def close(self) -> None:
         """Discard unfinished work."""
         self._interrupts.clear()
+        self._activity.end(self._settings.slow_s)
+        self._activity.counts["rollback"] += bool(self._activity.transaction_s)
         try:
             await self._abort_copy()
         finally:
@@ -129,6 +148,8 @@ class Session:
             if self._deferred is not None:
                 deferred, self._deferred = self._deferred, None
                 await self._run_portal(*deferred, kind == messages.SYNC)
+            if self._activity.step and kind != messages.SYNC and self._copy is None:
+                self._activity.end(self._settings.slow_s)
             if self._undescribed is not None and not self._executes(kind, body, self._undescribed):
                 await self._describe_without_running(self._undescribed)
             if kind == messages.QUERY:
@@ -137,6 +158,8 @@ class Session:
             elif kind == messages.SYNC:
                 self._is_skipping = False
                 if self._commit_needs_store():
+                    if not self._activity.step:
+                        self._activity.begin(self._activity.query, "commit")
                     await self._commit()
                 self._ready()
             elif kind == messages.BIND:
@@ -153,6 +176,7 @@ class Session:
                 self._is_extended = True
                 name, n_rows = messages.parse_execute(body)
                 portal = self._executor.portals.get(name)
+                self._activity.begin(portal.plan.text)
                 if self._can_run_now(name, portal, n_rows):
                     await self._run_portal(portal, n_rows, True)
             elif kind == messages.DESCRIBE:
@@ -164,6 +188,8 @@ class Session:
             await self._fail(error, kind)
         finally:
             self._is_handling = False
+            if self._activity.step and self._deferred is None and self._copy is None:
+                self._activity.end(self._settings.slow_s)
 
     @property
     def is_between_statements(self) -> bool:
@@ -184,6 +210,7 @@ class Session:
             if describes:
                 self._describe_portal(portal)
             plan = portal.plan
+            self._activity.begin(plan.text)
             if is_plain and plan.translated.kind != "empty" and type(plan.command) is not Copy:
                 if self._settings.timeout_s:
                     self._start_timer()
@@ -238,6 +265,7 @@ class Session:
 
     async def _bind_message(self, bind: messages.Bind, size: int) -> None:
         plan = self._executor.statements.get(bind.statement)
+        self._activity.begin(plan.text, "bind")
         if self._transaction.is_failed:
             self._executor.check_not_failed(plan.text)
         if not self._executor.planner.is_current(plan):
@@ -268,6 +296,7 @@ class Session:
         report = from_exception(error)
         if report.severity == "FATAL" or self._store.is_closed:
             raise report
+        self._activity.counts.update(error=1, deadlock=int(report.sqlstate == "40P01"))
         if report.position and self._script:
             report.position += self._script[0].start
         self._executor.guard.redact(report)
@@ -308,6 +337,7 @@ class Session:
     def _ready(self) -> None:
         write, transaction = self._output.write, self._transaction
         self._interrupts.clear()
+        self._activity.end(self._settings.slow_s)
         self._executor.is_in_script = False
         if self._settings.state is not self._reported_state:
             self._reported_state = self._settings.state
@@ -328,6 +358,7 @@ class Session:
 
     async def _query(self, body: bytes) -> None:
         text = messages.parse_query(body)
+        self._activity.begin(text)
         self._executor.statements.items.pop("", None)
         statements = _split(text) if len(text) <= SHORT_LENGTH else await asyncio.to_thread(_split, text)
         if not statements:
@@ -375,6 +406,7 @@ class Session:
         if not is_last:
             await self._output.drain()
             await asyncio.sleep(0)  # Commands never wait, so a long script would keep the loop.
+            self._activity.transaction_s = self._activity.transaction_s or time()
 
     def _write_rows(self, result: Result, indexes: range, formats: tuple[int, ...]) -> range:
         """Write the first slice, which is usually the only one, and return the remaining indexes."""
@@ -412,6 +444,7 @@ class Session:
 
     async def _parse(self, name: str, text: str, declared: tuple[int, ...]) -> None:
         executor = self._executor
+        self._activity.begin(text, "parse")
         if not name:
             executor.statements.discard(name)
         statements = _split(text) if len(text) <= SHORT_LENGTH else await asyncio.to_thread(_split, text)
@@ -623,6 +656,7 @@ class Session:
             await copy.commit()
             if not is_last:
                 transaction.record_large_copy()
+        self._activity.counts["insert"] += copy.n_rows
         tag, self._copy = f"COPY {copy.n_rows}", None
         if self._script:
             self._script.popleft()

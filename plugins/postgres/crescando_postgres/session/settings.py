@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
+from math import inf
 from typing import NamedTuple
 
 import crescando
@@ -22,6 +23,8 @@ VALUE_LENGTH_MAX = 16_384
 
 LOCK_IDLE_TIMEOUT = "crescando.lock_idle_timeout"
 """How long a transaction can be idle before it loses its row locks to a waiter."""
+
+SLOW_LOG = "log_min_duration_statement"
 
 _Check = Callable[[str], str | None]
 """Returns the canonical form of a value, or None if it is invalid or not supported."""
@@ -43,7 +46,7 @@ def _milliseconds(value: str) -> int | None:
     return round(float(found[1]) * _UNITS_MS[found[2] or "ms"]) if found else None
 
 
-def _duration(value: str) -> str | None:
+def duration(value: str) -> str | None:
     if (n := _milliseconds(value)) is None or n >= 1 << 31:
         return None
     return next(f"{n // size:.0f}{unit}" for unit, size in _UNITS_MS.items() if not n % size) if n else "0"
@@ -157,13 +160,13 @@ _SETTINGS = {
         *(_Setting(name, value, None) for name, value in _CONSTANTS.items()),
         *(_Setting(name, value, str) for name, value in _WITHOUT_EFFECT.items()),
         *(_Setting(name, "on", boolean) for name in _SWITCHES.split()),
-        *(_Setting(name, "0", _duration) for name in (*_IDLE_TIMEOUTS, "lock_timeout", "statement_timeout")),
+        *(_Setting(name, "0", duration) for name in (*_IDLE_TIMEOUTS, "lock_timeout", "statement_timeout")),
         _Setting("application_name", "", lambda value: re.sub(r"[^ -~]", "?", value[:63])),
         _Setting("array_nulls", "on", _always("on"), "on"),
         _Setting("bytea_output", "hex", _one_of("hex"), "hex"),
         _Setting("client_encoding", "UTF8", _encoding, "UTF8"),
         _Setting("crescando.ddl_commits", "off", boolean),
-        _Setting(LOCK_IDLE_TIMEOUT, "10s", _duration),
+        _Setting(LOCK_IDLE_TIMEOUT, "10s", duration),
         _Setting("DateStyle", "ISO, MDY", _date_style, "ISO, MDY"),
         _Setting("default_transaction_deferrable", "off", boolean),
         _Setting("default_transaction_isolation", "read committed", _one_of(*LEVELS)),
@@ -171,6 +174,8 @@ _SETTINGS = {
         _Setting("default_with_oids", "off", _always("off"), "off"),
         _Setting("extra_float_digits", "1", _one_of("1", "2", "3"), "1, 2 or 3"),
         _Setting("IntervalStyle", "postgres", _interval_style),
+        _Setting(SLOW_LOG, "-1", lambda value: "-1" if value.strip() in ("-1", "-1ms") else duration(value)),
+        _Setting("max_connections", "", None),
         _Setting("jit", "off", boolean),
         _Setting("password_encryption", "scram-sha-256", _one_of("scram-sha-256"), "scram-sha-256"),
         _Setting("role", "none", _one_of("none"), "NONE"),
@@ -228,6 +233,7 @@ class Settings:
         """The OID of `user`, or 0 for a built-in login. `path` has the current role."""
         self.assume: Callable[[str], int] | None = None
         """Authorizes SET ROLE, and returns the role's OID."""
+        self.is_superuser: Callable[[], bool] = lambda: False
         self._assumed: dict[str, int] = {}
         self.user, self._is_read_only_login, self._warn = user, is_read_only, warn
         self._initial: Mapping[str, str] = {
@@ -243,6 +249,10 @@ class Settings:
         """Apply the database's defaults and the parameters of a StartupMessage, to which RESET returns."""
         self.use(SearchPath(parameters.get("database", DATABASE), user=self.user))
         given = [(name, value) for name, value in parameters.items() if name not in _NOT_SETTINGS]
+        # The client could not set these itself.
+        trusted = {x: y for x, y in defaults.items() if x in (SLOW_LOG, "max_connections")}
+        self.restore(State(*({**each, **trusted} for each in self.state)))
+        defaults = {x: y for x, y in defaults.items() if x not in trusted}
         for name, value in (*defaults.items(), *_options(parameters.get("options", "")), *given):
             if name.lower() == "timezone" and not zones.checked(value):
                 # JDBC always sends the zone of its machine, and must be able to connect.
@@ -259,6 +269,7 @@ class Settings:
             (_milliseconds(self.get(name)) or 0) / 1000
             for name in ("statement_timeout", "lock_timeout", LOCK_IDLE_TIMEOUT)
         )
+        self.slow_s = inf if (slow_ms := _milliseconds(self.get(SLOW_LOG))) is None else slow_ms / 1000
         self.zone = zones.setting_of(self.get("timezone"))
         user = self.user if (role := self.get("role")) == "none" else role
         path = SearchPath(
@@ -331,6 +342,8 @@ class Settings:
             if not _CUSTOM_NAME.fullmatch(name):
                 raise _unrecognized(name)
             return value
+        if name == SLOW_LOG and not self.is_superuser():
+            raise PgError("42501", f'permission denied to set parameter "{name}"')
         checked = setting.check(value) if setting.check else None
         if checked is None:
             raise _refusal(setting, value)
