@@ -264,6 +264,10 @@ class QueryCompiler:
             with bindings.grouping(bindings.grouped | grouped):
                 sql, fields = self._select_list(node, scalars, is_transparent)
                 rest = self._after_groups(node, scalars)
+        if node.parent and any(each.is_destructive for each in bindings.routines):
+            # DuckDB omits the calls of unused outputs. This condition uses all, and is always true.
+            used = f"length(CAST(hash({', '.join(each.sql for each in fields)}) AS VARCHAR)) > 0"
+            return Query(f"SELECT * FROM ({sql}{rows}{rest}) WHERE {used}", fields, ())
         return Query(sql + rows + rest, fields, source.scans if is_transparent else ())
 
     def _select_list(

@@ -50,7 +50,7 @@ def may_discard_rows(call: Node) -> bool:
         return False
     node, is_output = call, False
     while (query := node.parent) is not None:
-        if query.args.get("limit") or query.args.get("offset"):
+        if query.key in ("and", "or") or any(map(query.args.get, ("limit", "offset", "filter"))):
             return True
         if query.key == "select" and node.arg_key == "expressions":
             is_output = True

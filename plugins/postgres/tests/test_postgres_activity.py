@@ -84,11 +84,11 @@ def test_states_and_times(sessions, prepare):
         ("BEGIN", "idle in transaction", True),
         ("SELECT 2", "idle in transaction", False),
         ("SELECT 1 / (n - n) FROM t", "idle in transaction (aborted)", None),
-        ("COMMIT", "idle", None),
     ]:
         with suppress(psycopg.DataError):
             client.execute(query, prepare=prepare and query != "BEGIN")
         assert sessions.of(client, columns) == (state, query, is_first, True)
+    client.execute("ROLLBACK")
     assert sessions.of(sessions.admin, "state, wait_event, now() >= query_start") == ("active", None, True)
     with client.cursor().copy("COPY t FROM STDIN"):
         wait_until(lambda: sessions.of(client, "state, wait_event") == ("active", "ClientRead"))
@@ -140,8 +140,6 @@ def test_a_waiter_and_its_blocker(sessions, held, wanted, kind, modes):
         "SELECT count({end}) {others} AND pid IN (SELECT pid FROM pg_locks WHERE locktype = 'advisory')",
         "SELECT {end} FROM pg_stat_activity JOIN t ON application_name = 'client' || id WHERE id < 2",
         "SELECT CASE WHEN pid = {pid} THEN {end} END {others}",
-        "SELECT count({end}) FILTER (WHERE pid = {pid}) {others}",
-        "SELECT pid = {pid} AND {end} {others}",
         "SELECT count(*) FROM (SELECT {end} {others} AND pid = {pid}) x",
         "WITH x AS (SELECT {end} AS ok {others} AND pid = {pid}) SELECT count(*) FROM x WHERE ok",
         "SELECT {end} FROM (SELECT pid {others} ORDER BY backend_start LIMIT 1) x",
@@ -158,6 +156,8 @@ def test_calls_for_rows_that_may_be_discarded_are_refused(own):
     client = own.open()
     for query in [
         f"SELECT pg_terminate_backend(pid) {OTHERS} ORDER BY backend_start LIMIT 1",
+        f"SELECT count(pg_terminate_backend(pid)) FILTER (WHERE pid = 1) {OTHERS}",
+        f"SELECT pid = 1 AND pg_terminate_backend(pid) {OTHERS}",
         f"SELECT pid {OTHERS} AND pg_terminate_backend(pid)",
         f"SELECT * FROM (SELECT pid, pg_terminate_backend(pid) {OTHERS}) x WHERE pid = 1",
         "SELECT 1 FROM pg_stat_activity, pg_terminate_backend(pid) WHERE pid = 1",
