@@ -14,6 +14,7 @@ import crescando
 from crescando.cluster.service_monitor import Family, Figure, Service, ServiceMonitor
 from crescando_postgres.activity.backends import ACTIVE, STATES, Backends
 from crescando_postgres.activity.views import wait_event
+from crescando_postgres.follow.gate import is_copying
 from crescando_postgres.follow.status import State, statuses
 
 STALL_S = 10.0
