@@ -178,8 +178,11 @@ class Sources(Calls, ABC):
             item.args["db"] = identifier(SCHEMA) if is_shadowed else None
             return label, item, columns_of(table)
         is_listed = information_schema.NAME in names.path.items
+        is_declared = self.system and f"pg_catalog.{name.local}" in self.system.relations
         schema = name.schema or (
-            "pg_catalog" if name.local.startswith("pg_") else information_schema.NAME * is_listed
+            "pg_catalog"
+            if is_declared or name.local.startswith("pg_")
+            else information_schema.NAME * is_listed
         )
         if schema not in SYSTEM_SCHEMAS:
             raise missing_relation(name)

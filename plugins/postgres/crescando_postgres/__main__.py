@@ -20,6 +20,7 @@ from typing import Any
 import crescando
 from crescando.errors import ClosedError, CrescandoError, SpecError
 from crescando_postgres import auth, service
+from crescando_postgres.activity import options as monitoring
 from crescando_postgres.endpoint import DEFAULT_ADDRESS, Endpoint
 from crescando_postgres.follow import command as follow
 from crescando_postgres.limits import MIB, Limits
@@ -72,6 +73,7 @@ def make_parser() -> argparse.ArgumentParser:
         add(flag, metavar=metavar, default=default, help=f"with a URL: {meaning} (default: {default})")
 
     follow.add_options(parser)
+    monitoring.add_options(parser)
 
     add = parser.add_argument_group("connections").add_argument
     add(
@@ -217,11 +219,12 @@ def _run(args: argparse.Namespace) -> None:
     )
     endpoint.bind()
     url = connection_url(endpoint, auth.USER, password if given is None else None)
-    with closing(endpoint), _open_store(args) as store, following.running(store):
+    with closing(endpoint), _open_store(args) as store:
         server = Server(
             store, endpoint, password=password, read_only_password=read_only_password, limits=limits
         )
-        with hangup.handled_by(lambda: service.reload(server, owner, reader)):
+        monitoring.apply_options(args, server)
+        with following.running(store), hangup.handled_by(lambda: service.reload(server, owner, reader)):
             _serve(server, f"listening on {url}", is_embedded="://" not in args.db)
 
 

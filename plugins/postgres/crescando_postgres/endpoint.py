@@ -52,7 +52,7 @@ class Endpoint:
         key: str | os.PathLike[str] | None = None,
         require_tls: bool = False,
     ) -> None:
-        self.host, self.port = _split(address)
+        self.host, self.port = split_address(address)
         try:
             found = socket.getaddrinfo(self.host, self.port, type=socket.SOCK_STREAM)
         except (OSError, UnicodeError) as error:
@@ -122,7 +122,7 @@ class Endpoint:
             self._sockets.pop().close()
 
 
-def _split(address: str) -> tuple[str, int]:
+def split_address(address: str) -> tuple[str, int]:
     host, _, port = address.rpartition(":")
     is_bracketed = host.startswith("[") and host.endswith("]")
     host = host[1:-1] if is_bracketed else host

@@ -7,7 +7,7 @@ import logging
 from typing import TYPE_CHECKING
 
 from crescando.errors import SpecError
-from crescando_postgres.endpoint import _split
+from crescando_postgres.endpoint import split_address
 
 if TYPE_CHECKING:
     from crescando_postgres.server import Server
@@ -18,7 +18,7 @@ _log.setLevel(logging.INFO)  # With port 0, only the log has the URL.
 
 def _address(text: str) -> tuple[str, int]:
     try:
-        return _split(text)
+        return split_address(text)
     except SpecError:
         raise argparse.ArgumentTypeError(f"must be HOST:PORT, such as 127.0.0.1:9400, not {text!r}") from None
 
