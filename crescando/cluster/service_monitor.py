@@ -19,7 +19,7 @@ from crescando.nodes.monitor.health import Health, client_health
 from crescando.nodes.monitor.inspection import describe_processes
 from crescando.nodes.monitor.metrics import Family
 from crescando.protocol.discovery import NodeStatus
-from crescando.session.store import Store
+from crescando.session.store import Session, Store
 
 __all__ = ["Family", "Figure", "Service", "ServiceMonitor"]
 
@@ -38,14 +38,15 @@ class ServiceMonitor:
 
     def __init__(
         self,
-        store: Store[Any],
+        store: Session,
         liveness: Callable[[], str],
         readiness: Callable[[], str],
         families: Callable[[], Sequence[Family]],
         service: Callable[[], Service],
     ) -> None:
         self._store, self._liveness = store, liveness
-        self._is_embedded = isinstance(store.cluster, Cluster)
+        self._cluster: Any = store.cluster if isinstance(store, Store) else None
+        self._is_embedded = isinstance(self._cluster, Cluster)
         self.endpoints = MonitoringServer(self._describe, readiness, families)
         self.dashboard = Dashboard(self._health, SAMPLE_S, service)
         self._stopped = threading.Event()
@@ -71,18 +72,22 @@ class ServiceMonitor:
     def _describe(self) -> NodeStatus:
         if problem := self._liveness():
             raise CrescandoError(problem)
-        if isinstance(cluster := self._store.cluster, Cluster):
+        if isinstance(cluster := self._cluster, Cluster):
             return cluster._loop.call(lambda: describe_processes(cluster._processes, (), (), 0))
         return describe_processes(None, (), (), 0)  # Each node exports its own metrics.
 
     def _health(self) -> Health:
-        if isinstance(cluster := self._store.cluster, Cluster):
+        if self._cluster is None:
+            raise CrescandoError("the dashboard needs a store, not one of its sessions")
+        if isinstance(cluster := self._cluster, Cluster):
             return cluster._health()
         return client_health(cluster.name, cluster.described())
 
     def _problem(self) -> str:
         if not getattr(self._store._dispatcher.backend, "_is_connected", True):
             return "no connection to a lead router"
+        if self._cluster is None:
+            return ""
         try:
             return next((each.message for each in self._health().problems if each.kind in _OUTAGES), "")
         except CrescandoError as error:

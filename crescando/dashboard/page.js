@@ -41,7 +41,7 @@ const FIGURES = [
   ["Operations per scan", "per_scan", count, (totals) => `${count(totals.queued)} queued`],
   ["Memory", "memory_bytes", bytes, (totals) => `of ${bytes(totals.memory_limit)}`],
   ["Commits", "commits", rate, (totals) => `aborts ${rate(totals.aborts)}`],
-  ["Feed lag", "feed_lag", count, (totals) => `${count(totals.feeds)} followers`],
+  ["Feed lag", "feed_lag", count, (totals) => `${count(totals.feeds)} feeds`],
 ];
 const COLUMNS = [
   ["Rows", "rows", count],
