@@ -1,12 +1,16 @@
 """A follower's tables equal those of a real PostgreSQL, through changes of rows and definitions."""
 
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import pytest
 from crescando_postgres.follow import Follower, FollowError, replication, snapshot, unfollow
 from crescando_postgres.follow.source import position_of
+from msgspec.structs import replace
 
+import crescando
+from crescando.spec import ClusterSpec
 from tests.nodes.clusters import until
 
 WAIT_S = 90
@@ -261,6 +265,7 @@ def test_the_log_is_released_while_the_tables_are_quiet(pair, monkeypatch):
     pair.check("t")
 
 
+@pytest.mark.full
 def test_a_standby_takes_over_and_unfollow_drops_the_slot(pair):
     pair.start(TABLES)
     pair.check("t")
@@ -304,6 +309,7 @@ def test_a_lost_slot_leaves_a_readable_copy(pair, caplog, call, message):
     pair.check("t", total="SELECT sum(v) AS n FROM t")
 
 
+@pytest.mark.full
 def test_a_value_that_does_not_fit_blocks_until_either_fix(pair):
     pair.start(f"{TABLES} ALTER TABLE t ADD d date, ADD n numeric(4,1), ADD a int[], ADD z timestamptz")
     pair.check("t")
@@ -331,6 +337,7 @@ def test_a_view_blocks_a_change_that_would_break_it(pair, change):
     assert ("t" in pair.store.schemas()) == change.startswith("ALTER")
 
 
+@pytest.mark.full
 def test_an_added_table_does_not_replace_one_of_the_store(pair):
     pair.store.sql("CREATE TABLE u (mine int)")
     pair.start(TABLES, "TABLE t")
@@ -341,3 +348,62 @@ def test_an_added_table_does_not_replace_one_of_the_store(pair):
     until(lambda: not pair.local("SELECT * FROM t"), "the stream continues")
     pair.store.sql("DROP TABLE u")
     pair.check("t", "u")
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("is_first_copy", [True, False])
+def test_full_memory_blocks_until_less_is_published(source, is_first_copy):
+    grow = "INSERT INTO big SELECT n, repeat(md5(n::text), 30) FROM generate_series(1, 3000) n;"
+    source.execute(f"{TABLES} CREATE TABLE big (n int, s text); {grow * 8 * is_first_copy}")
+    source.execute("CREATE PUBLICATION p FOR TABLE u, big")
+    spec = ClusterSpec()
+    spec = replace(spec, storage=replace(spec.storage, memory_bytes=2 << 20))
+    with crescando.open(spec=spec) as store, Follower(store, source.url, "p") as follower:
+
+        def fill():
+            for _ in range(30):
+                follower.wait(WAIT_S)
+                source.execute(f"{grow} UPDATE u SET v = v + 3000")
+
+        with pytest.raises(FollowError, match="memory is full"):
+            fill()
+        if not is_first_copy:
+            assert store.sql("SELECT v - (SELECT count(*) FROM big) FROM u").rows() == [(1,)]
+            assert follower.status.lag_s > 0
+        source.execute("ALTER PUBLICATION p DROP TABLE big")
+        follower.wait(WAIT_S)
+        assert store.sql("SELECT v FROM u").rows() == source.execute("SELECT v FROM u")
+
+
+@pytest.mark.full
+def test_every_read_balances_while_tables_are_copied(pair):
+    pair.start("".join(f"CREATE TABLE {each} (n int);" for each in "abc"), "TABLE a, b")
+    pair.check("a", "b")
+    stop = threading.Event()
+
+    def write():
+        with pair.source.connect() as connection:
+            while not stop.wait(0.005):
+                connection.execute("".join(f"INSERT INTO {each} VALUES (1);" for each in "abc"))
+
+    def read():
+        seen = set()
+        with psycopg.connect(pair.server.url, autocommit=True) as connection:
+            while not stop.wait(0.01):
+                counts = [f"(SELECT count(*) FROM {x})" for x in "abc" if x in pair.store.schemas()]
+                seen.add(connection.execute(f"SELECT {', '.join(counts)}").fetchone())
+        return seen
+
+    with ThreadPoolExecutor() as pool:
+        writer, reader = pool.submit(write), pool.submit(read)
+        try:
+            pair.change("ALTER PUBLICATION p ADD TABLE c")
+            for table in "abc":
+                for action in ("ADD x int DEFAULT 3", "ALTER x TYPE text", "DROP x"):
+                    pair.change(f"ALTER TABLE {table} {action}")
+        finally:
+            stop.set()
+    writer.result()
+    assert len(reader.result()) > 3
+    assert [each for each in reader.result() if len(set(each)) > 1] == []
+    pair.check(*"abc")

@@ -43,7 +43,7 @@ _LOGIN_FIXES = {
     "pg_hba": "allow the user and this host in the source's pg_hba.conf",
     "does not exist": "check the URL",
 }
-_TRANSIENT = ("08", "40", "55006", "57")
+_TRANSIENT = ("08", "40", "55006", "55P03", "57")
 
 
 class Address:

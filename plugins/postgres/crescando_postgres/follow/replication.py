@@ -78,7 +78,8 @@ class Replication:
         self._flushed_s = self._described_s = self._next_catalog_s = self._next_addition_s = -inf
         self._addition: Addition | None = None
         self._has_failed_addition = False
-        self._added_s = -inf
+        self._added_s = self._probed_s = -inf
+        self._clock_offset_s = 0.0
 
     def copy(self, suspects: Set[int], new_source: str | None) -> None:
         """Copy the tables that the log cannot update; with ``new_source``, all of them from a new slot."""
@@ -170,10 +171,10 @@ class Replication:
     def _step(self, reached: int) -> bool:
         """Do what is due between transactions, and return whether tables were added."""
         tables, tracker = self._tables, self._tracker
-        clock_offset_s = self._probe()
+        self._probe()
         if reached < self._horizon:
             return False
-        current_s, settled_s = self._committed_s + clock_offset_s, None
+        current_s, settled_s = self._committed_s + self._clock_offset_s, None
         has_progressed = bool(self._n_transactions)
         while self._probes and self._probes[0].end <= reached:
             time_s, _, published = self._probes.popleft()
@@ -203,8 +204,8 @@ class Replication:
             self._begin_addition(added)
         return False
 
-    def _probe(self) -> float:
-        """Read the source's state, and return the difference between the local clock and its clock."""
+    def _probe(self) -> None:
+        """Read the source's catalog, log position and clock, as far as they are due."""
         now_s, tables, published = monotonic(), self._tables, None
         if (
             tables.may_be_outdated
@@ -214,10 +215,12 @@ class Replication:
             tables.refresh()
             self._described_s, published = now_s, tables.published
             self._next_catalog_s = now_s + max(CATALOG_S, (monotonic() - now_s) / CATALOG_SHARE)
-        asked_s = monotonic()
+        elif not self._n_transactions and now_s - self._probed_s < CATALOG_S:
+            return
+        self._probed_s = monotonic()
         self._tracker.end, source_s = probe(self._link)
         self._probes.append(_Probe(now_s, self._tracker.end, published))
-        return asked_s - source_s
+        self._clock_offset_s = self._probed_s - source_s
 
     def _flush(self, position: int) -> None:
         self._mirror.flush(position)

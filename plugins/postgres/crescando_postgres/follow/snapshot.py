@@ -72,6 +72,8 @@ def _open_snapshot(
             link.run("".join(f"SELECT FROM {_relation(each)} LIMIT 0;" for each in tables))
         except SourceError as error:
             raise TransientError(_CHANGED) if error.sqlstate == "42P01" else error from None
+        # This connection could wait behind DDL that waits for the other, which the source cannot detect.
+        exporter.run("SET lock_timeout = '2s'")
         current = describe(exporter, options.publication)
     if any(current.get(each.oid) != each for each in tables):
         raise TransientError(_CHANGED)

@@ -7,6 +7,7 @@ from functools import lru_cache
 from typing import Any
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from crescando import ColumnDef, TableSchema
 from crescando.errors import StatementError
@@ -33,6 +34,10 @@ def _converter(column: ColumnDef) -> Converter:
 def convert(column: ColumnDef, fields: Sequence[Any] | pa.Array) -> pa.Array:
     """Return the values of one column, given as bytes or None."""
     array = fields if isinstance(fields, pa.Array) else pa.array(fields, pa.large_binary())
+    if column.declared == "uuid":  # The source sends the normal form.
+        return array.cast(pa.large_string())
+    if column.type.descriptor.element and pc.starts_with(array, "[").true_count:
+        raise UnfitValueError(column, "the subscripts of an array must start at 1")
     try:
         return _converter(column).convert(Block([array], int)).column(0).combine_chunks()
     except StatementError as error:
