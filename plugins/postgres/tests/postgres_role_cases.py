@@ -12,10 +12,11 @@ CREATE VIEW shown AS SELECT id FROM t; CREATE VIEW private AS SELECT * FROM t;
 CREATE VIEW stacked AS SELECT id FROM private; CREATE VIEW draws AS SELECT nextval('q') > 0 AS x;
 CREATE VIEW through AS SELECT length(v) FROM closed.t;
 CREATE TYPE closed.kind AS ENUM ('k'); CREATE TABLE typed (k closed.kind);
+CREATE TABLE parent (id int PRIMARY KEY); CREATE TABLE child (id int REFERENCES parent);
 CREATE TABLE own (id int PRIMARY KEY, v text); INSERT INTO own VALUES (1, 'a');
 CREATE VIEW mine AS SELECT * FROM t; CREATE VIEW above AS SELECT * FROM mine;
 ALTER TABLE own OWNER TO ann; ALTER VIEW mine OWNER TO ann; GRANT CREATE ON SCHEMA public TO ann;
-GRANT ALL ON shown, stacked, draws, through, above, counted, linked, ident, typed, closed.t TO ann
+GRANT ALL ON shown, stacked, draws, through, above, counted, linked, ident, typed, parent, closed.t TO ann
 """
 
 GRANTS = {
@@ -90,6 +91,7 @@ UPDATE t SET n = 3 WHERE 1 = ANY (a) | UPDATE t SET n = 3 WHERE EXISTS (SELECT F
 UPDATE t SET (n, a) = (SELECT id, a FROM own) | UPDATE t SET n = 0 | UPDATE t SET id = 1 | UPDATE t SET id = NULL
 UPDATE own SET v = t.v FROM t WHERE t.id = own.id | UPDATE own SET v = (SELECT max(v) FROM t)
 DELETE FROM t | DELETE FROM t WHERE j ? 'k' | DELETE FROM t RETURNING * | DELETE FROM own USING t | TRUNCATE t
+TRUNCATE parent CASCADE
 SELECT nextval('q') > 0 | SELECT nextval(lower('Q')) > 0 | SELECT setval('q', 5) | SELECT last_value > 0 FROM q
 SELECT setval(pg_get_serial_sequence('counted', 'id'), 5) | SELECT sequence_last_value('q')
 INSERT INTO own VALUES (nextval(lower('Q')) + 9) | SELECT pg_sequence_last_value('ident_id_seq')

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator
 
 from crescando.names import Namespace, namespace_of
-from crescando.query.ddl.truncation import truncated
 from crescando.schema import TableSchema
 from crescando.sequences import Sequence, calls_in, find_sequence
 from crescando.sql.bound import Bound
@@ -51,7 +50,7 @@ class Check:
     def statement(self, translated: Translated) -> None:
         """Raise unless the role may run a statement that is bound for the same catalog."""
         used = [each for each in translated.used.values() if each]
-        self._named = {each.name for each in used if each.kind in ("table", "view")}
+        self._named = {each.name for each in used}
         for each in used:
             if each.kind not in ("schema", "database"):
                 self._rights.require_schema(each.namespace)
@@ -169,10 +168,10 @@ class Check:
                 self._relation(name, _LOCKS.get(MODES[tree.value], "wdD"))
         elif verb == "truncate":
             tables = [name for name in names if (found := self._entry(name)) and not found.view]
-            for table in truncated(self._catalog, tables, True) if tree.args["cascades"] else ():
-                tables.append(table.name)
             for table in map(self._catalog.__getitem__, tables):
                 self._relation(table.name, "D")
+                if tree.args["cascades"]:  # The loop reaches these too.
+                    tables += {each.table for each in table.referenced_by}.difference(tables)
                 if tree.args["restarts"] and any(x.has_sequence or x.owns for x in table.columns):
                     rights.require_owner(of_entry(table))
         elif kind == "schema":

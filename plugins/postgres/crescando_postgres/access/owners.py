@@ -41,7 +41,12 @@ def owned_by(clock: Clock, owner: int | None) -> Clock:
 
 def alter_owner(translated: Translated, owner: int, edit: Edit) -> None:
     """Apply the OWNER TO of an ALTER statement."""
-    for target in subjects(edit.catalog, tree_of(translated), translated.tag):
+    tree = tree_of(translated)
+    for target in subjects(edit.catalog, tree, translated.tag):
+        if target.owner != owner and any(each.key == "rename" for each in tree.expressions):
+            raise PgError(
+                "0A000", "OWNER TO together with RENAME is not supported", hint="Send two statements."
+            )
         is_linked = target.kind == "sequence" and (target.key != OWN or target.entry.columns[0].is_serial)
         if is_linked and target.owner != owner:
             raise PgError(

@@ -60,7 +60,10 @@ def _options(cursor: Cursor, name: str, *memberships: str) -> dict[str, Any]:
             continue
         cursor.refuse(*_REFUSED, "connection limit", "valid until", "admin", "sysid", "unencrypted password")
         if cursor.accept("password", "encrypted password"):
-            key, value = "verifier", "" if cursor.accept("null") else _verifier(name, cursor.value_of("string"))
+            key, value = (
+                "verifier",
+                "" if cursor.accept("null") else _verifier(name, cursor.value_of("string")),
+            )
         elif phrase := cursor.accept(*memberships):
             key, value = _MEMBERSHIPS[phrase], read_roles(cursor)
         else:
@@ -102,7 +105,7 @@ def _require_unused(edit: Edit, name: str) -> None:
 
 def _changeable(edit: Edit, name: str) -> Role:
     if (role := edit.role(name)).oid not in OIDS:
-        hint = "Its password is an option of the server." * role.login
+        hint = "Use the server's options for its password, and ALTER DATABASE for settings." * role.login
         raise PgError("0A000", f'changing the built-in role "{role.name}" is not supported', hint=hint)
     return role
 
