@@ -18,7 +18,6 @@ from crescando.access import with_initial_access
 from crescando.client.binder.sizes import bytes_of_all
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import table_of
-from crescando.client.table import Table
 from crescando.errors import ClosedError, Refused, RefusedError, SpecError, UnknownTableError, is_contention
 from crescando.mirror.changes import Changes, DivergedError, RawRow
 from crescando.mirror.copies import HiddenCopy
@@ -66,8 +65,7 @@ class Mirror:
         self._changes: dict[str, Changes] = {}
         self._copies: dict[str, HiddenCopy] = {}
         self._staged: set[HiddenCopy] = set()
-        self._removed: dict[str, bool] = {}
-        """The tables that are no longer followed, and whether each is kept."""
+        self._dropped: set[str] = set()
         self.pending = self._n_bytes = 0
         self.tables = self._own_tables()
 
@@ -149,13 +147,7 @@ class Mirror:
         """Follow a staged table. It replaces the rows and columns of a followed one of the same name."""
         self._forget_table(name := copy.schema.name)
         self._staged.remove(copy)
-        self._removed.pop(name, None)
         self._copies[name], self.tables[name] = copy, copy.schema
-
-    def create(self, schema: TableSchema) -> Table:
-        """`stage` and `adopt` a table, whose initial rows the caller loads before it reports changes."""
-        self.adopt(copy := self.stage(schema))
-        return copy.table
 
     def add_column(self, table: str, column: ColumnDef, value: Any = None) -> None:
         """Append a column, with a raw value for the existing rows."""
@@ -163,16 +155,11 @@ class Mirror:
         changes.add_column(column, value)
         self.tables[table] = changes.schema
 
-    def release(self, table: str) -> None:
-        """Make a table an ordinary one, after its changes so far."""
-        self._buffer(table, 0)
-        self._removed[table] = True
-
     def drop(self, table: str) -> None:
         """Drop a table."""
         self._forget_table(table_of(self.tables, table).name)
         del self.tables[table]
-        self._removed[table] = False
+        self._dropped.add(table)
 
     def _forget_table(self, table: str) -> None:
         self._forget_changes(table)
@@ -188,7 +175,7 @@ class Mirror:
     def _final(self, catalog: Catalog, table: str) -> TableSchema:
         """Return the next definition of a table, with its present comments and privileges."""
         new, old = self.tables[table], self._existing(catalog, table)
-        options = () if table in self._removed else ((FOLLOWED, self._name),)
+        options = ((FOLLOWED, self._name),)
         if (copy := self._copies.get(table)) is None:
             assert old is not None
             return replace(old, columns=old.columns + new.columns[len(old.columns) :], options=options)
@@ -219,7 +206,7 @@ class Mirror:
         except BaseException as error:
             self._fail(error)
             raise
-        self._changes, self._copies, self._removed = {}, {}, {}
+        self._changes, self._copies, self._dropped = {}, {}, set()
         self.pending = self._n_bytes = 0
 
     def _commit(self, state: State, catalog: Catalog) -> None:
@@ -227,7 +214,7 @@ class Mirror:
             raise ClosedError("the mirror is closed or has failed; open a new one")
         writes = self._writes(catalog)
         is_widened = any(len(self.tables[x].columns) != len(catalog[x].columns) for x in self._changes)
-        if self._copies or self._removed or is_widened or bool(state.position) != bool(self.position):
+        if self._copies or self._dropped or is_widened or bool(state.position) != bool(self.position):
             self._publish(state, catalog, writes)
         else:
             self._row.commit(catalog, state, writes)
@@ -251,7 +238,7 @@ class Mirror:
         return writes
 
     def _publish(self, state: State, catalog: Catalog, writes: Sequence[Request]) -> None:
-        own, names = self._row.table(catalog), sorted({*self._changes, *self._copies, *self._removed})
+        own, names = self._row.table(catalog), sorted({*self._changes, *self._copies, *self._dropped})
         old = [found for name in names if (found := self._existing(catalog, name))]
         new = [self._final(catalog, name) for name in names if name in self.tables]
         dropped = sorted({each.id for each in old} - {each.id for each in new})

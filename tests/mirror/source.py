@@ -6,7 +6,7 @@ import random
 from collections import Counter
 from typing import Any
 
-from crescando import Session
+from crescando import Session, Table
 from crescando.mirror import UNCHANGED, Mirror, RawRow
 from crescando.schema import ColumnDef, DataType, TableSchema
 
@@ -23,6 +23,11 @@ def table(name: str, key: str = "", **types: DataType) -> TableSchema:
     """Define a table; each letter of `key` names a column."""
     columns = tuple(ColumnDef(column, kind, column not in key) for column, kind in types.items())
     return TableSchema(name, columns, key[:1], tuple(key))
+
+
+def create(mirror: Mirror, schema: TableSchema) -> Table:
+    mirror.adopt(copy := mirror.stage(schema))
+    return copy.table
 
 
 def convert(column: ColumnDef, values: list[Any]) -> list[Any]:
@@ -45,7 +50,7 @@ class Source:
         self._create(table("notes", s=STRING))
 
     def _create(self, schema: TableSchema) -> None:
-        self.mirror.create(schema)
+        create(self.mirror, schema)
         self.rows[schema.name] = []
 
     def _value(self, column: ColumnDef) -> str | None:

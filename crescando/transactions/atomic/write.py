@@ -163,7 +163,8 @@ class AtomicWrite:
         self._updates: list[UpdateGuard] = []
         self.commit: Request | None = None
         for schema in map(_schema, self._writes):
-            require_writable(schema)
+            if schema.view:  # Only the store knows whether a table is still followed.
+                require_writable(schema)
         dispatcher, writes = self._dispatcher, self._writes
         self._claims = Claims(dispatcher.backend, supplied_keys(writes) if self._generation.has_keys else ())
         self.is_plain = is_plain(dispatcher, request)
