@@ -210,8 +210,8 @@ def decode_config(data: bytes) -> StoreConfig:
 
 
 def user_tables(config: StoreConfig) -> list[TableSchema]:
-    """Return the tables to report, which excludes views and the hidden copies of rewrites."""
-    return [each for each in config.tables if not (each.view or each.is_hidden)]
+    """Return the tables to report, which excludes views and internal tables."""
+    return [each for each in config.tables if each.is_listed and not each.view]
 
 
 def unsupported(config: StoreConfig, capability: str) -> PluginError:

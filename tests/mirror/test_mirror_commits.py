@@ -202,7 +202,6 @@ def test_views_comments_feeds_and_backups(store, tmp_path):
         next(feed)
         other.sql("BEGIN")
         other.sql("COMMENT ON TABLE t IS 'kept'")
-        other.sql("GRANT SELECT ON t TO PUBLIC")
         deposit(mirror, 0, 1)
         mirror.flush(2)
         other.sql("COMMIT")
