@@ -18,19 +18,24 @@ _SLOW_S = 0.01
 """Above this time per statement, two connections fill the cores and planning is negligible."""
 
 
+def load(link: Any, data: Dataset, *, is_logged: bool = False) -> None:
+    """Create, fill and index the tables."""
+    for name, columns, rows in data.definitions():
+        link.execute(f"CREATE {'' if is_logged else 'UNLOGGED'} TABLE {name} ({columns})")
+        with link.cursor().copy(f"COPY {name} FROM STDIN (FORMAT csv, HEADER)") as copy:
+            pyarrow.csv.write_csv(rows, buffer := io.BytesIO())
+            copy.write(buffer.getbuffer())
+        link.execute(f"ALTER TABLE {name} ADD PRIMARY KEY ({rows.column_names[0]})")
+    for column in data.indexed():
+        link.execute(f"CREATE INDEX ON {data.name} ({column})")
+    link.execute("VACUUM ANALYZE")
+
+
 @contextmanager
 def loaded(data: Dataset, answers: dict[str, tuple[Call, Any]]) -> Iterator[PostgresServer]:
     """Start a server with the tables, which must reproduce crescando's answer for each kind."""
     with closing(PostgresServer(1 << 30)) as server, server.connect() as link:
-        for name, columns, rows in data.definitions():
-            link.execute(f"CREATE UNLOGGED TABLE {name} ({columns})")
-            with link.cursor().copy(f"COPY {name} FROM STDIN (FORMAT csv, HEADER)") as copy:
-                pyarrow.csv.write_csv(rows, buffer := io.BytesIO())
-                copy.write(buffer.getbuffer())
-            link.execute(f"ALTER TABLE {name} ADD PRIMARY KEY ({rows.column_names[0]})")
-        for column in data.indexed():
-            link.execute(f"CREATE INDEX ON {data.name} ({column})")
-        link.execute("VACUUM ANALYZE")
+        load(link, data)
         for kind, (call, rows) in answers.items():
             check(kind, call, rows, link.execute(inline(call)).fetchall(), "PostgreSQL")
         yield server

@@ -20,6 +20,7 @@ SETTINGS = {
     "shared_buffers": "16MB",
     "max_wal_size": "64MB",
     "max_connections": "40",
+    "timezone": "UTC",
 }
 
 

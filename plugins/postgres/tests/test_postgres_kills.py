@@ -1,71 +1,25 @@
 """SIGKILL during migrations: each leaves the old schema with its rows or the new one, and nothing else."""
 
-import multiprocessing
 import os
 import random
 import signal
 import threading
 import time
 from collections import Counter
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from functools import partial
 
 import pytest
-from postgres_killable import serve
+from postgres_killable import serving
 
 from crescando.testing.checks import migrations
 from tests.durability.torture import Site
-from tests.nodes.clusters import PATIENCE_S, until
+from tests.nodes.clusters import until
 from tests.scale import full_only, scaled
 
 psycopg = pytest.importorskip("psycopg")
 
 APP = "shop"
-PRELOADED = [
-    "crescando_postgres.__main__",
-    "crescando.cluster.embedded",
-    "crescando.cluster.remote",
-    "crescando.composition.durable",
-    "crescando.engine.scan.engine",
-    "crescando.query.postgres.executor",
-    "pyarrow.parquet",
-    "pandas",
-    "pytest",  # Each child imports the main module again.
-    "crescando.query.executor",
-    "crescando.transactions.drafts.draft",
-]
-
-
-class Server:
-    """The command in a process of its own, which also reports its store's catalog."""
-
-    def __init__(self, arguments, plant):
-        # Forking from a process that has done the imports makes a restart cheap.
-        context = multiprocessing.get_context("forkserver")
-        context.set_forkserver_preload(PRELOADED)
-        self._pipe, other = context.Pipe()
-        self.process = context.Process(target=serve, args=(other, list(map(str, arguments)), plant))
-        self.process.start()
-        other.close()
-
-    def receive(self):
-        assert self._pipe.poll(PATIENCE_S)
-        return self._pipe.recv()
-
-    def catalog(self):
-        self._pipe.send(None)
-        return self.receive()
-
-
-@contextmanager
-def serving(*arguments, plant=""):
-    server = Server(arguments, plant)
-    try:
-        server.url = server.receive()
-        yield server
-    finally:
-        server.process.kill()
-        server.process.join()
 
 
 class Migrator:

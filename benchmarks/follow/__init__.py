@@ -1,0 +1,1 @@
+"""A follower against the PostgreSQL database that it follows."""
