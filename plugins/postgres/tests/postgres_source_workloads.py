@@ -122,6 +122,8 @@ TABLES = {
 }
 """The columns after ``id`` and ``tag``."""
 
+UNPARTITIONED = [each for each in TABLES if each != "parted"]
+
 SCHEMA = """
 CREATE SCHEMA sales;
 CREATE TYPE mood AS ENUM ('sad', 'it''s ok', 'happy');
@@ -205,7 +207,7 @@ class RandomWrites:
             move(-1, key) + move(key, other) + move(other, -1): 10,
             f"{delete} {one}": 10,
             f"SAVEPOINT s; {delete} true; ROLLBACK TO s": 3,
-            f"TRUNCATE {', '.join(rng.sample([*TABLES], rng.randint(1, 2)))}": 1,
+            f"TRUNCATE {', '.join(rng.sample(UNPARTITIONED, rng.randint(1, 2)))}": 1,
             f"INSERT INTO bulk (n) SELECT generate_series(1, {rng.randrange(3000)})": 1,
             f"UPDATE bulk SET n = n + 1 WHERE {some}": 2,
             f"DELETE FROM bulk WHERE {some}": 2,

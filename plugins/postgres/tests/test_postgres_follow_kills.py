@@ -33,6 +33,7 @@ SCHEDULED = {
     # 72 MB, which is above the store's limit for one commit.
     150: "INSERT INTO bulk (n, padding) SELECT n, repeat(md5(n::text), 250) FROM generate_series(1, 9000) n",
     170: "TRUNCATE bulk",
+    185: "TRUNCATE parted",
     200: "ALTER TABLE later ADD added text; UPDATE later SET added = id WHERE id < 500",
 }
 
@@ -131,8 +132,9 @@ class Soak:
                 writing.close()
                 self._compare()
         print(f"{self.version} transactions, {dict(self.counts)}")
-        # A retry or a new copy would conceal an error in applying changes.
-        assert not re.findall("Traceback|copied again", self._system.log.read_text())
+        # A retry or a new copy would conceal an error in applying changes. Only a truncated partition,
+        # which the source does not publish, needs a copy.
+        assert not re.findall(r"Traceback|copied again: (?!public.parted\n).*", self._system.log.read_text())
         assert not n_during_copy or any("first copy" in each for each in self.counts)
 
     @contextmanager
