@@ -194,6 +194,10 @@ bench-oltp: kernels ## pgbench and sysbench through the PostgreSQL server, again
 	$(INSTALL) -e '.[bench-engine]' -e plugins/postgres
 	$(BIN)/python -m benchmarks.oltp $(BENCH)
 
+bench-follow: kernels ## A follower's first copy, lag, backlog and statements, against its source PostgreSQL
+	$(INSTALL) -e '.[bench-engine]' -e plugins/postgres
+	$(BIN)/python -m benchmarks.follow $(BENCH)
+
 bench-constraints: kernels ## Batches of inserts with UNIQUE and FOREIGN KEY against the same without them
 	$(BIN)/python -m benchmarks.constraints $(BENCH)
 
