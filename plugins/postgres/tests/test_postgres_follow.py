@@ -2,12 +2,13 @@
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 
 import psycopg
 import pytest
+from crescando_postgres import ServerThread
 from crescando_postgres.follow import Follower, FollowError, replication, snapshot, unfollow
 from crescando_postgres.follow.source import position_of
-from msgspec.structs import replace
 
 import crescando
 from crescando.spec import ClusterSpec
@@ -247,9 +248,13 @@ def test_queries_are_refused_until_a_restarted_first_copy_is_complete(pair, paus
         with pytest.raises(psycopg.errors.CannotConnectNow):
             rows(pair.server.url, query)
     pair.source.execute("DELETE FROM t WHERE id = 1")
-    resume.set()
-    pair.start()
-    pair.check("t", "u")
+    with pair.store.session() as session, ServerThread(session) as other:
+        with pytest.raises(psycopg.errors.CannotConnectNow):
+            rows(other.url, "TABLE t")
+        resume.set()
+        pair.start()
+        pair.check("t", "u")
+        assert rows(other.url, "TABLE t") == rows(pair.source.url, "TABLE t")
 
 
 def test_the_log_is_released_while_the_tables_are_quiet(pair, monkeypatch):

@@ -80,6 +80,25 @@ def test_misplaced_options(arguments, message, tmp_path, capsys):
 
 
 @pytest.mark.full
+def test_a_slot_whose_log_was_discarded():
+    with (
+        closing(SourceServer(max_slot_wal_keep_size="0")) as server,
+        server.database() as source,
+        crescando.open() as store,
+    ):
+        source.execute("CREATE TABLE t (n int); CREATE PUBLICATION p FOR TABLE t")
+        with Follower(store, source.url, "p") as follower:
+            follower.wait(90)
+        for _ in range(3):
+            source.execute("INSERT INTO t VALUES (1); SELECT pg_switch_wal(); CHECKPOINT")
+        with Follower(store, source.url, "p") as follower, pytest.raises(FollowError, match="discarded"):
+            follower.wait(90)
+        with Follower(store, source.url, "p", recopy=True) as follower:
+            follower.wait(90)
+        assert store.sql("SELECT count(*) FROM t").rows() == [(3,)]
+
+
+@pytest.mark.full
 def test_a_wrong_wal_level():
     with (
         closing(SourceServer(wal_level="replica")) as server,
