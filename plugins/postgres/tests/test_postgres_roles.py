@@ -13,6 +13,7 @@ from crescando_postgres.access.guard import Guard
 from postgres_role_cases import GRANTS, MATRIX, STORY, TABLES
 from test_postgres_dialect import referee  # noqa: F401
 from test_postgres_dump import new_database, run
+from test_postgres_follow import pair  # noqa: F401
 from test_postgres_two_servers import servers  # noqa: F401
 
 import crescando
@@ -282,3 +283,17 @@ def test_roles_survive_a_restart_a_backup_and_a_template(tmp_path):
     with crescando.open() as store:
         restore(store, tmp_path / "backup")
         check(store)
+
+
+def test_followed_tables_keep_their_grants_and_get_the_default_ones(pair):  # noqa: F811
+    pair.start("CREATE TABLE t (id int PRIMARY KEY); CREATE TABLE u (id int); INSERT INTO t VALUES (1)")
+    pair.check("t")
+    script = "GRANT SELECT ON t TO ann; ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO ann"
+    with with_ann(pair.server, script) as (main, ann):
+        pair.change("TRUNCATE t; ALTER TABLE t ADD n int DEFAULT 2; INSERT INTO t VALUES (3)", "t")
+        pair.change("CREATE TABLE v AS SELECT 4 AS id", "v")
+        assert [outcome(ann, f"TABLE {each}") for each in "tuv"] == [[(3, 2)], DENIED, [(4,)]]
+        main.execute("REVOKE ALL ON ALL TABLES IN SCHEMA public FROM ann")
+        main.execute("ALTER TABLE u OWNER TO ann")
+        pair.change("INSERT INTO u VALUES (5)", "u")
+        assert [outcome(ann, f"TABLE {each}") for each in "tuv"] == [DENIED, [(5,)], DENIED]
