@@ -197,6 +197,23 @@ def test_the_read_only_login_sees_and_stops_only_itself(own):
     assert reader.execute(f"SELECT pg_terminate_backend({twin.pid})").fetchone() == (True,)
 
 
+def test_the_privileges_of_roles(sessions):
+    sessions.admin.execute("CREATE ROLE watcher LOGIN PASSWORD 'w'; CREATE ROLE worker LOGIN PASSWORD 'w'")
+    watcher, worker = (sessions.open(user=each, password="w") for each in ("watcher", "worker"))
+    for role, expected in (
+        ("pg_read_all_data", (None, "42501")),
+        ("pg_monitor", ("idle", "42501")),
+        ("pg_signal_backend", (None, "00000")),
+        ("worker", ("idle", "00000")),
+    ):
+        sessions.admin.execute(f"GRANT {role} TO watcher")
+        [(state,)] = watcher.execute(f"SELECT state {OTHERS} AND usename = 'worker'")
+        assert (state, sqlstate(watcher, f"SELECT pg_cancel_backend({worker.pid})")) == expected
+        assert sqlstate(watcher, f"SELECT pg_cancel_backend({sessions.admin.pid})") == "42501"
+        sessions.admin.execute(f"REVOKE {role} FROM watcher")
+    sessions.admin.execute("DROP ROLE watcher, worker")
+
+
 def test_statements_can_be_stopped_while_all_workers_are_busy(own):
     endless = "SELECT sum(a # b) FROM generate_series(1, 300000) a, generate_series(1, 300000) b"
     outcomes = [own.pool.submit(sqlstate, x, endless) for x in [own.open() for _ in range(READERS + 2)]]

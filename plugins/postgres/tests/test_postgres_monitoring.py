@@ -1,6 +1,8 @@
 """The server's readiness, metrics, dashboard and log of outages."""
 
 import json
+import os
+import signal
 import time
 from contextlib import closing
 from dataclasses import replace
@@ -16,6 +18,7 @@ import crescando
 from benchmarks.peers.processes import free_ports
 from crescando.certificates import Authority
 from crescando.cluster import service_monitor
+from crescando.testing.acceptance import launched
 
 psycopg = pytest.importorskip("psycopg")
 pytest.importorskip("prometheus_client")
@@ -92,3 +95,18 @@ def test_an_outage_and_its_end_are_logged_once(tmp_path, monkeypatch, caplog):
             store.close()
     assert began.startswith("the store is unavailable: ")
     assert ended.startswith("the store is available again after ")
+
+
+@pytest.mark.full
+def test_only_the_loss_of_the_last_replica_is_an_outage(tmp_path, monkeypatch):
+    monkeypatch.setattr(service_monitor, "SAMPLE_S", 0.2)
+    settings = "[cluster]\nreplication = 2\n[routers]\ncount = 1\n[storages]\ncount = 2\n[supers]\ncount = 1\n"
+    with launched(tmp_path, settings) as store, ServerThread(store) as running:
+        url, page = running.server.serve_metrics(0), running.server.serve_dashboard(0)
+        nodes = store.cluster.described()
+        wait_until(lambda: view(page)["is_healthy"])
+        os.kill(nodes["s1"].pid, signal.SIGKILL)
+        wait_until(lambda: "s1 (not responding)" in str(view(page)["warnings"]))
+        assert get(url, "/readyz") == (200, "ok")
+        os.kill(nodes["s2"].pid, signal.SIGKILL)
+        wait_until(lambda: "DATA UNAVAILABLE" in get(url, "/readyz")[1])
