@@ -22,13 +22,14 @@ DBT = os.environ.get("CRESCANDO_DBT")
 
 
 class Project:
-    """A copy of a project's directory, with a new database on the server of `connection`."""
+    """A copy of a project's directory, with a new database and its owner on the server of `connection`."""
 
     def __init__(self, source, parent, connection):
         info, database = connection.info, parent.name.lower()
-        connection.execute(f"CREATE DATABASE {database}")
+        connection.execute(f"CREATE USER {database} CREATEDB PASSWORD 'secret'")
+        connection.execute(f"CREATE DATABASE {database} OWNER {database}")
         self.directory = shutil.copytree(HERE / source, parent / info.user)
-        self._login = {"host": info.host, "port": info.port, "user": info.user, "password": info.password}
+        self._login = {"host": info.host, "port": info.port, "user": database, "password": "secret"}
         self._environment = {name: value for name, value in os.environ.items() if not name.startswith("PG")}
         self._environment |= {f"PG{name.upper()}": str(value) for name, value in self._login.items()}
         self._environment |= {"PGDATABASE": database, "DO_NOT_TRACK": "1"}
@@ -106,18 +107,21 @@ def build_twice(project):
     catalog, rows = dbt("catalog", "docs", "generate")["nodes"], {}
     for node in catalog.values():
         table = node["metadata"]
-        del table["owner"]
         # A snapshot's own columns depend on the clock.
         columns = ", ".join(f"{x} IS NULL" if x.startswith("dbt_") else x for x in node["columns"])
         rows[table["name"]] = sorted(
             project.rows(f"SELECT {columns} FROM {table['schema']}.{table['name']}"), key=repr
         )
-    return first, second, catalog, rows
+    grants = "SELECT table_name FROM information_schema.role_table_grants WHERE grantee = 'analyst'"
+    assert ("journal",) in (granted := sorted(project.rows(grants)))
+    return first, second, granted, catalog, rows
 
 
 @pytest.mark.full
 @pytest.mark.skipif(not DBT, reason="set CRESCANDO_DBT to the dbt program, as make test-full does")
 def test_dbt_behaves_as_on_postgresql(ours, referee, tmp_path):  # noqa: F811
+    for each in (ours, referee):
+        each.execute("CREATE ROLE analyst")
     expected = build_twice(Project("dbt_project", tmp_path, referee))
 
     assert [len(expected[-1][each]) for each in ("journal", "latest", "order_history")] == [2, 3, 4]

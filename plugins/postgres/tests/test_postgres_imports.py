@@ -13,6 +13,7 @@ PUBLIC_MODULES |= {"crescando.names", "crescando.namespaces", "crescando.origina
 PUBLIC_MODULES |= {"crescando.nodes.server.systemd"}
 PUBLIC_MODULES |= {"crescando.cluster.service_monitor", "crescando.transactions.lock_listing"}
 PUBLIC_MODULES |= {"crescando.mirror"}
+PUBLIC_MODULES |= {"crescando.access"}
 FRONT_END = ("crescando.sql.", "crescando.datatypes.", "crescando.engine.functions.")
 
 

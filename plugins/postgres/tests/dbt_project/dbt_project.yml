@@ -3,4 +3,5 @@ profile: shop
 flags:
   send_anonymous_usage_stats: false
 models:
+  +grants: {select: [analyst]}
   +persist_docs: {relation: true, columns: true}
