@@ -169,7 +169,7 @@ class Writes:
         columns = dict(zip(layout.refs, self._supplied(rows).values(), strict=False))
         terms: list[Term] = [parameter(seed, DataType.INT64), *columns]
         values = [Value(DataType.INT64, np.array([seed], np.int64)), *map(from_column, columns.values())]
-        tests = []
+        tests: list[Term] = []
         for ref, column in columns.items():
             if ref.type.is_float and 0 in column.to_list():  # The hash ignores the sign of zero.
                 wide = DataType.FLOAT64

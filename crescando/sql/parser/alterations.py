@@ -124,9 +124,9 @@ class Alterations(Elements):
         if phrase := self.accept("owner to", "cluster on", "set tablespace"):
             if self.is_postgres and self.peek().kind not in ("word", "quoted"):
                 raise self.error()
-            name = self.take().value
+            word = self.take().value
             if phrase == "owner to":
-                self.new_owner = name
+                self.new_owner = word
             return Node("ignored", -1, phrase)
         if self._accept_parameters() or (self.is_postgres and self.accept(*_STORAGE_ACTIONS)):
             return Node("ignored", -1, "storage")

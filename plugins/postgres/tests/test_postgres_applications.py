@@ -113,7 +113,8 @@ def build_twice(project):
             project.rows(f"SELECT {columns} FROM {table['schema']}.{table['name']}"), key=repr
         )
     grants = "SELECT table_name FROM information_schema.role_table_grants WHERE grantee = 'analyst'"
-    assert ("journal",) in (granted := sorted(project.rows(grants)))
+    granted = sorted(project.rows(grants))
+    assert ("journal",) in granted
     return first, second, granted, catalog, rows
 
 
