@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Iterator
 from crescando.names import Namespace, namespace_of
 from crescando.schema import TableSchema
 from crescando.sequences import Sequence, calls_in, find_sequence
-from crescando.sql.bound import Bound
+from crescando.sql.bound import Bound, parsed_from
 from crescando.sql.parser.locks import MODES
 from crescando.sql.postgres.statements import Translated
 from crescando.sql.tree import WRITES, Node, RowLock
@@ -124,7 +124,7 @@ class Check:
         pending = [(each, set(self._catalog[tree.this.name].column_names)) for each in parts if each]
         while pending:
             part, names = pending.pop()
-            for node in part.walk(lambda x, part=part: x.key == "select" and x is not part):  # type: ignore[misc]
+            for node in part.walk(lambda x, part=part: x.key == "select" and x is not part):
                 if node.key == "column" and (node.table == alias if node.table else node.name in names):
                     return True
                 if node.key == "select" and node is not part:
@@ -245,7 +245,7 @@ def tree_of(translated: Translated) -> Node:
     """Return the bound tree, without binding a statement again for its literals."""
     source = translated.source
     assert isinstance(source, Bound)
-    return (source.lifted[0] if source.lifted else source).build().tree
+    return parsed_from(source.lifted[0] if source.lifted else source).tree
 
 
 def subjects(catalog: Catalog, tree: Node, tag: str) -> list[Securable]:
