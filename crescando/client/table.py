@@ -238,7 +238,7 @@ class Table:
         rows : object
             One dict, an iterable of dicts or of tuples in column order, a dict of columns, a NumPy
             structured array, a pandas or Polars DataFrame, or an Arrow table or stream. Omitted columns
-            become NULL.
+            take their defaults, or else NULL.
         nan_is_null : bool, optional
             By default, pandas' missing values become NULL, except in a NOT NULL float column. False keeps
             NaN; True converts NaN to NULL for every kind of input.

@@ -504,14 +504,14 @@ class Session:
         return ControlHandle(self._dispatcher, future, lambda _: None, f"the removal of table {name!r}")
 
     def rename_table(self, old: str, new: str, *, timeout_s: float | None = None) -> Table:
-        """Rename a table and return it. No rows move, and the foreign keys that reference it follow.
+        """Rename a table and return it. No rows move, and its views and foreign keys follow.
 
         Raises
         ------
         UnknownTableError
             If `old` does not exist.
         RefusedError
-            If `new` is in use, or a view uses the table.
+            If `new` is in use.
         """
         self.table(old, timeout_s=timeout_s)
         alter_table(self._dispatcher, old, lambda table: msgspec.structs.replace(table, name=new), timeout_s)
