@@ -248,7 +248,7 @@ def test_queries_are_refused_until_a_restarted_first_copy_is_complete(pair, paus
         with pytest.raises(psycopg.errors.CannotConnectNow):
             rows(pair.server.url, query)
     pair.source.execute("DELETE FROM t WHERE id = 1")
-    with pair.store.session() as session, ServerThread(session) as other:
+    with pair.store.session("other") as session, ServerThread(session) as other:
         with pytest.raises(psycopg.errors.CannotConnectNow):
             rows(other.url, "TABLE t")
         resume.set()
