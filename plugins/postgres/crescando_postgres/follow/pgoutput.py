@@ -44,7 +44,8 @@ def relation(message: bytes) -> Relation:
     for _ in range(count):
         end = message.index(0, at + 1)
         name = message[at + 1 : end].decode()
-        found.columns.append((name, *struct.unpack_from(">Ii", message, end + 1)))
+        oid, modifier = struct.unpack_from(">Ii", message, end + 1)
+        found.columns.append((name, oid, modifier))
         if message[at] & 1 and identity != _FULL:
             found.key.add(name)
         at = end + 9
