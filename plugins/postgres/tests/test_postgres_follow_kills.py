@@ -164,8 +164,11 @@ class Soak:
             while not stop.wait(0.05):
                 try:
                     version, is_consistent = self._workload.observe(connection)
-                except psycopg.errors.CannotConnectNow:
-                    assert self.version < 0, "a complete copy is refused again"
+                except (psycopg.errors.CannotConnectNow, psycopg.errors.StatementCompletionUnknown) as error:
+                    if "first copy" in str(error):
+                        assert self.version < 0, "a complete copy is refused again"
+                    else:
+                        assert self.counts["cluster"], f"the store has had no outage, but reports: {error}"
                     continue
                 assert is_consistent, f"the source never had the state read at transaction {version}"
                 assert version >= self.version, f"reads went back from {self.version} to {version}"
