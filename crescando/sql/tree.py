@@ -34,6 +34,7 @@ DEFINITIONS = frozenset(
         "set access",
         "set comment",
         "owner",
+        "create extension",
         "analyze",
         "vacuum",
         "reindex",

@@ -61,6 +61,8 @@ class Parser(Alterations):
         if self._is_owner_change():
             self.source(";")
             return Node("owner", start)
+        if self.is_postgres and self._accept_preinstalled():
+            return Node("create extension", start)
         if not (phrase := self.accept(*readers)):
             raise self._refusal()
         verb, *words = phrase.replace("analyse", "analyze").split()
@@ -69,6 +71,15 @@ class Parser(Alterations):
         if self.key() not in ("", ";"):
             raise self.unexpected()
         return node
+
+    def _accept_preinstalled(self) -> bool:
+        """Consume the statement with which Rails' schemas begin. In PostgreSQL too, it changes nothing."""
+        if self.peek(5).value != "plpgsql" or not self.accept("create extension if not exists"):
+            return False
+        self.take()
+        if self.accept("with schema", "schema"):
+            self.label()
+        return True
 
     def _is_owner_change(self) -> bool:
         """Recognize ``ALTER anything OWNER TO role``, alone, which the store's dialect ignores."""

@@ -34,6 +34,10 @@ SCRIPTS = {
         SELECT public.lower('A')
         SELECT * FROM public.absent()
     """,
+    "the preinstalled extension": """
+        CREATE EXTENSION IF NOT EXISTS "plpgsql"
+        CREATE EXTENSION IF NOT EXISTS plpgsql WITH SCHEMA pg_catalog
+    """,
     "guarded DDL": """
         DO 'BEGIN CREATE TYPE hue AS ENUM (''a;''); EXCEPTION WHEN duplicate_object THEN null; END'
         DO 'BEGIN CREATE TYPE hue AS ENUM (''b''); EXCEPTION WHEN duplicate_object THEN null; END'
@@ -65,6 +69,7 @@ def test_a_script_has_the_same_outcomes(ours, referee, name):  # noqa: F811
     "statement",
     [
         "CREATE FUNCTION pg_temp.f() RETURNS int AS 'SELECT 1' LANGUAGE sql; SELECT * FROM pg_temp.f()",
+        "CREATE EXTENSION IF NOT EXISTS hstore",
         "DO 'BEGIN PERFORM 1; END'",
         "DO 'BEGIN DROP TABLE a; DROP TABLE b; EXCEPTION WHEN undefined_table THEN NULL; END'",
         "DO 'BEGIN DROP TABLE a; EXCEPTION WHEN undefined_table THEN DROP TABLE b; END'",

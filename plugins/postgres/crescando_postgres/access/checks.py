@@ -35,7 +35,7 @@ SEQUENCE_CALLS = {
 
 _WRITES = {"insert": "a", "update": "w", "delete": "d"}
 _LOCKS = {"access share": "r", "row exclusive": "awdD"}
-_WITHOUT_EFFECT = ("analyze", "vacuum", "reindex", "comment")
+_WITHOUT_EFFECT = ("analyze", "vacuum", "reindex", "comment", "create extension")
 
 
 class Check:
