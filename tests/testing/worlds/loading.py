@@ -422,6 +422,8 @@ def run_loading_seed(
     # One last load without faults.
     world.later(1.0, world.plan)
     run_to_rest(world)
+    # The last load can begin late and be abandoned, with all of its lease still to run.
+    world.time.run_until(world.time.now_s() + SHORT_LEASE_MS / 1000, events_max=EVENTS_MAX)
     return check_elastic(world, drawn, ConfigJudge(), lambda config: config, further=(check_loads,))
 
 
