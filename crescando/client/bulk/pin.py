@@ -10,6 +10,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import Future
+from contextlib import suppress
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
@@ -27,6 +28,7 @@ from crescando.engine.statement.ranges import intersect
 from crescando.engine.statement.row_errors import read_failed
 from crescando.engine.statement.shape import Column, Shape, encode_parameters
 from crescando.errors import (
+    ClosedError,
     CrescandoError,
     DeadlineError,
     InvariantError,
@@ -250,10 +252,12 @@ def _release(dispatcher: Dispatcher, ordered: Future[PinId]) -> None:
     def send_releases(found: Future[tuple[ProcessId, ...]]) -> None:
         if not found.exception():
             for process in found.result():
-                dispatcher.backend.ask_pinned(process, ReleasePin(ordered.result()))
+                with suppress(ClosedError):
+                    dispatcher.backend.ask_pinned(process, ReleasePin(ordered.result()))
 
     if not ordered.exception():
-        dispatcher.backend.holders().add_done_callback(send_releases)
+        with suppress(ClosedError):  # The caller may close the store as soon as it has the error.
+            dispatcher.backend.holders().add_done_callback(send_releases)
 
 
 def _gather_holdings(
