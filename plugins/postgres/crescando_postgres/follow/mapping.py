@@ -70,6 +70,8 @@ class Mapper:
         """Return a table without constraints other than its key, since the source enforces them."""
         for name in table.generated:
             self.notice(f"the generated column {table}.{name} is not published; compute it in a view")
+        if table.has_children:
+            self.notice(f"table {table} lacks the rows of its child tables; combine them in a view")
         columns = tuple(self.column(table, each) for each in table.columns)
         return TableSchema(table.stored_name, columns, "".join(table.key[:1]), table.key)
 

@@ -74,6 +74,7 @@ class Table(Struct, frozen=True):
     is_partitioned: bool
     leaf_keys: tuple[tuple[str, ...], ...]
     has_policy: bool
+    has_children: bool
 
     def __str__(self) -> str:
         return f"{self.schema}.{self.name}"
@@ -168,6 +169,7 @@ def _query(version: int, publication: str) -> str:
             'leaf_keys', ARRAY(
                 SELECT DISTINCT to_jsonb({_INDEX}) FROM pg_class c
                 WHERE c.oid = ANY (tree[2:]) AND c.relkind = 'r' AND c.relreplident IN ('d', 'i')),
+            'has_children', c.relkind = 'r' AND EXISTS (SELECT FROM pg_inherits WHERE inhparent = c.oid),
             'has_policy', row_security_active(c.oid))
         FROM pg_publication p JOIN pg_publication_tables t USING (pubname)
             JOIN pg_namespace n ON n.nspname = t.schemaname
