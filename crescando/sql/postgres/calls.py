@@ -285,8 +285,6 @@ def _missing(call: Node) -> PostgresError:
     return PostgresError("42883", f"function {call.this} does not exist or is not supported")
 
 
-
-
 def _check_plain(call: Node) -> None:
     if any(value for name, value in call.args.items() if name not in ("this", "expressions")):
         raise PostgresError("42809", f"{call.this} is not an aggregate function")

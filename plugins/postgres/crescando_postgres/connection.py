@@ -222,7 +222,8 @@ class Connection(asyncio.BufferedProtocol):
                 await self._reader.run(self._authenticate(parameters["user"]))
                 session = self._open_session(parameters)
                 await session.start(
-                    self._server.defaults | await self._server.shared.databases.enter(parameters["database"], self.terminate)
+                    self._server.defaults
+                    | await self._server.shared.databases.enter(parameters["database"], self.terminate)
                 )
                 session.register(self.terminate)
                 await self._reader.run(self._serve(session))

@@ -119,7 +119,9 @@ class Server:
     def log_slow_statements(self, min_duration_ms: int | None) -> None:
         """Set ``log_min_duration_statement`` for new sessions; None turns the log off."""
         if (value := "-1" if min_duration_ms is None else duration(str(min_duration_ms))) is None:
-            raise SpecError(f"min_duration_ms must be a non-negative integer or None, not {min_duration_ms!r}")
+            raise SpecError(
+                f"min_duration_ms must be a non-negative integer or None, not {min_duration_ms!r}"
+            )
         self.defaults[SLOW_LOG] = value
 
     def serve_metrics(self, port: int = 9400, *, host: str = "127.0.0.1") -> str:

@@ -101,7 +101,12 @@ def test_states_and_times(sessions, prepare):
         ("UPDATE t SET n = 1", "BEGIN; LOCK t", "relation", ("RowExclusive", "AccessExclusive")),
         ("ALTER TABLE t ADD m int", "BEGIN; LOCK t IN SHARE MODE", "relation", ("AccessExclusive", "Share")),
         ("LOCK t IN ACCESS SHARE MODE", "TRUNCATE t", "relation", ("AccessShare", "AccessExclusive")),
-        ("SELECT pg_advisory_xact_lock(-5)", "SELECT pg_advisory_lock_shared(-5)", "advisory", ("Exclusive", "Share")),
+        (
+            "SELECT pg_advisory_xact_lock(-5)",
+            "SELECT pg_advisory_lock_shared(-5)",
+            "advisory",
+            ("Exclusive", "Share"),
+        ),
         ("UPDATE t SET n = 1 WHERE id = 1", "UPDATE t SET n = 2", None, ()),
         ("CREATE TABLE u (a int)", "BEGIN; CREATE TABLE u (a int)", None, ()),
     ],
@@ -183,7 +188,9 @@ def test_signals(sessions):
 
 def test_the_read_only_login_sees_and_stops_only_itself(own):
     reader, twin = (own.open(user="crescando_readonly", password="only-reading") for _ in range(2))
-    seen = reader.execute("SELECT query, state, client_port FROM pg_stat_activity WHERE usename = 'crescando'")
+    seen = reader.execute(
+        "SELECT query, state, client_port FROM pg_stat_activity WHERE usename = 'crescando'"
+    )
     assert seen.fetchall() == [("<insufficient privilege>", None, None)]
     for query in (
         f"SELECT pg_cancel_backend({own.admin.pid})",
@@ -193,7 +200,9 @@ def test_the_read_only_login_sees_and_stops_only_itself(own):
     ):
         assert sqlstate(reader, query) == "42501"
     with pytest.raises(psycopg.OperationalError, match="permission denied"):
-        own.open(user="crescando_readonly", password="only-reading", options="-c log_min_duration_statement=0")
+        own.open(
+            user="crescando_readonly", password="only-reading", options="-c log_min_duration_statement=0"
+        )
     assert reader.execute(f"SELECT pg_terminate_backend({twin.pid})").fetchone() == (True,)
 
 

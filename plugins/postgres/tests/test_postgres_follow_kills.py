@@ -167,8 +167,8 @@ class Soak:
                 except (psycopg.errors.CannotConnectNow, psycopg.errors.StatementCompletionUnknown) as error:
                     if "first copy" in str(error):
                         assert self.version < 0, "a complete copy is refused again"
-                    else:
-                        assert self.counts["cluster"], f"the store has had no outage, but reports: {error}"
+                    elif not self.counts["cluster"]:  # Only its outage explains the error.
+                        raise
                     continue
                 assert is_consistent, f"the source never had the state read at transaction {version}"
                 assert version >= self.version, f"reads went back from {self.version} to {version}"

@@ -100,7 +100,9 @@ def test_an_outage_and_its_end_are_logged_once(tmp_path, monkeypatch, caplog):
 @pytest.mark.full
 def test_only_the_loss_of_the_last_replica_is_an_outage(tmp_path, monkeypatch):
     monkeypatch.setattr(service_monitor, "SAMPLE_S", 0.2)
-    settings = "[cluster]\nreplication = 2\n[routers]\ncount = 1\n[storages]\ncount = 2\n[supers]\ncount = 1\n"
+    settings = (
+        "[cluster]\nreplication = 2\n[routers]\ncount = 1\n[storages]\ncount = 2\n[supers]\ncount = 1\n"
+    )
     with launched(tmp_path, settings) as store, ServerThread(store) as running:
         url, page = running.server.serve_metrics(0), running.server.serve_dashboard(0)
         nodes = store.cluster.described()

@@ -245,7 +245,8 @@ def tree_of(translated: Translated) -> Node:
     """Return the bound tree, without binding a statement again for its literals."""
     source = translated.source
     assert isinstance(source, Bound)
-    return parsed_from(source.lifted[0] if source.lifted else source).tree
+    tree: Node = parsed_from(source.lifted[0] if source.lifted else source).tree
+    return tree
 
 
 def subjects(catalog: Catalog, tree: Node, tag: str) -> list[Securable]:

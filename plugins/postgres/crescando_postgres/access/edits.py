@@ -38,7 +38,9 @@ class Edit(Rights):
     def find(self, name: str) -> Role | None:
         """Return the role that a name or one of `OWN_ROLES` means."""
         if name in OWN_ROLES:
-            return self.roles.by_oid.get((self.settings.login or MAIN) if name == "session_user" else self.oid)
+            return self.roles.by_oid.get(
+                (self.settings.login or MAIN) if name == "session_user" else self.oid
+            )
         return self.roles.by_name.get(name)
 
     def role(self, name: str) -> Role:

@@ -121,7 +121,9 @@ def _schema(edit: Edit, name: str) -> Securable:
 def _targets(edit: Edit, kind: str, is_all: bool, name: Name) -> Iterator[Securable]:
     if is_all:
         edit.require_schema(namespace := _schema(edit, name.local).entry.namespace)
-        found = (x for each in edit.catalog.values() if each.namespace == namespace for x in relations_of(each))
+        found = (
+            x for each in edit.catalog.values() if each.namespace == namespace for x in relations_of(each)
+        )
         yield from (each for each in found if each.kind.replace("view", "table") == kind)
     elif kind == "schema":
         yield _schema(edit, name.local)
@@ -154,7 +156,9 @@ def _grant(change: _Change, kind: str, is_all: bool, names: list[Name], edit: Ed
             continue
         edit.require(target, PRIVILEGES[target.kind])
         sqlstate, outcome = ("01007", "were granted") if change.is_grant else ("01006", "could be revoked")
-        edit.warnings.append(PgError(sqlstate, f'no privileges {outcome} for "{target.name}"', severity="WARNING"))
+        edit.warnings.append(
+            PgError(sqlstate, f'no privileges {outcome} for "{target.name}"', severity="WARNING")
+        )
 
 
 def read_default_privileges(cursor: Cursor) -> AccessCommand:

@@ -107,7 +107,9 @@ class Rights:
             return True
         if self.oid == READ_ONLY:
             return any(each in "rUc" for each in letters)
-        held = [y for x, y in target.acl if x == EVERYONE or (target.owner if x == OWNER else x) in self.groups]
+        held = [
+            y for x, y in target.acl if x == EVERYONE or (target.owner if x == OWNER else x) in self.groups
+        ]
         held += (kinds.get(target.kind, "") for role, kinds in _IMPLIED.items() if role in self.groups)
         return not set(letters).isdisjoint("".join(held))
 

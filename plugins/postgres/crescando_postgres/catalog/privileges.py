@@ -42,7 +42,13 @@ _INITIAL = {
 }
 """The initial privileges of PUBLIC and of the owner, by kind of object."""
 
-_APPLICABLE = PRIVILEGES | {"column": "arwx", "any_column": "arwx", "function": "X", "type": "U", "tablespace": "C"}
+_APPLICABLE = PRIVILEGES | {
+    "column": "arwx",
+    "any_column": "arwx",
+    "function": "X",
+    "type": "U",
+    "tablespace": "C",
+}
 _NAME = r'"(?:[^"]|"")*+"|\w*'
 _ITEM = re.compile(rf"({_NAME})=([{''.join(NAMES)}]*)/({_NAME})")
 
@@ -110,7 +116,9 @@ def _role(session: Session, name: str) -> int:
 
 def _wanted(privileges: str, known: Callable[[str], bool]) -> list[tuple[str, bool]]:
     """Return each privilege of a list, and whether it has WITH GRANT OPTION or WITH ADMIN OPTION."""
-    found = [re.subn(" with (grant|admin) option$", "", each.strip().lower()) for each in privileges.split(",")]
+    found = [
+        re.subn(" with (grant|admin) option$", "", each.strip().lower()) for each in privileges.split(",")
+    ]
     for name, _ in found:
         if not known(name):
             raise PgError("22023", f'unrecognized privilege type: "{name:.100}"')
@@ -140,14 +148,24 @@ def _target(session: Session, kind: str, name: str) -> Securable | str | None:
             return None
         if kind == "database":
             return of_database(snapshot.schemas, name)
-        return "" if name in session.foreign_schemas else of_schema(snapshot.schemas, Namespace(snapshot.database, name))
+        return (
+            ""
+            if name in session.foreign_schemas
+            else of_schema(snapshot.schemas, Namespace(snapshot.database, name))
+        )
     if (oid := session.oid_of(name, "regclass")) not in snapshot.relations.names:
         return None
     if (part := snapshot.parts.get(oid)) and part.kind == "sequence":
         return of_sequence(part.value)
     if kind == "sequence":
         raise PgError("42809", f'"{snapshot.relations.names[oid][1]}" is not a sequence')
-    return of_entry(part.table) if part else of_entry(snapshot.by_oid[oid].table) if oid in snapshot.by_oid else "r"
+    return (
+        of_entry(part.table)
+        if part
+        else of_entry(snapshot.by_oid[oid].table)
+        if oid in snapshot.by_oid
+        else "r"
+    )
 
 
 def _has_privilege(kind: str, session: Session, *arguments: str) -> bool | None:
@@ -162,7 +180,9 @@ def _has_privilege(kind: str, session: Session, *arguments: str) -> bool | None:
         return rights.is_superuser or any(LETTERS[x] in target and not has_option for x, has_option in wanted)
     if kind == "column" and not (_is_oid(column := arguments[1]) or column in target.entry.column_names):
         raise PgError("42703", f'column "{column:.100}" of relation "{target.name}" does not exist')
-    return any(rights.owns(target) if has_option else rights.has(target, LETTERS[x]) for x, has_option in wanted)
+    return any(
+        rights.owns(target) if has_option else rights.has(target, LETTERS[x]) for x, has_option in wanted
+    )
 
 
 for _kind in sorted(_APPLICABLE.keys() - {"view"}):

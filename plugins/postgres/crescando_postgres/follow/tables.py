@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from crescando.mirror import UNCHANGED, Mirror
-
 from crescando import ColumnDef
+from crescando.mirror import UNCHANGED, Mirror
 from crescando_postgres.follow import pgoutput
 from crescando_postgres.follow.mapping import Mapper
 from crescando_postgres.follow.publication import Table

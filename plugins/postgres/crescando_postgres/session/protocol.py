@@ -102,7 +102,18 @@ class Session:
         host, port, *_ = output.transport.get_extra_info("peername") or (None, None)
         self._activity.label = f"[{output.process_id}] {user}@{database}"
         self._executor.backends.add(
-            Backend(output.process_id, user, database, (host and host.partition("%")[0], port), self._store, self._executor, output, lambda: not self._is_handling, self.cancel, terminate)
+            Backend(
+                output.process_id,
+                user,
+                database,
+                (host and host.partition("%")[0], port),
+                self._store,
+                self._executor,
+                output,
+                lambda: not self._is_handling,
+                self.cancel,
+                terminate,
+            )
         )
 
     def _is_superuser(self) -> bool:

@@ -28,7 +28,11 @@ def _roles(snapshot: Snapshot) -> Iterator[Row]:
     for each in roles_of(snapshot.schemas).by_oid.values():
         row: Row = {"oid": each.oid, "rolname": each.name, "rolsuper": each.superuser, "rolconnlimit": -1}
         row.update(rolcreatedb=each.createdb, rolinherit=each.inherit, rolcanlogin=each.login)
-        yield row | {"rolcreaterole": each.oid == MAIN, "rolpassword": _MASK, "rolconfig": _config(each.settings)}
+        yield row | {
+            "rolcreaterole": each.oid == MAIN,
+            "rolpassword": _MASK,
+            "rolconfig": _config(each.settings),
+        }
 
 
 @rows_of("pg_user", "snapshot")
@@ -62,7 +66,9 @@ def _defaults(snapshot: Snapshot) -> Iterator[Row]:
                 yield {
                     "oid": 1 << 30 | crc32(f"{entry.id} {kind} {part}".encode()) >> 2,
                     "defaclrole": owner,
-                    "defaclnamespace": 0 if entry.kind == "database" else snapshot.namespaces[entry.namespace.schema],
+                    "defaclnamespace": 0
+                    if entry.kind == "database"
+                    else snapshot.namespaces[entry.namespace.schema],
                     "defaclobjtype": _OBJECT_TYPES[kind],
                     "defaclacl": acl_items(roles_of(snapshot.schemas), acl, owner),
                 }
@@ -73,7 +79,9 @@ def _grants(session: Session, *, has_public: bool) -> Iterator[Row]:
     rights = session.rights
     for entry in (each for each in session.snapshot.entries.values() if each.table.is_listed):
         target = next(relations_of(entry.table))
-        row = named("table", entry.name, entry.table.namespace) | {"grantor": rights.roles.name_of(target.owner)}
+        row = named("table", entry.name, entry.table.namespace) | {
+            "grantor": rights.roles.name_of(target.owner)
+        }
         for key, letters in (*target.acl, *[(READ_ONLY, "r")] * (rights.oid == READ_ONLY)):
             grantee = target.owner if key == OWNER else key
             is_shown = rights.owns(target) or rights.oid == READ_ONLY or grantee in rights.groups
@@ -93,4 +101,6 @@ rows_of("role_table_grants", "session")(lambda session: _grants(session, has_pub
 
 @rows_of("column_privileges", "session")
 def _column_privileges(session: Session) -> Iterator[Row]:
-    return (row | {"column_name": name} for row in _grants(session, has_public=True) for name in row["columns"])
+    return (
+        row | {"column_name": name} for row in _grants(session, has_public=True) for name in row["columns"]
+    )
