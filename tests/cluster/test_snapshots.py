@@ -8,6 +8,7 @@ from typing import Any
 
 import numpy as np
 import pytest
+from msgspec.structs import replace
 
 import crescando
 from crescando.client.bulk import snapshot as snapshots
@@ -109,6 +110,18 @@ def test_reads_equal_those_at_the_pin_after_writes_ddl_a_move_and_a_crash(
         store.sql("DROP TABLE t")
         store.cluster.kill(hosted(store)[0].core.me)
         check()
+
+
+def test_a_pinned_read_does_not_wait_for_a_process_that_has_left() -> None:
+    with crescando.open(spec=ClusterSpec(storages=2, replication=2)) as store:
+        fill(store)
+        with store.pin("t") as pinned:
+            lost = hosted(store)[0].core.me
+            part = replace(pinned.parts("t")[0], owners=(lost,))
+            store.cluster.kill(lost)
+            # The server's statements have no deadline that would end the retries.
+            with pytest.raises(SnapshotExpiredError):
+                list(store.read_pinned(pinned.ticket, part, timeout_s=86_400))
 
 
 def test_the_loss_of_all_holders_expires_the_snapshot() -> None:

@@ -394,6 +394,7 @@ class _PartReader:
         """Replicas that no longer hold the pin."""
         self._is_busy = False
         """Whether the latest reply was "busy"."""
+        self._members: Future[tuple[ProcessId, ...]] | None = None
 
     def _fetch(self, strip: int, offset: int) -> Future[PinResponse]:
         self._keep_alive()
@@ -486,8 +487,20 @@ class _PartReader:
         self._faults[owner] = answer.text
         return None
 
+    def _has_departed(self, owner: ProcessId) -> bool:
+        """Return whether a process is known to have left. This never waits, since pins need no leader."""
+        asked = self._members
+        if asked is not None and not asked.done():
+            return False
+        if asked is not None and not asked.exception() and owner not in asked.result():
+            return True
+        self._members = self._dispatcher.backend.holders()
+        return False
+
     def _fail_over(self, progress_s: float) -> None:
         """Switch to the next replica, or raise `SnapshotExpiredError` if none is left or time has run out."""
+        if not self._is_busy and self._has_departed(self._owners[0]):
+            self._gone.add(self._owners[0])
         left = [owner for owner in self._owners if owner not in self._gone]
         tried = all(owner in self._faults for owner in left)
         if not left or (tried and time.monotonic() >= progress_s + self._timeout_s):
