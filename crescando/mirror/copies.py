@@ -30,6 +30,8 @@ class HiddenCopy:
 
     def __init__(self, link: Link, schema: TableSchema) -> None:
         self._link, self.schema, self.owner = link, schema, link.new_draft()
+        self.predecessor = schema.name
+        """The followed table whose owner and privileges it takes over, if one has this name."""
         name = f"{HIDDEN}{link.dispatcher.nonce().hex()}${schema.name}"
         self.table = Table(link.dispatcher, name)
         keys = schema.partition_key, schema.primary_key, schema.partition

@@ -179,10 +179,11 @@ class Mirror:
         if (copy := self._copies.get(table)) is None:
             assert old is not None
             return replace(old, columns=old.columns + new.columns[len(old.columns) :], options=options)
+        new = with_initial_access(located(new, catalog), catalog)
+        granted = self._existing(catalog, copy.predecessor) or new
         if old is None:
-            return replace(
-                with_initial_access(located(new, catalog), catalog), id=copy.stored.id, options=options
-            )
+            return replace(new, id=copy.stored.id, options=options, owner=granted.owner, acls=granted.acls)
+        old = replace(old, owner=granted.owner, acls=granted.acls)
         for name in set(old.column_names) - set(new.column_names):
             old = old.without_column(name)
         layout = {x: getattr(new, x) for x in ("columns", "primary_key", "partition_key", "partition")}

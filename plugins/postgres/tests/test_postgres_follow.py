@@ -413,3 +413,17 @@ def test_every_read_balances_while_tables_are_copied(pair):
     assert len(reader.result()) > 3
     assert [each for each in reader.result() if len(set(each)) > 1] == []
     pair.check(*"abc")
+
+
+def test_grants_stay_with_a_table_that_is_renamed(pair):
+    pair.start(TABLES)
+    pair.check("t", "u")
+    with psycopg.connect(pair.server.url, autocommit=True) as connection:
+        connection.execute("CREATE ROLE reader; GRANT SELECT ON t TO reader")
+        pair.change("ALTER TABLE t RENAME TO w; ALTER TABLE u RENAME TO t", "t", "w")
+        connection.execute("SET ROLE reader")
+        connection.execute("CREATE TEMP VIEW own AS TABLE w")
+        assert connection.execute("SELECT sum(v) FROM own").fetchone() == (30,)
+        for statement in ("TABLE t", "CREATE TEMP VIEW other AS TABLE t"):
+            with pytest.raises(psycopg.errors.InsufficientPrivilege):
+                connection.execute(statement)

@@ -1,4 +1,4 @@
-"""The plug-in uses only crescando's public names, its SQL front end, and its types and functions."""
+"""The plug-in uses only crescando's public names, its SQL front end and the modules listed here."""
 
 import ast
 from pathlib import Path
@@ -8,12 +8,9 @@ import pytest
 
 import crescando
 
-PUBLIC_MODULES = {"crescando.constraints", "crescando.errors", "crescando.schema", "crescando.user_types"}
-PUBLIC_MODULES |= {"crescando.names", "crescando.namespaces", "crescando.originals", "crescando.sequences"}
-PUBLIC_MODULES |= {"crescando.nodes.server.systemd"}
-PUBLIC_MODULES |= {"crescando.cluster.service_monitor", "crescando.transactions.lock_listing"}
-PUBLIC_MODULES |= {"crescando.mirror"}
-PUBLIC_MODULES |= {"crescando.access"}
+DEFINITIONS = "access constraints errors names namespaces originals schema sequences user_types"
+SERVICES = "cluster.service_monitor mirror nodes.server.systemd transactions.lock_listing"
+PUBLIC_MODULES = {f"crescando.{name}" for name in f"{DEFINITIONS} {SERVICES}".split()}
 FRONT_END = ("crescando.sql.", "crescando.datatypes.", "crescando.engine.functions.")
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator
 
 from crescando.names import Namespace, namespace_of
-from crescando.schema import TableSchema
+from crescando.schema import TableSchema, sources_of
 from crescando.sequences import Sequence, calls_in, find_sequence
 from crescando.sql.bound import Bound, parsed_from
 from crescando.sql.parser.locks import MODES
@@ -213,6 +213,10 @@ class Check:
         if tree.key != "create view":  # A view is checked when it is read.
             self._reads(tree.walk())
             self._parts(tree)
+        else:
+            named = [catalog[name] for name in self._named - {tree.name}]
+            if any(x.followed for x in (*named, *map(catalog.__getitem__, sources_of(catalog, named)))):
+                self._reads(tree.walk())  # Such a view can stop the follower at a change of schema.
 
     def _parts(self, tree: Node) -> None:
         for node in tree.walk():

@@ -94,9 +94,12 @@ class Replication:
             return
         self._tracker.state = "copying"
         for name in {tables.note.tables[oid].name for oid in old} - {each.stored_name for each in copied}:
-            self._mapper.notice(f"table {name} has left the publication, and is dropped")
+            self._mapper.notice(f"table {name} was renamed or has left the publication, and is dropped")
             mirror.drop(name)
         targets = [(each, mirror.stage(self._mapper.table(each))) for each in copied]
+        if new_source in (None, tables.note.source):  # The OIDs of another source mean other tables.
+            for table, target in targets:
+                target.predecessor = record.name if (record := tables.note.tables.get(table.oid)) else ""
         if new_source:
             self._slot.drop()
             tables.note.source = new_source
