@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import secrets
-from collections.abc import Container, Sequence
+from collections.abc import Container, Mapping, Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -13,7 +13,8 @@ from msgspec.structs import replace
 
 from crescando.constraints import quoted
 from crescando.errors import PostgresError
-from crescando.names import DATABASE, SCHEMA, TEMPORARY_NUMBERS, Namespace
+from crescando.names import BUILT_IN_DATABASES, DATABASE, DATABASE_ENTRY, SCHEMA, TEMPORARY_NUMBERS, Namespace
+from crescando.schema import TableSchema
 from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.tree import Node, start_of
 
@@ -75,6 +76,7 @@ class SearchPath(Struct, frozen=True, cache_hash=True):
 
     `temporary` is its temporary schema. It is empty until that is needed, so that sessions share their plans.
     `role` is the OID of `user`, who owns new objects; it is 0 for a built-in login.
+    `database_id` distinguishes the database from a later one of its name; it is -1 for a built-in one.
     """
 
     database: str = DATABASE
@@ -82,12 +84,18 @@ class SearchPath(Struct, frozen=True, cache_hash=True):
     user: str = DATABASE
     temporary: str = ""
     role: int = 0
+    database_id: int = -1
 
     def with_setting(self, setting: str) -> SearchPath:
         """Return the path for a value of ``search_path``."""
         if (items := split_names(setting, ",")) is None:
             raise PostgresError("22023", f'invalid value for parameter "search_path": "{setting:.100}"')
         return _interned(replace(self, items=tuple(items)))
+
+    def with_database_id(self, catalog: Mapping[str, TableSchema]) -> SearchPath:
+        """Return the path for the database that has its name now."""
+        entry = None if self.database in BUILT_IN_DATABASES else catalog.get(DATABASE_ENTRY + self.database)
+        return replace(self, database_id=entry.id) if entry else self
 
     def with_temporary(self) -> SearchPath:
         """Return the path with a new temporary schema."""

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from crescando.constraints import ForeignKey, Unique
 from crescando.schema import TableSchema
 from crescando.transactions.layout import Values
@@ -52,6 +54,20 @@ class Deferral:
     def add(self, table: str, key: ForeignKey | Unique, values: Mapping[Values, bool]) -> None:
         """Record values for later verification."""
         self._pending.append(Unverified(table, key, values))
+
+    def follow_renames(self, before: Mapping[str, TableSchema], after: Mapping[str, TableSchema]) -> None:
+        """Adopt the names that DDL has given to tables."""
+        by_id = {each.stable_id: name for name, each in after.items() if not each.is_hidden}
+        new = {x: to for x, each in before.items() if (to := by_id.get(each.stable_id, x)) != x}
+        if not new:
+            return
+        self._modes = {x and (new.get(x[0], x[0]), x[1]): mode for x, mode in self._modes.items()}
+        pending, self._pending = self._pending, []
+        for table, key, values in pending:
+            if isinstance(key, ForeignKey) and key.table in new:
+                self.add(new.get(table, table), replace(key, table=new[key.table]), values)
+            else:
+                self.add(new.get(table, table), key, values)
 
     def has_pending(self, table: str) -> bool:
         """Return whether changes of a table's rows are still to be verified."""

@@ -214,6 +214,7 @@ class TransactionDispatcher(Dispatcher):
         wait(self._before_definition(), self.timeout_s, what="the transaction", flush=self.backend.flush)
         if self._locker is not None:
             self._locker.begin()
+        before = draft.catalog.current()
         try:
             yield
         except ConflictError as error:
@@ -224,6 +225,8 @@ class TransactionDispatcher(Dispatcher):
             if self._locker is not None:
                 self._locker.end()
             self.has_written |= draft.is_used
+            if self._enforcement is not None:
+                self._enforcement.deferred.follow_renames(before, draft.catalog.current())
             draft.end_statement()
 
     def can_load(self, table: TableSchema, *, may_copy: bool = False) -> bool:
@@ -249,7 +252,11 @@ class TransactionDispatcher(Dispatcher):
 
     def _before_change(self, old: TableSchema, new: TableSchema | None) -> None:
         """Refuse, as PostgreSQL does, to change a table whose rows await a deferred constraint."""
-        is_kept = new is not None and _identity(new) == _identity(old)
+        is_kept = (
+            new is not None
+            and new.id == old.id
+            and (new.name != old.name or _identity(new) == _identity(old))
+        )
         if not is_kept and self._enforcement is not None and self._enforcement.has_pending(old.name):
             raise StatementError(
                 f'cannot change table "{old.local_name}" because it has pending trigger events; '
@@ -1173,7 +1180,7 @@ def _release_tables(draft: Draft | None, locks: TableLocks) -> Future[Any] | Non
 
 
 def _identity(table: TableSchema) -> object:
-    return table.id, table.name, table.columns, table.constraint_names
+    return table.columns, table.constraint_names
 
 
 def _no_steps() -> Steps[list[Any]]:

@@ -63,6 +63,15 @@ class Resolver:
                 self.used[each.entry] = None
         return found
 
+    def require_own_database(self, *, is_used: bool) -> None:
+        """Raise if another server has dropped the session's database with FORCE."""
+        if (path := self.path).database_id >= 0:
+            entry = self.schemas.get(DATABASE_ENTRY + path.database)
+            if entry is None or entry.id != path.database_id:
+                raise PostgresError("57P01", f'database "{path.database}" was dropped', hint="Connect again.")
+            if is_used:
+                self.used[entry.name] = entry
+
     def check_database(self, name: Name) -> None:
         """Raise if a name is qualified with another database."""
         if name.database not in ("", self.path.database):

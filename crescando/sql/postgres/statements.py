@@ -218,6 +218,7 @@ class Statement:
             return Translated(self.kind, self.tag), None
         binder = Binder(self.text, schemas, oids, self.reader.n_parameters, system)
         body, inputs = self._body, binder.inputs
+        binder.names.require_own_database(is_used=self.kind == "ddl")
         try:
             if self.kind == "ddl":
                 tree, outputs = self._definition(binder)

@@ -99,6 +99,21 @@ def test_counters_follow_copies_and_restarts_roll_back(world):
     assert outcome(db, add) == [(5,)]
 
 
+def test_deferred_checks_follow_renames(world, referee):  # noqa: F811
+    setup = """BEGIN; CREATE TABLE p (id int PRIMARY KEY); INSERT INTO p VALUES (1);
+        CREATE TABLE c (id serial UNIQUE INITIALLY DEFERRED, p int REFERENCES p DEFERRABLE);
+        INSERT INTO c VALUES (1, 1); SET CONSTRAINTS c_p_fkey DEFERRED"""
+    renames = "SAVEPOINT s; ALTER TABLE c RENAME TO d; ALTER TABLE p RENAME TO c"
+    writes = "INSERT INTO c VALUES (2, 2)", "INSERT INTO c VALUES (1, 1)", "DELETE FROM p"
+    ends = "", "ROLLBACK TO s", "UPDATE d SET p = 9; DELETE FROM d", "ALTER TABLE d ADD n int"
+    for write, end in product(writes, ends):
+        steps = f"{setup}; {write}; {renames}", f"{end}; SET CONSTRAINTS ALL IMMEDIATE", "ROLLBACK"
+        found, expected = ([outcome(db, each) for each in steps] for db in (world.first, referee))
+        if "DELETE" in write and "ADD" in end:  # A documented difference.
+            expected[1] = "55006"
+        assert found == expected, (write, end)
+
+
 def test_deferred_checks_survive_ddl(world):
     db = world.first
     db.execute("BEGIN; CREATE TABLE w (u int REFERENCES u INITIALLY DEFERRED); INSERT INTO w VALUES (7)")

@@ -160,6 +160,21 @@ def test_a_database_in_use_needs_force(servers, where, monkeypatch):  # noqa: F8
         connect(servers[where], "busy")
 
 
+def test_a_session_does_not_enter_a_recreated_database(servers, monkeypatch):  # noqa: F811
+    monkeypatch.setattr(databases.Databases, "end_orphans", lambda _: None)  # The timer has not fired yet.
+    with connect(servers[0]) as admin:
+        admin.execute("CREATE DATABASE again")
+        with connect(servers[1], "again") as old:
+            for each in (statements := ("CREATE SCHEMA s", "CREATE TABLE t (a int)", "DELETE FROM t")):
+                old.execute(each)
+            admin.execute("DROP DATABASE again WITH (FORCE)")
+            admin.execute("CREATE DATABASE again")
+            with connect(servers[1], "again") as new:
+                for each in statements:
+                    assert outcome(old, each) == "57P01"
+                    new.execute(each)
+
+
 def test_temporary_tables_are_private_and_end_with_their_session():
     def work(n):
         with connect(server) as own:

@@ -92,6 +92,7 @@ class Session:
         """Apply the database's defaults and the startup parameters, and report that the session is ready."""
         of_role = self._executor.guard.connect(self._parameters.get("database", ""))
         self._settings.start(self._parameters, {**(defaults or {}), **of_role})
+        self._settings.use(self._settings.path.with_database_id(self._store.schemas()))
         self._executor.locks.database = self._settings.path.database
         self._transaction.reset()
         self._ready()

@@ -273,7 +273,12 @@ class Settings:
         self.zone = zones.setting_of(self.get("timezone"))
         user = self.user if (role := self.get("role")) == "none" else role
         path = SearchPath(
-            self.path.database, (), user, self.path.temporary, self._assumed.get(user, self.login)
+            self.path.database,
+            (),
+            user,
+            self.path.temporary,
+            self._assumed.get(user, self.login),
+            self.path.database_id,
         )
         self.path = path.with_setting(self.get("search_path"))
         self.clock = self.clock._replace(zone=self.zone, path=self.path)
