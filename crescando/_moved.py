@@ -39,14 +39,16 @@ MOVED: dict[str, tuple[str, ...]] = {
         "query",
         "analytic analytic.aggregates analytic.cancellation analytic.common_types analytic.compiler "
         "analytic.database analytic.extracts analytic.pushdown analytic.query analytic.scalars "
-        "analytic.scope analytic.terms conflict correlation ddl ddl.alter ddl.changes "
+        "analytic.terms conflict correlation ddl ddl.alter ddl.changes "
         "ddl.create ddl.drop ddl.expressions ddl.ignored ddl.indexes "
         "ddl.rendering ddl.statements describe executor expansion inference "
         "insert joined_writes joins joins.plan joins.query "
         "joins.rounds joins.scheduler literals one_position plans quantified running "
-        "select translate views writes",
+        "translate views writes",
     ),
     "client.serializable.results": ("client.execution.local_rows",),
+    "client.sql.analytic.scope": ("query.analytic.fields", "query.logical.scope"),
+    "client.sql.select": ("query.select", "query.merging"),
     "client.description": ("query.description",),
     "client.interactive": ("session.interactive",),
     "client.pinned_snapshot": ("session.pinned_snapshot",),
@@ -428,7 +430,8 @@ RENAMED: dict[str, str] = {
     "query.analytic.extracts": "Extract=TableExtract Fetch=ExtractFetch",
     "query.analytic.pushdown": "Scan=TableScan",
     "query.analytic.scalars": "Context=CompileContext Scalars=ScalarCompiler",
-    "query.analytic.scope": "Field=CompiledField Scope=NameScope Source=FromItem",
+    "query.analytic.fields": "Field=CompiledField Source=FromItem",
+    "query.logical.scope": "Scope=NameScope",
     "query.analytic.terms": "Writer=TermWriter",
     "query.executor": "LONG=CACHED_LENGTH_MAX",
     "query.insert": "Insert=InsertPlan",

@@ -34,6 +34,7 @@ from crescando.engine.expressions.python_values import python_value, python_valu
 from crescando.engine.statement.shape import STEPS_MAX, Row
 from crescando.errors import NotSupportedError, StatementError
 from crescando.protocol.requests import Request
+from crescando.query.correlation import target_columns
 from crescando.query.plans import Binding, ParamValues
 from crescando.query.writes import WriteScope
 from crescando.schema import ColumnDef, TableSchema
@@ -60,6 +61,12 @@ class ConflictScope(WriteScope):
     def reference(self, qualifier: str, name: str) -> Expr:
         """Return a column of either row."""
         return ColumnName(name) if qualifier in ("", self.label) else Excluded(name)
+
+    def subquery(self, node: Node, *, is_exists: bool = False) -> Placeholder:
+        """See `WriteScope.subquery`."""
+        if found := target_columns(self._context, self.parsed.tree, [node]):
+            raise self.parsed.unsupported(found[0], "a correlated subquery is not supported in ON CONFLICT")
+        return super().subquery(node, is_exists=is_exists)
 
     def arbiters(self, clause: Node | None) -> tuple[Key, ...]:
         """Return the unique keys that an ON CONFLICT clause names, or else all keys of the table."""

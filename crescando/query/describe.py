@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
 from crescando.client.execution.dispatcher import Catalog
 from crescando.errors import StatementError
-from crescando.query.analytic import Cancellation
 from crescando.query.analytic.compiler import QueryCompiler
+from crescando.query.analytic.fields import CompiledField
 from crescando.query.inference import list_keys, sample
+from crescando.query.logical.binder import QueryBinder, bind
+from crescando.query.logical.plan import Query
 from crescando.schema import ColumnDef, DataType
-from crescando.sql.tree import DEFINITIONS, Parsed
+from crescando.sql.tree import DEFINITIONS, WRITES, Node, Parsed
 
 ParameterTypes = Sequence[DataType | None] | Mapping[str, DataType | None]
 
@@ -30,25 +32,45 @@ def describe(
         return (ColumnDef("plan", DataType.STRING),)
     if parsed.tree.key in DEFINITIONS:
         return ()
+    if parsed.tree.key not in WRITES:
+        return columns_of(bind(parsed, catalog), parameter_types)
+    if not (clause := parsed.tree.args.get("returning")):
+        return ()
+    binder = QueryBinder(parsed, catalog)
+    sources = binder.write(parsed.tree)
+    terms = binder.expressions(sources.scope("old", "new"))
+    outputs = [each for item in clause.expressions for each in terms.outputs(item)]
     values = samples(parsed, parameter_types or {})
+    return _typed(parsed.tree, values, lambda compiler: compiler.write(parsed, sources).select(outputs))
 
+
+def columns_of(
+    query: Query, parameter_types: Mapping[int | str, DataType] | None = None
+) -> tuple[ColumnDef, ...]:
+    """Like `describe`, for the plan of a query that is not correlated."""
+    values = samples(query.parsed, parameter_types or {})
+    return _typed(query.node, values, lambda compiler: compiler.program(query).fields)
+
+
+def _typed(
+    tree: Node, values: dict[int | str, Any], fields: Callable[[QueryCompiler], Sequence[CompiledField]]
+) -> tuple[ColumnDef, ...]:
     def outputs() -> tuple[ColumnDef, ...]:
-        fields = QueryCompiler(parsed, catalog, values, Cancellation()).outputs(parsed.tree)
-        return tuple(ColumnDef(each.name, each.type, declared=each.declared) for each in fields)
+        return tuple(ColumnDef(x.name, x.type, declared=x.declared) for x in fields(QueryCompiler(values)))
 
     # A string may have to spell a date or another value. NULL adapts in the same places, but is no string in
     # an output, so those parameters are replaced last.
     strings = {key for key, value in values.items() if value in ("1", ("1",))}
-    for replaced in filter(None, (strings - _output_keys(parsed), strings)):
+    for replaced in filter(None, (strings - _output_keys(tree), strings)):
         with suppress(StatementError):
             return outputs()
         values.update({key: () if isinstance(values[key], tuple) else None for key in replaced})
     return outputs()
 
 
-def _output_keys(parsed: Parsed) -> set[int | str]:
+def _output_keys(tree: Node) -> set[int | str]:
     """Return the parameters that are a whole item of a SELECT or RETURNING list."""
-    lists = (each.expressions for each in parsed.tree.walk() if each.key in ("select", "returning"))
+    lists = (each.expressions for each in tree.walk() if each.key in ("select", "returning"))
     items = (item.unalias() for each in lists for item in each)
     return {item.value for item in items if item.key == "placeholder"}
 

@@ -66,6 +66,7 @@ from crescando.query.running import (
     verified,
 )
 from crescando.query.set_constraints import set_constraints
+from crescando.query.translate import UNKNOWN_SCHEMA
 from crescando.query.writes import WritePlan
 from crescando.schema import DataType, TableSchema
 from crescando.sql.bound import Bound, Source, parsed_from
@@ -760,7 +761,7 @@ def _key(text: Source, is_exact: bool) -> Hashable:
 
 def _may_be_stale(error: StatementError) -> bool:
     """Return whether an outdated catalog can cause an error."""
-    return type(error) not in (PredicateError, NotSupportedError)
+    return type(error) not in (PredicateError, NotSupportedError) or error.sqlstate == UNKNOWN_SCHEMA
 
 
 def _copied(params: Any) -> Params:

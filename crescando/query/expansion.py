@@ -1,4 +1,4 @@
-"""Opens a view for a planner: parses its query, resolves its names and bounds the nesting.
+"""Opens a view for the binder: parses its query and bounds the nesting.
 
 A view's query is resolved in a `ViewCatalog`, which holds only the tables and columns that it used when it
 was created. Tables and columns that were added since cannot change its meaning.
@@ -30,12 +30,6 @@ _parse = lru_cache(maxsize=EXPANSIONS_MAX)(parse)
 
 class ViewError(StatementError):
     """A view cannot be expanded. The message names it."""
-
-
-class AnonymousView(TableSchema, frozen=True):
-    """A WITH query or a subquery of FROM. It is part of a statement, and sees the statement's tables."""
-
-    parsed: Parsed | None = None
 
 
 class ViewCatalog(dict[str, TableSchema]):
@@ -86,12 +80,16 @@ def opened(view: TableSchema, catalog: Catalog) -> Iterator[tuple[Parsed, Catalo
 
     A `StatementError` in the block becomes one that names the view.
     """
-    if isinstance(view, AnonymousView) and view.parsed:
-        yield view.parsed, catalog
-        return
     inner = ViewCatalog(view, catalog)
-    try:
+    with naming_errors(view):
         yield _parse(view.view), inner
+
+
+@contextmanager
+def naming_errors(view: TableSchema) -> Iterator[None]:
+    """Turn a `StatementError` in the block into one that names a view."""
+    try:
+        yield
     except ViewError:
         raise
     except StatementError as error:

@@ -1,6 +1,6 @@
 """Infers the types of a statement's parameters from their context, as PostgreSQL does.
 
-The query compiler resolves the names and passes each expression to `_Inference.visit`. A parameter takes the
+The query compiler passes each expression of the plan to `_Inference.visit`. A parameter takes the
 first type that is found for it.
 """
 
@@ -17,10 +17,12 @@ from crescando.client.expressions.expression import Call, ColumnName, Expr, InLi
 from crescando.client.expressions.interval import parts_of
 from crescando.engine.functions import FUNCTIONS
 from crescando.errors import StatementError
-from crescando.query.analytic import Cancellation
 from crescando.query.analytic.compiler import QueryCompiler
+from crescando.query.analytic.fields import CompiledField, Query
 from crescando.query.analytic.scalars import ScalarCompiler
-from crescando.query.analytic.scope import CompiledField, FromItem, NameScope, Query, find_field
+from crescando.query.logical import plan
+from crescando.query.logical.binder import QueryBinder
+from crescando.query.logical.scope import NameScope, find_field
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.sql.aggregates import aggregate_of
 from crescando.sql.constant import normalise
@@ -173,7 +175,8 @@ class _Compiler(QueryCompiler):
     """Walks a statement for its parameters. The SQL that it generates is not used."""
 
     def __init__(self, parsed: Parsed, catalog: Catalog, inference: _Inference) -> None:
-        super().__init__(parsed, catalog, inference.values, Cancellation(), expands_views=False)
+        super().__init__(inference.values)
+        self._parsed, self._binder = parsed, QueryBinder(parsed, catalog, expands_views=False)
         self._inference, self._context.on_expression = inference, inference.visit
 
     def statement(self, node: Node) -> None:
@@ -187,7 +190,8 @@ class _Compiler(QueryCompiler):
                 self._expect(each.expressions, entry.arguments[entry.is_ordered_set :])
         if node.key in WRITES:
             self._write(node)
-        self.outputs(node)
+        else:
+            self._query(self._binder.plan(node))
 
     def _expect(self, nodes: Iterable[Node], kinds: Iterable[DataType | None]) -> None:
         """Type those of `nodes` that are just a parameter."""
@@ -197,15 +201,15 @@ class _Compiler(QueryCompiler):
             if node is not None and node.key == "placeholder":
                 self._inference.assign(node.value, kind)
 
-    def _values(self, node: Node, scope: NameScope) -> Query:
-        query = super()._values(node, scope)
-        for row in node.expressions:
+    def _values(self, values: plan.Values) -> Query:
+        query = super()._values(values)
+        for row in values.node.expressions:
             self._expect(row.expressions, _types_of(query))
         return query
 
-    def _set_operation(self, root: Node, scope: NameScope) -> Query:
-        query = super()._set_operation(root, scope)
-        self._expect_outputs(root, _types_of(query))
+    def _set_operation(self, operation: plan.SetOperation) -> Query:
+        query = super()._set_operation(operation)
+        self._expect_outputs(operation.node, _types_of(query))
         return query
 
     def _expect_outputs(self, query: Node, kinds: Sequence[DataType | None]) -> None:
@@ -218,39 +222,41 @@ class _Compiler(QueryCompiler):
                 self._expect(node.expressions, kinds)
 
     def _write(self, node: Node) -> None:
-        outer = self._with(node.args.get("with_"), NameScope(self._parsed))[1]
-        source = target = self._item(node.this, NameScope(self._parsed))
-        if node.key == "insert":
-            self._inserted(node.expression, self._column_types(node.columns, target), outer)
-            if "conflict" not in node.args:
-                return
-            node = node.args["conflict"]
-            outer = outer.over(FromItem(tables=(("excluded", target.fields),)))
-        if other := node.args.get("sources"):
-            source = source.joined(",", self._item(other, outer))
-        scalars = ScalarCompiler(self._context, outer.over(source))
+        sources = self._binder.write(node)
+        scalars, target = self.write(self._parsed, sources), sources.target
+        if node.key != "insert":
+            self._changed(node, target, sources.scope())
+        else:
+            self._inserted(node.expression, self._column_types(node.columns, target), sources.outer)
+            if conflict := node.args.get("conflict"):
+                self._changed(conflict, target, sources.scope("excluded"))
+        if returning := node.args.get("returning"):
+            terms = self._binder.expressions(sources.scope("old", "new"))
+            scalars.select([each for item in returning.expressions for each in terms.outputs(item)])
+
+    def _changed(self, node: Node, target: plan.Table, scope: NameScope) -> None:
+        """Visit SET and WHERE."""
         for each in node.expressions:
             columns = each.columns
             kinds, value = self._column_types([x.this for x in columns], target), each.expression
             if len(columns) == 1 and value.key != "tuple":
-                self._stored_values(scalars, [value], kinds)
+                self._stored_values(scope, [value], kinds)
             elif value.key == "subquery":
-                self._inserted(value, kinds, scalars.scope)
+                self._inserted(value, kinds, scope)
             else:
-                self._stored_values(scalars, value.expressions, kinds)
+                self._stored_values(scope, value.expressions, kinds)
         if where := node.args.get("where"):
-            scalars.expect(where.this, _BOOL)
+            self._stored_values(scope, [where.this], [_BOOL])
 
-    def _column_types(self, names: Sequence[Node], table: FromItem) -> list[DataType | None]:
+    def _column_types(self, names: Sequence[Node], table: plan.Table) -> list[DataType | None]:
         fields = [find_field(self._parsed, name, table.fields) for name in names] or table.fields
-        return [each.type if each else None for each in fields]
+        return [self._context.fields[each].type if each else None for each in fields]
 
     def _inserted(self, source: Node, kinds: Sequence[DataType | None], scope: NameScope) -> None:
         if source and source.key == "values":
-            scalars = ScalarCompiler(self._context, scope.over(FromItem()))
             for row in source.expressions:
                 if row.key != "rows":
-                    self._stored_values(scalars, row.expressions, kinds)
+                    self._stored_values(scope, row.expressions, kinds)
                     continue
                 for cells in row.value:
                     for cell, kind in zip(cells, kinds, strict=False):
@@ -258,14 +264,15 @@ class _Compiler(QueryCompiler):
                             self._inference.assign(cell.key, kind)
         elif source:
             self._expect_outputs(source, kinds)
-            self._query(source, scope)
+            self._query(self._binder.subquery(source, scope))
 
     def _stored_values(
-        self, scalars: ScalarCompiler, nodes: Sequence[Node], kinds: Sequence[DataType | None]
+        self, scope: NameScope, nodes: Sequence[Node], kinds: Sequence[DataType | None]
     ) -> None:
+        scalars, terms = ScalarCompiler(self._context, self._parsed), self._binder.expressions(scope)
         for node, kind in zip(nodes, kinds, strict=False):
             if node.key != "default":
-                scalars.expect(node, kind)
+                scalars.expect(terms.expression(node), kind)
 
 
 def _types_of(query: Query) -> list[DataType | None]:

@@ -49,7 +49,7 @@ from crescando.errors import (
 from crescando.protocol.requests import Request
 from crescando.query.analytic import FUNCTIONS
 from crescando.query.analytic.extracts import KEYS_MAX
-from crescando.query.correlation import outer_column
+from crescando.query.correlation import target_columns
 from crescando.query.locking import LockedSubqueries, locking_queries, rows_to_write
 from crescando.query.plans import Binding, ParamValues, PlanContext, SqlPlan, indented
 from crescando.query.running import StatementRun
@@ -86,8 +86,7 @@ def plan_update_or_delete(context: PlanContext, node: Node) -> SqlPlan:
     is_joined |= any(_is_row_subquery(each) for each in node.expressions)
     queries = [each for root in _inputs(node) for each in _own_nodes(root) if each.key in QUERIES]
     if queries and node.this and not is_joined:
-        scope = TableScope(context.parsed, context.catalog, node.this)
-        is_joined = any(outer_column(each, context.catalog, [scope.label], scope.names) for each in queries)
+        is_joined = bool(target_columns(context, node, queries))
     return (JoinedWrite if is_joined else UpdateOrDelete)(context, node)
 
 
@@ -140,11 +139,15 @@ class _JoinKeys:
 
     @staticmethod
     def of(context: PlanContext, node: Node, scope: TableScope) -> _JoinKeys | None:
-        def uses_target(each: Node) -> bool:
-            return outer_column(each, context.catalog, [scope.label], scope.names) is not None
-
         sources, where = _sources(node), node.args.get("where")
-        if len(sources) != 1 or not where or uses_target(sources[0]):
+        if len(sources) != 1 or not where:
+            return None
+        columns = set(target_columns(context, node, [where.this]))
+
+        def uses_target(part: Node) -> bool:
+            return not columns.isdisjoint(part.walk())
+
+        if uses_target(node.args["sources"]):
             return None
         conjuncts = where.this.conjuncts()
         pairs = [(each.this, each.expression) for each in conjuncts if each.key == "eq"]

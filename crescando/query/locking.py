@@ -27,7 +27,7 @@ from crescando.protocol.commits import require_writable
 from crescando.query.plans import ParamValues, PlanContext, SqlPlan
 from crescando.query.running import StatementRun
 from crescando.query.select import TableQuery, plan_query, row_bounds
-from crescando.query.translate import AGGREGATES, TableScope, named_table
+from crescando.query.translate import AGGREGATES, TableScope, label_of, named_table
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength, Node, RowLock, column, identifier
 from crescando.transactions.dispatcher import TransactionDispatcher
@@ -263,5 +263,5 @@ def _locked_tables(context: PlanContext, node: Node) -> list[tuple[str, TableSch
             require_writable(schema)
         if not schema.primary_key or (item.alias and item.args["alias"].columns):
             return []
-        tables.append((item.alias or schema.name, schema))
+        tables.append((item.alias or label_of(schema), schema))
     return tables

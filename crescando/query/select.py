@@ -2,18 +2,18 @@
 
 Storage processes filter, project, group and aggregate. HAVING, expressions over aggregates and the final
 order are evaluated in the client, where the groups are complete, as is a SELECT without FROM. Joins,
-subqueries, windows and set operations are planned for DuckDB (`analytic`). Where possible, a view, a WITH
-query or a subquery of FROM is *merged*: its expressions replace its columns, and the query takes its clauses.
+subqueries, windows and set operations are planned for DuckDB (`analytic`). `merging` decides which
+plans are one read.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 
@@ -28,20 +28,14 @@ from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ReadHandle, StepsHandle
 from crescando.client.execution.local_rows import LocalGroups, Values, sorted_rows
 from crescando.client.execution.merge import Finish, Resent, count_row_answer, merged_groups, rows_answer
-from crescando.client.expressions.draws import is_draw
 from crescando.client.expressions.expression import (
     Call,
     ColumnName,
     Expr,
-    InList,
     Literal,
-    Ordering,
     Placeholder,
     call,
-    conjuncts,
-    connect,
     identity_of,
-    resolve,
     with_children,
 )
 from crescando.client.expressions.parameters import placeholders
@@ -54,8 +48,9 @@ from crescando.protocol.requests import GroupsPage, ReadOutcome, Request, Result
 from crescando.protocol.result_block import TupleBlock
 from crescando.query import analytic
 from crescando.query.analytic.extracts import system_columns
-from crescando.query.expansion import opened
-from crescando.query.merging import UnmergeableError, with_anonymous_views
+from crescando.query.logical.binder import bind
+from crescando.query.logical.plan import Query
+from crescando.query.merging import AGGREGATE_PREFIX, Select, UnmergeableError, aggregate, is_aggregate
 from crescando.query.plans import (
     ONE_ROW,
     ParamValues,
@@ -66,55 +61,29 @@ from crescando.query.plans import (
     constant,
 )
 from crescando.query.running import StatementHandle, StatementRun
-from crescando.query.sequence_functions import is_sequence_call
+from crescando.query.sequence_functions import has_sequence_call
 from crescando.query.sequence_outputs import SequenceOutputs, can_postpone
-from crescando.query.syntax import is_analytic as is_analytic
-from crescando.query.translate import AGGREGATES, TableScope, name_of
+from crescando.query.translate import AGGREGATES
 from crescando.schema import DataType, TableSchema
-from crescando.sql.constant import INT64_MAX, Numeral
+from crescando.sql.constant import INT64_MAX
 from crescando.sql.information_schema import is_system_table
-from crescando.sql.tree import COMPARISON_SYMBOLS, Node
+from crescando.sql.tree import Node
 from crescando.types import Position
-
-_AGGREGATE = "aggregate_"
-"""Prefix of the calls that stand for aggregates until `GroupClauses` replaces them by columns."""
 
 _LIMIT = Placeholder("\0limit")
 
-_MERGED_NODES_MAX, _MERGED_DEPTH_MAX = 512, 16
-"""Bounds on a merged expression, which can double with each level of views."""
-
-S = TypeVar("S", bound="Select")
-
-_SUM_FORMS = {"widen": "wide", "float8up": "checked"}
-_MERGEABLE = ("select", "subquery", "with", "tablealias")
-
 
 def plan_query(context: PlanContext, node: Node) -> SqlPlan:
-    """Plan a query. Only its syntax and that of its views select the path."""
-    found = [each for each in node.walk() if each is not node and is_analytic(each)]
-    if any(map(is_sequence_call, found)):
-        return (
-            SequenceOutputs(context, node, plan_query) if can_postpone(node) else AnalyticPlan(context, node)
-        )
-    is_one_row = not any(map(node.args.get, ("from_", "where"))) and all(map(is_draw, found))
-    kinds = set() if is_one_row else {each.key for each in found}
-    if node.key != "select" or not kinds.issubset(_MERGEABLE):
-        return AnalyticPlan(context, node)
-    if not (kinds or node.args.get("from_")):
-        return _ConstantQuery(context, node)
+    """Plan a query as one read if its logical plan matches that, or else for DuckDB."""
+    query = bind(context.parsed, context.catalog, node)
     with suppress(UnmergeableError):
-        select = _merged(context, node) if kinds else Select(context, node)
+        select = Select(query)
+        if not select.names:
+            return _ConstantQuery(context, select)
         return (_SystemQuery if is_system_table(select.schema) else TableQuery)(context, node, select)
-    return AnalyticPlan(context, node)
-
-
-def _merged(context: PlanContext, node: Node) -> Select:
-    return _single_table(context, with_anonymous_views(context.parsed, context.catalog, node))
-
-
-def _is_single(select: Node) -> bool:
-    return not any(is_analytic(each) for each in select.walk() if each is not select)
+    if has_sequence_call(node) and can_postpone(node):
+        return SequenceOutputs(context, node, plan_query)
+    return AnalyticPlan(context, query)
 
 
 class AnalyticPlan(SqlPlan):
@@ -122,9 +91,9 @@ class AnalyticPlan(SqlPlan):
 
     needs_duckdb = True
 
-    def __init__(self, context: PlanContext, node: Node) -> None:
+    def __init__(self, context: PlanContext, logical: Query) -> None:
         super().__init__(context)
-        self._query = analytic.AnalyticQuery(context.parsed, node)
+        self.logical, self._query = logical, analytic.AnalyticQuery(logical, context.catalog)
 
     def run(self, run: StatementRun, params: Params) -> Answer:
         cancellation = run.track(analytic.Cancellation())
@@ -134,252 +103,8 @@ class AnalyticPlan(SqlPlan):
         return self._query.explain(run.dispatcher, params)
 
 
-class Select(TableScope):
-    """The clauses of a SELECT as expressions over its table's columns."""
-
-    def __init__(self, context: PlanContext, node: Node) -> None:
-        args = node.args
-        super().__init__(context.parsed, context.catalog, args["from_"].this if args.get("from_") else None)
-        self.items: list[tuple[str, Expr]] = []
-        self.view: Select | None = None
-        """The query of a merged view that is the only source."""
-        self._context, self.node = context, node
-        clauses = "expressions", "distinct", "from_", "where", "group", "having", "order", "limit", "offset"
-        self._check_args(node, *clauses, *self._sources(node))
-        self.is_distinct = bool(args.get("distinct"))
-        self.items = self.outputs(node.expressions)
-        self.where: Expr | None = None if self.view is None else self.view.where
-        self.group_by: list[Expr]
-        self.having: Expr | None
-        if self.view is not None and self.view.is_grouped:
-            self._filter_groups(self.view, self.clause(node, "where"))
-        else:
-            self._where(node)
-            self.group_by = self._group_by(args["group"]) if args.get("group") else []
-            self.having = self.clause(node, "having")
-        self.order_by: list[Ordering] = []
-        if args.get("order"):
-            self.order_by = list(map(self._ordering, args["order"].expressions))
-        self.bounds = self._row_count(args.get("offset")), self._row_count(args.get("limit"))
-        self.has_limit, self.has_offset = bool(args.get("limit")), bool(args.get("offset"))
-        terms = [*(term for _, term in self.items), *(each.term for each in self.order_by)]
-        self.is_grouped = bool(self.group_by) or self.having is not None or any(map(has_aggregate, terms))
-        if (view := self.view) is not None:
-            self.is_grouped |= view.is_grouped
-            self.order_by = self.order_by or (view.order_by if _keeps_rows(node) else [])
-            if view.has_limit or view.has_offset:
-                self.bounds, self.has_limit, self.has_offset = view.bounds, view.has_limit, view.has_offset
-
-    def _sources(self, node: Node) -> tuple[str, ...]:
-        """Translate what the query reads, and return the names of the further clauses that this took."""
-        if self.schema.view:
-            self._terms = self._merge(self.schema, self._translated(self.schema, _single_table), node)
-        if self.view is not None:
-            self.schema = self.view.schema
-        return ()
-
-    def _translated(self, view: TableSchema, translate: Callable[[PlanContext, Node], S]) -> S:
-        """Return the query of a view."""
-        with opened(view, self._context.catalog) as (parsed, catalog):
-            if parsed.tree.key != "select" or not parsed.tree.args.get("from_"):
-                raise UnmergeableError
-            tree = with_anonymous_views(parsed, catalog, parsed.tree)
-            query = translate(PlanContext(self._context.dispatcher, parsed, catalog), tree)
-        if query.is_distinct and not query.is_grouped:
-            query.group_by, query.is_grouped, query.is_distinct = [x for _, x in query.items], True, False
-        return query
-
-    def _merge(self, view: TableSchema, query: Select, node: Node) -> dict[str, Expr]:
-        """Return the expression behind each column of a view that `node` reads, given its query.
-
-        Raises `UnmergeableError` if `node` cannot take over the view's clauses.
-        """
-        is_alone = _is_single(node)
-        is_plain = is_alone and _keeps_rows(node)
-        is_projection = is_plain and not any(map(node.args.get, ("where", "order", "limit", "offset")))
-        if (
-            query.is_distinct
-            or (query.is_grouped and not is_plain)
-            or ((query.has_limit or query.has_offset) and not is_projection)
-        ):
-            raise UnmergeableError
-        if is_alone:
-            self.view = query
-        return view_columns(view, [term for _, term in query.items])
-
-    def reference(self, qualifier: str, name: str) -> Expr:
-        """Return a column of the table, or the expression behind a column of the view."""
-        return super().reference(qualifier, name) if self.view is None else self._terms[name]
-
-    def _where(self, node: Node) -> None:
-        if (predicate := self.clause(node, "where")) is not None:
-            if has_aggregate(predicate):
-                raise self._error(
-                    node.args["where"], "aggregates are not allowed in WHERE; use HAVING", "42803"
-                )
-            self._filter_rows(predicate)
-
-    def _filter_rows(self, predicate: Expr) -> None:
-        self.where = _both(self.where, predicate)
-
-    def _filter_groups(self, view: Select, predicate: Expr | None) -> None:
-        """Take over the groups of a view. Storage applies the conditions on their keys."""
-        self.group_by, self.having = view.group_by, view.having
-        for each in () if predicate is None else conjuncts(predicate):
-            # HAVING, or a condition on an aggregate, may guard one that can fail.
-            if view.group_by and not has_aggregate(each) and _is_comparison(each):
-                self._filter_rows(each)
-            else:
-                self.having = _both(self.having, each)
-
-    def primary_key(self, column: str) -> Sequence[str]:
-        """Return the primary key of a column's table."""
-        return self.schema.primary_key
-
-    def expression(self, node: Node) -> Expr:
-        """See `TableScope.expression`."""
-        if node.key != "function" or node.this not in AGGREGATES:
-            return super().expression(node)
-        self._check_args(node, "this", "expressions", "distinct", "filter")
-        name, args = node.this, node.expressions
-        if name == "count" and node.args.get("distinct"):
-            name = "count_distinct"
-        if len(args) != 1:
-            hint = {"min": "; use least() for several", "max": "; use greatest() for several"}.get(name, "")
-            raise self._error(node, f"{node.this}() takes one argument{hint}", "42883")
-        if args[0].key == "star" and name != "count":
-            raise self._error(node, "only count(*) takes *; pass a column")
-        term = Literal(1) if args[0].key == "star" else self.expression(args[0])
-        if (
-            name in ("sum", "avg")
-            and isinstance(term, Call)
-            and term.op in _SUM_FORMS
-            and len(term.args) == 1
-        ):
-            name, term = f"{_SUM_FORMS[term.op]}_{name}", term.args[0]
-        if (condition := self.clause(node, "filter")) is not None:
-            term = call("case", condition, term, None)
-        if has_aggregate(term):
-            raise self._error(node, "aggregates cannot be nested", "42803")
-        return aggregate(name, term)
-
-    def column(self, qualifier: str, identifier: Node) -> Expr:
-        """Return a column of the table, or else an output."""
-        is_column = qualifier or resolve(name_of(self.parsed, identifier), self.names) in self.names
-        aliased = None if is_column else self._output(identifier)
-        return super().column(qualifier, identifier) if aliased is None else aliased
-
-    def _output(self, identifier: Node) -> Expr | None:
-        wanted = resolve(name_of(self.parsed, identifier), [name for name, _ in self.items])
-        terms = {identity_of(term): term for name, term in self.items if name == wanted}
-        if len(terms) > 1:
-            raise self._error(
-                identifier, f"the output name {wanted!r} is ambiguous; use distinct aliases", "42702"
-            )
-        return next(iter(terms.values()), None)
-
-    def _key(self, node: Node, clause: str) -> Expr:
-        """Translate a grouping or sort key, in which an integer is an output position."""
-        term = self.expression(node)
-        is_number = (node.this if node.key == "neg" else node).key == "literal"
-        if not is_number or not isinstance(term, Literal) or type(term.value) is not int:
-            return term
-        if not 1 <= term.value <= len(self.items):
-            problem = f"{clause} position {term.value} is not an output column; use 1 to {len(self.items)}"
-            raise self._error(node, problem, "42P10")
-        return self.items[term.value - 1][1]
-
-    def _group_by(self, node: Node) -> list[Expr]:
-        if node.args.get("all") and not node.expressions:
-            return [term for _, term in self.items if not has_aggregate(term)]
-        items = [
-            each
-            for item in node.expressions
-            for each in (item.expressions if item.key == "tuple" else [item])
-        ]
-        keys = [self._key(each, "GROUP BY") for each in items]
-        if not keys or any(map(has_aggregate, keys)):
-            raise self._error(node, "GROUP BY takes one or more expressions without aggregates", "42803")
-        return keys
-
-    def _ordering(self, node: Node) -> Ordering:
-        # Here alone, an output name takes precedence over a column.
-        term = self._output(node.this.this) if node.this.key == "column" and not node.this.table else None
-        term = self._key(node.this, "ORDER BY") if term is None else term
-        return Ordering(term, bool(node.args.get("desc")), bool(node.args.get("nulls_first")))
-
-    def _row_count(self, node: Node | None) -> Expr:
-        if not node:
-            return Literal(None)
-        return TableScope(self.parsed, {}, None).expression(node.expression)
-
-
-def _single_table(context: PlanContext, node: Node) -> Select:
-    if not _is_single(node):
-        raise UnmergeableError
-    return Select(context, node)
-
-
-def _keeps_rows(node: Node) -> bool:
-    """Return whether a SELECT neither groups its rows nor removes duplicates."""
-    has_calls = any(each.key == "function" and each.this in AGGREGATES for each in node.walk())
-    return not has_calls and not any(map(node.args.get, ("distinct", "group", "having")))
-
-
-def view_columns(view: TableSchema, terms: Sequence[Expr]) -> dict[str, Expr]:
-    """Return the expression that replaces each column of a view, given the outputs of its query."""
-    if not all(map(_is_small, terms)):
-        raise UnmergeableError
-    return {column.name: _typed(term, column.type) for column, term in zip(view.columns, terms, strict=True)}
-
-
-def _typed(term: Expr, kind: DataType) -> Expr:
-    """Keep the constants in a view's column from adapting to the expression around it.
-
-    As in a subquery, a column that is only NULL or a decimal literal still adapts.
-    """
-    if isinstance(term, Literal):
-        return term if term.value is None or isinstance(term.value, Numeral) else term.cast(kind)
-    return term.cast(kind) if kind.is_float and not isinstance(term, ColumnName) else term
-
-
-def _both(first: Expr | None, second: Expr) -> Expr:
-    return second if first is None else connect("and", first, second)
-
-
-def _is_comparison(term: Expr) -> bool:
-    """Return whether a condition only compares columns and constants, and so cannot fail."""
-    is_test = isinstance(term, InList) or (isinstance(term, Call) and term.op in COMPARISON_SYMBOLS)
-    return is_test and not any(each.children() for each in term.children())
-
-
-def _is_small(term: Expr) -> bool:
-    level, n_nodes = [term], 0
-    for _ in range(_MERGED_DEPTH_MAX):
-        level = [child for each in level for child in each.children()]
-        n_nodes += len(level)
-        if n_nodes > _MERGED_NODES_MAX:
-            break
-    return not level
-
-
 def _sees_rows(node: Node) -> bool:
     return node.key in ("where", "group") or (node.key == "function" and node.this in AGGREGATES)
-
-
-def aggregate(function: str, term: Expr) -> Expr:
-    """Return an aggregate as it appears in an expression of a `Select`."""
-    return call(_AGGREGATE + function, term)
-
-
-def is_aggregate(term: Expr) -> bool:
-    """Return whether an expression of a `Select` is an aggregate."""
-    return isinstance(term, Call) and term.op.startswith(_AGGREGATE)
-
-
-def has_aggregate(term: Expr) -> bool:
-    """Return whether an expression of a `Select` contains an aggregate."""
-    return is_aggregate(term) or any(map(has_aggregate, term.children()))
 
 
 def row_bounds(terms: tuple[Expr, Expr], values: ParamValues) -> tuple[int, int | None]:
@@ -460,7 +185,7 @@ class GroupClauses:
             return self._over_groups(term, select)
         if not (isinstance(term, Call) and is_aggregate(term)):
             return with_children(term, lambda each: self._over_groups(each, select))
-        function, (argument,) = term.op.removeprefix(_AGGREGATE), term.args
+        function, (argument,) = term.op.removeprefix(AGGREGATE_PREFIX), term.args
         counts_rows = function == "count" and isinstance(argument, Literal) and argument.value is not None
         self.aggregates[name] = AggregateCall(function, None if counts_rows else argument)
         return ColumnName(name)
@@ -545,7 +270,7 @@ class TableQuery(RequestPlan):
 
     def __init__(self, context: PlanContext, node: Node, select: Select | None = None) -> None:
         super().__init__(context, node)
-        select = select or _merged(context, node)
+        select = select or Select(bind(context.parsed, context.catalog, node))
         self.schema, self._bounds = select.schema, select.bounds
         self._groups = groups = GroupClauses(select) if select.is_grouped or select.is_distinct else None
         is_fixed = all(isinstance(term, Literal) for term in select.bounds)
@@ -674,9 +399,8 @@ class _ConstantQuery(SqlPlan):
 
     is_immediate = True
 
-    def __init__(self, context: PlanContext, node: Node) -> None:
+    def __init__(self, context: PlanContext, select: Select) -> None:
         super().__init__(context)
-        select = Select(context, node)
         self._bounds, self._groups = select.bounds, GroupClauses(select)
         where = Literal(True) if select.where is None else select.where
         # An aggregate without GROUP BY returns a row even if WHERE is false.

@@ -15,9 +15,11 @@ from crescando.client.binder.template import Params
 from crescando.client.data.answer import Answer
 from crescando.client.data.columns import column_from_list
 from crescando.client.execution.clauses import RowEvaluator
+from crescando.client.expressions.draws import is_draw
 from crescando.client.expressions.expression import Expr, Literal
 from crescando.client.expressions.translate import Translator
 from crescando.engine.expressions.python_values import python_values
+from crescando.query.analytic import FUNCTIONS
 from crescando.query.plans import PlanContext, SqlPlan
 from crescando.query.running import StatementRun
 from crescando.query.sequence_functions import (
@@ -26,7 +28,6 @@ from crescando.query.sequence_functions import (
     is_sequence_call,
     routine_of,
 )
-from crescando.query.syntax import is_analytic
 from crescando.schema import ColumnDef
 from crescando.sql.aggregates import AGGREGATES
 from crescando.sql.tree import QUERIES, Node, identifier, literal
@@ -87,10 +88,10 @@ def _is_conditional(node: Node) -> bool:
 
 
 def _needs_query(node: Node) -> bool:
-    if node.key == "function" and (node.this in AGGREGATES or node.args.get("over")):
-        return True
+    if node.key == "function":
+        return bool(node.this in AGGREGATES | FUNCTIONS or node.args.get("over") or is_draw(node))
     is_quantified = node.args.get("query") or (node.expression and node.expression.key in ("any", "all"))
-    return bool(node.key == "column" or is_quantified or (is_analytic(node) and not is_sequence_call(node)))
+    return bool(node.key in ("column", "routine", *QUERIES) or is_quantified)
 
 
 class SequenceOutputs(SqlPlan):

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from functools import cached_property
+from typing import cast
 
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.expression import (
-    CLOCKS,
     ColumnName,
     Expr,
     Literal,
@@ -19,20 +20,24 @@ from crescando.client.expressions.translate import (
     check_args,
     name_of,
 )
-from crescando.errors import UnknownColumnError, UnknownTableError
+from crescando.errors import NotSupportedError, UnknownTableError
 from crescando.names import DATABASE, PUBLIC, SCHEMA, Namespace
 from crescando.namespaces import namespaces_of
 from crescando.query.expansion import visible_names
+from crescando.query.logical.plan import Field
+from crescando.query.logical.scope import Names, NameScope, find_field
 from crescando.schema import TableSchema
 from crescando.sql import information_schema
 from crescando.sql.aggregates import AGGREGATES
 from crescando.sql.parser import SCHEMAS
-from crescando.sql.tree import COMPARISONS, WRITES, Node, Parsed
+from crescando.sql.tree import COMPARISONS, Node, Parsed
 
 __all__ = ["AGGREGATES", "COMPARISONS", "StatementTranslator", "TableScope", "check_args", "name_of"]
 
 NAME_MAX = 200
 """Characters of an output name that is taken from the statement's source."""
+
+UNKNOWN_SCHEMA = "3F000"
 
 _NAMESPACE = {"current_schema": SCHEMA, "current_database": DATABASE}
 
@@ -59,7 +64,7 @@ def named_schema(parsed: Parsed, identifier: Node, catalog: Catalog) -> Namespac
     known = tuple(each.schema for each in namespaces_of(catalog) if not each.is_temporary)
     if (name := resolve(name_of(parsed, identifier), known)) not in known:
         problem = f"the schema name {name!r:.200} is unknown; use CREATE SCHEMA first"
-        raise parsed.unsupported(identifier, problem)
+        raise NotSupportedError(problem, parsed.text, identifier.start, UNKNOWN_SCHEMA)
     return Namespace(DATABASE, name)
 
 
@@ -82,16 +87,6 @@ def label_of(schema: TableSchema) -> str:
     return schema.name.partition(".")[2] if information_schema.is_system_table(schema) else schema.local_name
 
 
-def check_column(parsed: Parsed, node: Node) -> None:
-    """Refuse a column reference that has more than a table name before it, except ``information_schema``."""
-    check_args(parsed, node, "this", "table", "db" if node.db.lower() == information_schema.NAME else "")
-
-
-def is_clock(column: Node) -> bool:
-    """Return whether a column reference is one of `CLOCKS`, provided that no column has its name."""
-    return column.name.lower() in CLOCKS and not (column.table or column.this.quoted)
-
-
 def is_constant_query(node: Node) -> bool:
     """Check for ``(SELECT literal)``, whose type adapts like that of the literal."""
     if node.key != "subquery" or node.this.key != "select":
@@ -100,10 +95,6 @@ def is_constant_query(node: Node) -> bool:
     items = [each.unalias() for each in node.this.expressions]
     is_constant = len(items) == 1 and items[0].key in ("literal", "null") and type(items[0].value) is not bool
     return clauses == ["this", "expressions"] and is_constant
-
-
-def _is_written(table: Node) -> bool:
-    return table.arg_key == "this" and table.parent.key in WRITES
 
 
 class StatementTranslator(Translator):
@@ -121,14 +112,12 @@ class StatementTranslator(Translator):
 
 
 class TableScope(StatementTranslator):
-    """Translates expressions over one table, or none, resolving columns to their exact names.
+    """Translates expressions over the table of a write, or none, in which columns have their exact names.
 
     Attributes
     ----------
     label : str
         The name that qualifies the table's columns.
-    table_name : str
-        The table or view that the statement names.
     """
 
     def __init__(self, parsed: Parsed, catalog: Catalog, table: Node | None) -> None:
@@ -141,22 +130,26 @@ class TableScope(StatementTranslator):
             check_args(parsed, table, "this", "db", "alias")
             if table.args.get("alias"):
                 check_args(parsed, table.args["alias"], "this")
-            self.schema = table.value or named_table(parsed, table, catalog)
+            self.schema = named_table(parsed, table, catalog)
             self.label = table.alias or label_of(self.schema)
             is_stored = not (self.schema.view or information_schema.is_system_table(self.schema))
-            if not is_stored and _is_written(table):
+            if not is_stored:
                 problem = f"writing to the view {self.schema.name!r} is not supported; write to its table"
                 raise parsed.unsupported(table, problem)
-        self.table_name = self.schema.name
         self.names = visible_names(self.schema, catalog)
 
     def expression(self, node: Node) -> Expr:
         """Return a node as an expression, or raise `StatementError`."""
         if node.key != "column":
             return super().expression(node)
-        if is_clock(node) and resolve(name_of(self.parsed, node.this), self.names) not in self.names:
-            return call(node.name.lower())
-        return self.column(self.qualifier(node), node.this)
+        found = cast(Field | None, self._scope.column(node))
+        return self.reference(found.label or "", found.name) if found else call(node.name.lower())
+
+    @cached_property
+    def _scope(self) -> NameScope:
+        items = [Names.of(each, self.names) for each in dict.fromkeys(self.qualifiers())]
+        tables = tuple(each.tables[0] for each in items)
+        return NameScope(self.parsed, source=Names(items[0].fields, tables, self.schema.name))
 
     def qualifiers(self) -> Sequence[str]:
         """Return the names that may precede a column."""
@@ -164,18 +157,7 @@ class TableScope(StatementTranslator):
 
     def qualifier(self, node: Node) -> str:
         """Return the one of `qualifiers` that a column has, or an empty string."""
-        check_column(self.parsed, node)
-        if not node.args.get("table"):
-            return ""
-        name = resolve(name_of(self.parsed, node.args["table"]), self.qualifiers())
-        if name not in self.qualifiers():
-            hint = self.label and f"; did you mean {self.label!r}?"
-            raise self._error(node, f"there is no table or alias {name!r} here{hint}", "42P01")
-        return name
-
-    def column(self, qualifier: str, identifier: Node) -> Expr:
-        """Return what a column reference means."""
-        return self.reference(qualifier, self.column_name(identifier))
+        return (self._scope.table(node)[0].label or "") if node.args.get("table") else ""
 
     def reference(self, qualifier: str, name: str) -> Expr:
         """Return the expression for a column of the table."""
@@ -183,30 +165,24 @@ class TableScope(StatementTranslator):
 
     def column_name(self, identifier: Node) -> str:
         """Return the exact name of a column of the table."""
-        name = resolve(name_of(self.parsed, identifier), self.names)
-        if name in self.names:
-            return name
-        if not self.names:
-            raise self._error(
-                identifier, f"there is no column {name!r} here; a string takes single quotes", "42703"
-            )
-        hint = "if you mean a string, use single quotes" if identifier.quoted else ""
-        raise UnknownColumnError(name, self.table_name, self.names, hint)
+        if identifier.this in self.names:
+            return identifier.name
+        fields = self._scope.source.fields
+        if found := find_field(self.parsed, identifier, fields):
+            return found.name
+        raise self._scope.unknown(identifier, fields)
 
     def clause(self, owner: Node, name: str) -> Expr | None:
-        """Return the predicate of a WHERE or HAVING clause, if there is one."""
+        """Return the predicate of a WHERE clause, if there is one."""
         node = owner.args.get(name)
         return self.expression(node.this) if node else None
 
     def outputs(self, items: Sequence[Node]) -> list[tuple[str, Expr]]:
-        """Return the names and expressions of a SELECT or RETURNING list."""
+        """Return the names and expressions of a RETURNING list."""
         outputs: list[tuple[str, Expr]] = []
         for item in items:
             if item.is_star:
-                if not self.names:
-                    raise self._error(item, "SELECT * needs a FROM clause")
-                qualifier = self.qualifier(item) if item.key == "column" else ""
-                outputs += ((name, self.reference(qualifier, name)) for name in self.names)
+                outputs += ((x.name, self.reference(x.label or "", x.name)) for x in self._scope.star(item))
             elif item.key == "column":
                 outputs.append((resolve(name_of(self.parsed, item.this), self.names), self.expression(item)))
             else:

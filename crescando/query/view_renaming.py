@@ -18,9 +18,10 @@ from crescando.constraints import ViewSource
 from crescando.engine.expressions.case import lower
 from crescando.errors import RefusedError, StatementError
 from crescando.originals import after_rename
-from crescando.query.analytic import Cancellation
 from crescando.query.analytic.compiler import Program, QueryCompiler
 from crescando.query.expansion import ViewCatalog, opened, visible_names
+from crescando.query.logical.binder import QueryBinder, bind
+from crescando.query.logical.plan import Field
 from crescando.query.translate import output_name
 from crescando.schema import TableSchema
 from crescando.sql.lexer import Scanner
@@ -36,7 +37,7 @@ _JOINED = re.compile(r'[\w"]{2}')
 def compiled(view: TableSchema, catalog: Catalog) -> Program:
     """Compile a view's own query, in which other views count as tables."""
     with opened(view, catalog) as (parsed, visible):
-        return QueryCompiler(parsed, visible, {}, Cancellation(), expands_views=False).program(parsed.tree)
+        return QueryCompiler({}).program(bind(parsed, visible, expands_views=False))
 
 
 def with_source_renamed(
@@ -90,10 +91,15 @@ class _Rewriter:
         self._nodes = list(parsed.tree.walk())
         self._ends = {each.start: each.start + len(each.text) for each in Scanner(view.view).tokens}
         self._names = dict(zip(old.column_names, new.column_names, strict=True))
-        compiler = QueryCompiler(parsed, self._catalog, {}, Cancellation(), expands_views=False)
-        compiler.program(parsed.tree)
-        self._scans, self._columns = compiler.tables, compiler.columns
-        self._tables = {node: scan.schema for node, scan in self._scans.items()}
+        binder = QueryBinder(parsed, self._catalog, expands_views=False)
+        binder.plan(parsed.tree)
+        self._tables = {node: table.schema for node, table in binder.tables.items()}
+        own = {x for y in binder.tables.values() if y.schema is old for x in y.fields[y.n_aliases :]}
+        self._columns = {
+            each.node: _Column(field.label, field.name, field in own)
+            for each in binder.uses
+            if isinstance(field := each.target, Field) and field.label is not None and not each.node.is_star
+        }
 
     def candidates(self) -> Iterator[TableSchema]:
         """Yield definitions, the most readable first."""
@@ -111,7 +117,7 @@ class _Rewriter:
         """Rename the references to columns; `qualifies` those that a new name could make ambiguous."""
         taken = {lower(new) for old, new in self._names.items() if old != new}
         for node in self._nodes:
-            if found := self._resolved(node):
+            if found := self._columns.get(node):
                 name = self._names[found.name] if found.is_own else found.name
                 is_qualified = qualifies and found.label and not node.table and lower(name) in taken
                 if is_qualified or name != found.name:
@@ -176,20 +182,9 @@ class _Rewriter:
             start = self._view.view.find(item.source, max(0, last + 1 - len(item.source)))
             end = start + len(item.source)
             if 0 <= start <= start_of(item) and any(start <= each[0] < end for each in edits):
-                column = self._resolved(item)
+                column = self._columns.get(item)
                 found.add((end, end, f" AS {quote_name(column.name if column else output_name(item))}"))
         return found
-
-    def _resolved(self, node: Node) -> _Column | None:
-        """Return the column of a FROM item that a node refers to, if any."""
-        found, scope = self._columns.get(node, (None, None))
-        if found is None or scope is None or (label := scope.label(found)) is None:
-            return None
-        for table, scan in self._scans.items():
-            if found.origin and found.origin[0] is scan and scan.schema is self._old:
-                aliases = table.args["alias"].columns if table.alias else ()
-                return _Column(label, found.name, all(each.name != found.name for each in aliases))
-        return _Column(label, found.name, False)
 
 
 def _joined(left: str, right: str) -> str:

@@ -20,12 +20,12 @@ from crescando.datatypes import STORED_AS
 from crescando.errors import OUTDATED, RefusedError, StatementError, UnknownTableError, counted
 from crescando.namespaces import located
 from crescando.originals import Original
-from crescando.query.analytic import Cancellation
 from crescando.query.analytic.compiler import QueryCompiler
 from crescando.query.analytic.database import database
 from crescando.query.describe import describe
 from crescando.query.expansion import opened
 from crescando.query.joins import plan_select
+from crescando.query.logical.binder import bind
 from crescando.query.plans import PlanContext
 from crescando.query.running import StatementRun, verified
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, TableSchema, dependent_views, sources_of
@@ -136,11 +136,11 @@ def _defined(context: PlanContext, name: str, renamed: Sequence[ViewColumn], que
         if declared is None:  # On other types, it describes storage, such as SERIAL.
             declared = output.declared if output.type is DataType.STRING else ""
         columns[column] = ColumnDef(column, output.type, declared=declared, enum=enum)
-    sources = QueryCompiler(parsed, catalog, {}, Cancellation(), expands_views=False).sources(parsed.tree)
+    sources = QueryCompiler({}).sources(bind(parsed, catalog, expands_views=False))
     view = TableSchema(name, tuple(columns.values()), "", view=query, view_sources=sources)
     view.validate()
     with opened(view, {**catalog, name: view}) as (inner, visible):  # Finds cycles and applies the limits.
-        program = QueryCompiler(inner, visible, {}, Cancellation()).program(inner.tree)
+        program = QueryCompiler({}).program(bind(inner, visible))
     if _needs_duckdb(context):
         database().check(program)
     return view
@@ -156,7 +156,7 @@ def is_readable(dispatcher: Dispatcher, catalog: Catalog, view: TableSchema) -> 
     parsed = parse(f"SELECT * FROM {quote_name(view.name)}")
     try:
         if _needs_duckdb(PlanContext(dispatcher.home, parsed, catalog)):
-            database().check(QueryCompiler(parsed, catalog, {}, Cancellation()).program(parsed.tree))
+            database().check(QueryCompiler({}).program(bind(parsed, catalog)))
     except StatementError:
         return False
     return True

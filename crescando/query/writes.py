@@ -43,7 +43,6 @@ from crescando.errors import (
     TypeMismatchError,
 )
 from crescando.protocol.requests import Request, WriteOutcome
-from crescando.query.correlation import outer_column
 from crescando.query.locking import plan_locking
 from crescando.query.plans import (
     ParamValues,
@@ -183,8 +182,6 @@ class WriteScope(TableScope):
             return Placeholder(key)
         while node.key == "subquery" and sum(map(bool, node.args.values())) == 1:
             node = node.this
-        if column := outer_column(node, self._context.catalog, self.qualifiers(), self.names):
-            raise self.parsed.unsupported(column, "a correlated subquery is not supported in ON CONFLICT")
         added = {}
         if common := self.parsed.tree.args.get("with_"):
             if node.args.get("with_"):

@@ -49,7 +49,7 @@ _STATEMENT = re.compile(
 )
 _QUERY = re.compile(r"(?is)[\s(]*(SELECT|VALUES|TABLE|EXPLAIN|WITH(?!.*\b(INSERT|UPDATE|DELETE)\b))")
 _VOLATILE = re.compile(r"(?i)random|now\(|_timestamp\(|current_(time|date)|localtime|backend_pid|version\(")
-_ENDLESS = re.compile(r"(?s)pg_sleep|RECURSIVE(?!.*WHERE)")
+_ENDLESS = re.compile(r"(?s)pg_sleep|generate_series\(1, \d{9}|RECURSIVE(?!.*WHERE)")
 _HIDDEN_KEY = re.compile(r"(?<=key )\(-?\d{5,}, \d+\)")
 _SIZE_READ = "aggregates=((count, None, n))"
 """Ends the shape that refreshes the statistics of a join."""
@@ -171,6 +171,7 @@ class _Recorder:
         if re.match(r"\s*(INSERT|REPLACE|UPDATE|DELETE|WITH)", sql):
             return {"tables": rows}
         internal = "id", "version", "partition", "referenced_by", "view_sources", "has_rules"
+        internal += "first_id", "sequence_id"
         schemas = sorted(self.store.schemas().items())
         return {"tables": rows, "definitions": {name: _plain(each, internal) for name, each in schemas}}
 
@@ -458,8 +459,8 @@ def _from_tests(recorder, size):
     topics = ("dialect", "ddl", "catalog", "session", "values", "formats", "scripts")
     paths = [POSTGRES_TESTS / f"test_postgres_{name}.py" for name in topics]
     if not is_served:
-        # The first holds statements that run until they are cancelled.
-        excluded = "test_analytic_execution.py", "test_recording.py"
+        # The first holds statements that run until they are cancelled, and the second stores random values.
+        excluded = "test_analytic_execution.py", "test_draws.py", "test_recording.py"
         paths = [path for path in sorted(ROOT.glob("tests/sql/test_*.py")) if path.name not in excluded]
     for path in filter(Path.exists, paths[: size(len(paths))]):
         recorder.section = path.name

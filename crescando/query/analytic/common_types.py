@@ -13,7 +13,7 @@ from crescando.client.expressions.exact import SCALE_MAX, compared
 from crescando.client.expressions.parameters import UNBOUND, Value, type_constant
 from crescando.engine.statement.functions import TEMPORAL, common_type
 from crescando.errors import TypeMismatchError
-from crescando.query.analytic.scope import CompiledField
+from crescando.query.analytic.fields import CompiledField
 from crescando.query.analytic.terms import FLOAT_DIGITS
 from crescando.schema import DataType
 from crescando.sql.constant import Constant, Numeral, scale_of

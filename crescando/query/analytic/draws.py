@@ -6,8 +6,8 @@ from collections.abc import Callable, Collection
 from functools import cached_property
 
 from crescando.client.expressions.draws import DRAWS, new_seed
+from crescando.query.analytic.fields import CompiledField
 from crescando.query.analytic.routines import NAMES
-from crescando.query.analytic.scope import CompiledField
 from crescando.query.analytic.terms import Bindings, Callback
 from crescando.schema import DataType
 

@@ -36,12 +36,13 @@ from crescando.query.analytic.compiler import Program, QueryCompiler
 from crescando.query.analytic.database import database
 from crescando.query.analytic.extracts import ExtractFetch, system_columns
 from crescando.query.analytic.shared_extracts import SharedExtracts
+from crescando.query.logical.binder import bind
+from crescando.query.logical.plan import Query
 from crescando.query.running import PlannedFor, verified
 from crescando.query.sequence_functions import FUNCTIONS_KEY, SequenceFunctions
 from crescando.sql.clock import carried
 from crescando.sql.information_schema import is_system_table
 from crescando.sql.routines import is_urgent
-from crescando.sql.tree import Node, Parsed
 from crescando.types import Position
 
 T = TypeVar("T")
@@ -85,14 +86,13 @@ _threads = _QueryThreads()
 
 
 class AnalyticQuery:
-    """A query for DuckDB: a whole statement, or its `node`.
+    """A query for DuckDB, given its plan for `catalog`.
 
-    It is compiled at each execution, because its types depend on the catalog and the parameters.
+    It is compiled at each execution, because its types depend on the parameters.
     """
 
-    def __init__(self, parsed: Parsed, node: Node | None = None) -> None:
-        self._parsed = parsed
-        self._node = parsed.tree if node is None else node
+    def __init__(self, query: Query, catalog: Catalog) -> None:
+        self._parsed, self._bound = query.parsed, (query, catalog)
 
     def run(
         self,
@@ -196,7 +196,11 @@ class AnalyticQuery:
         # Reading would not reveal an added column, which can change what a name or ``*`` means.
         catalog = current()
         while True:
-            program = QueryCompiler(self._parsed, catalog, values, cancellation).program(self._node)
+            query, known = self._bound
+            if catalog is not known:
+                query = query if catalog == known else bind(self._parsed, catalog, query.node)
+                self._bound = query, catalog
+            program = QueryCompiler(values, cancellation).program(query)
             try:
                 return use(program)
             except (*SCHEMA_ERRORS, SchemaChanged, TableChangedError) as error:

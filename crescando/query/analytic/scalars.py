@@ -1,6 +1,6 @@
 """Compiles expressions, including their subqueries, aggregates and window functions.
 
-Each of those becomes a column of a temporary schema. The ordinary translator and binder handle the rest, so
+Each of those becomes a column of a temporary schema. The expression binder handles the rest, so
 functions, types and errors are the same as in a single-table statement.
 """
 
@@ -13,7 +13,7 @@ from itertools import compress
 from typing import Any, cast
 
 from crescando.client.binder.bind import Binder
-from crescando.client.expressions.draws import is_draw
+from crescando.client.expressions.draws import DRAWS
 from crescando.client.expressions.exact import SCALE_MAX, compared
 from crescando.client.expressions.expression import (
     CLOCKS,
@@ -21,6 +21,7 @@ from crescando.client.expressions.expression import (
     ColumnName,
     Expr,
     Literal,
+    Ordering,
     Placeholder,
     conjuncts,
     references,
@@ -31,7 +32,7 @@ from crescando.client.expressions.parameters import UNBOUND, Value
 from crescando.datatypes.arrays import array_type
 from crescando.engine.statement.functions import aggregate_type, common_type
 from crescando.engine.statement.shape import Apply, Term
-from crescando.errors import TypeMismatchError, counted
+from crescando.errors import TypeMismatchError
 from crescando.query.analytic import lists
 from crescando.query.analytic.aggregates import checked_sum, corrected, wide_sum
 from crescando.query.analytic.common_types import (
@@ -41,27 +42,24 @@ from crescando.query.analytic.common_types import (
     typed_constant,
 )
 from crescando.query.analytic.draws import Draws, is_random
+from crescando.query.analytic.fields import CompiledField, Query
 from crescando.query.analytic.pushdown import Pushdown, TableScan
 from crescando.query.analytic.routines import may_discard_rows
-from crescando.query.analytic.scope import CompiledField, NameScope, Query, find
 from crescando.query.analytic.terms import Bindings, Callback, TermWriter, bounded, can_fail, sql_type
+from crescando.query.logical import plan
 from crescando.query.sequence_functions import (
     FUNCTIONS_KEY,
-    is_sequence_call,
     require_no_interleaving,
     routine_of,
 )
 from crescando.query.translate import (
     AGGREGATES,
-    COMPARISONS,
-    StatementTranslator,
-    is_constant_query,
 )
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, TableSchema
-from crescando.sql.aggregates import ARRAY_OF_ROWS, SIGNATURES, aggregate_of
+from crescando.sql.aggregates import SIGNATURES
 from crescando.sql.clock import current_time
 from crescando.sql.constant import Constant
-from crescando.sql.tree import QUERIES, Node
+from crescando.sql.tree import Node, Parsed
 
 _BOOL, _INT, _FLOAT, _STRING = DataType.BOOL, DataType.INT64, DataType.FLOAT64, DataType.STRING
 
@@ -70,7 +68,6 @@ _RENAMED = {"every": "bool_and"}
 FUNCTIONS = frozenset({*SIGNATURES, "generate_series", "unnest"}) - AGGREGATES
 """The functions that need DuckDB."""
 
-_CLAUSES = ("over", "filter", "within")
 _INTERVALS = {"add_months": "to_months", "date_add": "to_days", "add_micros": "to_microseconds"}
 
 
@@ -80,14 +77,14 @@ class CompileContext:
 
     values: Mapping[int | str, Value]
     pushdown: Pushdown
-    query: Callable[[Node, NameScope], Query]
+    query: Callable[[plan.Query], Query]
     bindings: Bindings = field(default_factory=Bindings)
     draws: Draws = field(default_factory=Draws)
     now: datetime = field(default_factory=current_time)
     on_expression: Callable[[Expr, Mapping[str, CompiledField], DataType | None], None] | None = None
     """Receives each expression before it is typed, with its columns and the type that is expected of it."""
-    columns: dict[Node, tuple[CompiledField, NameScope]] = field(default_factory=dict)
-    """What each column reference has resolved to, and where."""
+    fields: dict[plan.Field | plan.Output, CompiledField] = field(default_factory=dict)
+    """The columns and outputs that have been compiled."""
 
     def session(self, node: Node) -> Any:
         """Return the `SystemSession` of a routine or relation, if it has one."""
@@ -142,100 +139,92 @@ def _adapts(value: CompiledField) -> bool:
     return value.constant is None or value.literal_scale is not None
 
 
-class ScalarCompiler(StatementTranslator):
-    """Compiles the expressions of one scope."""
+class ScalarCompiler:
+    """Compiles the expressions of one query or join."""
 
-    def __init__(self, context: CompileContext, scope: NameScope) -> None:
-        super().__init__(scope.parsed)
-        self._context = context
-        self.scope = scope
+    def __init__(self, context: CompileContext, parsed: Parsed) -> None:
+        self._context, self.parsed = context, parsed
         self._leaves: dict[str, CompiledField] = {}
+        self.outputs: list[CompiledField] = []
 
-    def value(self, node: Node, *, is_predicate: bool = False) -> CompiledField:
+    def select(self, outputs: Sequence[plan.Output]) -> list[CompiledField]:
+        """Compile a SELECT or RETURNING list as the new `outputs`."""
+        self.outputs = []
+        for each in outputs:
+            self.outputs.append(self.value(each.term)._replace(name=each.name))
+            self._context.fields[each] = self.outputs[-1]
+        return self.outputs
+
+    def value(self, term: Expr) -> CompiledField:
         """Compile an expression."""
-        return self._bound(self.expression(node), is_predicate=is_predicate)[0]
+        if isinstance(term, plan.Reference) and isinstance(term.target, plan.Field):
+            return self._context.grouped(self._context.fields[term.target].use())
+        return self._bound(self._over_leaves(term))[0]
 
-    def key(self, node: Node) -> str:
+    def key(self, term: Expr) -> str:
         """Compile an expression by which rows are sorted or partitioned."""
-        value = self.value(node)
+        value = self.value(term)
         return self._context.bindings.canonical(value.sql, value.type)
 
-    def condition(self, node: Node, scans: Sequence[TableScan] = ()) -> str:
+    def condition(self, term: Expr, scans: Sequence[TableScan] = ()) -> str:
         """Compile a predicate that the rows of `scans` must satisfy, and offer it for pushdown."""
-        return self._condition(self.expression(node), scans)
+        return self._condition(self._over_leaves(term), scans)
 
     def equality(self, left: CompiledField, right: CompiledField, scans: Sequence[TableScan]) -> str:
         """Like `condition`, for the equality of two columns."""
         return self._condition(self._leaf(left) == self._leaf(right), scans)
 
-    def expect(self, node: Node, kind: DataType | None) -> None:
+    def expect(self, term: Expr, kind: DataType | None) -> None:
         """Pass an expression to `CompileContext.on_expression`, without compiling it."""
         if self._context.on_expression is not None:
-            expression = self.expression(node)
+            expression = self._over_leaves(term)
             self._context.on_expression(expression, self._leaves_of(expression), kind)
 
-    def constant(self, node: Node) -> Value:
-        """Return the value of a literal or parameter, and `UNBOUND` for any other expression."""
-        return self._constant(self.expression(node))
-
-    def order(self, node: Node, key: Callable[[Node], str] | None = None) -> str:
-        """Compile an ORDER BY clause."""
+    def order(self, keys: Sequence[Ordering], key: Callable[[Expr], str] | None = None) -> str:
+        """Compile an ORDER BY clause, if it has keys."""
         items = []
-        for item in node.expressions:
-            sql = key(item.this) if key else self.key(item.this)
-            nulls = "FIRST" if item.args.get("nulls_first") else "LAST"
-            items.append(f"{sql}{' DESC' if item.args.get('desc') else ''} NULLS {nulls}")
-        return f" ORDER BY {', '.join(items)}"
+        for each in keys:
+            sql, nulls = (key or self.key)(each.term), "FIRST" if each.are_nulls_first else "LAST"
+            items.append(f"{sql}{' DESC' * each.is_descending} NULLS {nulls}")
+        return f" ORDER BY {', '.join(items)}" if items else ""
 
-    def expression(self, node: Node) -> Expr:
-        """Translate a node, replacing what the binder does not know with a column."""
-        key = node.key
-        if key == "column":
-            if (found := self.scope.column(node)) is None:
-                return self._clock(node.name.lower())
-            self._context.columns[node] = found, self.scope
-            return self._leaf(found)
-        if key == "function" and (node.this in SIGNATURES or any(map(node.args.get, _CLAUSES))):
-            bindings = self._context.bindings
-            with bindings.grouping(bindings.grouped if node.args.get("over") else {}):
-                return self._leaf(self._call(node))
-        if key == "function" and node.this == "generate_series":
-            raise self.parsed.unsupported(node, "generate_series() is not supported outside FROM")
-        if key == "function" and node.this in ("unnest", ARRAY_OF_ROWS):
-            if len(node.expressions) != 1:
-                raise self._error(node, f"wrong number of arguments for {node.this}()", "42883")
-            return self._leaf((self._unnest if node.this == "unnest" else self._rows)(node.expressions[0]))
-        if key in QUERIES and not is_constant_query(node):
-            query = self._subquery(node, 1)
-            value = query.fields[0].seen_as(f"({query.sql})")
-            return self._leaf(value._replace(name="subquery", literal_scale=None))
-        if key == "routine":
-            return self._leaf(self._routine_call(node))
-        if is_sequence_call(node):
-            return self._leaf(self._sequence_call(node))
-        if key == "exists":
-            sql = self._context.query(node.this, self.scope).sql
-            return self._leaf(CompiledField("EXISTS", f"(EXISTS ({sql}))", _BOOL))
-        if key == "in" and node.args.get("query"):
-            return self._quantified(node.this, "IN", node.args["query"])
-        if key in COMPARISONS and node.expression.key in ("any", "all"):
-            operator = f"{COMPARISONS[key]} {node.expression.key.upper()}"
-            return self._quantified(node.this, operator, node.expression.this)
-        result = super().expression(node)
-        if is_draw(node):
-            return self._leaf(self._context.draws.field(node.this, self._context.bindings))
-        return self._clock(result.op) if isinstance(result, Call) and result.op in CLOCKS else result
+    def _over_leaves(self, term: Expr) -> Expr:
+        """Compile the operands of an expression, and replace them with temporary columns."""
+        known: dict[plan.Reference, Expr] = {}
 
-    def _unnest(self, node: Node) -> CompiledField:
-        array = self.value(node)
+        def once(reference: plan.Reference) -> Expr:
+            if reference not in known:
+                known[reference] = self._operand(reference)
+            return known[reference]
+
+        return plan.substituted(term, once)
+
+    def _operand(self, reference: plan.Reference) -> Expr:
+        context = self._context
+        match target := reference.target:
+            case plan.Field() | plan.Output():
+                value = context.fields[target].use()
+            case plan.Aggregate():
+                with context.bindings.grouping(context.bindings.grouped if target.window else {}):
+                    value = self._call(target)
+            case plan.Subquery():
+                value = self._quantified(target) if target.tested else self._subquery(target)
+            case plan.Invocation(name) if name in CLOCKS:
+                return Literal(context.now.date() if name == "current_date" else context.now)
+            case plan.Invocation(name) if name in DRAWS:
+                value = context.draws.field(name, context.bindings)
+            case plan.Invocation("unnest", [array]):
+                value = self._unnest(self.value(array))
+            case plan.Invocation(name, arguments):
+                invoke = self._routine_call if name == "routine" else self._sequence_call
+                value = invoke(reference.node, [self.value(each).sql for each in arguments])
+        return self._leaf(value)
+
+    def _unnest(self, array: CompiledField) -> CompiledField:
         if (element := array.type.descriptor.element) is None:
             raise TypeMismatchError(f"unnest() takes an array, not {array.type.value}")
         listed = self._context.bindings.call(Callback(lists.TO_LIST, (array.type,), element), [array.sql])
         return CompiledField("unnest()", f"unnest({listed})", element)
-
-    def _rows(self, node: Node) -> CompiledField:
-        query = self._subquery(node, 1)
-        return self._array(lists.FROM_LIST, f"ARRAY({query.sql})", query.fields[0].type)
 
     def _array(self, op: str, listed: str, element: DataType) -> CompiledField:
         """Convert a list of DuckDB to an array."""
@@ -246,27 +235,22 @@ class ScalarCompiler(StatementTranslator):
         sql = self._context.bindings.call(Callback(op, (element,), kind), [listed])
         return CompiledField("array", bounded(sql), kind)
 
-    def _routine_call(self, node: Node) -> CompiledField:
+    def _routine_call(self, node: Node, arguments: list[str]) -> CompiledField:
         if node.value.is_destructive and may_discard_rows(node):
             raise self.parsed.unsupported(
                 node,
                 f"{node.value.name} could affect rows that this query discards; "
                 "choose the rows in a subquery, and call it in the outer select list",
             )
-        arguments = [self.value(each).sql for each in node.expressions]
         sql = self._context.bindings.routine(node.value, self._context.session(node), arguments)
         return CompiledField(f"{node.value.name}()", sql, node.value.result)
 
-    def _sequence_call(self, node: Node) -> CompiledField:
+    def _sequence_call(self, node: Node, arguments: list[str]) -> CompiledField:
         context, routine = self._context, routine_of(self.parsed, node)
         if FUNCTIONS_KEY in context.values:
             require_no_interleaving(self.parsed, node)
-        arguments = [self.value(each).sql for each in node.expressions]
         sql = context.bindings.routine(routine, context.values.get(FUNCTIONS_KEY), arguments)
         return CompiledField(context.draws.label(routine.name, node.start), sql, routine.result)
-
-    def _clock(self, name: str) -> Expr:
-        return Literal(self._context.now.date() if name == "current_date" else self._context.now)
 
     def _leaf(self, value: CompiledField) -> Expr:
         """Return a uniquely named temporary column that stands for a compiled value."""
@@ -338,17 +322,19 @@ class ScalarCompiler(StatementTranslator):
         # Guards come first; the conjuncts stay separate so that DuckDB finds the join keys.
         return bounded(" AND ".join(sql for _, sql in sorted(parts, key=lambda pair: pair[0])))
 
-    def _subquery(self, node: Node, width: int) -> Query:
-        query = self._context.query(node, self.scope)
-        if len(query.fields) != width:
-            raise self._error(node, f"the subquery must return {counted(width, 'column')}")
-        return query
+    def _subquery(self, subquery: plan.Subquery) -> CompiledField:
+        sql, (first, *_), _ = self._context.query(subquery.query)
+        if subquery.form == "EXISTS":
+            return CompiledField("EXISTS", f"(EXISTS ({sql}))", _BOOL)
+        if subquery.form == "ARRAY":
+            return self._array(lists.FROM_LIST, f"ARRAY({sql})", first.type)
+        return first.seen_as("subquery", f"({sql})")._replace(literal_scale=None)
 
-    def _quantified(self, tested: Node, operator: str, node: Node) -> Expr:
+    def _quantified(self, subquery: plan.Subquery) -> CompiledField:
         """Compile IN, ANY or ALL."""
-        operands = tested.expressions if tested.key == "tuple" else [tested]
+        operator, operands = subquery.form, subquery.tested
         values = list(map(self.value, operands))
-        query = self._subquery(node, len(values))
+        query = self._context.query(subquery.query)
         for operand, other in zip(operands, query.fields, strict=True):
             self.expect(operand, None if other.constant is None else other.type)
         left, kinds = [], []
@@ -365,51 +351,34 @@ class ScalarCompiler(StatementTranslator):
             op, quantifier = operator.split()
             test = _row_comparison(op, left, [each.sql for each in query.fields])
             sql = f"(TRUE = {quantifier} (SELECT {test} FROM {rows}))"
-        return self._leaf(CompiledField(operator, sql, _BOOL))
+        return CompiledField(operator, sql, _BOOL)
 
-    def _call(self, node: Node) -> CompiledField:
+    def _call(self, aggregate: plan.Aggregate) -> CompiledField:
         """Compile an aggregate or window function with its clauses."""
-        name, nodes, clauses = node.this, node.expressions, {k: v for k, v in node.args.items() if v}
-        if (entry := aggregate_of(node)) is None:
-            known = ", ".join(sorted(SIGNATURES))
-            raise self._error(node, f"expected an aggregate or window function: {known}")
-        if name == "count" and [each.key for each in nodes] == ["star"] and "distinct" not in clauses:
-            nodes = ()
-        if entry.needs_window and "over" not in clauses:
-            raise self._error(node, f"the window function {name}() needs an OVER clause", "42809")
-        within = clauses.get("within")
-        if within and (not entry.is_ordered_set or len(within.expressions) != 1):
-            raise self.parsed.unsupported(within, f"this WITHIN GROUP is not supported for {name}()")
-        if not within and name.startswith("percentile"):
-            raise self._error(node, f"write {name}(fraction) WITHIN GROUP (ORDER BY value)")
-        guard = ""
-        if "filter" in clauses:
-            guard = self.value(clauses["filter"].this, is_predicate=True).sql
-        nodes = [within.expressions[0].this, *nodes] if within else nodes
-        args, kinds, result = self._arguments(node, nodes, guard)
-        tail, canonical = "", self._context.bindings.canonical
+        name, is_distinct, within, guard = aggregate.name, aggregate.is_distinct, aggregate.within, ""
+        if aggregate.filter is not None:
+            guard = self._bound(self._over_leaves(aggregate.filter), is_predicate=True)[0].sql
+        args, kinds, result = self._arguments(name, aggregate.arguments, guard)
+        canonical = self._context.bindings.canonical
         is_wide_sum = name in ("sum", "avg") and kinds[0].is_wide_decimal
         if name == "grouping" or (
-            "distinct" in clauses and not is_wide_sum and name not in ("min", "max", "array_agg")
+            is_distinct and not is_wide_sum and name not in ("min", "max", "array_agg")
         ):
             args = list(map(canonical, args, kinds))
 
-        def sort_key(key: Node) -> str:
-            value = self._guarded(self.expression(key), guard)
+        def sort_key(key: Expr) -> str:
+            value = self._guarded(self._over_leaves(key), guard)
             return canonical(value.sql, value.type)
 
-        if "order" in clauses:
-            tail += self.order(clauses["order"], sort_key)
-        tail += " IGNORE NULLS)" if clauses.get("nulls") == "ignore nulls" else ")"
+        tail = self.order(aggregate.order, sort_key) + " IGNORE NULLS" * aggregate.ignores_nulls + ")"
         if within:
             tail += f" WITHIN GROUP ({self.order(within, lambda _: args[0])})"
         tail += guard and f" FILTER (WHERE {guard})"
-        if "over" in clauses:
-            tail += f" OVER ({self._window(clauses['over'])})"
-        is_distinct = "distinct" in clauses
+        if aggregate.window:
+            tail += f" OVER ({self._window(aggregate.window)})"
         if name == "array_agg":
             # DuckDB refuses DISTINCT with other sort keys; the callback then removes the duplicates.
-            keys = [sort_key(x.this) for x in clauses["order"].expressions] if "order" in clauses else args
+            keys = [sort_key(each.term) for each in aggregate.order] or args
             listed = f"list({'DISTINCT ' * (is_distinct and keys == args)}{args[0]}{tail}"
             return self._array(lists.FROM_DISTINCT if is_distinct else lists.FROM_LIST, listed, kinds[0])
         if name == "first_mode":  # Unlike mode(), list_mode() always returns the first of tied values.
@@ -429,7 +398,11 @@ class ScalarCompiler(StatementTranslator):
             sql = corrected(
                 name, args[1:] if within else args, kinds[0] if kinds else result, is_native, call
             )
-        if name in ("sum", "avg") and nodes[0].key == "function" and nodes[0].this == "float8up":
+        if (
+            name in ("sum", "avg")
+            and isinstance(term := aggregate.arguments[0], Call)
+            and term.op == "float8up"
+        ):
             sql = checked_sum(sql, args[0], call)
         return CompiledField(f"{name}()", bounded(f"CAST({sql} AS {sql_type(result)})"), result)
 
@@ -441,18 +414,15 @@ class ScalarCompiler(StatementTranslator):
         return value._replace(sql=f"CASE WHEN {guard} THEN {value.sql} END")
 
     def _arguments(
-        self, call: Node, nodes: Sequence[Node], guard: str
+        self, name: str, terms: Sequence[Expr], guard: str
     ) -> tuple[list[str], list[DataType], DataType]:
         """Return the SQL and the types of a call's arguments, and the type of its result."""
-        name = call.this
         entry = SIGNATURES[name]
         wanted, result = entry.arguments, entry.result
-        if not 0 <= len(wanted) - len(nodes) <= entry.n_optional:
-            raise self._error(call, f"wrong number of arguments for {name}()", "42883")
         values: list[CompiledField] = []
         kinds = []
-        for node, kind in zip(nodes, wanted, strict=False):
-            expression = self.expression(node)
+        for term, kind in zip(terms, wanted, strict=False):
+            expression = self._over_leaves(term)
             is_constant = values and entry.has_constant
             value = self._guarded(
                 expression.cast(kind) if kind is _STRING else expression, "" if is_constant else guard
@@ -467,49 +437,30 @@ class ScalarCompiler(StatementTranslator):
             result = aggregate_type(name, kinds[0])
         return list(map(self._context.coerced, values, kinds)), kinds, result or kinds[0]
 
-    def _window(self, node: Node) -> str:
-        parts: dict[str, Any] = {}
-        windows = self.scope.windows
-        while True:
-            for name in ("partition_by", "order", "frame"):
-                if node.args.get(name) and parts.setdefault(name, node.args[name]) is not node.args[name]:
-                    raise self._error(
-                        node, "a window cannot override a clause of the one that it extends", "42P20"
-                    )
-            if not (base := node.args.get("alias")):
-                break
-            n = find(self.parsed, base, ((each.name, n) for n, each in enumerate(windows)))
-            if n is None:
-                raise self._error(base, f"there is no window {base.name!r}", "42704")
-            node, windows = windows[n], windows[:n]
-        keys = ", ".join(self.key(each) for each in parts.get("partition_by", ()))
-        order, spec = parts.get("order"), parts.get("frame")
-        key = self._decimal_range_key(order, spec) if order and spec else None
-        sql = keys and f"PARTITION BY {keys}"
-        if order:
-            sql += self.order(order, (lambda _: _widened(key)) if key else None)
-        return sql + (self._frame(spec, key is not None) if spec else "")
+    def _window(self, window: plan.Window) -> str:
+        keys, order, frame = ", ".join(map(self.key, window.partition)), window.order, window.frame
+        key = self._decimal_range_key(order, frame) if frame else None
+        sql = (keys and f"PARTITION BY {keys}") + self.order(
+            order, (lambda _: _widened(key)) if key else None
+        )
+        return sql + (self._frame(frame, key is not None) if frame else "")
 
-    def _decimal_range_key(self, order: Node, spec: Node) -> CompiledField | None:
+    def _decimal_range_key(self, order: Sequence[Ordering], frame: plan.Frame) -> CompiledField | None:
         """Return the sort key of a RANGE frame whose bounds need decimal arithmetic."""
-        has_offset = spec.args["low"].this or spec.args["high"].this
-        if spec.value != "range" or len(order.expressions) != 1 or not has_offset:
+        if frame.unit != "RANGE" or len(order) != 1 or all(offset is None for offset, _ in frame.bounds):
             return None
-        key = self.value(order.expressions[0].this).exact()
+        key = self.value(order[0].term).exact()
         if key.type.is_wide_decimal:
             kind = DataType.decimal(38, DIGITS_MAX)
             return key._replace(sql=self._context.bindings.converted(key.sql, key.type, kind), type=kind)
         return key if key.type.is_exact else None
 
-    def _frame(self, spec: Node, is_decimal: bool) -> str:
-        def bound(node: Node) -> str:
-            return f"{self._offset(node.this, is_decimal) if node.this else ''} {node.value.upper()}".lstrip()
+    def _frame(self, frame: plan.Frame, is_decimal: bool) -> str:
+        low, high = (x if n is None else f"{self._offset(n, is_decimal)} {x}" for n, x in frame.bounds)
+        return f" {frame.unit} BETWEEN {low} AND {high}" + (frame.exclusion and f" EXCLUDE {frame.exclusion}")
 
-        sql = f" {spec.value.upper()} BETWEEN {bound(spec.args['low'])} AND {bound(spec.args['high'])}"
-        return f"{sql} EXCLUDE {spec.text('exclude').upper()}" if spec.text("exclude") else sql
-
-    def _offset(self, node: Node, is_decimal: bool) -> str:
-        expression = self.expression(node)
+    def _offset(self, term: Expr, is_decimal: bool) -> str:
+        expression = self._over_leaves(term)
         if is_decimal:
             constant = self._constant(expression)
             if isinstance(constant, float):

@@ -28,7 +28,8 @@ from crescando.query.joins.query import Body, JoinQuery, UnshareableError, split
 from crescando.query.joins.reader import Reader
 from crescando.query.joins.rounds import Statistics
 from crescando.query.joins.tree import Branch
-from crescando.query.merging import UnmergeableError, with_anonymous_views
+from crescando.query.logical.binder import bind
+from crescando.query.merging import UnmergeableError
 from crescando.query.plans import ParamValues, PlanContext, SqlPlan, indented
 from crescando.query.running import StatementRun
 from crescando.query.select import AnalyticPlan, plan_query
@@ -50,12 +51,10 @@ FALLBACK_ERRORS = (
 
 def plan_select(context: PlanContext) -> SqlPlan:
     """Plan a statement that is a query: as a single read, as a shared join, or else for DuckDB."""
-    parsed = context.parsed
-    plan = plan_query(context, parsed.tree)
-    if plan.needs_duckdb:
+    plan = plan_query(context, context.parsed.tree)
+    if isinstance(plan, AnalyticPlan):
         with suppress(UnshareableError, UnmergeableError, StatementError):
-            query = JoinQuery(context, with_anonymous_views(parsed, context.catalog, parsed.tree))
-            return SharedJoin(context, JoinTemplate(query), plan)
+            return SharedJoin(context, JoinTemplate(JoinQuery(plan.logical)), plan)
     return plan
 
 
@@ -84,7 +83,9 @@ class SharedJoin(SqlPlan):
     def _as_written(self) -> SqlPlan:
         if self._analytic is None:
             parsed = parsed_from(self._source)
-            self._analytic = AnalyticPlan(PlanContext(self._home, parsed, self.catalog), parsed.tree)
+            self._analytic = AnalyticPlan(
+                PlanContext(self._home, parsed, self.catalog), bind(parsed, self.catalog)
+            )
         return self._analytic
 
     def run(self, run: StatementRun, params: Params) -> Any:

@@ -1,9 +1,9 @@
-"""Translates a SELECT with joins and subqueries into tables, conditions and clauses, for `tree`.
+"""Matches a logical plan that has joins or subqueries with tables, conditions and clauses, for `tree`.
 
 It accepts inner and left joins, [NOT] EXISTS and [NOT] IN as conjuncts of WHERE, and scalar subqueries that
 aggregate or name a key; other queries run in DuckDB. Column ``c`` of table number ``n`` is named ``n.c``.
-Names resolve in the `NameScope` of the DuckDB path. A merged view adds its tables and conditions to those
-of the query, and any other subquery becomes a table with a `Body`.
+A merged view adds its tables and conditions to those of the query, and any other subquery becomes a table
+with a `Body`.
 """
 
 from __future__ import annotations
@@ -11,7 +11,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import partial
 
 from crescando.client.binder.template import AggregateCall
 from crescando.client.expressions.expression import (
@@ -26,22 +25,11 @@ from crescando.client.expressions.expression import (
     with_columns,
 )
 from crescando.engine.statement.relations import RELATIONS_MAX, JoinKind
-from crescando.query.analytic.scope import CompiledField, FromItem, NameScope, find_field, join_columns
-from crescando.query.merging import UnmergeableError
-from crescando.query.plans import PlanContext
-from crescando.query.select import (
-    GroupClauses,
-    Select,
-    aggregate,
-    has_aggregate,
-    is_aggregate,
-    is_analytic,
-    view_columns,
-)
-from crescando.query.translate import TableScope, output_name
+from crescando.query.logical import plan
+from crescando.query.merging import Relation, Select, UnmergeableError, aggregate, has_aggregate, is_aggregate
+from crescando.query.select import GroupClauses
 from crescando.schema import TableSchema
 from crescando.sql.information_schema import is_system_table
-from crescando.sql.tree import Node
 
 SCALAR = "scalar"
 """The call around the value of a scalar subquery, whose constants must not adapt to their surroundings."""
@@ -93,7 +81,7 @@ def _numbers(tables: Sequence[JoinTable]) -> set[int]:
 
 
 class JoinQuery(Select):
-    """A SELECT on several tables, or a view or subquery of `outer`; only one that `is_nested` sees its names.
+    """A SELECT on several tables, or a view or subquery of `outer`.
 
     Unsupported forms raise `UnshareableError`, `UnmergeableError` or `StatementError`.
 
@@ -107,24 +95,14 @@ class JoinQuery(Select):
         Whether a subquery is among the outputs.
     """
 
-    def __init__(
-        self, context: PlanContext, node: Node, outer: JoinQuery | None = None, *, is_nested: bool = False
-    ) -> None:
+    def __init__(self, query: plan.Query, outer: JoinQuery | None = None) -> None:
         self.tables: list[JoinTable] = []
         self.conditions: list[Expr] = []
         self.all_tables: list[JoinTable] = [] if outer is None else outer.all_tables
         self.has_output_subquery = False
-        self._columns: dict[str, Expr] = outer._columns if outer else {}
-        """The expression behind each field of the scopes, by its `CompiledField.sql`."""
-        self._is_nested = is_nested
-        self._scope: NameScope = outer._scope if outer and is_nested else NameScope(context.parsed)
         self._uncorrelated: list[Expr] = []
-        if node.key != "select" or not node.args.get("from_"):
-            raise UnshareableError
-        if any(is_analytic(each) and each.key not in ("join", "select", "subquery") for each in node.walk()):
-            raise UnshareableError
-        super().__init__(context, node)
-        if outer is None and len(self.all_tables) < 2:
+        super().__init__(query, outer)
+        if outer is None and (len(self.all_tables) < 2 or not self.names):
             raise UnshareableError
         if outer is not None:
             outer.has_output_subquery |= self.has_output_subquery
@@ -148,36 +126,29 @@ class JoinQuery(Select):
         self.tables.append(table)
         return table
 
-    def _table(self, node: Node, kind: JoinKind) -> FromItem:
-        scope = TableScope(self.parsed, self._context.catalog, node)
-        schema = scope.schema
-        if is_system_table(schema):
-            raise UnshareableError
-        if schema.view:
-            terms = self._view_terms(schema, kind)
+    def _table(self, source: plan.Source, kind: JoinKind) -> None:
+        item = self._relation(source)
+        if item.query is not None:
+            self._view(item, self._inner(item, item.query), kind)
+        elif isinstance(item, plan.Table) and not is_system_table(item.schema):
+            number = self._add(item.schema, kind).number
+            self._terms.update((each, ColumnName(f"{number}.{each.name}")) for each in item.fields)
         else:
-            number = self._add(schema, kind).number
-            terms = {name: ColumnName(f"{number}.{name}") for name in scope.names}
-        first, types = len(self._columns), {each.name: each.type for each in schema.columns}
-        fields = tuple(CompiledField(x, f"{first}.{x}", types[x]) for x in scope.names)
-        self._columns.update({each.sql: terms[each.name] for each in fields})
-        return FromItem("", fields, ((scope.label, fields),))
+            raise UnshareableError
 
-    def _view_terms(self, view: TableSchema, kind: JoinKind) -> dict[str, Expr]:
-        """Add a view, and return the expression behind each of its columns."""
-        query = self._translated(view, partial(JoinQuery, outer=self))
+    def _view(self, item: Relation, query: JoinQuery, kind: JoinKind) -> None:
+        """Add a view, a WITH query or a subquery of FROM."""
         if kind == "inner":
             with suppress(UnmergeableError):
-                terms = self._merge(view, query, self.node)
+                self._merge(item, query)
                 self.tables += query.tables
                 self.conditions += query.conditions
-                return terms
+                return
         if query.order_by or (kind == "inner" and not query.is_grouped):
             raise UnshareableError
-        terms = view_columns(view, self._subquery(query, kind)[1])
-        if kind == "left" and any(type(x) is not ColumnName for x in terms.values()):
+        terms = self._define(item, self._subquery(query, kind)[1])
+        if kind == "left" and any(type(x) is not ColumnName for x in terms):
             raise UnshareableError  # An expression would not be NULL in a row without a match.
-        return terms
 
     def _subquery(self, query: JoinQuery, kind: JoinKind) -> tuple[JoinTable, list[Expr]]:
         """Add a subquery as a table; return that and the subquery's outputs.
@@ -223,29 +194,20 @@ class JoinQuery(Select):
             )
         return table, list(map(renamed, groups.outputs))
 
-    def _sources(self, node: Node) -> tuple[str, ...]:
-        outer, left = self._scope, self._table(node.args["from_"].this, "inner")
-        before = FromItem()  # The items before the last comma, which binds less tightly than JOIN.
-        for join in node.args.get("joins") or ():
-            self._check_args(join, "this", "on", "using", "side", "kind")
-            side = join.text("side")
-            if side not in ("", "LEFT"):
+    def _sources(self, source: plan.Source) -> None:
+        source = source if isinstance(source, plan.Joins) else plan.Joins(source, ())
+        self._table(source.first, "inner")
+        for join in source.joins:
+            if join.side in ("RIGHT", "FULL") or join.is_natural:
                 raise UnshareableError
-            right = self._table(join.this, "left" if side else "inner")
-            if join.is_comma:
-                before, left = before.joined(",", left), right
-                continue
-            conditions = self.tables[-1].conditions if side else self.conditions
-            pairs = join_columns(self.parsed, join, left, right)
-            conditions += (self._columns[a.sql] == self._columns[b.sql] for a, b in pairs)
-            left = left.joined(" JOIN", right).merging(pairs, (each for each, _ in pairs))
-            self._scope = outer.over(left)
-            conditions += self._conjuncts(join.args["on"]) if join.args.get("on") else ()
-        self._scope = outer.over(before.joined(",", left))
-        return ("joins",)
+            is_left = join.side == "LEFT"
+            self._table(join.item, "left" if is_left else "inner")
+            conditions = self.tables[-1].conditions if is_left else self.conditions
+            conditions += (self._terms[a] == self._terms[b] for a, b, _ in join.using)
+            conditions += () if join.on is None else self._conjuncts(join.on)
 
-    def _conjuncts(self, node: Node) -> Sequence[Expr]:
-        whole = self.expression(node)
+    def _conjuncts(self, predicate: Expr) -> Sequence[Expr]:
+        whole = self.term(predicate)
         if has_aggregate(whole):
             raise UnshareableError
         return conjuncts(whole)
@@ -253,43 +215,41 @@ class JoinQuery(Select):
     def _filter_rows(self, predicate: Expr) -> None:
         self.conditions.append(predicate)
 
-    def _where(self, node: Node) -> None:
-        for each in node.args["where"].this.conjuncts() if node.args.get("where") else ():
-            is_negated = each.key == "not"
-            test = each.this.unnest() if is_negated else each
-            if test.key == "exists":
-                self._semi_join(test.this, "anti" if is_negated else "semi", ())
-            elif test.key == "in" and test.args.get("query"):
-                tested = test.this.expressions if test.this.key == "tuple" else [test.this]
-                self._semi_join(test.args["query"].this, "not in" if is_negated else "semi", tested)
-            else:
-                self.conditions += self._conjuncts(each)
+    def _where(self, predicate: Expr) -> None:
+        for each in conjuncts(predicate):
+            is_negated = isinstance(each, Call) and each.op == "not"
+            match each.children()[0] if is_negated else each:
+                case plan.Reference(target=plan.Subquery("EXISTS") as test):
+                    self._semi_join(test, "anti" if is_negated else "semi")
+                case plan.Reference(target=plan.Subquery("IN") as test):
+                    self._semi_join(test, "not in" if is_negated else "semi")
+                case _:
+                    self.conditions += self._conjuncts(each)
 
-    def _nested(self, node: Node) -> JoinQuery:
-        query = JoinQuery(self._context, node, self, is_nested=True)
+    def _nested(self, subquery: plan.Subquery) -> JoinQuery:
+        query = JoinQuery(subquery.query, self)
         if query.order_by:  # Never bound, it could hide a type error.
             raise UnshareableError
         return query
 
-    def _semi_join(self, node: Node, kind: JoinKind, tested: Sequence[Node]) -> None:
+    def _semi_join(self, subquery: plan.Subquery, kind: JoinKind) -> None:
         """Add an EXISTS or IN subquery, with its conditions for a match."""
-        outer = list(map(self.expression, tested))
-        table, inner = self._subquery(self._nested(node), kind)
+        outer = list(map(self.term, subquery.tested))
+        table, inner = self._subquery(self._nested(subquery), kind)
         if not outer:
             if any(each.children() for each in inner):  # Never bound, it could hide a type error.
                 raise UnshareableError
             return
-        if len(outer) != len(inner) or not all(map(tables_of, outer)) or any(map(has_aggregate, outer)):
+        if not all(map(tables_of, outer)) or any(map(has_aggregate, outer)):
             raise UnshareableError
         if not all(set() < tables_of(each) <= table.numbers for each in inner):
             raise UnshareableError
         table.conditions += (call("=", *pair) for pair in zip(outer, inner, strict=True))
 
-    def _scalar(self, node: Node) -> Expr:
+    def _scalar(self, subquery: plan.Subquery) -> Expr:
         """Add a scalar subquery as a left join, and return its value."""
-        self._check_args(node, "this")
-        query = self._nested(node.this)
-        if len(query.items) != 1 or query.group_by or query.having is not None:
+        query = self._nested(subquery)
+        if query.group_by or query.having is not None:
             raise UnshareableError
         table, (value,) = self._subquery(query, "left")
         table.is_single, body = True, table.source
@@ -305,35 +265,18 @@ class JoinQuery(Select):
         self._uncorrelated += [] if table.conditions else [value]
         return value
 
-    def expression(self, node: Node) -> Expr:
-        """See `TableScope.expression`."""
-        if node.key == "subquery":
-            return self._scalar(node)
-        return self._column(node) if node.key == "column" else super().expression(node)
+    def _operand(self, reference: plan.Reference) -> Expr:
+        if isinstance(target := reference.target, plan.Subquery) and target.form == "VALUE":
+            return self._scalar(target)
+        return super()._operand(reference)
 
-    def _column(self, node: Node) -> Expr:
-        is_own = node.table or find_field(self.parsed, node.this, self._scope.source.fields)
-        if not is_own and (output := self._output(node.this)) is not None:
-            if self._is_nested:
-                raise UnshareableError  # The name may be that of an outer column too.
-            return output
-        found = self._scope.column(node)
-        return call(node.name.lower()) if found is None else self._columns[found.sql]
-
-    def outputs(self, items: Sequence[Node]) -> list[tuple[str, Expr]]:
-        """See `TableScope.outputs`."""
-        outputs: list[tuple[str, Expr]] = []
-        for item in items:
-            if item.is_star:
-                outputs += ((each.name, self._columns[each.sql]) for each in self._scope.star(item))
-                continue
-            if any(each.key == "subquery" for each in item.walk()):
-                self.has_output_subquery = True
-                if item.key != "alias":
-                    raise UnshareableError  # The name would come from the subquery.
-            found = self._scope.column(item) if item.key == "column" else None
-            outputs.append((found.name if found else output_name(item), self.expression(item.unalias())))
-        return outputs
+    def _output(self, output: plan.Output) -> Expr:
+        n_tables, term = len(self.tables), super()._output(output)
+        if len(self.tables) > n_tables:
+            self.has_output_subquery = True
+            if output.node.key != "alias":
+                raise UnshareableError  # The name would come from the subquery.
+        return term
 
     def primary_key(self, column: str) -> Sequence[str]:
         """See `Select.primary_key`."""
