@@ -151,7 +151,7 @@ def with_queries(definitions, query):
         ),
         ("SELECT id FROM orders WHERE id IN (SELECT n FROM (SELECT id AS n FROM users WHERE id < ?))", JOIN),
         ("SELECT * FROM (SELECT id + ? AS n FROM users)", DUCKDB),
-        ("SELECT * FROM (SELECT id, id FROM users WHERE id < ?)", DUCKDB),
+        ("SELECT * FROM (SELECT id, id FROM users WHERE id < ?)", SCAN),
         ("WITH u AS MATERIALIZED (SELECT id FROM users WHERE id < ?) SELECT * FROM u", DUCKDB),
         ("WITH u AS (SELECT id FROM users) SELECT id FROM users WHERE id < ?", DUCKDB),
         (

@@ -126,7 +126,8 @@ class NameScope(Struct):
                 return found
         if not is_qualified:
             if not name.quoted and name.name.lower() in CLOCKS:
-                return None
+                # Stored views must keep their meaning, and in a join an alias has always won.
+                return None if self.source.table_name else self.output(name)
             if output := self.output(name):
                 return output
         raise self.unknown(name, [each for fields in choices for each in fields], node.table)
