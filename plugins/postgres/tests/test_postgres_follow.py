@@ -427,3 +427,11 @@ def test_grants_stay_with_a_table_that_is_renamed(pair):
         for statement in ("TABLE t", "CREATE TEMP VIEW other AS TABLE t"):
             with pytest.raises(psycopg.errors.InsufficientPrivilege):
                 connection.execute(statement)
+
+
+def test_a_table_and_its_replacement_are_swapped_at_once(pair):
+    pair.start(TABLES)
+    pair.check("t")
+    pair.store.sql("CREATE VIEW total AS SELECT sum(v) AS n FROM t")
+    swap = "ALTER TABLE t RENAME TO old; CREATE TABLE t (LIKE old INCLUDING ALL); INSERT INTO t VALUES (5, 5)"
+    pair.change(swap, "t", "old", total="SELECT sum(v) AS n FROM t")

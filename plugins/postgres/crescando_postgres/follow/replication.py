@@ -86,14 +86,16 @@ class Replication:
         tables, mirror = self._tables, self._mirror
         old = set(tables.since) if new_source else tables.outdated() | (tables.since.keys() & suspects)
         copied = [each for each in tables.followed() if each.oid in old]
-        if new_source or len(copied) < len(old):  # A new table may be the replacement of a dropped one.
+        names = {tables.note.tables[oid].name for oid in old}
+        # A new table may be the replacement of a dropped or renamed one.
+        if new_source or names - {each.stored_name for each in copied}:
             copied += tables.added()
         self._mapper.check(copied, mirror.tables.keys())
         self._mapper.prepare([*tables.followed(), *copied])
         if not (old or new_source):
             return
         self._tracker.state = "copying"
-        for name in {tables.note.tables[oid].name for oid in old} - {each.stored_name for each in copied}:
+        for name in names - {each.stored_name for each in copied}:
             self._mapper.notice(f"table {name} was renamed or has left the publication, and is dropped")
             mirror.drop(name)
         targets = [(each, mirror.stage(self._mapper.table(each))) for each in copied]
