@@ -435,3 +435,17 @@ def test_a_table_and_its_replacement_are_swapped_at_once(pair):
     pair.store.sql("CREATE VIEW total AS SELECT sum(v) AS n FROM t")
     swap = "ALTER TABLE t RENAME TO old; CREATE TABLE t (LIKE old INCLUDING ALL); INSERT INTO t VALUES (5, 5)"
     pair.change(swap, "t", "old", total="SELECT sum(v) AS n FROM t")
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        "ALTER TABLE t DROP CONSTRAINT t_pkey; UPDATE t SET id = id + 1; ALTER TABLE t ADD PRIMARY KEY (id)",
+        "ALTER TABLE t SET SCHEMA s; INSERT INTO s.t VALUES (3, 3); ALTER TABLE s.t SET SCHEMA public",
+    ],
+)
+def test_a_definition_that_is_changed_and_restored_loses_no_rows(pair, change):
+    pair.start(f"{TABLES} CREATE SCHEMA s; ALTER TABLE t REPLICA IDENTITY FULL", "TABLES IN SCHEMA public")
+    pair.check("t")
+    assert pair.change("REINDEX TABLE CONCURRENTLY t", "t") == 0
+    pair.change(change, "t")

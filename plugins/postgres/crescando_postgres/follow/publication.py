@@ -54,7 +54,7 @@ class Table(Struct, frozen=True):
     index : tuple of str
         The columns of the replica identity's index, or else of the primary key.
     membership : str
-        Changes whenever the publication may have omitted changes of the table.
+        Changes when the publication may have omitted changes, or the primary key may have had duplicates.
     files : str
         Changes when the table is rewritten or truncated, or its partitions change.
     leaf_keys : tuple
@@ -136,9 +136,11 @@ _BASE = """(
         FROM pg_type t JOIN pg_namespace s ON s.oid = typnamespace WHERE t.oid = type AND typtype = 'e'))
     FROM chain ORDER BY depth DESC LIMIT 1)"""
 
+# SET SCHEMA updates the dependency, so its xmin reveals a table that has left the schema and returned.
 _SCHEMA_MEMBERSHIP = """ARRAY(
-    SELECT m.oid FROM pg_publication_namespace m JOIN pg_class r ON r.relnamespace = pnnspid
-    WHERE pnpubid = p.oid AND r.oid = ANY (lineage) ORDER BY 1)"""
+    SELECT (m.oid, d.xmin) FROM pg_publication_namespace m JOIN pg_depend d ON refobjid = pnnspid
+    WHERE pnpubid = p.oid AND classid = 'pg_class'::regclass AND objid = ANY (lineage)
+        AND refclassid = 'pg_namespace'::regclass ORDER BY m.oid, objid)"""
 
 
 def _query(version: int, publication: str) -> str:
@@ -160,6 +162,7 @@ def _query(version: int, publication: str) -> str:
             'index', {_INDEX},
             'row_filter', {"t.rowfilter" if has_filters else "NULL"},
             'membership', concat(p.xmin, {_SCHEMA_MEMBERSHIP if has_filters else "NULL"},
+                (SELECT oid FROM pg_constraint WHERE conrelid = c.oid AND contype = 'p'),
                 ARRAY(SELECT oid FROM pg_publication_rel WHERE prpubid = p.oid AND prrelid = ANY (lineage)
                     ORDER BY 1),
                 ARRAY(SELECT xmin FROM pg_inherits WHERE inhrelid = ANY (lineage || tree)
