@@ -9,8 +9,10 @@ import pytest
 from crescando_postgres import ServerThread
 from crescando_postgres.follow import Follower, FollowError, replication, snapshot, unfollow
 from crescando_postgres.follow.source import position_of
+from crescando_postgres.follow.values import convert
 
 import crescando
+from crescando.mirror import Mirror
 from crescando.spec import ClusterSpec
 from tests.nodes.clusters import until
 
@@ -449,3 +451,20 @@ def test_a_definition_that_is_changed_and_restored_loses_no_rows(pair, change):
     pair.check("t")
     assert pair.change("REINDEX TABLE CONCURRENTLY t", "t") == 0
     pair.change(change, "t")
+
+
+def test_a_source_that_has_lost_commits_stays_refused_when_its_log_grows(pair):
+    pair.start(TABLES)
+    pair.check("t")
+    pair.stop()
+    [(end,)] = pair.source.execute("SELECT pg_current_wal_insert_lsn()")
+    with Mirror(pair.store, "p", convert) as mirror:  # A commit that the restored source lacks.
+        mirror.insert("t", (b"3", b"30"))
+        mirror.flush(position_of(end) + 500_000)
+    pair.start()
+    pair.blocked("restored from a backup")
+    pair.source.execute("DELETE FROM u; SELECT pg_logical_emit_message(true, '', repeat('x', 600000))")
+    pair.start()
+    pair.blocked("restored from a backup")
+    pair.start(recopy=True)
+    pair.check("t", "u")

@@ -193,8 +193,11 @@ class Follower:
         if identity != note.source and not options.may_recopy:
             raise FollowError(f"{_OTHER_SOURCE}; correct it, or start with --recopy to replace the tables")
         with closing(Mirror(self._store, options.publication, convert)) as mirror:
-            self._tracker.position, self._tracker.end = mirror.position, source.probe(link)[0]
-            loss = Slot(link, options.slot).loss(mirror.position) if mirror.position else None
+            slot, end = Slot(link, options.slot), source.probe(link)[0]
+            if identity == note.source and end < mirror.position and (options.may_recopy or slot.exists()):
+                mirror.flush(source.REWOUND)
+            self._tracker.position, self._tracker.end = mirror.position, end
+            loss = slot.loss(mirror.position) if mirror.position else None
             if loss and not options.may_recopy:
                 raise loss
             is_new = loss or not mirror.position or identity != note.source

@@ -11,6 +11,9 @@ from crescando.sql.printer import quoted as literal
 from crescando_postgres.follow.driver import Address, Link
 from crescando_postgres.follow.problems import FollowError, TransientError, cannot_resume
 
+REWOUND = 1
+"""Replaces a stored position that the source has lost, since its log will reach that position again."""
+
 _RELEASE_S = 5.0
 
 
@@ -92,10 +95,10 @@ class Slot:
             return cannot_resume(f"{name} no longer exists on the source")
         if found[0] == "lost":
             return cannot_resume(f"the source has discarded the log of {name} (see max_slot_wal_keep_size)")
+        if position == REWOUND:
+            return cannot_resume("the source has lost commits, and may have been restored from a backup")
         if not found[1] or position_of(found[1]) > position:
             return cannot_resume(f"{name} is ahead of the store, which may have been restored from a backup")
-        if probe(self._link)[0] < position:
-            return cannot_resume("the source is behind the store, and may have been restored from a backup")
         return None
 
     def wait_until_free(self) -> None:
