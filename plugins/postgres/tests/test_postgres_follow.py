@@ -468,3 +468,8 @@ def test_a_source_that_has_lost_commits_stays_refused_when_its_log_grows(pair):
     pair.blocked("restored from a backup")
     pair.start(recopy=True)
     pair.check("t", "u")
+
+
+def test_two_tables_cannot_share_a_name_in_the_store(pair):
+    with pytest.raises(FollowError, match="same name in the store"):
+        pair.start('CREATE SCHEMA s; CREATE TABLE s.t (n int); CREATE TABLE "s.t" (n int)')

@@ -38,9 +38,14 @@ class Mapper:
 
     def check(self, tables: Iterable[Table], followed: Set[str]) -> None:
         """Raise unless these tables can be copied into the store."""
-        catalog = self._session.schemas()
+        catalog, seen = self._session.schemas(), dict[str, Table]()
         for table in tables:
             table.check()
+            if (other := seen.setdefault(table.stored_name, table)) is not table:
+                raise FollowError(
+                    f"tables {other.sql} and {table.sql} would have the same name in the store; "
+                    "rename one, or remove it from the publication"
+                )
             if (name := table.stored_name) in catalog and name not in followed:
                 raise FollowError(
                     f"the store already has a {catalog[name].kind} {table}; "

@@ -90,7 +90,7 @@ class Replication:
         # A new table may be the replacement of a dropped or renamed one.
         if new_source or names - {each.stored_name for each in copied}:
             copied += tables.added()
-        self._mapper.check(copied, mirror.tables.keys())
+        self._mapper.check(copied, names)
         self._mapper.prepare([*tables.followed(), *copied])
         if not (old or new_source):
             return
