@@ -333,16 +333,19 @@ def test_a_value_that_does_not_fit_blocks_until_either_fix(pair):
 
 
 @pytest.mark.parametrize("change", ["ALTER TABLE t DROP v", "DROP TABLE t"])
-def test_a_view_blocks_a_change_that_would_break_it(pair, change):
+def test_a_view_blocks_a_change_that_would_break_it(pair, caplog, change):
     pair.start(TABLES)
     pair.check("t")
     pair.store.sql("CREATE VIEW total AS SELECT sum(v) AS n FROM t")
     pair.source.execute(change)
     pair.blocked("total")
     assert pair.local("SELECT n FROM total") == [(30,)]
+    message = "copied again" if change.startswith("ALTER") else "is dropped"
+    assert message not in caplog.text
     pair.store.sql("DROP VIEW total")
     pair.change("UPDATE u SET v = 2", "u")
     assert ("t" in pair.store.schemas()) == change.startswith("ALTER")
+    assert caplog.text.count(message) == 1
 
 
 @pytest.mark.full

@@ -80,6 +80,7 @@ class Replication:
         self._has_failed_addition = False
         self._added_s = self._probed_s = -inf
         self._clock_offset_s = 0.0
+        self._notices: list[str] = []  # Logged after the next flush, which can fail.
 
     def copy(self, suspects: Set[int], new_source: str | None) -> None:
         """Copy the tables that the log cannot update; with ``new_source``, all of them from a new slot."""
@@ -96,7 +97,7 @@ class Replication:
             return
         self._tracker.state = "copying"
         for name in names - {each.stored_name for each in copied}:
-            self._mapper.notice(f"table {name} was renamed or has left the publication, and is dropped")
+            self._notices.append(f"table {name} was renamed or has left the publication, and is dropped")
             mirror.drop(name)
         targets = [(each, mirror.stage(self._mapper.table(each))) for each in copied]
         if new_source in (None, tables.note.source):  # The OIDs of another source mean other tables.
@@ -112,7 +113,7 @@ class Replication:
             mirror.adopt(target)
         tables.replace(old, copied, self._horizon)
         if old and copied:
-            _log.warning("copied again: %s", ", ".join(map(str, copied)))
+            self._notices.append(f"copied again: {', '.join(map(str, copied))}")
         if self._start() == self._horizon:
             self._flush(self._horizon)
 
@@ -229,6 +230,8 @@ class Replication:
 
     def _flush(self, position: int) -> None:
         self._mirror.flush(position)
+        while self._notices:
+            _log.warning("%s", self._notices.pop(0))
         self._acknowledged = position if self._addition is None else self._addition.held
         self._tracker.position = position
         self._tracker.transactions += self._n_transactions
