@@ -11,7 +11,9 @@ import psycopg
 import pytest
 from crescando_postgres.__main__ import main
 from crescando_postgres.follow import Follower, FollowError
+from crescando_postgres.follow.driver import Address
 from postgres_source import SourceServer
+from psycopg.conninfo import conninfo_to_dict
 
 import crescando
 from tests.nodes.clusters import until
@@ -150,3 +152,20 @@ def test_the_command_follows_with_a_password_and_a_progress_bar(source, tmp_path
     assert main([*arguments, "--unfollow"]) == 0
     assert "no longer following" in capsys.readouterr().out
     assert source.execute("SELECT * FROM pg_replication_slots") == []
+
+
+@pytest.mark.parametrize(
+    "form",
+    ["{url}&password={}", "{url}?user=bench?password={}", "{pairs} user= password={}", "{pairs};Password={}"],
+)
+def test_no_error_repeats_a_password_that_lands_in_another_parameter(source, form):
+    pairs = "host={host} port={port} user={user} dbname={dbname}".format(**conninfo_to_dict(source.url))
+    with crescando.open() as store, pytest.raises(FollowError, match="URL") as raised:
+        Follower(store, form.format(SECRET, url=source.url, pairs=pairs), "p")
+    assert SECRET not in str(raised.value)
+
+
+def test_a_password_is_not_taken_for_the_host():
+    with pytest.raises(FollowError, match="URL is invalid"):
+        Address(f"postgresql://127.0.0.1:1?password=x@{SECRET}", None)
+    assert Address("postgresql://127.0.0.1:1/d?password=x@y", None).parameters["password"] == "x@y"

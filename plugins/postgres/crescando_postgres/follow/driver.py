@@ -55,7 +55,11 @@ class Address:
             given = conninfo_to_dict(url) | ({} if password is None else {"password": password})
         # Part of a password with an unescaped @ or / lands in another parameter, which libpq would print.
         is_ambiguous = re.match(r"\w+://[^@/]*[@/][^?]*@", url) or "@" in str(given.get("host"))[1:]
-        if not given or is_ambiguous or re.search("[^0-9,]", str(given.get("port", ""))):
+        # So does a password after a wrong separator or an empty value.
+        is_misplaced = re.match(r"\w+://[^@/]*[?&]password=[^/]*@", url) or any(
+            "password=" in str(value).lower() for name, value in given.items() if "password" not in name
+        )
+        if not given or is_ambiguous or is_misplaced or re.search("[^0-9,]", str(given.get("port", ""))):
             raise FollowError(
                 "the source's URL is invalid; write postgresql://USER@HOST:PORT/DATABASE, "
                 "and percent-encode characters such as @, / and %"
