@@ -18,7 +18,7 @@ from dataclasses import replace
 from typing import Any
 
 import crescando
-from crescando.errors import ClosedError, CrescandoError, SpecError
+from crescando.errors import ClosedError, CrescandoError, DiskError, SpecError
 from crescando_postgres import auth, service
 from crescando_postgres.activity import options as monitoring
 from crescando_postgres.endpoint import DEFAULT_ADDRESS, Endpoint
@@ -155,7 +155,12 @@ def _open_store(args: argparse.Namespace) -> crescando.Store[Any]:
             args.db, tls=args.tls, client=args.client, transport=args.transport, atomic_statements=True
         )
     else:
-        store = crescando.open(args.db, atomic_statements=True)
+        try:
+            store = crescando.open(args.db, atomic_statements=True)
+        except DiskError as error:
+            if args.unfollow and "is in use by another store" in str(error):
+                raise SpecError(f"{args.db} is in use; stop its server before --unfollow") from None
+            raise
         service.share_directory(store)
     return store
 

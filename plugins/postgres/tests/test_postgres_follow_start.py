@@ -169,3 +169,9 @@ def test_a_password_is_not_taken_for_the_host():
     with pytest.raises(FollowError, match="URL is invalid"):
         Address(f"postgresql://127.0.0.1:1?password=x@{SECRET}", None)
     assert Address("postgresql://127.0.0.1:1/d?password=x@y", None).parameters["password"] == "x@y"
+
+
+def test_unfollow_on_a_served_directory(tmp_path, capsys):
+    with crescando.open(tmp_path):
+        assert main(["--db", str(tmp_path), "--unfollow", "--publication", "p"]) == 1
+    assert capsys.readouterr().err.endswith("is in use; stop its server before --unfollow\n")
