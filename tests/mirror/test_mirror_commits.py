@@ -315,3 +315,21 @@ def test_no_other_request_can_change_a_followed_table(store):
     store.sql("CREATE TABLE own (LIKE t INCLUDING ALL)")
     store.sql("INSERT INTO own SELECT * FROM t")
     assert stored(store, "own") == Counter([("1", "0"), ("2", "0")])
+
+
+@pytest.mark.parametrize(
+    "statement", ["DROP SCHEMA public", "DROP SCHEMA public CASCADE", "ALTER SCHEMA public RENAME TO s"]
+)
+def test_the_state_belongs_to_no_schema(store, statement):
+    with started(store) as mirror:
+        with pytest.raises(CrescandoError, match=r"table '?(t|log)\b"):
+            store.sql(statement)
+        mirror.drop("t")
+        mirror.drop("log")
+        mirror.flush(2)
+        store.sql(statement)
+        store.sql("CREATE SCHEMA other")
+        create(mirror, table("other.t", v=INT))
+        mirror.flush(3)
+    assert mirrors(store)["m"].position == 3
+    end_mirror(store, "m")

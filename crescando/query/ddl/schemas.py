@@ -76,7 +76,7 @@ def require_free_prefix(new: Namespace, catalog: Catalog) -> None:
 
 def _entries_of(catalog: Catalog, namespace: Namespace) -> list[TableSchema]:
     entries = (each for each in catalog.values() if each.namespace == namespace and not each.is_hidden)
-    return [each for each in entries if each.kind not in ("roles", "database", "tombstone")]
+    return [each for each in entries if each.kind not in ("roles", "database", "tombstone", "mirror")]
 
 
 def drop_schemas(run: StatementRun, parsed: Parsed) -> None:
