@@ -7,7 +7,9 @@ store, and it keeps idle threads for every session and transaction.
 from __future__ import annotations
 
 import asyncio
+import atexit
 import threading
+import time
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -17,6 +19,21 @@ from concurrent.futures import thread as _thread  # noqa: F401
 from typing import Any, TypeVar
 
 T = TypeVar("T")
+
+_EXIT_WAIT_S = 2.0
+
+
+class _Worker(threading.Thread):
+    """A thread of a `WorkerPool`."""
+
+
+@atexit.register  # It runs after the handlers that close stores and cancel their work.
+def _join_workers() -> None:
+    """Let cancelled work end. A daemon thread that is still in C++ code at exit aborts the process."""
+    end_s = time.monotonic() + _EXIT_WAIT_S
+    for each in threading.enumerate():
+        if isinstance(each, _Worker) and each.is_alive():
+            each.join(max(0.0, end_s - time.monotonic()))
 
 
 class WorkerPool:
@@ -36,7 +53,7 @@ class WorkerPool:
                 return
             self._n_threads += 1
         try:
-            threading.Thread(target=self._work, name=self._name, daemon=self._is_daemon).start()
+            _Worker(target=self._work, name=self._name, daemon=self._is_daemon).start()
         except RuntimeError:  # From Python 3.12, an exit handler cannot start threads.
             self._work()
 
