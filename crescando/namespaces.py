@@ -53,7 +53,9 @@ def databases_of(catalog: Mapping[str, TableSchema]) -> list[str]:
 
 def namespaces_of(catalog: Mapping[str, TableSchema], database: str = names.DATABASE) -> list[Namespace]:
     """Return the schemas of a database, including the temporary ones that have objects."""
-    found = {x.namespace for x in catalog.values() if x.kind not in ("roles", "database", "tombstone")}
+    found = {
+        x.namespace for x in catalog.values() if x.kind not in ("roles", "database", "tombstone", "mirror")
+    }
     found |= {Namespace(database)} if Namespace(database).exists_in(catalog) else set()
     return sorted(each for each in found if each.database == database)
 

@@ -14,6 +14,7 @@ from crescando.durability.backup import backup, restore
 from crescando.errors import ClosedError, CrescandoError, DeadlineError, MemoryFullError, RefusedError
 from crescando.mirror import DivergedError, Mirror, SupersededError, end_mirror, is_copying, mirrors
 from crescando.mirror.link import Link
+from crescando.namespaces import namespaces_of
 from crescando.roles.limits import StorageLimits
 from crescando.schema import ColumnDef
 from crescando.spec import ClusterSpec
@@ -332,4 +333,5 @@ def test_the_state_belongs_to_no_schema(store, statement):
         create(mirror, table("other.t", v=INT))
         mirror.flush(3)
     assert mirrors(store)["m"].position == 3
+    assert "public" not in [each.schema for each in namespaces_of(store.schemas())]
     end_mirror(store, "m")
