@@ -42,6 +42,7 @@ def on_path(path, query):
         ("SELECT id, 'year' AS unit FROM @ WHERE date_part(unit, d) = 2021", [2]),
         ("SELECT aB FROM @ WHERE ID = (SELECT 1)", [6]),
         ("SELECT x FROM (SELECT id, id FROM @) q (x) ORDER BY id DESC", [2, 1]),
+        ("SELECT p AS x, q AS x FROM (SELECT n AS p, n AS q FROM @) z ORDER BY x", [10, 20]),
         ("SELECT count() FROM @", [2]),
     ],
 )
@@ -58,6 +59,7 @@ def test_a_name_has_one_meaning(store, path, query, expected):
     [
         ("SELECT ab FROM @", "42702", "write 'Ab' or 'aB'"),
         ("SELECT id AS x, n AS x FROM @ ORDER BY x", "42702", "use distinct aliases"),
+        ("SELECT * FROM (WITH w AS (SELECT n FROM @) SELECT * FROM w a, w b ORDER BY n)", "42702", "qualify"),
         ("SELECT id FROM @ GROUP BY 2", "42P10", "GROUP BY position 2"),
         ("SELECT min(id, n) FROM @", "42883", "use least"),
         ("SELECT sum(*) FROM @", "42601", "only count"),

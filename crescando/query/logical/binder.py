@@ -170,6 +170,8 @@ class QueryBinder:
 
     def _recursive(self, cte: Node, scope: NameScope) -> CommonTable:
         body, error = cte.this, self._parsed.error
+        while body.key == "subquery" and not any(map(body.args.get, _AROUND)):
+            body = body.this
         if body.key != "union":
             raise error(cte, "a recursive query must have the form: start UNION [ALL] step", "42P19")
         self._only(body, *_CLAUSES["union"])
@@ -258,6 +260,7 @@ class QueryBinder:
             else:
                 query = self.subquery(node, outer, "alias", "joins")
             names = self._names(query.names, alias)
+            _link(names.fields, query, range(len(query.names)))
             item = Derived(names.fields, query, is_lateral=is_lateral), names
         return self._joins(item, node.args.get("joins"), outer)
 
@@ -265,12 +268,15 @@ class QueryBinder:
         alias, relation = node.args.get("alias"), node.this if node.this.key == "relation" else None
         if not (relation or node.args.get("db")) and (common := scope.common_table(node.this)):
             common.is_used, names = True, self._names(common.names, alias, node.name)
+            _link(names.fields, common.query, range(len(common.names)))
             self.uses += common.query.outer
             return Derived(names.fields, common.query, common), names
         schema = relation.value if relation else named_table(self._parsed, node, self._catalog)
         columns = visible_names(schema, self._catalog)
         query = self._view(schema) if schema.view and self._expands_views else None
         names = self._names(columns, alias, label_of(schema), schema.name)
+        if query:
+            _link(names.fields, query, map(schema.column_names.index, columns))
         table = Table(names.fields, schema, columns, len(alias.columns) if alias else 0, query, relation)
         self.tables[node] = table
         return table, names
@@ -350,6 +356,13 @@ class QueryBinder:
         if len(set(pairs)) < len(pairs):
             raise self._parsed.error(join, "USING names a column twice", "42701")
         return pairs
+
+
+def _link(fields: Sequence[Field], query: Query, positions: Iterable[int]) -> None:
+    """Record which output of its item's query each field is."""
+    if isinstance(query, Select):
+        for field, at in zip(fields, positions, strict=True):
+            field.definition = query.outputs[at]
 
 
 def _add_tail(query: Query, terms: ExpressionBinder) -> None:

@@ -28,13 +28,14 @@ from crescando.sql.tree import Node, Parsed
 
 
 # Operands.
-class Field(Struct, eq=False, gc=False):
+class Field(Struct, eq=False):
     """A column of a FROM item. Items are numbered in the order in which they are bound."""
 
     name: str
     label: str | None
     """The name of its item; None for a column that a full join has merged."""
     item: int
+    definition: Output | None = None
 
     def __repr__(self) -> str:
         return f"{self.name}@{id(self)}"
@@ -115,10 +116,17 @@ class Reference(ColumnName):
 
 
 def meaning_of(output: Output) -> str:
-    """Return a string that is equal for outputs with the same expression."""
-    while isinstance(output.term, Reference) and isinstance(output.term.target, Output):
-        output = output.term.target
-    return identity_of(output.term)
+    """Return a string that is equal for outputs with the same expression, also below a view."""
+    items = []
+    while True:
+        match output.term:
+            case Reference(target=Output() as inner):
+                output = inner
+            case Reference(target=Field(item=item, definition=Output() as inner)):
+                items.append(item)
+                output = inner
+            case term:
+                return f"{items} {identity_of(term)}"
 
 
 def substituted(term: Expr, replace: Callable[[Reference], Expr]) -> Expr:

@@ -113,7 +113,7 @@ class NameScope(Struct):
         """Return the output of this name."""
         found = [x for _, x in _matches(self.parsed, identifier, [(x.name, x) for x in self.outputs])]
         if len(found) > 1 and len(set(map(meaning_of, found))) > 1:
-            problem = f"the output name {identifier.name!r} is ambiguous; use distinct aliases"
+            problem = f"the output name {identifier.name!r} is ambiguous; qualify it or use distinct aliases"
             raise self.parsed.error(identifier, problem, "42702")
         return found[0] if found else None
 

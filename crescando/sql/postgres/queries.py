@@ -84,6 +84,7 @@ class Queries(Sources):
         if len(set(names)) < len(names):
             twice = next(each for each in names if names.count(each) > 1)
             raise PostgresError("42712", f'WITH query name "{twice}" specified more than once')
+        self.scope.declared = names if is_recursive else ()
         for cte in in_dependency_order(ctes) if is_recursive else ctes:
             columns, outer = [each.name for each in cte.args["alias"].columns], self._recursion
             if is_recursive and (union := recursive_union(cte)):
@@ -280,19 +281,16 @@ class Queries(Sources):
         if not (index := self._output_position(node, query, "ORDER BY")):
             value = scalar(self.expression(node))
             if query.is_distinct and value.is_wide:
-                # The output has a cast, so the store would not recognize the expression.
-                key = resolved(value.node)
-                index = next((n for n, x in enumerate(outputs, 1) if key.equals(resolved(x.node))), 0)
+                value = range_checked(value)  # As in the output that it must match.
             elif _is_bare(value.node) and any(
                 x.name == value.node.name and not x.node.equals(value.node) for x in outputs
             ):
                 self.scope.is_qualifying = True
                 value = self.expression(node)
-            if not index:
-                # The store reads the name of an output as that output, even after its conversion.
-                names = {each.name for each in node.walk() if each.key == "column"}
-                query.keys.update(n for n, x in enumerate(outputs) if x.name in names)
-                return _key(value)
+            # The store reads the name of an output as that output, even after its conversion.
+            names = {each.name for each in node.walk() if each.key == "column"}
+            query.keys.update(n for n, x in enumerate(outputs) if x.name in names)
+            return _key(value)
         if (outputs[index - 1].type.category == "array" or _has_key(outputs[index - 1])) and query.scope:
             return scalar(outputs[index - 1])  # It sorts by a key that is computed from it.
         return replace(outputs[index - 1], node=literal(index))
@@ -330,7 +328,7 @@ def _is_bare(node: Node) -> bool:
 
 def _is_same(a: Node, b: Node) -> bool:
     """Return whether two outputs are one expression. Columns with one name count as the same."""
-    return a.name == b.name if a.key == b.key == "column" else a.equals(b)
+    return a.name == b.name if a.key == b.key == "column" else a is b or resolved(a).equals(resolved(b))
 
 
 def _duration(node: Node) -> Node | None:

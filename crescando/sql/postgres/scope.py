@@ -44,6 +44,8 @@ class Scope:
     """What ``*`` selects; each is qualified unless USING merged it."""
     queries: dict[str, list[Value]] = field(default_factory=dict)
     """The output columns of each WITH query."""
+    declared: Sequence[str] = ()
+    """The names of WITH RECURSIVE, which hide tables even before their queries are bound."""
     joined_sets: list[tuple[Node, Value]] = field(default_factory=list)
     """The calls of set-returning functions that were moved into FROM, with their values."""
     merged: dict[Value, Value] = field(default_factory=dict)

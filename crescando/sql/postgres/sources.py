@@ -102,12 +102,16 @@ class Sources(Calls, ABC):
         join = Node("join", node.start, **args)
         join.args["this"] = Node("subquery", this=item) if "joins" in item.args else item
         if "on" in args:
-            join.args["on"] = self.condition(args["on"], "JOIN/ON")
+            join.args["on"] = self._on(args["on"], first)
             return join
         left, right = scope.columns[first:middle], scope.columns[middle:]
         names = [each.name for each in args.get("using", ())]
         if args["method"]:
             names = [x.name for x in left if any(x.name == y.name for y in right)]
+            # The store's NATURAL would ignore case.
+            join.args.update(
+                {"using": list(map(identifier, names))} if names else {"on": literal(True)}, method=""
+            )
         pairs = [[self._using_column(name, each) for each in (left, right)] for name in names]
         merged = [_merged(pair, args["side"]) for pair in pairs]
         is_computed = any(x.name in names and x.node.key != "column" for x in left + right)
@@ -122,6 +126,17 @@ class Sources(Calls, ABC):
                     scope.merged[merged[index]] = value
         scope.columns[first:] = merged + [x for x in left + right if x.name not in names]
         return join
+
+    def _on(self, node: Node, first: int) -> Node:
+        """Bind a join condition. Columns before `first` are a last resort, which 0.2.0 has allowed."""
+        scope, columns = self.scope, self.scope.columns
+        if first:
+            nearer = {
+                x.name for each in (columns[first:], *(x.columns for x in scope.levels()[1:])) for x in each
+            }
+            scope.columns = [x for x in columns[:first] if x.name not in nearer] + columns[first:]
+        condition, scope.columns = self.condition(node, "JOIN/ON"), columns
+        return condition
 
     def _using_column(self, name: str, columns: Sequence[Value]) -> Value:
         qualified = [self.scope.merged.get(each, each) for each in columns]
@@ -173,7 +188,7 @@ class Sources(Calls, ABC):
             if found.kind == "sequence":
                 return label, *sequence_row(found.stored_name)
             table = self.schema_of(found.stored_name, name.position)
-            is_shadowed = any(table.name in each.queries for each in self.scope.levels())
+            is_shadowed = any(table.name in (*each.queries, *each.declared) for each in self.scope.levels())
             item = Node("table", this=node.this.copy(this=table.name))
             item.args["db"] = identifier(SCHEMA) if is_shadowed else None
             return label, item, columns_of(table)

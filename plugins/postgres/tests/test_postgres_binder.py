@@ -51,6 +51,15 @@ SELECT i / 2 FROM n JOIN w USING (i) | SELECT i / 2 FROM n NATURAL LEFT JOIN w O
 SELECT i / 2 FROM n FULL JOIN w USING (i) ORDER BY 1 | SELECT * FROM (SELECT i FROM n) a JOIN w USING (i)
 SELECT i, count(*) FROM n JOIN w USING (i) GROUP BY i | SELECT i / 2 FROM n JOIN w USING (i) JOIN copied c ON c.i > w.i + 50 WHERE n.i = 9
 """,
+    "a name means one column": """
+SELECT count(*) FROM n NATURAL JOIN (SELECT 9 AS "I") x | SELECT * FROM copied NATURAL LEFT JOIN (SELECT 10 AS "I" WHERE false) x ORDER BY 1
+SELECT * FROM (SELECT 1 AS "I", 10 AS i) x NATURAL JOIN copied | SELECT count(*) FROM n, copied JOIN (SELECT 10 AS k) x ON i = k
+SELECT (SELECT count(*) FROM copied, (SELECT 9 AS k) x JOIN (SELECT 1 AS z) y ON i = k) FROM n ORDER BY i
+SELECT DISTINCT i + 1 FROM n ORDER BY n.i + 1 | SELECT DISTINCT n.i * 2, count(*) OVER () FROM n ORDER BY i * 2 DESC
+SELECT i + 1 AS x, i + 1 AS x FROM n ORDER BY x | SELECT i + 1 AS x, i + 2 AS x FROM n ORDER BY x
+WITH RECURSIVE w AS (SELECT * FROM public.w) TABLE w ORDER BY 1
+WITH RECURSIVE r(x) AS ((SELECT 1 UNION ALL SELECT x + 1 FROM r WHERE x < 3)) TABLE r ORDER BY 1
+""",
     "views and copies keep their types": """
 SELECT count(*) FROM typed WHERE u = 'A0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A11' AND same = '{A0EEBC999C0B4EF8BB6D6BB9BD380A11}'
 SELECT * FROM typed ORDER BY half | SELECT sum(flag) / 2, round(min(half)) FROM typed | SELECT round(x) FROM mean | TABLE copied ORDER BY 1
