@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from crescando.constraints import Check
+from crescando.constraints import Check, ForeignKey
 from crescando.errors import PostgresError
 from crescando.originals import template_for
 from crescando.schema import TableSchema, dependent_views
@@ -99,8 +99,13 @@ class _Table:
                 bind_element(action, self.schema.name, self._see(self.types))
             case "drop column":
                 if name in self.key:
-                    args = {**action.args, "this": identifier(self.schema.key_name)}
-                    self.actions.insert(-1, Node("drop constraint", **args))
+                    # The column's own foreign keys go first, since they may reference the primary key.
+                    own = (
+                        x for x in self.schema.constraints if isinstance(x, ForeignKey) and name in x.columns
+                    )
+                    for constraint in (*(each.name for each in own), self.schema.key_name):
+                        args = {**action.args, "this": identifier(constraint), "may_be_missing": True}
+                        self.actions.insert(-1, Node("drop constraint", **args))
                     self.key = ()
                 self.types.pop(name, None)
                 self.defaults.pop(name, None)

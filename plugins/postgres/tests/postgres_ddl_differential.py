@@ -23,7 +23,7 @@ import crescando
 from benchmarks.peers.databases import postgres_server
 from benchmarks.peers.processes import HOST, free_ports
 from crescando.certificates import Authority
-from crescando.client.execution.defaults import default_column
+from crescando.client.execution.defaults import default_column, needs_sequence
 from crescando.constraints import Check, ForeignKey
 from crescando.engine.expressions.python_values import python_values
 from crescando.schema import DataType
@@ -144,12 +144,14 @@ def _stored_definitions(store):
         columns, constraints = [], {(each.name, "index", each.columns) for each in schema.indexes}
         for each in schema.columns:
             kind, identity = type_of(each).field("", (0, 0)), each.identity
-            default = python_values(default_column(each, 1))[0] if each.default else None
-            if default is not None and each.type is DataType.FLOAT32:
-                default = float(str(np.float32(default)))
-            if identity:
-                options = "da"[identity.is_always], identity.start, identity.step
-                default = "serial" if each.is_serial else options
+            if each.is_serial or needs_sequence(each):
+                default = "serial"
+            elif identity:
+                default = "da"[identity.is_always], identity.start, identity.step
+            else:
+                default = python_values(default_column(each, 1))[0] if each.default else None
+                if default is not None and each.type is DataType.FLOAT32:
+                    default = float(str(np.float32(default)))
             columns.append((each.name, kind.oid, kind.typmod, not each.nullable, default))
         if schema.primary_key:
             constraints.add((schema.key_name, "p", schema.primary_key))
