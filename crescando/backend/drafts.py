@@ -13,6 +13,7 @@ from crescando.client.futures.promise import fail, resolve
 from crescando.errors import OUTDATED, ClosedError, RefusedError
 from crescando.protocol.commits import encode_writes
 from crescando.protocol.requests import Request
+from crescando.roles.client.core import Client
 from crescando.routing.base import Refusal
 from crescando.routing.catalog import Catalog
 from crescando.routing.control import (
@@ -27,10 +28,10 @@ from crescando.routing.control import (
     Stage,
     encode_message,
 )
+from crescando.runtime.loop import LoopThread
 from crescando.schema import TableSchema
+from crescando.transport.base import Transport
 from crescando.types import FULL_RING
-
-_STAMPS = count(1)
 
 _MESSAGES: dict[str, Callable[..., CatalogMessage]] = {
     "add_column": AddColumn,
@@ -44,6 +45,12 @@ _MESSAGES: dict[str, Callable[..., CatalogMessage]] = {
 
 class DraftRequests(CatalogRequests):
     """The backend's methods for transactional DDL. They complete when the cached catalogs show the effect."""
+
+    def __init__(
+        self, core: Client, loop: LoopThread, transport: Transport, ended: Callable[[], None]
+    ) -> None:
+        self._stamps = count(1)
+        super().__init__(core, loop, transport, ended)
 
     def preview(
         self, tables: Sequence[TableSchema], method: str, *arguments: Any
@@ -68,7 +75,9 @@ class DraftRequests(CatalogRequests):
     ) -> Future[Catalog]:
         """See `Backend.stage`."""
         done: Future[Catalog] = Future()
-        message = Stage(owner, next(_STAMPS), tuple(locks), tuple(tables), tuple(released), tuple(merged))
+        message = Stage(
+            owner, next(self._stamps), tuple(locks), tuple(tables), tuple(released), tuple(merged)
+        )
 
         def is_staged(_: object, *, is_last: bool) -> bool:
             if self._stored.draft(self.core.me, owner).stamp >= message.stamp:

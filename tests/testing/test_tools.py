@@ -34,7 +34,7 @@ def shy_seed() -> int:
 # Replay.
 
 
-@pytest.mark.parametrize("world", scaled(["ecast", "cluster"], WORLDS))
+@pytest.mark.parametrize("world", scaled(["ecast", "cluster", "migrations"], WORLDS))
 def test_a_replay_prints_schedule_counters_and_violations(
     world: str, capsys: pytest.CaptureFixture[str]
 ) -> None:

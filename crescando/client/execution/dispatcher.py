@@ -261,8 +261,8 @@ class Dispatcher:
         return self.backend.in_flight
 
     def nonce(self) -> bytes:
-        """Return a unique identifier; the simulator replaces this with seeded bytes."""
-        return os.urandom(16)
+        """Return a unique identifier; on `root`, the simulator replaces this with seeded bytes."""
+        return os.urandom(16) if self.root is self else self.root.nonce()
 
     @property
     def is_closed(self) -> bool:
@@ -470,9 +470,6 @@ class _Unordered(Dispatcher):
 
     def before_ddl(self, table: str | None) -> None:
         pass
-
-    def nonce(self) -> bytes:
-        return self._session.nonce()
 
     def spawn(self, steps: Steps[None], name: str) -> None:
         self._session.spawn(steps, name)

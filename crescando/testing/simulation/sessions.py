@@ -62,6 +62,7 @@ class SimulatedBackend(ReconnectingBackend):
         super().__init__(
             self._new_core, self._find_cluster, cast("Any", self.loop), world.network, lambda: None
         )
+        self.reserves.store = self.core.me.incarnation  # Unique and, unlike the default, repeatable.
 
     def session(self, on_sent: Callable[[Pending], None], timeout_s: float, **options: Any) -> Session:
         """Open a session on this connection that passes its operations to `on_sent`."""
