@@ -150,7 +150,8 @@ def main() -> None:
     if parsed.release:
         if (release := released()) is None:
             parser.error(f"commit {RELEASE} is not in this clone; fetch the full history")
-        compare_release(release, size, 1 if quick else 6)
+        # A trial can be as short as 50 ms, so one pause would decide the median of three.
+        compare_release(release, size if quick else ["--trials", "15"], 1 if quick else 6)
         return
 
     def measure(system: str, *arguments: str, **options: Any) -> Any:
