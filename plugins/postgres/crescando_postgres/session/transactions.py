@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import crescando
 from crescando.errors import CrescandoError, OperationError
-from crescando.sql.parser.control import LEVELS, Control
+from crescando.sql.parser.control import LEVELS, Control, Verb
 from crescando_postgres.activity.tracking import Activity
 from crescando_postgres.advisory import AdvisoryLocks
 from crescando_postgres.errors import PgError
@@ -59,7 +59,7 @@ class Transaction:
         locks: AdvisoryLocks,
     ) -> None:
         self._locks, self._runner = locks, store.sql_runner()
-        self._store, self._settings, self._warn, self._interrupts = store, settings, warn, interrupts
+        self._settings, self._warn, self._interrupts = settings, warn, interrupts
         self._is_read_only_login = is_read_only
         self._savepoints: list[_Savepoint] = []
         self._irreversible: list[str] = []
@@ -138,7 +138,7 @@ class Transaction:
         self.is_open = True
         # Nothing has been written, so the savepoints so far all mark the beginning, and cannot fail.
         for depth, _ in enumerate(self._savepoints):
-            self._store.sql_nowait(f"SAVEPOINT s{depth}")
+            self._runner.submit_control(Control("savepoint", f"s{depth}"), ())
 
     async def commit(self) -> None:
         """Commit, or roll back if that fails."""
@@ -158,7 +158,7 @@ class Transaction:
         self.is_failed = True
         with suppress(CrescandoError):  # After a conflict, the store's transaction has no locks left.
             await (
-                self._if_open(f"ROLLBACK TO s{len(self._savepoints) - 1}")
+                self._if_open("rollback to", len(self._savepoints) - 1)
                 if self._savepoints
                 else self._roll_back_store()
             )
@@ -191,7 +191,7 @@ class Transaction:
     async def _roll_back_store(self) -> None:
         if self.is_open:
             self.is_open = False
-            await self._store.sql_nowait("ROLLBACK")
+            await self._runner.submit_control(Control("rollback"), ())
 
     async def set_constraints(self, command: Control) -> None:
         """Execute SET CONSTRAINTS."""
@@ -209,7 +209,7 @@ class Transaction:
         if verb == "SAVEPOINT":
             if len(stack) >= SAVEPOINTS_MAX:
                 raise PgError("54000", f"a transaction can have at most {SAVEPOINTS_MAX:,} savepoints")
-            await self._if_open(f"SAVEPOINT s{len(stack)}")
+            await self._if_open("savepoint", len(stack))
             counts = len(self._irreversible), len(self._locks.transactional)
             stack.append(_Savepoint(name, self._settings.state, self.is_read_only, *counts))
             return
@@ -218,19 +218,19 @@ class Transaction:
             raise PgError("3B001", f'savepoint "{name}" does not exist')
         self.is_read_only = stack[depth].is_read_only
         if verb == "RELEASE":
-            await self._if_open(f"RELEASE s{depth}")
+            await self._if_open("release", depth)
             del stack[depth:]
             return
-        await self._if_open(f"ROLLBACK TO s{depth}")
+        await self._if_open("rollback to", depth)
         await self._locks.end_transaction(stack[depth].n_locks)
         del stack[depth + 1 :]
         self._warn_of_irreversible(stack[depth].n_irreversible)
         self._settings.restore(stack[depth].settings)
         self.is_failed = False
 
-    async def _if_open(self, statement: str) -> None:
+    async def _if_open(self, verb: Verb, depth: int) -> None:
         if self.is_open:
-            await self._store.sql_nowait(statement)
+            await self._runner.submit_control(Control(verb, f"s{depth}"), ())
 
     def _warn_of_irreversible(self, n_before: int) -> None:
         for message in dict.fromkeys(self._irreversible[n_before:]):
