@@ -8,9 +8,10 @@ from contextlib import suppress
 from crescando.durability.disk import Disk, LocalDisk, MemoryDisk
 from crescando.errors import DiskError
 from crescando.nodes.discovery import REPLY_S, NodeClient
-from crescando.protocol.discovery import FileContent, ReadFile, node_of
+from crescando.protocol.discovery import DiscoveryReply, FileContent, ReadFile, node_of
 
 CHUNK_BYTES = 512 << 10
+TRIES, PAUSE_S = 5, 0.1
 
 
 class PeerLostError(Exception):
@@ -48,8 +49,16 @@ class RemoteSource:
             chunks.append(self._request(path, len(chunks) * CHUNK_BYTES).data)
         return b"".join(chunks)
 
+    async def _reply_to(self, request: ReadFile) -> DiscoveryReply | None:
+        """Repeat a read whose connection was lost, which does not mean that the node has left."""
+        for _ in range(TRIES):
+            if (reply := await self._rpc.request(node_of(self._node), request)) is not None:
+                return reply
+            await asyncio.sleep(PAUSE_S)
+        return None
+
     def _request(self, path: str, offset: int) -> FileContent:
-        pending = self._rpc.request(node_of(self._node), ReadFile(self._view, path, offset))
+        pending = asyncio.wait_for(self._reply_to(ReadFile(self._view, path, offset)), REPLY_S)
         reply = None
         with suppress(TimeoutError):
             reply = asyncio.run_coroutine_threadsafe(pending, self._loop).result(REPLY_S + 1)
