@@ -2,21 +2,26 @@
 
 A stored name is the `Namespace.prefix` followed by the object's local name: ``orders``, ``sales.orders``,
 ``shop/public.orders``. A prefix counts only while its schema exists, since any table name may contain dots.
+`resolve_name` maps a name that an application passes as a string to its stored name.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Container
+from collections.abc import Collection, Container
 from functools import lru_cache
 from typing import Literal
 
 from msgspec import Struct
 
 from crescando.constraints import quoted
+from crescando.errors import StatementError
 from crescando.user_types import TYPE_ENTRY
 
 DATABASE, SCHEMA = "crescando", "public"
+
+SCHEMA_ALIAS = "main"
+"""The name of the default schema in SQLite and DuckDB."""
 
 BUILT_IN_DATABASES = (DATABASE, "postgres")
 """These need no entry. Client programs connect to the second in order to create a database."""
@@ -60,6 +65,12 @@ ENTRY_KINDS: dict[str, Kind] = {
 _PLAIN = re.compile(r'[^./"$]+')
 _PART = rf'{_PLAIN.pattern}|"(?:[^"]|"")+"'
 _PREFIX = re.compile(rf"(?:({_PART})/)?({_PART})\.")
+_QUOTED = re.compile(r'"(?:[^"]|"")+"')
+_QUALIFIER = rf'[^./"]+|{_QUOTED.pattern}'
+_QUALIFIED_FORMS = (
+    re.compile(rf"(?:({_QUALIFIER})/)?({_QUALIFIER})\.(.+)", re.DOTALL),
+    re.compile(rf"({_QUALIFIER})\.({_QUALIFIER})\.(.+)", re.DOTALL),
+)
 _TEMPORARY = re.compile(r"pg_temp_[0-9]{15}")
 
 
@@ -121,10 +132,70 @@ def namespace_of(name: str, catalog: Container[str]) -> Namespace:
         return Namespace(name.removeprefix(marker))
     if "." not in name or not (found := _PREFIX.match(name, len(marker))):
         return PUBLIC
-    namespace = Namespace(*(x[1:-1].replace('""', '"') if x[0] == '"' else x for x in found.groups(DATABASE)))
+    namespace = Namespace(*map(_unquoted, found.groups(DATABASE)))
     return namespace if namespace.prefix == found[0] and namespace.has_prefix_in(catalog) else PUBLIC
 
 
 def local_name_of(name: str, catalog: Container[str]) -> str:
     """Return a stored name without the prefix of its schema."""
     return name.removeprefix(namespace_of(name, catalog).prefix)
+
+
+def resolve_name(name: str, catalog: Collection[str], *, ignores_case: bool = False) -> str:
+    """Return the stored name of the table or view that `name` refers to. It need not exist.
+
+    An existing stored name takes precedence, so a table that is called ``"public.t"`` stays reachable.
+    Otherwise a schema, or a database and a schema, may qualify the name as in SQL. If there is no such
+    schema, the dots are part of the name.
+
+    With `ignores_case`, an unquoted table name also matches in another case. Raises `StatementError` if
+    several do.
+    """
+    if not isinstance(name, str) or name in catalog:
+        return name  # The caller reports an invalid name.
+    stored, is_quoted = name, False
+    if qualified := _split(name, catalog):
+        namespace, written = qualified
+        local = _unquoted(written)
+        stored, is_quoted = namespace.prefix + local, local != written
+        # A new name must resolve to itself, which the remainder of ``public.public.t`` does not.
+        is_stable = stored in catalog or _split(stored, catalog) in (None, (namespace, local))
+        if not is_stable or namespace_of(stored, catalog) != namespace:
+            stored = name
+    if not ignores_case or is_quoted or stored in catalog:
+        return stored
+    for candidate in (name, stored):
+        similar = sorted(each for each in catalog if each.lower() == candidate.lower())
+        if len(similar) > 1:
+            message = f"table name {name!r} can be {similar[0]!r} or {similar[1]!r}; use the exact case"
+            raise StatementError(message, sqlstate="42P09")
+        if similar:
+            return similar[0]
+    return stored
+
+
+def _split(name: str, catalog: Collection[str]) -> tuple[Namespace, str] | None:
+    """Return the existing schema that qualifies a name, and the rest of the name."""
+    for form in _QUALIFIED_FORMS:
+        if found := form.fullmatch(name):
+            database, schema, local = found.groups(DATABASE)
+            if namespace := _find_schema(_unquoted(database), schema, catalog):
+                return namespace, local
+    return None
+
+
+def _find_schema(database: str, written: str, catalog: Collection[str]) -> Namespace | None:
+    """Return the schema with exactly this name or, if it is unquoted, the only one that differs in case."""
+    exact = Namespace(database, _unquoted(written))
+    if exact.has_prefix_in(catalog):
+        return exact
+    known = (namespace_of(each, catalog) for each in catalog if each.startswith(SCHEMA_ENTRY))
+    similar = [x for x in known if x.database == database and x.schema.lower() == written.lower()]
+    if len(similar) == 1:
+        return similar[0]
+    is_default = written.lower() in (SCHEMA, SCHEMA_ALIAS) and has_database(catalog, database)
+    return Namespace(database) if is_default else None
+
+
+def _unquoted(part: str) -> str:
+    return part[1:-1].replace('""', '"') if _QUOTED.fullmatch(part) else part

@@ -5,6 +5,7 @@ from __future__ import annotations
 from crescando.backend.loop_backend import LoopBackend
 from crescando.client.data.answer import Answer
 from crescando.client.execution.merge import rows_answer
+from crescando.names import resolve_name
 from crescando.routing.store import StoreConfig
 from crescando.types import KeyRange, ProcessId
 
@@ -14,6 +15,7 @@ READ_REPLICA_S = 60.0
 
 def live_replicas(config: StoreConfig, table: str) -> tuple[tuple[ProcessId, KeyRange], ...]:
     """Return each live replica of a table's key ranges, in ring order; raises `UnknownTableError`."""
+    table = resolve_name(table, {each.name for each in config.catalog.tables})
     config.catalog.table(table)
     sets = [each for each in config.replica_sets() if each.table in ("", table)]
     return tuple((owner, each.key_range) for each in sets for owner in each.owners)
@@ -28,4 +30,5 @@ def read_replica(
     """
     if table not in backend.catalog():
         backend.refresh_catalog().result(timeout_s)
+    table = resolve_name(table, backend.catalog())
     return rows_answer()(backend.read_replica(process, key_range, table).result(timeout_s))

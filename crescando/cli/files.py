@@ -118,9 +118,12 @@ def _load(args: argparse.Namespace) -> int:
 
 
 def _export(args: argparse.Namespace) -> int:
+    from crescando.files.export import find_source
+
     with _interruptible(), open_target(args, create=False) as store:
         with _progress("exporting", is_wanted=args.file != "-") as bar:
-            total = store.table(args.table).count() if bar and args.table not in store.views() else 0
+            source = find_source(store, args.table) if bar else None
+            total = store.table(source.name).count() if source and source.kind == "table" else 0
             progress = (lambda n_rows: bar(n_rows, max(n_rows, total))) if bar else None
             report = crescando.export_file(
                 store, args.table, args.file, format=args.format, raw=args.raw, progress=progress

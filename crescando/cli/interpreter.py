@@ -19,7 +19,7 @@ from crescando.cli.sqlite_dumps import SqliteDump
 from crescando.client.data.columns import string_column
 from crescando.constraints import quoted
 from crescando.errors import CrescandoError, PostgresError, StatementError, UnknownTableError
-from crescando.names import PUBLIC
+from crescando.names import PUBLIC, resolve_name
 from crescando.namespaces import namespaces_of
 from crescando.query.ddl import create_table_statement
 from crescando.query.dialects import NATIVE, POSTGRES
@@ -227,12 +227,20 @@ class Interpreter:
             if own != PUBLIC and not own.is_temporary:
                 statement = f"CREATE SCHEMA {quoted(own.schema)};"
                 print(printable(statement) if sys.stdout.isatty() else statement)
-        for each in [_resolve(name, tuple(schemas))] if name else _creation_order(schemas):
+        for each in [self._resolve(name, schemas)] if name else _creation_order(schemas):
             statement = (create_view_statement if schemas[each].view else create_table_statement)(
                 schemas[each]
             )
             # Redirected output must recreate the exact names.
             print(f"{printable(statement) if sys.stdout.isatty() else statement};")
+
+    def _resolve(self, name: str, schemas: dict[str, TableSchema]) -> str:
+        if (exact := name.strip('"')) in schemas:
+            return exact
+        stored = resolve_name(name, self.session.schemas(), ignores_case=True)
+        if stored not in schemas:
+            raise UnknownTableError(exact, tuple(schemas))
+        return stored
 
     def _dot_command(self, command: str) -> None:
         name, *arguments = command.rstrip("; \t").split()
@@ -287,12 +295,3 @@ def _psql_command(command: str) -> None:
     if name not in (r"\restrict", r"\unrestrict"):
         fix = "choose the store with --db" if name in (r"\c", r"\connect") else ".help lists the commands"
         raise StatementError(f"the psql command {name:.80} is not supported; {fix}", sqlstate="0A000")
-
-
-def _resolve(name: str, tables: tuple[str, ...]) -> str:
-    if (exact := name.strip('"')) in tables:
-        return exact
-    matches = [table for table in tables if table.lower() == name.lower()]
-    if len(matches) != 1:
-        raise UnknownTableError(exact, tables)
-    return matches[0]

@@ -201,8 +201,7 @@ class WriteBatch:
         UnknownTableError
             If the table does not exist.
         """
-        self._find(name)
-        return Table(self._batch, name)
+        return Table(self._batch, self._find(name).name)
 
     def add(self, operation: BoundOperation[WriteHandle]) -> WriteHandle:
         """Add a prepared write and return its handle: ``batch.add(prepared.bind(params))``."""

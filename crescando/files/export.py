@@ -35,7 +35,9 @@ from crescando.errors import FileError
 from crescando.files.base import FORMULA, MARKERS, NULL, SPACES, TOTAL, plain_name, unique_names
 from crescando.files.source import format_of, local_path
 from crescando.files.spelling import concat, is_parsed, json_string, json_values, spell
-from crescando.schema import DataType
+from crescando.names import DATABASE, resolve_name
+from crescando.query.dialects import NATIVE
+from crescando.schema import DataType, TableSchema
 from crescando.session.store import Session
 
 FORMATS = ("csv", "tsv", "jsonl", "parquet")
@@ -108,9 +110,10 @@ def export_file(
     _check_format(format, name)
     if not isinstance(table, str | Table | Answer):
         raise FileError(f"expected a table name, Table or Answer to export, not {type(table).__name__}")
-    table = table.name if isinstance(table, Table) else table
-    if isinstance(table, str) and table in store.views():
-        table = store.sql(f"SELECT * FROM {quoted(table)}")
+    if isinstance(table, Table):
+        table = table.name
+    elif isinstance(table, str) and (source := find_source(store, table)):
+        table = _read_view(store, source) if source.kind == "view" else source.name
     n_rows = 0
 
     def counted(pages: Iterable[Answer]) -> Iterator[Answer]:
@@ -139,6 +142,21 @@ def export_file(
         except OSError as error:
             raise FileError(f"cannot write the file: {error.strerror or error}", path=name) from error
     return ExportReport(n_rows, position)
+
+
+def find_source(store: Session, name: str) -> TableSchema | None:
+    """Return the table or view that `export_file` reads for a name."""
+    catalog = store.schemas_nowait().result()
+    return catalog.get(resolve_name(name, catalog, ignores_case=True))
+
+
+def _read_view(store: Session, view: TableSchema) -> Answer:
+    if store.dialect != NATIVE and view.namespace.database == DATABASE:
+        dialect, name = store.dialect, f"{quoted(view.namespace.schema)}.{quoted(view.local_name)}"
+    else:  # Only the store's dialect takes stored names, which also reach other databases.
+        dialect, name = NATIVE, quoted(view.name)
+    answer: Answer = store._executors.of(dialect).run(f"SELECT * FROM {name}", (), None)
+    return answer
 
 
 def write_answer(answer: Answer, stream: IO[bytes], format: str, *, raw: bool = False) -> None:

@@ -42,6 +42,7 @@ from crescando.errors import (
     RefusedError,
     SpecError,
     SqlError,
+    StatementError,
     TypeMismatchError,
     UnknownTableError,
     counted,
@@ -52,6 +53,7 @@ from crescando.files.dataset import Dataset
 from crescando.files.documents import ORIENTS
 from crescando.files.inputs import open_input
 from crescando.files.source import FORMATS, local_path
+from crescando.names import PUBLIC, namespace_of, resolve_name
 from crescando.schema import ColumnDef, DataType, TableSchema, check_table_name
 from crescando.session.store import Session
 from crescando.sql.lexer import Scanner
@@ -140,7 +142,7 @@ def load_file(
     path : str or path
         A local file, which may be compressed, a folder, a glob pattern, or ``"-"`` for standard input.
     table : str
-        The table name.
+        The name, as ``table`` or ``schema.table``. An existing table matches in any case.
     key : str or sequence of str, optional
         The primary key of a new table.
     on_conflict : str
@@ -217,12 +219,13 @@ def load_file(
     )
     format = "arrow" if format == "feather" else format
     _check(options, format, on_conflict, encoding)
+    catalog = store.schemas_nowait().result()
     try:
         check_table_name(table)
-    except SpecError as error:
+        table = resolve_name(table, catalog, ignores_case=True)
+    except (SpecError, StatementError) as error:
         raise FileError(str(error)) from None
     existing = _find_table(store, table)
-    table = existing.name if existing else table
     if on_conflict != "fail" and not (existing.primary_key if existing else options.key):
         raise FileError(f"--on-conflict needs a primary key, and table {table!r} has none; see --key")
     findings, columns = Findings({"format": ""}), Columns(table, existing, options)
@@ -238,6 +241,11 @@ def load_file(
         error.path = findings.locate(error).path or name
         raise
     rows.report()
+    if existing is None and "." in table and namespace_of(table, catalog) == PUBLIC:
+        findings.warnings["schema"] = (
+            f"{table!r} names no existing schema, so that is the whole name of the new table; "
+            "to load into a schema, use CREATE SCHEMA first"
+        )
     if missing := columns.missing():
         findings.warnings["missing"] = f"columns that the file lacks are NULL: {', '.join(missing)}"
     if defaulted := columns.defaulted():
@@ -262,13 +270,10 @@ def _strings(option: str, given: Any) -> tuple[str, ...]:
 
 
 def _find_table(store: Session, name: str) -> TableSchema | None:
-    """Return the schema of the table that the name refers to in SQL, where case is ignored."""
-    with suppress(UnknownTableError):
+    try:
         return store.table_nowait(name).result().schema
-    similar = [each for each in store.tables() if each.lower() == name.lower()]
-    if len(similar) > 1:
-        raise FileError(f"table name {name!r} can be {similar[0]!r} or {similar[1]!r}; use the exact case")
-    return store.table_nowait(similar[0]).result().schema if similar else None
+    except UnknownTableError:
+        return None
 
 
 def _type(kind: DataType | str) -> DataType:

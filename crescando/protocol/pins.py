@@ -19,6 +19,7 @@ import msgspec
 
 from crescando.engine.statement.shape import Column, Scalar
 from crescando.errors import SnapshotExpiredError, SpecError, UnknownTableError
+from crescando.names import DATABASE_ENTRY, resolve_name
 from crescando.schema import TableSchema
 from crescando.scopes import covers, merged
 from crescando.types import FULL_RING, KeyRange, Position, ProcessId, Scope
@@ -82,8 +83,13 @@ class PinTicket(msgspec.Struct, frozen=True, array_like=True, tag="pin/2"):
         UnknownTableError
             If the table is not pinned. The error suggests the closest name.
         """
+        # A pin lacks the entries of the schemas and databases that its tables are in.
+        known: set[str] = set()
+        for each in self.tables:
+            known.update((each.name, each.namespace.entry, DATABASE_ENTRY + each.namespace.database))
+        stored = resolve_name(table, known)
         for schema in self.tables:
-            if schema.name == table:
+            if schema.name == stored:
                 return schema
         raise UnknownTableError(table, tuple(schema.name for schema in self.tables))
 
@@ -347,7 +353,7 @@ def parts_of(
                 pinned.n_rows[table_index] * (nth + 1) // count - pinned.n_rows[table_index] * nth // count
             )
             n_strips = min(n_strips, high - low + 1, STRIPS_MAX)
-            parts.append(PinnedPart(table, len(parts), KeyRange(low, high), owners, n_strips, n_rows))
+            parts.append(PinnedPart(schema.name, len(parts), KeyRange(low, high), owners, n_strips, n_rows))
     return tuple(parts)
 
 

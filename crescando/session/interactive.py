@@ -13,6 +13,7 @@ from crescando.client.bulk.load import Load, StagedPart
 from crescando.client.execution.sql_types import SqlHandle, SqlResult
 from crescando.client.table import Table
 from crescando.errors import StatementError
+from crescando.names import resolve_name
 from crescando.query.dialects import NATIVE
 from crescando.session.executors import Executors
 from crescando.transactions.dispatcher import TransactionDispatcher
@@ -38,9 +39,9 @@ class SerializableTransaction:
     def table(self, name: str) -> Table:
         """Return a table whose reads and writes belong to this transaction."""
         self._dispatcher.home.check_usable()
-        if name not in self._dispatcher.catalog():
-            self._find(name)
-        return Table(self._dispatcher, name)
+        catalog = self._dispatcher.catalog()
+        stored = resolve_name(name, catalog)
+        return Table(self._dispatcher, stored if stored in catalog else self._find(name).name)
 
     def sql(self, text: str, params: Params = (), *, timeout_s: float | None = None) -> SqlResult:
         """Execute a statement in this transaction; see `Session.sql`."""

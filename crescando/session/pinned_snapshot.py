@@ -45,7 +45,7 @@ class Pinned(pin.Pinned):
         PluginError
             If the store's engine or version cannot run queries on a pin.
         """
-        self.ticket.schema(name)
+        name = self.ticket.schema(name).name
         return Table(self._queries, name)
 
     def sql(self, text: str, params: Params = (), *, timeout_s: float | None = None) -> Answer:

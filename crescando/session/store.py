@@ -47,8 +47,9 @@ from crescando.client.futures.workers import in_thread
 from crescando.client.prepared import BoundOperation, submit_many
 from crescando.client.table import Table
 from crescando.client.write_batch import WriteBatch
-from crescando.constraints import Constraint
+from crescando.constraints import Constraint, ForeignKey
 from crescando.errors import ClosedError, SpecError, StatementError, UnknownTableError
+from crescando.names import resolve_name
 from crescando.protocol.pins import PinnedPart, PinTicket
 from crescando.query.description import Description
 from crescando.query.dialects import NATIVE, POSTGRES, VisibleSchemas, checked_dialect
@@ -86,6 +87,17 @@ def _names(catalog: Catalog, is_listed: Callable[[TableSchema], bool]) -> tuple[
     return tuple(
         sorted(name for name, schema in catalog.items() if is_listed(schema) and not schema.temporary_of)
     )
+
+
+def _with_stored_names(schema: TableSchema, catalog: Catalog) -> TableSchema:
+    """Resolve the names of a new table and of the tables that it references."""
+    if schema.id >= 0:
+        return schema  # It was read from a store or a backup, so it has stored names.
+    constraints = tuple(
+        msgspec.structs.replace(x, table=resolve_name(x.table, catalog)) if isinstance(x, ForeignKey) else x
+        for x in schema.constraints
+    )
+    return msgspec.structs.replace(schema, name=resolve_name(schema.name, catalog), constraints=constraints)
 
 
 class Session:
@@ -339,7 +351,7 @@ class Session:
 
     # Tables.
     def table(self, name: str, *, timeout_s: float | None = None) -> Table:
-        """Return the table called `name`, which is ``schema.table`` outside the default schema.
+        """Return the table called `name`, which is ``table`` in the default schema, or ``schema.table``.
 
         Raises
         ------
@@ -349,20 +361,22 @@ class Session:
             If it is a view, which only SQL can read.
         """
         self._dispatcher.check_usable()
-        cached = self._dispatcher.backend.catalog().get(name)
+        catalog = self._dispatcher.backend.catalog()
+        cached = catalog.get(name) or catalog.get(resolve_name(name, catalog))
         if cached is not None and _is_table(cached):
-            return Table(self._dispatcher, name)
+            return Table(self._dispatcher, cached.name)
         return self.table_nowait(name).result(timeout_s)
 
     def table_nowait(self, name: str) -> ControlHandle[Table]:
         """Look up a table in the cluster's catalog and return a handle; see `table`."""
 
         def found(catalog: Catalog) -> Table:
-            if name not in catalog or not catalog[name].is_listed:
+            schema = catalog.get(resolve_name(name, catalog))
+            if schema is None or not schema.is_listed:
                 raise UnknownTableError(name, _names(catalog, _is_table))
-            if catalog[name].view:
+            if schema.view:
                 raise StatementError(f"{name!r} is a view, not a table; use it in SQL", sqlstate="42809")
-            return Table(self._dispatcher, name)
+            return Table(self._dispatcher, schema.name)
 
         return self._fetch_catalog(found, f"the lookup of table {name!r}")
 
@@ -440,6 +454,7 @@ class Session:
         RefusedError
             If the cluster rejects the request, for example because the table exists.
         """
+        self._refresh_if_qualified(getattr(schema, "name", schema), timeout_s)
         handle = self.create_table_nowait(
             schema,
             like=like,
@@ -476,6 +491,7 @@ class Session:
         if not isinstance(constraints, Iterable) or isinstance(constraints, str):
             raise SpecError(f"constraints must be a list such as [Unique('email')], not {constraints!r:.200}")
         schema = msgspec.structs.replace(schema, constraints=(*schema.constraints, *constraints))
+        schema = _with_stored_names(schema, self._dispatcher.backend.catalog())
         future = self._dispatcher.backend.create_table(prepared_schema(schema))
         return ControlHandle(
             self._dispatcher,
@@ -494,13 +510,13 @@ class Session:
         RefusedError
             If a foreign key or a view depends on it.
         """
-        self.table(name, timeout_s=timeout_s)
-        self.drop_table_nowait(name).result(timeout_s)
+        self._refresh_if_qualified(name, timeout_s)
+        self.drop_table_nowait(self.table(name, timeout_s=timeout_s).name).result(timeout_s)
 
     def drop_table_nowait(self, name: str) -> ControlHandle[None]:
         """Like `drop_table`, but return a handle."""
         self._dispatcher.check_usable()
-        future = self._dispatcher.backend.drop_table(name)
+        future = self._dispatcher.backend.drop_table(resolve_name(name, self._dispatcher.backend.catalog()))
         return ControlHandle(self._dispatcher, future, lambda _: None, f"the removal of table {name!r}")
 
     def rename_table(self, old: str, new: str, *, timeout_s: float | None = None) -> Table:
@@ -513,9 +529,16 @@ class Session:
         RefusedError
             If `new` is in use.
         """
-        self.table(old, timeout_s=timeout_s)
+        self._refresh_if_qualified(new, timeout_s)
+        old = self.table(old, timeout_s=timeout_s).name
+        new = resolve_name(new, self._dispatcher.backend.catalog())
         alter_table(self._dispatcher, old, lambda table: msgspec.structs.replace(table, name=new), timeout_s)
         return Table(self._dispatcher, new)
+
+    def _refresh_if_qualified(self, name: object, timeout_s: float | None) -> None:
+        """Fetch the catalog if a name may refer to a schema that another client has just created."""
+        if isinstance(name, str) and "." in name:
+            self.schemas_nowait().result(timeout_s)
 
     # Operations.
     def submit_many(self, operations: Sequence[BoundOperation[Any]]) -> list[Any]:
@@ -764,7 +787,7 @@ class Session:
             load, is_committed = found
             version, epoch = schema.version, begin.epoch
             ticket = LoadTicket(
-                load, table, schema.id, version, job, epoch, write, rule, names, lease_s, is_committed
+                load, schema.name, schema.id, version, job, epoch, write, rule, names, lease_s, is_committed
             )
             return Load(self._dispatcher, msgspec.structs.replace(ticket, schema=schema), schema)
 

@@ -39,6 +39,7 @@ from crescando.errors import (
     StatementError,
     UnknownTableError,
 )
+from crescando.names import resolve_name
 from crescando.protocol.pins import (
     LEASE_S_MAX,
     FetchPinned,
@@ -203,10 +204,10 @@ def pin(dispatcher: Dispatcher, tables: Sequence[str], lease_s: float, timeout_s
         raise StatementError("name the tables to be pinned, such as store.pin('flights', 'seats')")
     while True:
         catalog = deadline.wait(dispatcher.backend.refresh_catalog())
-        for name in tables:
+        names = list(dict.fromkeys(resolve_name(name, catalog) for name in tables))
+        for name in names:
             if name not in catalog:
                 raise UnknownTableError(name, tuple(catalog))
-        names = list(dict.fromkeys(tables))
         for name in names:  # Grows by what views use.
             names += [each.table for each in catalog[name].view_sources if each.table not in names]
         try:
