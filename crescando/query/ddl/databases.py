@@ -6,6 +6,7 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
+from crescando.access import OWN, with_acl
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.copies import fill, on_copy, with_identities
 from crescando.client.alteration.definitions import Alteration
@@ -55,8 +56,12 @@ def create_database(run: StatementRun, parsed: Parsed) -> None:
         entry = create_entry(run, replace(database_entry(catalog, name), options=options, owner=owner))
         if not template:
             return
+        # As in PostgreSQL, default privileges are copied, but not the privileges on the database itself.
+        acls = with_acl(database_entry(catalog, template), OWN, None).acls
         try:
-            change.commit([replace(entry, options=()), *_copy(run, change, catalog, template, name)])
+            change.commit(
+                [replace(entry, options=(), acls=acls), *_copy(run, change, catalog, template, name)]
+            )
         except BaseException:
             with suppress(CrescandoError):
                 _drop(StatementRun(run.dispatcher, run.dispatcher.timeout_s), name)

@@ -1,5 +1,6 @@
 """Roles and privileges, compared with PostgreSQL."""
 
+import random
 import re
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
@@ -297,3 +298,76 @@ def test_followed_tables_keep_their_grants_and_get_the_default_ones(pair):  # no
         main.execute("ALTER TABLE u OWNER TO ann")
         pair.change("INSERT INTO u VALUES (5)", "u")
         assert [outcome(ann, f"TABLE {each}") for each in "tuv"] == [DENIED, [(5,)], DENIED]
+
+
+def test_session_authorization_behaves_as_in_postgresql(both):
+    roles = ("crescando", "ann", "team", "chief", "absent")
+    settings = ("SESSION AUTHORIZATION", "LOCAL SESSION AUTHORIZATION", "ROLE")
+    statements = [f"SET {setting} {role}" for setting in settings for role in roles]
+    statements += ["RESET SESSION AUTHORIZATION", "RESET ROLE", "RESET ALL", "DISCARD ALL", "TABLE t"]
+    statements += ["BEGIN", "COMMIT", "ROLLBACK", "SELECT count(*) > 0 FROM pg_authid"] * 2
+    script = random.Random(5).choices(statements, k=200)
+
+    def outcomes(conninfo):
+        roles = "CREATE ROLE team ROLE ann; CREATE USER chief SUPERUSER PASSWORD 'chief'"
+        own = new_database(conninfo, f"{roles}; CREATE TABLE t (id int)")
+        for login in ("crescando", "chief", "ann"):
+            with connect(own, login) as session:
+                for each in script:
+                    yield each, outcome(session, each), outcome(session, "SELECT session_user, current_user")
+        with connect(own) as main:
+            main.execute("DROP ROLE team, chief")
+
+    ours, theirs = (list(outcomes(each)) for each in both)
+    assert ours == theirs
+
+
+def test_a_template_passes_on_its_default_privileges(both):
+    def privileges(conninfo):
+        with connect(conninfo) as main:
+            main.execute("CREATE DATABASE pattern")
+            with connect(conninfo, dbname="pattern") as source:
+                source.execute("GRANT CREATE ON DATABASE pattern TO ann")
+                for each in ("SELECT ON TABLES", "USAGE ON SEQUENCES", "USAGE ON SCHEMAS"):
+                    source.execute(f"ALTER DEFAULT PRIVILEGES GRANT {each} TO ann")
+                source.execute("ALTER DEFAULT PRIVILEGES IN SCHEMA public GRANT INSERT ON TABLES TO ann")
+            main.execute("CREATE DATABASE copied TEMPLATE pattern")
+        with connect(conninfo, dbname="copied") as copy:
+            copy.execute("CREATE TABLE t (id serial); CREATE SCHEMA s")
+            return copy.execute(
+                "SELECT has_table_privilege('ann', 't', 'select'), has_table_privilege('ann', 't', 'insert'),"
+                "has_sequence_privilege('ann', 't_id_seq', 'usage'),"
+                "has_schema_privilege('ann', 's', 'usage'), has_database_privilege('ann', 'copied', 'create')"
+            ).fetchone()
+
+    assert list(map(privileges, both)) == [(True, True, True, True, False)] * 2
+
+
+@pytest.mark.parametrize("options", ["--globals-only", "--roles-only --no-role-passwords", "--no-sync"])
+def test_pg_dumpall_is_restored(options, monkeypatch):
+    monkeypatch.setenv("PGPASSWORD", "pw")  # pg_dumpall does not pass its own to pg_dump.
+
+    def dump(server):
+        return re.sub(r"\\(un)?restrict .*", "", run("pg_dumpall", *options.split(), "-d", server.conninfo))
+
+    with ExitStack() as stack:
+        stores = [stack.enter_context(crescando.open(timeout_s=120)) for _ in range(2)]
+        source, target = (stack.enter_context(ServerThread(x, "127.0.0.1:0", password="pw")) for x in stores)
+        with connect(source.conninfo) as main:
+            main.execute(
+                """CREATE ROLE "A team" NOINHERIT; CREATE USER bob CREATEDB PASSWORD 'bob' IN ROLE "A team";
+                GRANT pg_monitor TO bob; ALTER ROLE bob SET search_path = "A b", public"""
+            )
+            main.execute("CREATE DATABASE shop OWNER bob")
+            main.execute("ALTER DATABASE shop SET lock_timeout = '3s'")
+        script = dump(source)
+        command = ["psql", "-Xq", target.conninfo]
+        done = subprocess.run(command, input=script, capture_output=True, text=True, timeout=120, check=True)
+        built_in = f'ERROR:  (role|database) "({auth.USER}|{auth.READ_ONLY_USER})" already exists\n'
+        assert re.sub(built_in, "", done.stderr) == ""
+        assert dump(target) == script
+        assert 'GRANT "A team" TO bob' in script
+        assert ("lock_timeout TO '3s'" in script) == ("-only" not in options)
+        if "--no-role-passwords" not in options:
+            with connect(target.conninfo, "bob") as bob:
+                assert outcome(bob, "SHOW search_path") == [('"A b", public',)]

@@ -39,7 +39,7 @@ class Edit(Rights):
         """Return the role that a name or one of `OWN_ROLES` means."""
         if name in OWN_ROLES:
             return self.roles.by_oid.get(
-                (self.settings.login or MAIN) if name == "session_user" else self.oid
+                (self.settings.session_role or MAIN) if name == "session_user" else self.oid
             )
         return self.roles.by_name.get(name)
 

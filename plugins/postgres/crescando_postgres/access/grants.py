@@ -13,7 +13,7 @@ from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.parser.cursor import Cursor
 from crescando.sql.postgres.resolver import Resolver
 from crescando.sql.search_path import Name
-from crescando_postgres.access.edits import AccessCommand, Edit, read_roles
+from crescando_postgres.access.edits import AccessCommand, Edit, read_role, read_roles
 from crescando_postgres.access.privileges import (
     LETTERS,
     Securable,
@@ -75,10 +75,13 @@ def _read_privileges(cursor: Cursor) -> list[str]:
     return names
 
 
-def _read_grantees(cursor: Cursor, verb: str) -> list[str]:
+def _read_grantees(cursor: Cursor, verb: str, *, is_membership: bool = False) -> list[str]:
     cursor.expect("to" if verb == "grant" else "from")
     grantees = read_roles(cursor)
-    cursor.refuse("with grant option", "with admin option", "granted by")
+    cursor.refuse("with grant option", "with admin option")
+    if is_membership and cursor.accept("granted by"):
+        read_role(cursor)  # Only superusers grant roles, so the grantor has no effect.
+    cursor.refuse("granted by")
     if verb == "revoke":
         cursor.accept("cascade", "restrict")
     return grantees
@@ -96,7 +99,9 @@ def read_grant(cursor: Cursor, verb: str) -> AccessCommand:
     """Read what follows GRANT or REVOKE."""
     privileges, is_grant = _read_privileges(cursor), verb == "grant"
     if not cursor.accept("on"):
-        apply = partial(set_membership, privileges, _read_grantees(cursor, verb), is_grant)
+        apply = partial(
+            set_membership, privileges, _read_grantees(cursor, verb, is_membership=True), is_grant
+        )
         return AccessCommand(f"{verb.upper()} ROLE", apply, not is_grant)
     kind = "table"
     if is_all := bool(cursor.accept("all")):

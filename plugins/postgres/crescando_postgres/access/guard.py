@@ -37,7 +37,7 @@ class Guard:
         self._approvals: dict[int, tuple[Definitions, Definitions]] = {}
         """By the identity of `Translated.used`, which statements share if only their literals differ."""
         self._written = ""
-        settings.assume = self._assume
+        settings.assume, settings.authorize_session = self._assume, self._authorize_session
         if settings.user not in (USER, READ_ONLY_USER):
             role = roles_of(store.schemas()).required(settings.user, "28000")
             if not role.login:
@@ -59,9 +59,17 @@ class Guard:
         roles, settings = self.rights.roles, self._settings
         if settings.user != READ_ONLY_USER:
             oid = roles.required(name, "22023").oid
-            if oid != READ_ONLY and roles.has(settings.login or MAIN, oid, is_inherited=False):
+            if oid != READ_ONLY and roles.has(settings.session_role or MAIN, oid, is_inherited=False):
                 return 0 if oid == MAIN else oid
         raise denied(f'to set role "{name:.100}"')
+
+    def _authorize_session(self, name: str) -> int:
+        """Like `_assume`, for SET SESSION AUTHORIZATION, which depends on the login alone."""
+        roles, settings = self.rights.roles, self._settings
+        oid = roles.required(name, "22023").oid
+        if READ_ONLY_USER in (settings.user, name) or not roles.is_superuser(settings.login or MAIN):
+            raise denied(f'to set session authorization "{name}"')
+        return 0 if oid == MAIN else oid
 
     @property
     def role(self) -> int:

@@ -24,7 +24,8 @@ ROLE_BYTES_MAX = 4096
 _Assignments = Sequence[tuple[str, str | None]]
 
 _FLAGS = ("login", "superuser", "createdb", "inherit")
-_REFUSED = ("createrole", "replication", "bypassrls")
+_IMPLIED = ("createrole", "replication", "bypassrls")
+"""Accepted only with SUPERUSER, which includes them. Dumps list them for superusers."""
 _MEMBERSHIPS = {"in role": "groups", "in group": "groups", "role": "members", "user": "members"}
 
 
@@ -51,14 +52,18 @@ def read_role_command(cursor: Cursor, verb: str, read_set: Callable[[], _Assignm
 def _options(cursor: Cursor, name: str, *memberships: str) -> dict[str, Any]:
     options: dict[str, Any] = {}
     value: object
+    implied = ""
     cursor.accept("with")
     while cursor.key() not in ("", ";"):
-        if cursor.accept("connection limit - 1", *(f"no{each}" for each in _REFUSED)):
+        if cursor.accept("connection limit - 1", *(f"no{each}" for each in _IMPLIED)):
             continue
         if cursor.peek(2).value == "infinity" and cursor.accept("valid until"):
             cursor.take()
             continue
-        cursor.refuse(*_REFUSED, "connection limit", "valid until", "admin", "sysid", "unencrypted password")
+        if word := cursor.accept(*_IMPLIED):
+            implied = word
+            continue
+        cursor.refuse("connection limit", "valid until", "admin", "sysid", "unencrypted password")
         if cursor.accept("password", "encrypted password"):
             key, value = (
                 "verifier",
@@ -72,6 +77,8 @@ def _options(cursor: Cursor, name: str, *memberships: str) -> dict[str, Any]:
         if key in options:
             raise PgError("42601", "conflicting or redundant options")
         options[key] = value
+    if implied and not options.get("superuser"):
+        raise PgError("0A000", f"{implied.upper()} is not supported without SUPERUSER", hint="Omit it.")
     return options
 
 
@@ -126,9 +133,12 @@ def _create(name: str, options: dict[str, Any], edit: Edit) -> None:
 def _alter(name: str, fields: dict[str, Any], edit: Edit) -> None:
     if edit.role(name).oid != edit.oid or fields.keys() - {"verifier", "settings"}:
         _require_superuser(edit, "alter")
+    role = edit.role(name)
+    if role.oid not in OIDS and fields.keys() <= set(_FLAGS) and replace(role, **fields) == role:
+        return  # A dump repeats the attributes of the built-in roles.
     role = _changeable(edit, name)
     if "name" in fields:
-        if role.oid in (edit.oid, edit.settings.login):
+        if role.oid in (edit.oid, edit.settings.login, edit.settings.session_role):
             raise PgError("0A000", "current user cannot be renamed")
         _require_unused(edit, fields["name"])
     _store(edit, [*edit.roles.stored, replace(role, **fields)])
@@ -148,7 +158,7 @@ def _drop(may_be_missing: bool, names: list[str], edit: Edit) -> None:
     for name in names:
         if may_be_missing and not edit.find(name):
             continue
-        if edit.role(name).oid in (edit.oid, edit.settings.login):
+        if edit.role(name).oid in (edit.oid, edit.settings.login, edit.settings.session_role):
             raise PgError("55006", "current user cannot be dropped")
         oid = _changeable(edit, name).oid
         if found := list(dependencies(edit.catalog, oid)):
@@ -170,6 +180,8 @@ def set_membership(groups: Sequence[str], members: Sequence[str], is_grant: bool
             hint = "Use SUPERUSER, or pg_read_all_data."
             raise PgError("0A000", f'membership in the login "{group.name}" is not supported', hint=hint)
         for name in (each for each in members if edit.role(each).oid != MAIN):  # It acts as any role.
+            if is_grant and group.oid in edit.role(name).member_of:
+                continue
             member = _without(_changeable(edit, name), group.oid)
             if is_grant and member.oid in edit.roles.groups(group.oid, is_inherited=False):
                 raise PgError("0LP01", f'role "{group.name}" is a member of role "{member.name}"')

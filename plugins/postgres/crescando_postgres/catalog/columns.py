@@ -21,6 +21,9 @@ TABLES = {
         attgenerated:char attisdropped:bool attislocal:bool attinhcount:int4 attcollation attacl:_text
         attoptions:_text attfdwoptions:_text attmissingval:_text""",
     "pg_auth_members 1261": "roleid member grantor admin_option:bool oid inherit_option:bool set_option:bool",
+    "pg_authid 1260": """oid rolname:name rolsuper:bool rolinherit:bool rolcreaterole:bool rolcreatedb:bool
+        rolcanlogin:bool rolreplication:bool rolbypassrls:bool rolconnlimit:int4 rolpassword:text
+        rolvaliduntil:timestamptz""",
     "pg_cast 2605": "oid castsource casttarget castfunc castcontext:char castmethod:char",
     "pg_class 1259": """oid relname:name relnamespace reltype reloftype relowner relam relfilenode
         reltablespace relpages:int4 reltuples:float4 relallvisible:int4 reltoastrelid relhasindex:bool
@@ -70,6 +73,7 @@ TABLES = {
         oprcanhash:bool oprleft oprright oprresult oprcom oprnegate oprcode:regproc oprrest:regproc
         oprjoin:regproc""",
     "pg_opfamily 2753": "oid opfmethod opfname:name opfnamespace opfowner",
+    "pg_parameter_acl 6243": "oid parname:text paracl:_text",
     "pg_partitioned_table 3350": """partrelid partstrat:char partnatts:int2 partdefid partattrs:int2vector
         partclass:oidvector partcollation:oidvector partexprs:text""",
     "pg_policy 3256": """oid polname:name polrelid polcmd:char polpermissive:bool polroles:_oid polqual:text

@@ -35,7 +35,7 @@ from crescando_postgres.session.database_commands import DatabaseCommand
 from crescando_postgres.session.guarded import Guarded
 from crescando_postgres.session.interrupts import Interrupts
 from crescando_postgres.session.planner import Planner, Shared, diagnosis
-from crescando_postgres.session.settings import Settings, display_name
+from crescando_postgres.session.settings import ROLE_SETTINGS, Settings, display_name
 from crescando_postgres.session.statements import (
     Fields,
     Plan,
@@ -91,7 +91,7 @@ class Executor:
         if not (plan.translated.reads_session or plan.translated.derived):
             return None
         return catalog.Session(
-            self.settings.user,
+            self.settings.session_user,
             self._all_settings(),
             self._output.process_id,
             lambda: self._shared.snapshots.of(self._store.schemas(), self.settings.clock.path.database),
@@ -370,7 +370,7 @@ class Executor:
                 if is_local and not is_in_block:
                     self._warn(_outside_block("SET LOCAL", "WARNING"))
                 for name, value in assignments:
-                    if name == "role" and value not in (None, "none", self.settings.user):
+                    if name in ROLE_SETTINGS and value not in (None, "none", self.settings.user):
                         await self.planner.refresh()
                     self._set(name, value, is_local)
                 return Result(tag)
@@ -486,6 +486,7 @@ class Executor:
                 raise PgError("25001", "DISCARD ALL cannot run inside a transaction block")
             self.statements.discard_named()
             self.portals.discard_named()
+            self.settings.set("session_authorization", None)
             self.settings.set("role", None)
         if tag in ("DISCARD SEQUENCES", "DISCARD ALL"):
             self._runner.current_values.discard()

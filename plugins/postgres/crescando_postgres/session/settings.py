@@ -24,6 +24,8 @@ VALUE_LENGTH_MAX = 16_384
 LOCK_IDLE_TIMEOUT = "crescando.lock_idle_timeout"
 """How long a transaction can be idle before it loses its row locks to a waiter."""
 
+ROLE_SETTINGS = ("role", "session_authorization")
+
 SLOW_LOG = "log_min_duration_statement"
 
 _Check = Callable[[str], str | None]
@@ -231,6 +233,8 @@ class Settings:
         self.path = SearchPath(user=user)
         self.login = 0
         """The OID of `user`, or 0 for a built-in login. `path` has the current role."""
+        self.authorize_session: Callable[[str], int] | None = None
+        """Authorizes SET SESSION AUTHORIZATION, and returns the role's OID."""
         self.assume: Callable[[str], int] | None = None
         """Authorizes SET ROLE, and returns the role's OID."""
         self.is_superuser: Callable[[], bool] = lambda: False
@@ -244,6 +248,16 @@ class Settings:
         """As in PostgreSQL, a custom setting stays defined, and empty, after a reset or a rollback."""
         self.committed = State(self._initial, self._initial)
         self.restore(self.committed)
+
+    @property
+    def session_user(self) -> str:
+        """`user`, unless SET SESSION AUTHORIZATION has replaced it."""
+        return self.get("session_authorization")
+
+    @property
+    def session_role(self) -> int:
+        """Like `login`, for `session_user`."""
+        return self._assumed.get(self.session_user, self.login)
 
     def start(self, parameters: Mapping[str, str], defaults: Mapping[str, str]) -> None:
         """Apply the database's defaults and the parameters of a StartupMessage, to which RESET returns."""
@@ -271,7 +285,7 @@ class Settings:
         )
         self.slow_s = inf if (slow_ms := _milliseconds(self.get(SLOW_LOG))) is None else slow_ms / 1000
         self.zone = zones.setting_of(self.get("timezone"))
-        user = self.user if (role := self.get("role")) == "none" else role
+        user = self.session_user if (role := self.get("role")) == "none" else role
         path = SearchPath(
             self.path.database,
             (),
@@ -323,22 +337,27 @@ class Settings:
             if len(self._custom) >= CUSTOM_SETTINGS_MAX:
                 raise PgError("54000", f"a session can have at most {CUSTOM_SETTINGS_MAX} custom settings")
             self._custom[name] = ""
-        self.restore(State(session if is_local else {**session, name: value}, {**current, name: value}))
+        changes = {name: value, "role": "none"} if name == "session_authorization" else {name: value}
+        self.restore(State(session if is_local else {**session, **changes}, {**current, **changes}))
 
     def reset_all(self) -> None:
-        """Return every setting but the role to its value at the start of the session."""
-        self.restore(State(*({**self._initial, "role": x.get("role", "none")} for x in self.state)))
+        """Return every setting but `ROLE_SETTINGS` to its value at the start of the session."""
+        kept = ({name: each.get(name, _DEFAULTS[name]) for name in ROLE_SETTINGS} for each in self.state)
+        self.restore(State(*({**self._initial, **each} for each in kept)))
 
     def checked_default(self, name: str, value: str) -> str:
         """Return the value for ALTER DATABASE SET, which every login must be able to apply."""
-        if name in ("role", "session_authorization"):
+        if name in ROLE_SETTINGS:
             raise _refusal(_SETTINGS[name], value)
         return self._checked(name, value)
 
     def _checked(self, name: str, value: str) -> str:
         if len(value) > VALUE_LENGTH_MAX or len(name) > VALUE_LENGTH_MAX:
             raise PgError("54000", f"a setting can have at most {VALUE_LENGTH_MAX:,} characters")
-        if name in ("role", "session_authorization") and value == self.user:
+        if (name, value) in (("role", self.session_user), ("session_authorization", self.user)):
+            return value
+        if name == "session_authorization" and self.authorize_session:
+            self._assumed[value] = self.authorize_session(value)
             return value
         if name == "role" and value.lower() != "none" and self.assume:
             self._assumed[value] = self.assume(value)
@@ -365,7 +384,7 @@ _NOT_SETTINGS = ("user", "database", "options")
 
 
 def _refusal(setting: _Setting, value: str) -> PgError:
-    if setting.name in ("role", "session_authorization"):
+    if setting.name in ROLE_SETTINGS:
         return PgError("42501", f'permission denied to set {setting.name} "{value:.100}"')
     if setting.check is None:
         return PgError("55P02", f'parameter "{setting.name}" cannot be changed')

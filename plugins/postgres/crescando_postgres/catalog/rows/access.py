@@ -6,9 +6,10 @@ from collections.abc import Iterator
 from zlib import crc32
 
 from crescando.access import EVERYONE, OWNER
+from crescando.namespaces import INCOMPLETE, database_entry
 from crescando.sql.information_schema import named, yes
 from crescando_postgres.access.owners import is_defaults
-from crescando_postgres.access.privileges import NAMES, relations_of
+from crescando_postgres.access.privileges import NAMES, denied, relations_of
 from crescando_postgres.access.roles import MAIN, READ_ONLY, roles_of
 from crescando_postgres.catalog.privileges import acl_items
 from crescando_postgres.catalog.relations import Row, rows_of
@@ -35,6 +36,15 @@ def _roles(snapshot: Snapshot) -> Iterator[Row]:
         }
 
 
+@rows_of("pg_authid", "session")
+def _roles_with_verifiers(session: Session) -> Iterator[Row]:
+    # Unlike the snapshot of a transaction, the guard sees that SUPERUSER was revoked.
+    if not session.executor.guard.rights.is_superuser:
+        raise denied("for table pg_authid")
+    for row in _roles(session.snapshot):
+        yield row | {"rolpassword": session.rights.roles.by_oid[row["oid"]].verifier or None}
+
+
 @rows_of("pg_user", "snapshot")
 def _users(snapshot: Snapshot) -> Iterator[Row]:
     for each in roles_of(snapshot.schemas).by_oid.values():
@@ -55,6 +65,10 @@ def _settings(snapshot: Snapshot) -> Iterator[Row]:
     for each in roles_of(snapshot.schemas).stored:
         if each.settings:
             yield {"setrole": each.oid, "setconfig": _config(each.settings)}
+    for name, oid in snapshot.databases.items():
+        options = database_entry(snapshot.schemas, name).options
+        if options and INCOMPLETE not in options:
+            yield {"setdatabase": oid, "setconfig": _config(options)}
 
 
 @rows_of("pg_default_acl", "snapshot")
