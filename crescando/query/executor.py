@@ -32,7 +32,7 @@ from crescando.client.execution.locks import UNLOCK_TIMEOUT_S
 from crescando.client.execution.params import detached
 from crescando.client.expressions.parameters import by_key
 from crescando.client.futures.promise import Waitable
-from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, block_all, checked_timeout
+from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, block_all, checked_timeout, wait
 from crescando.client.futures.workers import WorkerPool
 from crescando.errors import (
     ClosedError,
@@ -642,6 +642,9 @@ class Executor:
         if isinstance(plan, Definition):
             with running_ddl(run, plan.parsed), _validating(plan, run.dispatcher):
                 return plan.run(run, params)
+        # A query of system views or functions reads no table, but takes the snapshot like any other.
+        if (begun := run.dispatcher.begin_query()) is not None:
+            wait(begun.outcome_steps(), run.left_s, what="the statement", flush=run.dispatcher.backend.flush)
         subqueries = plan.subplans()
         with _validating(plan, run.dispatcher):
             if len(subqueries) > 1 and not any(isinstance(each, LockingQuery) for each in subqueries):

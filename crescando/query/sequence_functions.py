@@ -9,8 +9,9 @@ from typing import Any, TypeVar
 
 from crescando import sequences
 from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.locks import interruptibly
 from crescando.client.execution.sequences import current_sequence, next_values, set_value, state_of
-from crescando.client.futures.waiting import Steps, wait
+from crescando.client.futures.waiting import Steps, timeout_error
 from crescando.errors import ReadOnlyError, StatementError
 from crescando.schema import DataType
 from crescando.sql.clock import CLOCK
@@ -78,24 +79,18 @@ class SequenceFunctions:
     def __init__(self, dispatcher: Dispatcher, timeout_s: float, check: Callable[[], None]) -> None:
         self._dispatcher, self._end_s, self._check = dispatcher, monotonic() + timeout_s, check
         self._backend, self._current = dispatcher.backend, dispatcher.home.current_values
-        self._path = CLOCK.get().path
+        self._timeout_s, self._path = timeout_s, CLOCK.get().path
         self._states: dict[str, tuple[int, bool]] = {}
         self._is_fresh = False
 
     def wait(self, steps: Steps[T]) -> T:
         """Return the result of steps."""
+        return interruptibly(steps, self._check_waiting, self._backend.flush)
 
-        def checked() -> Steps[T]:
-            try:
-                while True:
-                    self._check()
-                    yield next(steps)
-            except StopIteration as stop:
-                result: T = stop.value
-                return result
-
-        left_s = max(0.0, self._end_s - monotonic())
-        return wait(checked(), left_s, what="the use of a sequence", flush=self._backend.flush)
+    def _check_waiting(self) -> None:
+        self._check()
+        if monotonic() > self._end_s:
+            raise timeout_error("the use of a sequence", self._timeout_s)
 
     def require_writable(self, what: str) -> None:
         """Raise `ReadOnlyError` if the session or its transaction is read-only."""
@@ -125,7 +120,7 @@ class SequenceFunctions:
 
     def _take(self, name: object, n: int) -> tuple[sequences.Sequence, Iterator[int]]:
         self.require_writable("nextval()")
-        sequence, values = self.wait(next_values(self._backend, str(name), n))
+        sequence, values = self.wait(next_values(self._backend, str(name), n, self._current))
         return sequence, iter(values)
 
     def _other(self, function: str, name: str = "", *arguments: str) -> Any:
@@ -155,7 +150,7 @@ class SequenceFunctions:
             raise StatementError("setval() takes a name, an integer and a boolean", sqlstate="42883")
         self.require_writable("setval()")
         value, is_called = int(digits), flag.lower() == "true"
-        sequence = self.wait(set_value(self._backend, name, value, is_called))
+        sequence = self.wait(set_value(self._backend, name, value, is_called, self._current))
         if is_called:
             self._current.assign(sequence, value)
         return value

@@ -36,6 +36,7 @@ from crescando.transactions.layout import FEW
 from crescando.transactions.overlay import Overlay
 from crescando.transactions.reads import TRIES, RecordedRead, digest_of
 from crescando.transactions.sender import Sender
+from crescando.transactions.versions import is_equivalent
 from crescando.types import Position
 
 RESEND_S = 2.0
@@ -88,6 +89,9 @@ def commit(
     sender: Sender, overlays: Sequence[Overlay], writes: list[Request], on_sent: Callable[[], None]
 ) -> Steps[int]:
     """Submit the commit and return its position. Without writes, it only validates."""
+    if writes and sender.snapshot is not None and are_temporary(each.schema for each in writes):
+        # For other sessions the transaction is read-only, so it holds as of its snapshot.
+        overlays = [each for each in overlays if each.log]
     reads = yield from _reads_to_check(sender, overlays)
     writes = writes or [overlays[0].layout.noop_write()]
     locks = overlays[0].locker.listed() if overlays[0].locker else ()
@@ -100,13 +104,18 @@ def commit(
     return position_of(pending)
 
 
+def are_temporary(tables: Iterable[TableSchema | None]) -> bool:
+    """Return whether no other session can use these tables."""
+    return all(each is not None and each.namespace.is_temporary for each in tables)
+
+
 def _is_outdated(commit: Pending) -> bool:
     error = commit.exception()
     return isinstance(error, SchemaChanged) or (isinstance(error, ConflictError) and LOCKED in str(error))
 
 
 def _resend(sender: Sender, request: Request, pending: Pending) -> Steps[Pending]:
-    """Repeat a commit whose tables were only locked, as by another commit with DDL; return the last attempt.
+    """Repeat a commit whose tables have new but equivalent versions; return the last attempt.
 
     Applications that take row locks expect to wait, not to retry. The checks find any change of the rows.
     """
@@ -124,14 +133,11 @@ def _resend(sender: Sender, request: Request, pending: Pending) -> Steps[Pending
 
 
 def current_tables(sender: Sender, requests: Sequence[Request | BatchStep]) -> list[TableSchema]:
-    """Return the tables of requests; raise `ConflictError` if more than a lock has changed one."""
+    """Return the tables of requests; raise `ConflictError` unless each `is_equivalent`."""
     by_id, found = {each.id: each for each in sender.home.backend.catalog().values()}, {}
     for old in {id(each.schema): each.schema for each in requests if each.schema}.values():
         new = by_id.get(old.id)
-        if new is None or (
-            new.version != old.version
-            and old != replace(new, version=old.version, locked_by=old.locked_by, has_rules=old.has_rules)
-        ):
+        if new is None or (new.version != old.version and not is_equivalent(old, new)):
             raise ConflictError(
                 f"table {old.name!r}, which the transaction uses, was altered or dropped; run it again"
             )

@@ -74,7 +74,8 @@ from crescando.transactions.rounds import Lookup, Rounds
 from crescando.transactions.row_statements import ByKey, row_statement
 from crescando.transactions.savepoints import Savepoints
 from crescando.transactions.sender import Sender
-from crescando.transactions.table_locks import TableLocks
+from crescando.transactions.table_locks import LockMode, TableLocks
+from crescando.transactions.versions import carry_over, is_equivalent
 
 if TYPE_CHECKING:
     from crescando.transactions.drafts.draft import Draft
@@ -94,8 +95,8 @@ class TransactionDispatcher(Dispatcher):
     `home` is the session's dispatcher. `remaining_s` is set if the transaction is one attempt of a retried
     function; it raises `DeadlineError` after the deadline.
 
-    `mode` decides what the reads see. If the store cannot serve snapshots, or after DDL, a transaction that
-    would read one continues as if it had named no level.
+    `mode` decides what the reads see. If the store cannot serve snapshots, or after DDL on a shared table,
+    a transaction that would read one continues as if it had named no level.
     """
 
     _locker: Locker | None = None
@@ -359,6 +360,8 @@ class TransactionDispatcher(Dispatcher):
         if self._n_writing or any(self._overlays[each].log for each in tables if each in self._overlays):
             return None
         snapshot = self._sender.snapshot
+        if snapshot is not None and self._sender.private and not snapshot.schemas.keys() >= set(tables):
+            return None
         return snapshot, not (
             self.mode.is_read_committed or (self.mode.is_read_only and snapshot is not None)
         )
@@ -430,10 +433,12 @@ class TransactionDispatcher(Dispatcher):
         assert request.schema is not None
         if request.schema.options and request.schema.followed:
             return request
-        if request.schema.locked_by or (
-            self._rounds.locks.table_lockers and self.table_locks.is_locked(request.schema)
-        ):
+        if request.schema.locked_by:
             return request
+        if request.shape.kind is not Kind.READ or strength is not None:
+            mode = LockMode.ROW_EXCLUSIVE if strength is None else LockMode.LOCKED_ROWS
+            if not locker.try_lock_table(request.schema.id, mode):
+                return request
         overlay: Any = self.overlay_of(request.schema)
         if (plan := row_statement(overlay.layout, request)) is None:
             return request
@@ -578,7 +583,7 @@ class TransactionDispatcher(Dispatcher):
         overlay = self._overlay(request)
         assert isinstance(overlay, LockingOverlay)
         try:
-            yield from self._await_table(request.schema)
+            yield from self._await_table(request.schema, LockMode.LOCKED_ROWS)
             outcome = yield from overlay.read_locked(request, strength)
         except (SchemaChanged, RefusedError) as error:
             yield from self._raise_change(error, [overlay])
@@ -621,7 +626,7 @@ class TransactionDispatcher(Dispatcher):
                     keys.setdefault(overlay, []).append(key)
         try:
             for overlay, listed in keys.items():
-                yield from () if lock.wait else self._await_table(overlay.layout.schema)
+                yield from self._await_table(overlay.layout.schema, LockMode.LOCKED_ROWS)
                 yield from overlay.lock_rows(listed, lock.strength)
                 if self._sender.snapshot is not None:
                     yield from self._require_unchanged(overlay, listed, lock.strength)
@@ -674,7 +679,7 @@ class TransactionDispatcher(Dispatcher):
         catalog = yield from self.refreshed_catalog()
         changed = [x for x in overlays if catalog.get(x.layout.schema.name) != x.layout.schema]
         if changed or not isinstance(error, RefusedError):
-            used = [each.layout.schema for each in changed if each.is_used]
+            used = [each.layout.schema for each in changed if self._is_invalidated(each, catalog)]
             raise (_schema_conflict(used, catalog) if used else TableChangedError()) from None
 
     def _read(self, reads: list[tuple[Overlay, Request]], is_recorded: bool) -> Steps[list[Any]]:
@@ -747,6 +752,15 @@ class TransactionDispatcher(Dispatcher):
         overlay.prefetch(parts[0] if len(parts) == 1 else list(chain.from_iterable(parts)))
         return overlay
 
+    def _is_invalidated(self, overlay: Overlay, catalog: Catalog) -> bool:
+        """Return whether the transaction's work on a table cannot continue under a catalog."""
+        old = overlay.layout.schema
+        if not overlay.is_used or (new := catalog.get(old.name)) == old:
+            return False
+        # Concurrent statements could have reads of the old version in flight.
+        can_carry_over = self.mode.locks and self.mode.is_read_committed and self._home.party is not None
+        return not (can_carry_over and is_equivalent(old, new))
+
     def _overlay(self, request: Request) -> Overlay:
         assert request.schema is not None
         return self.overlay_of(request.schema)
@@ -756,6 +770,10 @@ class TransactionDispatcher(Dispatcher):
         overlay = self._overlays.get(schema.name)
         if overlay is None or (overlay.layout.schema is not schema and overlay.layout.schema != schema):
             if overlay is not None and overlay.is_used:
+                if not self._is_invalidated(overlay, {schema.name: schema}):
+                    self._blind.clear()
+                    carry_over(overlay, layout_of(self, schema))
+                    return overlay
                 self._fatal = _schema_conflict([overlay.layout.schema], {schema.name: schema})
                 raise self._fatal
             layout, locker = layout_of(self, schema), self._locker
@@ -789,7 +807,7 @@ class TransactionDispatcher(Dispatcher):
             if isinstance(error, RefusedError) and catalog.get(schema.name) == schema:
                 raise
             overlay = overlay or self._overlays.get(schema.name)
-            if overlay and overlay.is_used and catalog.get(schema.name) != overlay.layout.schema:
+            if overlay and self._is_invalidated(overlay, catalog):
                 raise _schema_conflict([overlay.layout.schema], catalog) from None
         while self._locker and parts[0][0].shape.kind is not Kind.READ and self._sender.snapshot is None:
             if (current := catalog.get(schema.name)) is None or not current.locked_by:
@@ -837,12 +855,17 @@ class TransactionDispatcher(Dispatcher):
             steps = self._run_statement(overlay, parts, sources)
         return (yield from self._blind.watch(overlay, parts, steps) if self.mode.is_read_committed else steps)
 
-    def _await_table(self, schema: TableSchema | None) -> Steps[None]:
-        """Wait for the table locks that stop a write; raise `SchemaChanged` if their holder changed it."""
-        if schema is not None and (schema.locked_by or self._rounds.locks.table_lockers):
+    def _await_table(
+        self, schema: TableSchema | None, mode: LockMode = LockMode.ROW_EXCLUSIVE
+    ) -> Steps[None]:
+        """Lock a table for a statement; raise `SchemaChanged` if the previous holder has changed it."""
+        if schema is None or self._locker is None:
+            return
+        has_waited = yield from self._locker.lock_table(schema.id, mode)
+        if schema.locked_by:
             yield from self.table_locks.await_writable(schema)
-            if self.catalog().get(schema.name) != schema:
-                raise SchemaChanged
+        if (has_waited or schema.locked_by) and self.catalog().get(schema.name) != schema:
+            raise SchemaChanged
 
     def _run_generating(self, parts: list[list[Request]], sources: Sequence[Rebindable]) -> Steps[list[Any]]:
         """Run a statement with identity columns. Its own keys move no counter until the commit."""

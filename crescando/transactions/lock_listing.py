@@ -8,7 +8,7 @@ from typing import Literal, NamedTuple
 
 from crescando.client.execution.dispatcher import Dispatcher, Party
 from crescando.sql.tree import LockStrength
-from crescando.transactions.locks import LockTable, Name
+from crescando.transactions.locks import LockTable, Name, NameWait, TableWait
 from crescando.transactions.table_locks import NAMES, LockMode
 
 _ROW_MODES = LockMode.ACCESS_SHARE, LockMode.ROW_SHARE, LockMode.EXCLUSIVE, LockMode.ACCESS_EXCLUSIVE
@@ -35,7 +35,7 @@ class Holder:
 
 def awaited_kind(session: Dispatcher) -> str | None:
     """Return the kind of `Lock` that a session waits for, without stopping other sessions."""
-    lock = _awaited(session.party, 0) if session.party else None
+    lock = _awaited(session.party, {}) if session.party else None
     return lock.kind if lock else None
 
 
@@ -46,49 +46,35 @@ def list_locks(root: Dispatcher, sessions: Mapping[int, Dispatcher]) -> dict[int
     with table.mutex:
         # Not hashes, which would reveal keys to a login that cannot read them.
         numbers = {name: n for n, name in enumerate(table.waits, 1)}
-        lockers = {each for holders in table.holders.values() for each in holders if each.party in ids}
-        held = [(found[ids[each.party]], each.held.copy()) for each in lockers]
+        for key, modes in table.table_holders.items():
+            for mode, lockers in modes.items():
+                for party in {each.party for each in lockers} & ids.keys():
+                    found[ids[party]].held.add(_relation(key, mode))
+        for name, number in numbers.items():
+            for locker, strength in table.holders.get(name, {}).items():
+                if locker.party in ids and (lock := _lock(name, strength, number)):
+                    found[ids[locker.party]].held.add(lock)
         for party, n in ids.items():
-            wait = party.wait
-            found[n].awaited = _awaited(party, numbers[wait.name] if wait else 0)
-            others = table.blockers(wait.locker, wait.name, wait.strength) if wait else ()
-            found[n].blockers = {ids[each.party] for each in others if each.party in ids}
-    contended = {each.awaited.number for each in found.values() if each.awaited}
-    for holder, names in held:
-        holder.held |= _table_locks(names) - {holder.awaited}
-        for name in names.keys() & numbers.keys():
-            if numbers[name] in contended and (lock := _lock(name, names[name], numbers[name])):
-                holder.held.add(lock)
-    # A request for a table waits for one holder at a time, but all of them block it.
-    for wanted in {x.awaited for x in found.values() if x.awaited and x.awaited.kind == "relation"}:
-        conflicts = {wanted._replace(mode=LockMode(each)) for each in wanted.mode.conflicts}
-        blockers = {n for n, each in found.items() if not conflicts.isdisjoint(each.held)}
-        for n, waiter in found.items():
-            if waiter.awaited == wanted:
-                waiter.blockers |= blockers - {n}
+            found[n].awaited = _awaited(party, numbers)
+            if party.wait is not None:
+                found[n].blockers = {ids[x.party] for x in table.awaited_by(party.wait) if x.party in ids}
     return found
 
 
-def _awaited(party: Party, number: int) -> Lock | None:
-    if request := party.table_request:
-        return Lock("relation", request[0], LockMode(request[1]))
-    return _lock(wait.name, wait.strength, number) if (wait := party.wait) else None
+def _awaited(party: Party, numbers: Mapping[Name, int]) -> Lock | None:
+    wait, polled = party.wait, party.table_request
+    if isinstance(wait, TableWait):
+        return _relation(wait.table, wait.mode)
+    if isinstance(wait, NameWait):
+        return _lock(wait.name, wait.strength, numbers.get(wait.name, 0))
+    return _relation(*polled) if polled else None
+
+
+def _relation(table: int, mode: int) -> Lock:
+    return Lock("relation", table, LockMode.ROW_SHARE if mode == LockMode.LOCKED_ROWS else LockMode(mode))
 
 
 def _lock(name: Name, strength: LockStrength, number: int) -> Lock | None:
     if name[0] == NAMES or name[1]:
         return Lock("tuple" if name[1] else "object", name[0], _ROW_MODES[strength], number)
     return None
-
-
-def _table_locks(held: Mapping[Name, LockStrength]) -> set[Lock]:
-    """Return the explicit table locks, and those that row locks stand for."""
-    modes = set[tuple[int, int]]()
-    for (table, columns, values), strength in held.items():
-        if columns:
-            modes.add(
-                (table, LockMode.ROW_EXCLUSIVE if strength > LockStrength.SHARE else LockMode.ROW_SHARE)
-            )
-        elif table >= 0 and strength is LockStrength.UPDATE:
-            modes.add((table, values[0]))
-    return {Lock("relation", table, LockMode(mode)) for table, mode in modes}

@@ -1,4 +1,7 @@
-"""Row locks, which let the transactions of one session and its subsessions wait instead of conflicting.
+"""Locks, which let the transactions of one session and its subsessions wait instead of conflicting.
+
+Rows, advisory keys and new objects are locked by `Name`; tables and sequences in a `LockMode`. Every wait
+belongs to a `Party`, so all kinds form one wait-for graph.
 
 The table is in the client, where a lock costs no round trip. Other clients do not see it, so a commit still
 validates what its locks protect, and lists them for `roles.storage.lock_history`.
@@ -8,7 +11,8 @@ Invariants:
 - A lock is released only after the outcome of its holder's commit is known, or can no longer be awaited.
 - While a commit is in a round, its holder *lends* each row to one blind update, which shares the lock. The
   borrower waits for the outcome before it learns more, and its own commit follows the lender's.
-- A waiter waits only for holders, so a deadlock is complete when its last member begins to wait.
+- A deadlock is a cycle of waits for holders, so it is complete when its last member begins to wait.
+- A request for a table also stays behind earlier conflicting requests, except those that wait for it.
 - Promises are completed outside the mutex, because their callbacks may take locks.
 """
 
@@ -19,7 +23,8 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from itertools import chain, takewhile
 from typing import Any
 
 from crescando.client.execution.dispatcher import Dispatcher, LockSettings, Party
@@ -34,6 +39,7 @@ from crescando.errors import (
 )
 from crescando.protocol.commits import HeldLock, lock_stamp
 from crescando.sql.tree import LockStrength
+from crescando.transactions.lock_modes import LockMode
 from crescando.types import NO_POSITION
 
 LOCKS_MAX = 100_000
@@ -56,15 +62,55 @@ def lock_timeout() -> LockNotAvailableError:
     return LockNotAvailableError("canceling statement due to lock timeout")
 
 
+class LastingDeadlockError(DeadlockError):
+    """A deadlock through a lock that the session keeps after the rollback, so a retry would meet it again."""
+
+
+@dataclass(slots=True, eq=False, kw_only=True)
+class _Request:
+    end_s: float | None = None
+    granted: Promise[LockedRow | None] = field(default_factory=Promise)
+    row: LockedRow | None = None
+
+
 @dataclass(slots=True, eq=False)
-class _Wait:
+class NameWait(_Request):
+    """A request for a `Name`."""
+
     locker: Locker
     name: Name
     strength: LockStrength
-    end_s: float | None
-    granted: Promise[LockedRow | None]
     borrows: bool
-    row: LockedRow | None = None
+
+
+@dataclass(slots=True, eq=False)
+class TableWait(_Request):
+    """A request for a table or a sequence."""
+
+    locker: Locker
+    table: int
+    mode: LockMode
+
+
+Wait = NameWait | TableWait
+
+
+def _reached(wait: Wait, party: Party, edges: Callable[[Wait], list[Locker]]) -> set[Locker]:
+    """Return the lockers of a party for which a request waits, directly or through other parties."""
+    pending, seen, found = edges(wait), set[Party](), set[Locker]()
+    while pending:
+        other = pending.pop()
+        if other.party is party:
+            found.add(other)
+        elif other.party not in seen and other.party.wait is not None:
+            seen.add(other.party)
+            pending += edges(other.party.wait)
+    return found
+
+
+def _wake(granted: Iterable[Wait]) -> None:
+    for each in granted:
+        each.granted.set_result(each.row)
 
 
 class LockTable:
@@ -73,7 +119,7 @@ class LockTable:
     def __init__(self, session: Dispatcher) -> None:
         self.mutex = threading.RLock()
         self.holders: dict[Name, dict[Locker, LockStrength]] = {}
-        self.waits: dict[Name, list[_Wait]] = {}
+        self.waits: dict[Name, list[NameWait]] = {}
         self.counts = defaultdict[int, int](int)
         """The number of locked names in each table."""
         self.backend = session.backend
@@ -81,8 +127,8 @@ class LockTable:
         """The transactions that hold locks and have not begun to commit."""
         self.unlocked_writes: dict[int, int] = {}
         """By table, the number of the last operation that `unless_locked` has sent."""
-        self.table_lockers: set[Locker] = set()
-        """The holders of `table_locks`."""
+        self.table_holders: dict[int, dict[LockMode, dict[Locker, None]]] = {}
+        self.table_waits: list[TableWait] = []
         self._is_ticking = False
 
     @staticmethod
@@ -95,9 +141,12 @@ class LockTable:
         return table
 
     def unless_locked(self, tables: Collection[int], send: Callable[[], None]) -> bool:
-        """Call `send` if no row of the tables is locked. A later lock then reads after that write."""
+        """Call `send` if no lock could stop a write to the tables. A later lock reads after that write."""
         with self.mutex:
-            if is_free := not any(map(self.counts.get, tables)):
+            is_free = not any(map(self.counts.get, tables))
+            if is_free and self.table_holders:
+                is_free = not any(self.may_block(each, LockMode.ROW_EXCLUSIVE) for each in tables)
+            if is_free:
                 send()
                 self.unlocked_writes.update(dict.fromkeys(tables, self.backend.last_number))
             return is_free
@@ -116,6 +165,49 @@ class LockTable:
         holders, weakest = self.holders.get(name, {}).items(), LockStrength.UPDATE - strength
         return [other for other, held in holders if held >= weakest and other is not locker]
 
+    def may_block(self, table: int, mode: LockMode) -> bool:
+        """Return whether any lock on a table, or any request for it, conflicts with a mode."""
+        if not mode.conflicts.isdisjoint(self.table_holders.get(table, ())):
+            return True
+        waits = self.table_waits
+        return bool(waits) and any(each.table == table and each.mode in mode.conflicts for each in waits)
+
+    def holders_for(self, wait: Wait) -> list[Locker]:
+        """Return the holders whose locks conflict with a request."""
+        if isinstance(wait, NameWait):
+            return self.blockers(wait.locker, wait.name, wait.strength)
+        # The strongest lock stands for its party, since expiring a weaker one would not end the wait.
+        modes = self.table_holders.get(wait.table, {})
+        by_party = {x.party: x for mode in sorted(modes.keys() & wait.mode.conflicts) for x in modes[mode]}
+        by_party.pop(wait.locker.party, None)
+        return list(by_party.values())
+
+    def awaited_by(self, wait: Wait) -> list[Locker]:
+        """Return the `holders_for` a request, and the owners of the conflicting requests ahead of it."""
+        return self.holders_for(wait) + [each.locker for each in self._ahead_of(wait)]
+
+    def _ahead_of(self, wait: Wait) -> list[TableWait]:
+        if isinstance(wait, NameWait):
+            return []
+        earlier = takewhile(lambda each: each is not wait, self.table_waits)
+        return [each for each in earlier if each.table == wait.table and each.mode in wait.mode.conflicts]
+
+    def can_grant(self, wait: TableWait) -> bool:
+        """Return whether a request for a table need not wait, or no longer."""
+        if self.holders_for(wait):
+            return False
+        return all(_reached(each, wait.locker.party, self.awaited_by) for each in self._ahead_of(wait))
+
+    def release_tables(self, locker: Locker, locks: Iterable[tuple[int, LockMode]]) -> None:
+        """Remove a holder of some table locks."""
+        for table, mode in locks:
+            modes = self.table_holders[table]
+            del locker.tables[table, mode], modes[mode][locker]
+            if not modes[mode]:
+                del modes[mode]
+            if not modes:
+                del self.table_holders[table]
+
     def release(self, locker: Locker, names: Iterable[Name]) -> None:
         """Remove a holder of some names."""
         for name in names:
@@ -124,9 +216,14 @@ class LockTable:
                 del self.holders[name]
                 self.counts[name[0]] -= 1
 
-    def grant(self, names: Iterable[Name]) -> list[_Wait]:
-        """Pass the locks to the waiters that can now have them, in order of arrival."""
-        granted = []
+    def grant(self, names: Iterable[Name] = ()) -> list[Wait]:
+        """Pass these names, and all tables, to the waiters that can now have them, in order of arrival."""
+        granted: list[Wait] = []
+        for request in self.table_waits[:]:
+            if self.can_grant(request):
+                self.dequeue(request)
+                request.locker.take_table(request.table, request.mode)
+                granted.append(request)
         for name in names if self.waits else ():
             blocked = None  # The strength of the first waiter that remains.
             for wait in self.waits[name][:] if name in self.waits else ():
@@ -143,49 +240,60 @@ class LockTable:
                     blocked = wait.strength
         return granted
 
-    def enqueue(self, wait: _Wait) -> None:
+    def enqueue(self, wait: Wait, timeout_s: float) -> None:
         """Begin a wait, or raise `DeadlockError` if it could never end."""
-        pending, seen = self.blockers(wait.locker, wait.name, wait.strength), set[Locker]()
-        while pending:
-            if (other := pending.pop()).party is wait.locker.party:
-                raise DeadlockError("deadlock detected; the transaction was rolled back, so run it again")
-            if other not in seen and (further := other.party.wait) is not None:
-                seen.add(other)
-                pending += self.blockers(further.locker, further.name, further.strength)
+        if own := _reached(wait, wait.locker.party, self.holders_for):
+            kind = LastingDeadlockError if any(each.is_lasting for each in own) else DeadlockError
+            raise kind("deadlock detected; the transaction was rolled back, so run it again")
         if not self._is_ticking:
             self.backend.call_later(TICK_S, self._tick)
             self._is_ticking = True
-        self.waits.setdefault(wait.name, []).append(wait)
+        wait.end_s = time.monotonic() + timeout_s if timeout_s else None
+        if isinstance(wait, NameWait):
+            self.waits.setdefault(wait.name, []).append(wait)
+        else:
+            self.table_waits.append(wait)
         wait.locker.wait = wait.locker.party.wait = wait
 
-    def dequeue(self, wait: _Wait) -> None:
+    def dequeue(self, wait: Wait) -> None:
         """End a wait."""
-        (queue := self.waits[wait.name]).remove(wait)
         wait.locker.wait = wait.locker.party.wait = None
         wait.locker.active_s = time.monotonic()
+        if isinstance(wait, TableWait):
+            self.table_waits.remove(wait)
+            return
+        (queue := self.waits[wait.name]).remove(wait)
         if not queue:
             del self.waits[wait.name]
+
+    def reconsider_tables(self) -> None:
+        """Grant the requests for tables that a new or an abandoned wait has let pass the queue."""
+        if self.table_waits:
+            with self.mutex:
+                granted = self.grant()
+            _wake(granted)
+
+    def all_waits(self) -> list[Wait]:
+        """Return the waits of every kind."""
+        with self.mutex:
+            return [*chain.from_iterable(self.waits.values()), *self.table_waits]
 
     def _tick(self) -> None:
         now_s = time.monotonic()
         with self.mutex:
-            waits = [wait for queue in self.waits.values() for wait in queue]
-            expired = [each for each in waits if each.end_s is not None and each.end_s <= now_s]
+            expired = [each for each in self.all_waits() if each.end_s is not None and each.end_s <= now_s]
             for each in expired:
                 self.dequeue(each)
-            blockers = {
-                x: None
-                for each in waits
-                if each.locker.wait
-                for x in self.blockers(each.locker, each.name, each.strength)
-            }
+            granted, waits = self.grant(), self.all_waits()
+            blockers = dict.fromkeys(chain.from_iterable(map(self.holders_for, waits)))
             idle = [each for each in blockers if each.expire(now_s)]
-            self._is_ticking = bool(self.waits)
+            self._is_ticking = bool(waits)
             if self._is_ticking:
                 with suppress(ClosedError):
                     self.backend.call_later(TICK_S, self._tick)
         for each in expired:
             each.granted.set_exception(lock_timeout())
+        _wake(granted)
         for holder in idle:
             holder.close()
 
@@ -203,8 +311,8 @@ class Locker:
         Why it has lost its locks.
     """
 
-    probed: Name | None = None
-    """A lock that it requests only to wait for the holders."""
+    is_lasting = False
+    """Whether its locks belong to the session, and so outlast a transaction."""
 
     _is_lending = False
     _lent: frozenset[Name] = frozenset()
@@ -215,9 +323,10 @@ class Locker:
         self._table, self._settings, self.party = table, settings, party or Party()
         self._is_in_party = party is not None
         self.held: dict[Name, LockStrength] = {}
+        self.tables: dict[tuple[int, LockMode], None] = {}
         self.rows: dict[Name, LockedRow] = {}
         self.lenders: list[Locker] = []
-        self.wait: _Wait | None = None
+        self.wait: Wait | None = None
         self.error: ConflictError | None = None
         self._undo: list[tuple[dict[Any, Any], Any, Any]] = []
         self._is_closed = False
@@ -240,7 +349,9 @@ class Locker:
     def expire(self, now_s: float) -> bool:
         """Abort the transaction if it has been idle for too long. The caller holds the mutex."""
         idle_s = self._settings.idle_s
-        if self._n_running or not idle_s or now_s - max(self.active_s, self._settings.active_s) < idle_s:
+        if self._n_running or self.party.wait or not idle_s:
+            return False
+        if now_s - max(self.active_s, self._settings.active_s) < idle_s:
             return False
         self.error = ConflictError(
             f"the transaction was idle for {idle_s:g} s while another waited for its row locks; run it again"
@@ -305,7 +416,7 @@ class Locker:
         self, name: Name, strength: LockStrength, *, borrows: bool = False
     ) -> Steps[LockedRow | None]:
         """Take a lock. Return the previous holder's row if it has just committed or lent one."""
-        table, timeout_s = self._table, self._settings.timeout_s
+        table = self._table
         with table.mutex:
             if self.try_acquire(name, strength):
                 return None
@@ -313,14 +424,47 @@ class Locker:
             if is_next and (row := self.borrow(name, table.blockers(self, name, strength))) is not None:
                 self.take(name, strength)
                 return row
-            end_s = time.monotonic() + timeout_s if timeout_s else None
-            table.enqueue(wait := _Wait(self, name, strength, end_s, Promise(), borrows))
+            table.enqueue(wait := NameWait(self, name, strength, borrows), self._settings.timeout_s)
+        return (yield from self._await(wait))
+
+    def take_table(self, table: int, mode: LockMode) -> None:
+        """Like `take`, for a table."""
+        self._undo.append((self.tables, (table, mode), None))
+        self.tables[table, mode] = None
+        self._table.table_holders.setdefault(table, {}).setdefault(mode, {})[self] = None
+
+    def try_lock_table(self, table: int, mode: LockMode) -> bool:
+        """Lock a table if that needs no wait."""
+        if (table, mode) in self.tables:
+            return True
+        locks = self._table
+        with locks.mutex:
+            if self._is_closed:
+                raise self.error or ReadCancelledError("the transaction was rolled back")
+            if locks.may_block(table, mode) and not locks.can_grant(TableWait(self, table, mode)):
+                return False
+            self.take_table(table, mode)
+            return True
+
+    def lock_table(self, table: int, mode: LockMode) -> Steps[bool]:
+        """Lock a table, and return whether that needed a wait."""
+        with self._table.mutex:
+            if self.try_lock_table(table, mode):
+                return False
+            self._table.enqueue(wait := TableWait(self, table, mode), self._settings.timeout_s)
+        yield from self._await(wait)
+        return True
+
+    def _await(self, wait: Wait) -> Steps[LockedRow | None]:
+        table = self._table
         try:
+            table.reconsider_tables()
             yield wait.granted
         except BaseException:  # The statement was cancelled.
-            with self._table.mutex:
+            with table.mutex:
                 if self.wait is wait:
-                    self._table.dequeue(wait)
+                    table.dequeue(wait)
+            table.reconsider_tables()
             raise
         return wait.granted.result()
 
@@ -330,8 +474,7 @@ class Locker:
         with table.mutex:
             self._is_lending = True
             granted = table.grant(self.held)
-        for each in granted:
-            each.granted.set_result(each.row)
+        _wake(granted)
 
     def withdraw_offer(self) -> None:
         """Lend no further rows, because the round has failed."""
@@ -374,6 +517,10 @@ class Locker:
         for cache, key, before in reversed(undone):
             if before is _ABSENT:
                 cache.pop(key, None)
+            elif cache is self.tables:
+                with self._table.mutex:
+                    if key in cache:
+                        self._table.release_tables(self, (key,))
             elif cache is not self.held:
                 cache[key] = before
         self.weaken({name: before for cache, name, before in reversed(undone) if cache is self.held})
@@ -389,8 +536,7 @@ class Locker:
                     table.release(self, (name,))
                     del self.held[name]
             granted = table.grant(strengths)
-        for each in granted:
-            each.granted.set_result(each.row)
+        _wake(granted)
 
     def settle(self, name: Name, strength: LockStrength | None) -> None:
         """Like `weaken`, for a holder that never calls `revert`."""
@@ -414,6 +560,7 @@ class Locker:
                 table.dequeue(wait)
             table.release(self, names := list(self.held))
             self.held.clear()
+            table.release_tables(self, list(self.tables))
             # Otherwise a row that is always borrowed would seem older and older to `lock_history`.
             for name in self._lent if position is not None else ():
                 for other in table.holders.get(name, ()):
@@ -426,11 +573,11 @@ class Locker:
         if outcome is not None:
             outcome.set_result(position is not None)
         for each in granted:
-            row = None if each.name in self._lent else rows.get(each.name)
+            row = rows.get(each.name) if isinstance(each, NameWait) and each.name not in self._lent else None
             each.granted.set_result(each.row or (row and (*row[:3], position or 0)))
 
     def abandon(self) -> None:
         """Like `close`, but safe to call from a finalizer."""
-        if self.held:
+        if self.held or self.tables:
             with suppress(ClosedError):
                 self._table.backend.call_later(0.0, self.close)

@@ -28,6 +28,7 @@ from crescando.protocol.commits import HeldLock
 from crescando.protocol.requests import Request
 from crescando.schema import DataType, TableSchema
 from crescando.transactions.commit import (
+    are_temporary,
     check_size,
     commit_request,
     current_tables,
@@ -61,7 +62,7 @@ def publish_steps(
     catalog = backend.stored_catalog()
     held = set(catalog.draft(backend.process, owner).held)
     others = [x for x in (*(read.check for read in reads), *writes) if x.shape.table not in held]
-    is_temporary = all(x and x.namespace.is_temporary for x in (*tables, *map(catalog.by_id, dropped)))
+    is_temporary = are_temporary((*tables, *map(catalog.by_id, dropped)))
     is_temporary &= not any(x.view_sources or x.used_types for x in tables)  # These can be refused.
     if writes and is_temporary and held.isdisjoint(each.shape.table for each in writes) and held:
         # Temporary objects do not outlive a crash, so an ordinary commit suffices, and stops no other writer.

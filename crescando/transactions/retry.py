@@ -25,6 +25,7 @@ from crescando.errors import (
     TableChangedError,
 )
 from crescando.transactions.dispatcher import TransactionDispatcher
+from crescando.transactions.locks import LastingDeadlockError
 from crescando.transactions.mode import DEFAULT_MODE, Mode
 
 T = TypeVar("T")
@@ -101,6 +102,8 @@ class RetryPolicy:
             yield from dispatcher.commit_steps() if error is None else dispatcher.verify_steps()
             if self._replans and isinstance(error, TableChangedError):
                 raise ConflictError(str(error))
+        except LastingDeadlockError:
+            raise
         except (ConflictError, SnapshotExpiredError) as failure:
             is_query = self._mode.level is None and not dispatcher.has_written
             self._next_mode = replace(self._mode, level="serializable") if is_query else self._mode

@@ -30,6 +30,7 @@ from crescando.transactions.blind_updates import BlindUpdates
 from crescando.transactions.enforcement import Tables
 from crescando.transactions.infallible import is_total
 from crescando.transactions.layout import TableLayout, Values, projector
+from crescando.transactions.lock_modes import LockMode
 from crescando.transactions.locking_overlay import LockingOverlay
 from crescando.transactions.locks import Name
 from crescando.transactions.overlay import Overlay
@@ -128,6 +129,8 @@ class _Statement:
         _, name_of, lookup = found[1]
         if parent.has_local(lookup, values):
             return True
+        if not parent.locker.try_lock_table(schema.id, LockMode.LOCKED_ROWS):
+            return False
         if not parent.locker.try_acquire(name_of(values), _KEY_SHARE):
             return False
         stored = yield from parent.probed(lookup, values)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from asyncio import _get_running_loop
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from crescando.client.bulk.snapshot import Snapshot, take_snapshot
 from crescando.client.execution.dispatcher import Dispatcher
@@ -11,22 +11,25 @@ from crescando.client.execution.local_rows import outcome_of
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
 from crescando.engine.expressions.row_hash import hash_row
+from crescando.engine.statement.shape import Kind
 from crescando.errors import ReadCancelledError
-from crescando.protocol.requests import Request
+from crescando.protocol.requests import MultiPartRead, Request
 
 
 class Sender:
     """Sends operations once, since a schema change aborts a transaction. `home` is the session's dispatcher.
 
     While it has a `snapshot`, it can send only reads, and they see that snapshot. A table that was created
-    after it is empty.
+    after it is empty. The exceptions are the `private` tables, which no other session can change: they are
+    read and written in the log.
     """
 
-    __slots__ = ("_is_closed", "_is_stopped", "_seed", "_sent", "home", "snapshot")
+    __slots__ = ("_is_closed", "_is_stopped", "_seed", "_sent", "home", "private", "snapshot")
 
     def __init__(self, home: Dispatcher) -> None:
         self.home = home
         self.snapshot: Snapshot | None = None
+        self.private: Collection[int] = ()
         self._seed = 0
         self._sent: list[Pending] = []
         self._is_closed = self._is_stopped = False
@@ -58,8 +61,7 @@ class Sender:
             return []
         self.check_running()
         if (snapshot := self.snapshot) is not None:
-            known = iter(snapshot.send([each for each in requests if _has_table(snapshot, each)]))
-            pendings = [next(known) if _has_table(snapshot, x) else _no_rows(snapshot, x) for x in requests]
+            pendings = self._send_with(snapshot, requests)
         else:
             pendings = [Pending() for _ in requests]
             # In an event loop, a few operations share a message with those of other tasks.
@@ -70,6 +72,18 @@ class Sender:
         self._sent += pendings
         if self._is_stopped:  # By another thread, in the meantime.
             self.cancel(pendings)
+        return pendings
+
+    def _send_with(self, snapshot: Snapshot, requests: Sequence[Request]) -> list[Pending]:
+        pinned = [x for x in requests if x.shape.table not in self.private and _has_table(snapshot, x)]
+        known, pendings = iter(snapshot.send(pinned)), []
+        for each in requests:
+            if each.shape.table in self.private:
+                self.home.backend.submit_batch((each,), (sent := Pending(),))
+                self._sent.append(sent)
+                pendings.append(_as_of(snapshot, sent) if each.shape.kind is Kind.READ else sent)
+            else:
+                pendings.append(next(known) if _has_table(snapshot, each) else _no_rows(snapshot, each))
         return pendings
 
     def check_running(self) -> None:
@@ -96,6 +110,21 @@ class Sender:
 
 def _has_table(snapshot: Snapshot, request: Request) -> bool:
     return request.schema is not None and request.schema.name in snapshot.schemas
+
+
+def _as_of(snapshot: Snapshot, read: Pending) -> Pending:
+    """Give the read of a private table the snapshot's position, since it is consistent with any state."""
+    pending = Pending()
+
+    def forward(_: object) -> None:
+        if isinstance(error := read.exception(), Exception):
+            pending.set_exception(error)
+        else:
+            outcome = MultiPartRead(snapshot.position, read.result().pages, read.result().groups)
+            Pending.notify_all(Pending.fulfil_all([pending], [outcome]))
+
+    read.add_done_callback(forward)
+    return pending
 
 
 def _no_rows(snapshot: Snapshot, request: Request) -> Pending:

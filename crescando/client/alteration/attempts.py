@@ -18,6 +18,7 @@ from crescando.client.execution.locks import (
     DDL_WAITS,
     Locked,
     await_unlocked,
+    await_writers,
     holding,
     pauses,
     result_steps,
@@ -115,6 +116,8 @@ class SchemaChange:
         """
         for name in dict.fromkeys(names):
             self._before_ddl(name)
+            if (table := self.backend.catalog().get(name)) is not None:
+                await_writers(table)
 
     def wait(self, steps: Steps[T]) -> T:
         """Return the result of steps, unless the statement has lost its lock."""

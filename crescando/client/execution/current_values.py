@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
+from crescando.client.futures.waiting import Steps
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sequences import Sequence, sequences_of
 
@@ -24,6 +25,8 @@ class CurrentValues:
         Set by a server, whose read-only transactions need not begin one in the store.
     authorize : callable or None
         Set by a server: receives a function and its sequence's name, which a statement may have computed.
+    await_unlocked : callable or None
+        Set by the session: waits on its behalf for the DDL that has locked a sequence's host.
     """
 
     def __init__(self) -> None:
@@ -31,6 +34,7 @@ class CurrentValues:
         self._latest: tuple[int, int] | None = None
         self.is_read_only: Callable[[], bool] = bool
         self.authorize: Callable[[str, str], None] | None = None
+        self.await_unlocked: Callable[[TableSchema], Steps[None]] | None = None
 
     def record(self, schema: TableSchema, column: ColumnDef, value: int) -> None:
         """Note a value that was generated for a column."""

@@ -53,43 +53,67 @@ Locked = dict[str, TableSchema]
 
 
 class DdlWaits(NamedTuple):
-    """How a SQL statement waits: `check` raises if it is cancelled, and `for_table` awaits a lock's end."""
+    """How a SQL statement waits: `check` raises if it is cancelled, and `for_table` awaits a lock's end.
+
+    `before_change` waits for the transactions that a new definition of a table would abort.
+    """
 
     check: Callable[[], None] = lambda: None
     for_table: Callable[[TableSchema], Steps[None]] | None = None
+    before_change: Callable[[TableSchema], Steps[object]] | None = None
 
 
 DDL_WAITS = ContextVar("DDL_WAITS", default=DdlWaits())  # noqa: B039  # It is immutable.
 
 
 @contextmanager
-def ddl_waits(check: Callable[[], None], for_table: Callable[[TableSchema], Steps[None]]) -> Iterator[None]:
+def ddl_waits(
+    check: Callable[[], None],
+    for_table: Callable[[TableSchema], Steps[None]],
+    before_change: Callable[[TableSchema], Steps[object]] | None = None,
+) -> Iterator[None]:
     """Set the `DdlWaits` of a ``with`` block."""
-    token = DDL_WAITS.set(DdlWaits(check, for_table))
+    token = DDL_WAITS.set(DdlWaits(check, for_table, before_change))
     try:
         yield
     finally:
         DDL_WAITS.reset(token)
 
 
+def await_writers(table: TableSchema) -> None:
+    """Block until the current SQL statement can change a table without aborting its client's writers."""
+    if (before_change := DDL_WAITS.get().before_change) is not None:
+        interruptibly(before_change(table))
+
+
 def await_unlocked(table: TableSchema) -> None:
     """Block while a table is locked, if the current SQL statement has its own way to wait."""
+    await_writers(table)
     if table.locked_by and (for_table := DDL_WAITS.get().for_table) is not None:
         interruptibly(for_table(table))
 
 
-def interruptibly(steps: Steps[T]) -> T:
-    """Block until steps are done, or the current SQL statement is cancelled or times out."""
-    check = DDL_WAITS.get().check
+def interruptibly(
+    steps: Steps[T], check: Callable[[], None] | None = None, flush: Callable[[], None] | None = None
+) -> T:
+    """Block until steps are done or `check` raises; by default, that of the current SQL statement.
+
+    `flush` is called before each wait, as in `wait`.
+    """
+    check = check or DDL_WAITS.get().check
     with closing(steps):
         while True:
             check()
             try:
-                awaited, done = next(steps), Event()
+                awaited = next(steps)
             except StopIteration as stop:
                 result: T = stop.value
                 return result
-            awaited.add_done_callback(partial(_set, done))
+            if awaited.done():
+                continue
+            if flush is not None:
+                flush()
+            awaited.add_done_callback(partial(_set, done := Event()))
             while not done.wait(CHECK_S):
                 check()
 

@@ -7,6 +7,7 @@ from contextlib import suppress
 from functools import partial
 
 from crescando.client.execution.backend import Backend
+from crescando.client.execution.current_values import CurrentValues
 from crescando.client.futures.promise import resolve
 from crescando.client.futures.waiting import Steps
 from crescando.errors import RefusedError, StatementError
@@ -23,7 +24,9 @@ def missing_sequence(name: str, *, is_table: bool) -> StatementError:
     return StatementError(f'relation "{name:.200}" does not exist', sqlstate="42P01")
 
 
-def current_sequence(backend: Backend, name: str, *, waits: bool) -> Steps[Sequence]:
+def current_sequence(
+    backend: Backend, name: str, session: CurrentValues | None = None, *, waits: bool
+) -> Steps[Sequence]:
     """Fetch a sequence. A caller that changes it `waits` for DDL, which may be replacing its counter."""
     while True:
         yield (fetched := backend.refresh_catalog())
@@ -31,8 +34,11 @@ def current_sequence(backend: Backend, name: str, *, waits: bool) -> Steps[Seque
             raise missing_sequence(name, is_table=name in fetched.result())
         if not (waits and sequence.host.locked_by):
             return sequence
-        backend.call_later(_POLL_S, partial(resolve, over := Future[None](), None))
-        yield over
+        if session is not None and session.await_unlocked is not None:
+            yield from session.await_unlocked(sequence.host)
+        else:
+            backend.call_later(_POLL_S, partial(resolve, over := Future[None](), None))
+            yield over
 
 
 def state_of(backend: Backend, sequence: Sequence) -> Steps[tuple[int, bool]]:
@@ -42,13 +48,13 @@ def state_of(backend: Backend, sequence: Sequence) -> Steps[tuple[int, bool]]:
 
 
 def next_values(
-    backend: Backend, name: str, n: int, *, waits: bool = True
+    backend: Backend, name: str, n: int, session: CurrentValues | None = None, *, waits: bool = True
 ) -> Steps[tuple[Sequence, list[int]]]:
     """Take `n` values."""
     sequence, values = find_sequence(backend.catalog(), name), list[int]()
     while True:
         if sequence is None or sequence.host.locked_by:
-            sequence = yield from current_sequence(backend, name, waits=waits)
+            sequence = yield from current_sequence(backend, name, session, waits=waits)
         with suppress(SchemaChanged):
             while n_wanted := n - len(values):
                 if sequence.options.cycles:  # One request cannot wrap around.
@@ -61,9 +67,11 @@ def next_values(
         sequence = None
 
 
-def set_value(backend: Backend, name: str, value: int, is_called: bool) -> Steps[Sequence]:
+def set_value(
+    backend: Backend, name: str, value: int, is_called: bool, session: CurrentValues | None = None
+) -> Steps[Sequence]:
     """Make a sequence continue after `value`, or with it unless `is_called`."""
-    sequence = yield from current_sequence(backend, name, waits=True)
+    sequence = yield from current_sequence(backend, name, session, waits=True)
     while True:
         low, high = sequence.bounds
         if not low <= value <= high:
@@ -74,7 +82,7 @@ def set_value(backend: Backend, name: str, value: int, is_called: bool) -> Steps
         yield (done := backend.set_last_value(*sequence.key, value, is_called, sequence.host.version))
         tried = sequence
         if isinstance(done.exception(), RefusedError):  # DDL may have come first.
-            sequence = yield from current_sequence(backend, name, waits=True)
+            sequence = yield from current_sequence(backend, name, session, waits=True)
         if sequence == tried:
             done.result()
             return sequence

@@ -11,11 +11,12 @@ import atexit
 import threading
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 
 # Libraries that SQL loads on first use import this module, which fails after the main thread has returned.
 from concurrent.futures import thread as _thread  # noqa: F401
+from contextlib import contextmanager
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -25,6 +26,8 @@ _EXIT_WAIT_S = 2.0
 
 class _Worker(threading.Thread):
     """A thread of a `WorkerPool`."""
+
+    pool: WorkerPool
 
 
 @atexit.register  # It runs after the handlers that close stores and cancel their work.
@@ -44,23 +47,36 @@ class WorkerPool:
         self._lock = threading.Lock()
         self._waiting: deque[tuple[Future[Any], Callable[[], Any]]] = deque()
         self._n_threads = 0
+        self.is_sequential = size == 1
 
     def submit(self, future: Future[T], function: Callable[[], T]) -> None:
         """Complete `future` with the function's result, unless it is cancelled before its turn."""
         with self._lock:
             self._waiting.append((future, function))
-            if self._n_threads == self._size:
+        self._start_worker()
+
+    def resize(self, change: int) -> None:
+        """Change the limit on threads. A surplus thread ends after its current function."""
+        with self._lock:
+            self._size += change
+        self._start_worker()
+
+    def _start_worker(self) -> None:
+        with self._lock:
+            if self._n_threads >= self._size or not self._waiting:
                 return
             self._n_threads += 1
+        worker = _Worker(target=self._work, name=self._name, daemon=self._is_daemon)
+        worker.pool = self
         try:
-            _Worker(target=self._work, name=self._name, daemon=self._is_daemon).start()
+            worker.start()
         except RuntimeError:  # From Python 3.12, an exit handler cannot start threads.
             self._work()
 
     def _work(self) -> None:
         while True:
             with self._lock:
-                if not self._waiting:
+                if not self._waiting or self._n_threads > self._size:
                     self._n_threads -= 1
                     return
                 future, function = self._waiting.popleft()
@@ -69,6 +85,20 @@ class WorkerPool:
                     future.set_result(function())
                 except BaseException as error:  # noqa: BLE001  # The waiter receives it.
                     future.set_exception(error)
+
+
+@contextmanager
+def outside_pool() -> Iterator[None]:
+    """Let another thread replace a worker that waits for a lock, whose holder may need the same pool."""
+    thread = threading.current_thread()
+    if not isinstance(thread, _Worker) or thread.pool.is_sequential:
+        yield
+        return
+    thread.pool.resize(1)
+    try:
+        yield
+    finally:
+        thread.pool.resize(-1)
 
 
 async def in_thread(function: Callable[[], T]) -> T:

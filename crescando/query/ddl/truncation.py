@@ -9,10 +9,11 @@ from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.changes import listed_tables, require_table
 from crescando.client.alteration.copies import create_copy, on_copy, with_identities
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
-from crescando.client.execution.locks import table_of
+from crescando.client.execution.locks import await_writers, interruptibly, table_of
 from crescando.errors import DeadlineError, RefusedError, StatementError, TableChangedError
 from crescando.schema import TableSchema
 from crescando.transactions.dispatcher import TransactionDispatcher
+from crescando.transactions.lock_modes import LockMode
 
 
 def truncate_tables(
@@ -25,7 +26,7 @@ def truncate_tables(
     """Empty all of these tables or none; with `cascade`, also the tables that reference them.
 
     Each is replaced by an empty copy. A transaction deletes the rows instead if that suffices, which needs no
-    lock and keeps the feeds.
+    lock in the catalog and keeps the feeds.
     """
     names = list(names)
     statement = SchemaChange(dispatcher, timeout_s, f"the truncation of {listed_tables(names)}")
@@ -37,7 +38,9 @@ def truncate_tables(
     statement.announce(names)
 
     def attempt(catalog: Catalog) -> None:
-        with statement.locking(truncated(catalog, names, cascade)) as held:
+        for each in (emptied := truncated(catalog, names, cascade)):
+            await_writers(each)
+        with statement.locking(emptied) as held:
             tables = list(held.values())
             statement.commit([_empty_copy(statement, each, restart_identity) for each in tables], tables)
 
@@ -68,6 +71,10 @@ def _delete_rows(
             raise StatementError(
                 "RESTART IDENTITY cannot be rolled back; run it outside a transaction", sqlstate="25001"
             )
+        if transaction.draft is not None:
+            locks = transaction.table_locks
+            if any(interruptibly(locks.acquire(each, LockMode.ACCESS_EXCLUSIVE)) for each in tables):
+                continue  # The previous holder may have changed the tables.
         queued = transaction.truncate(tables)
         try:
             with suppress(TableChangedError):

@@ -3,38 +3,47 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import closing, contextmanager
+from functools import partial
 
 from crescando.client.execution.locks import ddl_waits, interruptibly
 from crescando.query.running import StatementRun, verified
 from crescando.sql.bound import Bound
-from crescando.sql.tree import Node, Parsed
+from crescando.sql.tree import Parsed
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.table_locks import LockMode, TableLocks
 
 _EXCLUSIVE = ("alter table", "alter view", "drop table", "drop view", "truncate")
+
+_HARMLESS = ("set access", "set comment", "create view", "alter view", "drop view")
+"""Statements that the writers of a table survive, although it gets a new version."""
 
 
 @contextmanager
 def running_ddl(run: StatementRun, parsed: Parsed) -> Iterator[None]:
     """Surround the execution of a statement. In the default dialect, DDL takes effect at once."""
     dispatcher = run.dispatcher
-    with ExitStack() as stack:
-        if isinstance(parsed.source, Bound) or dispatcher.draft is not None:
-            if isinstance(dispatcher, TransactionDispatcher):
-                stack.enter_context(dispatcher.defining())
-                locks = dispatcher.table_locks
-            else:
-                locks = stack.enter_context(closing(TableLocks(dispatcher.home, None)))
-            stack.enter_context(ddl_waits(run.check, locks.await_writable))
-            if parsed.tree.key in _EXCLUSIVE and dispatcher.draft is None:
-                _await_table_locks(run, parsed.tree, locks)
+    if not isinstance(parsed.source, Bound) and dispatcher.draft is None:
         yield
+    elif isinstance(dispatcher, TransactionDispatcher):
+        with dispatcher.defining(), ddl_waits(run.check, dispatcher.table_locks.await_writable):
+            yield
+    else:
+        with closing(TableLocks(dispatcher.home, None)) as locks, _outside_transaction(run, parsed, locks):
+            yield
 
 
-def _await_table_locks(run: StatementRun, node: Node, locks: TableLocks) -> None:
-    """Let a statement outside a transaction, which takes no table lock, respect those of others."""
-    for name in [node.this] if node.this else node.expressions:
-        table = run.dispatcher.catalog().get(name.name)
-        if table and interruptibly(locks.await_free(table, LockMode.ACCESS_EXCLUSIVE)):
-            verified(run.catalog(), run.planned_for)
+@contextmanager
+def _outside_transaction(run: StatementRun, parsed: Parsed, locks: TableLocks) -> Iterator[None]:
+    """Take the table locks that a transaction's draft would."""
+    # DDL waits for its session's pending writes, so a session with concurrent ones must not block them.
+    lock = locks.acquire if run.dispatcher.home.party is not None else locks.await_free
+    node = parsed.tree
+    before_change = None if node.key in _HARMLESS else partial(lock, mode=LockMode.SHARE_ROW_EXCLUSIVE)
+    with ddl_waits(run.check, locks.await_writable, before_change):
+        if node.key in _EXCLUSIVE:
+            for name in [node.this] if node.this else node.expressions:
+                table = run.dispatcher.catalog().get(name.name)
+                if table and interruptibly(lock(table, LockMode.ACCESS_EXCLUSIVE)):
+                    verified(run.catalog(), run.planned_for)
+        yield

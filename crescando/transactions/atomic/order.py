@@ -40,6 +40,7 @@ from crescando.transactions.atomic.write import (
     is_plain,
     send_unless_locked,
 )
+from crescando.transactions.table_locks import await_sequence
 
 _ORDERED = frozenset(
     {"add_column", "begin_load", "create_table", "drop_column", "drop_table", "follow", "pin"}
@@ -83,6 +84,8 @@ class SessionOrder:
         self._claiming: AtomicWrite | None = None
         """The last write in `_sent` that may move an identity counter."""
         self._running: AtomicWrite | None = None
+        session.current_values.await_unlocked = partial(await_sequence, session)
+        self._unordered.current_values.await_unlocked = session.current_values.await_unlocked
 
     def submit(self, request: Request, pending: Pending) -> None:
         """Submit a write that may have to observe rules."""

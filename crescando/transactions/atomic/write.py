@@ -52,7 +52,7 @@ from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.guarded import Guard, guarded_write
 from crescando.transactions.infallible import is_all_or_nothing, may_reject
 from crescando.transactions.layout import layout_of
-from crescando.transactions.locks import LockTable
+from crescando.transactions.locks import LastingDeadlockError, LockTable
 from crescando.transactions.mode import Mode
 from crescando.transactions.retry import BACKOFF_MAX_S, BACKOFF_S
 from crescando.transactions.row_statements import row_statement
@@ -307,6 +307,8 @@ class AtomicWrite:
                 return (yield from self._attempt() if sent is None else self._outcome(sent))
             except _RowsLockedError:
                 self._direct = self.commit = None
+            except LastingDeadlockError:
+                raise
             except (ConflictError, ReadLostError) as error:
                 reason = str(error)
                 if reason != CONFLICT_MESSAGE or self.commit is None:

@@ -4,12 +4,13 @@ Invariants:
 
 - A committed entry is locked before its private definition changes, and its rows change only at the commit.
 - The rows of a hidden table do not change while a savepoint refers to it; a copy takes its place.
+- The transaction keeps its snapshot until it locks or changes a table that other sessions can write.
 """
 
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from itertools import count
@@ -36,7 +37,7 @@ from crescando.errors import (
 )
 from crescando.protocol.commits import HeldLock, require_writable
 from crescando.schema import TableSchema
-from crescando.transactions.commit import leave_snapshot
+from crescando.transactions.commit import are_temporary, leave_snapshot
 from crescando.transactions.drafts.backend import DraftDispatcher
 from crescando.transactions.drafts.catalog import NEW, Definitions, PrivateCatalog, storage_for
 from crescando.transactions.drafts.rows import BufferedRows
@@ -95,7 +96,6 @@ class Draft:
 
     def apply(self, method: str, *arguments: object) -> None:
         """Apply a DDL method of the backend to the private catalog, or raise what the store would."""
-        self._leave_snapshot()
         before, changes = self.catalog.effect(method, *arguments)
         while not self._prepare(before, changes):
             before, changes = self.catalog.effect(method, *arguments)
@@ -139,6 +139,7 @@ class Draft:
         return next(key for key, each in reversed(self.catalog.stored.items()) if each.name == hidden.name)
 
     def _update(self, changes: Definitions) -> None:
+        self._bypass_snapshot(changes.tables, {each.name for each in changes.tables.values() if each})
         tables = [replace(each, id=key) for key, each in changes.tables.items() if each]
         if outgrown := self.catalog.outgrown(tables):
             self._stage(tables=outgrown)
@@ -225,7 +226,7 @@ class Draft:
     def _settle(self, name: str) -> None:
         """Give a held table stored rows that include its buffered writes, and that nobody else needs."""
         table, overlays = self.catalog.current()[name], self._rows.overlays
-        self._leave_snapshot()
+        self._bypass_snapshot([table.id])
         if self._is_private(table.id):
             with self._uninterrupted():
                 if name in overlays:
@@ -246,8 +247,21 @@ class Draft:
     def _schema_change(self, name: str) -> SchemaChange:
         return SchemaChange(self.dispatcher, TIMEOUT_S_MAX - 1, f"the change of table {name!r}")
 
-    def _leave_snapshot(self) -> None:
-        self._wait(leave_snapshot(self._sender, list(self._rows.overlays.values())))
+    def _bypass_snapshot(self, keys: Iterable[int], names: Container[str] = ()) -> None:
+        """Stop reading some entries from the snapshot, before they change or take these names."""
+        sender, keys = self._sender, set(keys)
+        if (snapshot := sender.snapshot) is None:
+            return
+        for each in self._rows.overlays.values():
+            self._wait(each.reads.compute_digests())
+        committed = [x for x in self._backend.catalog().values() if x.id in keys and not x.is_hidden]
+        if not are_temporary(each for each in committed if not each.view):
+            sender.release_snapshot()
+            return
+        sender.private = keys.union(sender.private)
+        snapshot.schemas = {
+            name: each for name, each in snapshot.schemas.items() if each.id not in keys and name not in names
+        }
 
     # Savepoints.
 
@@ -262,7 +276,9 @@ class Draft:
         if saved.tables == self.catalog.definitions.tables:
             return
         with self._uninterrupted():
-            self._leave_snapshot()
+            current = self.catalog.definitions.tables
+            changed = {key for key, each in current.items() if (key, each) not in saved.tables.items()}
+            self._bypass_snapshot(changed | (saved.tables.keys() - current.keys()))
             self.catalog.definitions = saved
             self.catalog.update(Definitions())
             self._release(is_hidden=False)
@@ -284,7 +300,7 @@ class Draft:
         tables: Sequence[TableSchema] = (),
         released: Sequence[int] = (),
     ) -> None:
-        self._leave_snapshot()
+        self._bypass_snapshot(each.id for each in locks)
         with self._mutex:  # No request may follow that of `close`.
             if self._is_closed:
                 raise ReadCancelledError("the transaction was rolled back")
@@ -334,11 +350,15 @@ class Draft:
 
     def commit_steps(self, ending: Ending, locks: Sequence[HeldLock]) -> Steps[int | None]:
         """Publish the definitions together with the transaction's writes."""
+        has_snapshot = self._sender.snapshot is not None
         yield from leave_snapshot(self._sender, list(self._rows.overlays.values()))
         reads, writes = yield from self._rows.for_commit()
         definitions = self.catalog.definitions
         tables = [each for each in definitions.tables.values() if each and not each.is_hidden]
         dropped = [key for key, each in definitions.tables.items() if each is None]
+        changed = [*tables, *map(self.catalog.stored.get, dropped), *(each.schema for each in writes)]
+        if has_snapshot and are_temporary(changed):
+            reads = []  # For other sessions the transaction is read-only, so it holds as of its snapshot.
         steps = publish_steps(
             self._sender, self._owner, tables, dropped, reads, writes, locks, ending.mark_sent
         )

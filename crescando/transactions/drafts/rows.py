@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import replace as with_fields
 
-from msgspec.structs import replace
-
 from crescando.client.futures.waiting import Steps
 from crescando.errors import ConflictError
 from crescando.protocol.commits import CONFLICT_MESSAGE
@@ -18,6 +16,7 @@ from crescando.transactions.layout import layout_of
 from crescando.transactions.overlay import Overlay
 from crescando.transactions.reads import RecordedRead
 from crescando.transactions.sender import Sender
+from crescando.transactions.versions import bound_to, is_equivalent
 
 FLUSHED_MAX = 256
 """Writes in flight during a flush."""
@@ -41,6 +40,10 @@ class BufferedRows:
         """Record a new stored version, which invalidates nothing unless another session has added one."""
         if after.version == before.version + 1:
             self._successors[before.id, before.version] = after
+            if (overlay := self.overlays.get(before.name)) is not None:
+                used = self._stored(overlay.layout.schema)
+                if used.version < before.version and is_equivalent(used, before):
+                    self._successors[used.id, used.version] = after
 
     def _stored(self, schema: TableSchema) -> TableSchema:
         while (later := self._successors.get((schema.id, schema.version))) is not None:
@@ -62,7 +65,9 @@ class BufferedRows:
             elif new is None and (key in own or self._catalog.is_new(key)):
                 self._keep_reads(overlay)
             elif new is None or new.version != self._stored(old).version:
-                if overlay.is_used:
+                if key not in own and is_equivalent(old, new):
+                    self.overlays[old.name] = overlay
+                elif overlay.is_used:
                     raise ConflictError(
                         f"table {old.name!r}, which the transaction uses, was locked, altered or dropped; "
                         "run the transaction again"
@@ -89,7 +94,7 @@ class BufferedRows:
     def _write(self, log: list[Request], target: TableSchema) -> Steps[int]:
         position = 0
         for start in range(0, len(log), FLUSHED_MAX):
-            for each in self._sender.send([_bound_to(x, target) for x in log[start : start + FLUSHED_MAX]]):
+            for each in self._sender.send([bound_to(x, target) for x in log[start : start + FLUSHED_MAX]]):
                 yield each
                 # Another session has changed the original before it was locked.
                 if any(count.rejected for count in each.result().counts):
@@ -108,19 +113,12 @@ class BufferedRows:
             for each in (overlay, *overlay.probes.values()):
                 yield from each.compact_reads()
             self._keep_reads(overlay)
-            writes += [_bound_to(each, schema) for each in overlay.writes()]
+            writes += [bound_to(each, schema) for each in overlay.writes()]
         reads = []
         for read in self._reads:
             assert read.check.schema is not None
             stored = self._stored(read.check.schema)
             # A rollback may have removed a column that was read under the table's lock.
             if all(stored.column_by_id(each.id) for each in read.check.schema.columns):
-                reads.append(with_fields(read, check=_bound_to(read.check, stored)))
+                reads.append(with_fields(read, check=bound_to(read.check, stored)))
         return reads, writes
-
-
-def _bound_to(request: Request, table: TableSchema) -> Request:
-    shape = request.shape
-    if (shape.table, shape.schema_version) == (table.id, table.version):
-        return request
-    return replace(request, shape=replace(shape, table=table.id, schema_version=table.version), schema=table)

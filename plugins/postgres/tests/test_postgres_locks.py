@@ -110,7 +110,7 @@ def waiting_in_postgres(players):
 def both(server, referee):  # noqa: F811
     table = LockTable.of(server.store._dispatcher)
     with ExitStack() as stack:
-        ours = Players(stack, server.conninfo, lambda _: sum(map(len, table.waits.copy().values())))
+        ours = Players(stack, server.conninfo, lambda _: len(table.all_waits()))
         yield ours, Players(stack, f"{referee.info.dsn} options=-cdeadlock_timeout=10", waiting_in_postgres)
 
 

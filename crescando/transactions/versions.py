@@ -1,0 +1,41 @@
+"""Let a transaction continue with a new version of a table, if its rows and rules are unchanged."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from crescando.protocol.requests import Request
+from crescando.schema import TableSchema
+from crescando.transactions.layout import TableLayout
+from crescando.transactions.overlay import Overlay
+
+
+def is_equivalent(old: TableSchema, new: TableSchema | None) -> bool:
+    """Return whether two versions differ only in locks, comments and privileges."""
+    return new is not None and old == replace(
+        new,
+        version=old.version,
+        locked_by=old.locked_by,
+        has_rules=old.has_rules,
+        comments=old.comments,
+        owner=old.owner,
+        acls=old.acls,
+    )
+
+
+def bound_to(request: Request, table: TableSchema) -> Request:
+    """Return a request for another table or version, which has the columns that it uses."""
+    shape = request.shape
+    if (shape.table, shape.schema_version) == (table.id, table.version):
+        return request
+    return replace(request, shape=replace(shape, table=table.id, schema_version=table.version), schema=table)
+
+
+def carry_over(overlay: Overlay, layout: TableLayout) -> None:
+    """Bind an overlay's reads and writes to an equivalent version. The commit still validates the reads."""
+    table = layout.schema
+    overlay.record_checks()
+    for read in overlay.reads.completed:
+        read.request, read.check = bound_to(read.request, table), bound_to(read.check, table)
+    overlay.log[:] = [bound_to(each, table) for each in overlay.log]
+    overlay.rebind(layout)
