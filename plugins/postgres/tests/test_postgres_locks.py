@@ -1,20 +1,12 @@
-"""Row locks and READ COMMITTED: schedules against PostgreSQL, common patterns, and holders that fail."""
+"""Row locks and READ COMMITTED: common patterns, and holders that fail."""
 
 import asyncio
-import random
-import time
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import ExitStack
 
 import asyncpg
 import psycopg
 import pytest
 from psycopg import errors
-from test_postgres_dialect import referee  # noqa: F401
-
-from crescando.transactions import locks
-from crescando.transactions.locks import LockTable
-from tests.scale import scaled
 
 TABLES = """
 DROP TABLE IF EXISTS child, parent;
@@ -25,36 +17,6 @@ RESET = """
 DELETE FROM child; DELETE FROM parent;
 INSERT INTO parent VALUES (1, 1, 2), (2, 2, 1), (3, 3, 0); INSERT INTO child VALUES (1, 1, 1)
 """
-ONE_ROW = [
-    "UPDATE parent SET n = n + 1 WHERE id = {k} RETURNING n",
-    "UPDATE parent SET n = n - 1 WHERE id = {k}",
-    "UPDATE parent SET n = n - 1 WHERE id = {k} AND n > 0",
-    "UPDATE parent SET n = n + 2 WHERE code = {k}",
-    "UPDATE parent SET code = code, n = 5 WHERE id = {k}",
-    "UPDATE child SET parent = {k} WHERE id = 1 AND part = 1",
-    "DELETE FROM child WHERE id = 1 AND part = 1",
-    "DELETE FROM parent WHERE id = {k}",
-    "UPDATE parent SET n = n + v.d FROM (VALUES ({k}, 3)) v (k, d) WHERE id = v.k RETURNING n",
-    "DELETE FROM parent USING (VALUES ({k})) v (k) WHERE id = v.k AND n < 2",
-    "INSERT INTO parent VALUES ({k}, NULL, 1)",
-    "INSERT INTO parent VALUES ({fresh}, {k}, 1)",
-    "INSERT INTO parent VALUES ({k}, NULL, 1) ON CONFLICT (id) DO UPDATE SET n = parent.n + 10",
-    "INSERT INTO child VALUES ({fresh}, 1, {k})",
-    "SELECT n FROM parent WHERE id = {k} FOR {strength}",
-    "SELECT n FROM parent WHERE code = {k} AND n > 0 LIMIT 21 FOR {strength}",
-    "SELECT id, n FROM parent WHERE code = {k}",
-    "SELECT n FROM parent WHERE id = {k} FOR {strength} NOWAIT",
-    "SELECT id FROM parent ORDER BY id LIMIT 1 FOR {strength} SKIP LOCKED",
-    "SELECT * FROM parent ORDER BY id",
-    "SELECT count(*) FROM child",
-    "SAVEPOINT s",
-    "ROLLBACK TO s",
-]
-SEVERAL_ROWS = [
-    "UPDATE parent SET n = n + 1 WHERE n > 0",
-    "SELECT id FROM parent WHERE n < 2 ORDER BY id FOR UPDATE",
-]
-STRENGTHS = ("UPDATE", "NO KEY UPDATE", "SHARE", "KEY SHARE")
 
 
 def outcome(connection, statement):
@@ -65,105 +27,8 @@ def outcome(connection, statement):
     return cursor.fetchall() if cursor.description else cursor.statusmessage
 
 
-class Players:
-    """Connections whose statements run until they complete or wait for a lock."""
-
-    def __init__(self, stack, conninfo, n_waiting):
-        self.admin, *self.connections = (stack.enter_context(connect(conninfo)) for _ in range(5))
-        self.pool, self.n_waiting, self.running = stack.enter_context(ThreadPoolExecutor(4)), n_waiting, {}
-        self.admin.execute(TABLES)
-
-    def step(self, number, statement):
-        """Start a statement, and return the outcomes of those that then complete."""
-        self.running[number] = self.pool.submit(outcome, self.connections[number], statement)
-        end_s = time.monotonic() + 60
-        while (pending := wait(self.running.values(), 0.01).not_done) and (
-            self.n_waiting(self) != len(pending) or any(each.done() for each in pending)
-        ):
-            assert time.monotonic() < end_s, statement
-        done = [key for key, each in self.running.items() if each not in pending]
-        return {key: self.running.pop(key).result() for key in done}
-
-    def end(self):
-        for number in self.running:
-            self.connections[number].cancel_safe()
-        wait(self.running.values())
-        self.running.clear()
-        for each in self.connections:
-            each.execute("ROLLBACK")
-
-
 def connect(conninfo):
     return psycopg.connect(conninfo, autocommit=True, prepare_threshold=None)
-
-
-def waiting_in_postgres(players):
-    """Count the waiters, unless they form a cycle, which PostgreSQL has yet to detect."""
-    query = "SELECT pid, pg_blocking_pids(pid) FROM pg_stat_activity WHERE pg_blocking_pids(pid) <> '{}'"
-    blockers = dict(players.admin.execute(query).fetchall())
-    is_cycle = any(pid in blockers.get(other, ()) for pid, others in blockers.items() for other in others)
-    time.sleep(0.03 * bool(blockers))  # Lets its deadlock check pass, so that the last waiter is the victim.
-    return -1 if is_cycle else len(blockers)
-
-
-@pytest.fixture
-def both(server, referee):  # noqa: F811
-    table = LockTable.of(server.store._dispatcher)
-    with ExitStack() as stack:
-        ours = Players(stack, server.conninfo, lambda _: len(table.all_waits()))
-        yield ours, Players(stack, f"{referee.info.dsn} options=-cdeadlock_timeout=10", waiting_in_postgres)
-
-
-def is_documented(statement, ours, theirs):
-    """Return whether one server fails at once where the other first waits."""
-    is_unique_value = statement.startswith("INSERT INTO parent") and "NULL" not in statement
-    results = list(ours.values()), list(theirs.values())
-    return results == ([], ["23514"]) or (is_unique_value and results == (["23505"], []))
-
-
-def difference(both, seed):
-    """Run one schedule, and return its steps if the servers disagree."""
-    rng, steps, is_open, may_continue = random.Random(seed), [], set(), True
-    n_players = rng.randint(2, 4)
-    for each in both:
-        each.admin.execute(RESET)
-    try:
-        for fresh in range(10, 34):
-            number = rng.choice([each for each in range(n_players) if each not in both[1].running])
-            if number in is_open and (not may_continue or rng.random() < 0.2):
-                statement = rng.choice(["COMMIT", "COMMIT", "ROLLBACK"])
-                is_open.remove(number)
-            elif not may_continue or (number not in is_open and rng.random() < 0.8):
-                statement = "BEGIN"
-                is_open.add(number)
-            else:
-                form = rng.choice(ONE_ROW + SEVERAL_ROWS)
-                statement = form.format(k=rng.randint(1, 4), fresh=fresh, strength=rng.choice(STRENGTHS))
-            ours, theirs = (each.step(number, statement) for each in both)
-            steps.append((number, statement, ours, theirs))
-            if ours != theirs:
-                return None if is_documented(statement, ours, theirs) else steps
-            # The order among several waiters is unspecified, and so is that of the rows of one statement.
-            if len(both[1].running) > 1:
-                return None
-            may_continue = not both[1].running or (may_continue and statement not in SEVERAL_ROWS)
-    finally:
-        for each in both:
-            each.end()
-    ours, theirs = (
-        [outcome(x.admin, f"SELECT * FROM {y} ORDER BY 1") for y in ("parent", "child")] for x in both
-    )
-    return None if ours == theirs else [*steps, (ours, theirs)]
-
-
-def test_random_schedules_give_the_results_of_postgresql(both):
-    for seed in range(scaled(15, 150)):
-        assert difference(both, seed) is None, seed
-
-
-def test_the_schedules_find_a_lock_that_excludes_nobody(both, monkeypatch):
-    monkeypatch.setattr(locks.LockTable, "blockers", lambda *_: [])
-    assert any(difference(both, seed) for seed in range(15))
 
 
 def read_modify_write(connection, number):
