@@ -30,7 +30,7 @@ from crescando.client.bulk.pin import Pinned, pin_all
 from crescando.client.execution.handles import ControlHandle
 from crescando.constraints import Constraint, ForeignKey
 from crescando.durability.catalog import schemas_of, settled, table_of
-from crescando.durability.checkpoint import CheckpointWriter, read_chunks, read_manifest
+from crescando.durability.checkpoint import CheckpointWriter, portable_table, read_chunks, read_manifest
 from crescando.durability.directory import MARKER, locked, read_marker
 from crescando.durability.disk import LocalDisk
 from crescando.durability.format import VERSION, Counter, Manifest, Marker, State
@@ -136,7 +136,9 @@ def _pinned_state(pinned: Pinned, counters: Mapping[tuple[int, int], tuple[int, 
 
 
 def _write_checkpoint(store: Session, pinned: Pinned, state: State, disk: LocalDisk) -> Manifest:
-    writer = CheckpointWriter(disk, _FOLDER, Manifest(1, pinned.position, state, (FULL_RING,)))
+    writer = CheckpointWriter(
+        disk, _FOLDER, Manifest(1, pinned.position, state, (FULL_RING,)), portable_table
+    )
     for table in state.tables:
         for chunk in () if table.view else _pinned_chunks(store, pinned, pinned.ticket.schema(table.name)):
             writer.add(chunk)

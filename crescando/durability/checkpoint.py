@@ -6,7 +6,7 @@ The manifest is written last and atomically, so an interrupted checkpoint leaves
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 from zlib import crc32
 
@@ -14,7 +14,9 @@ import msgspec
 import numpy as np
 from msgspec.structs import replace
 
-from crescando.client.data.arrow import arrow_table, column_from_arrow
+from crescando.client.data.arrow import arrow_table, column_from_arrow, stored_arrow
+from crescando.client.data.arrow_results import result_array
+from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.durability import format as stored
 from crescando.durability.catalog import schemas_of
 from crescando.durability.disk import Disk, ReadableDisk, damaged
@@ -65,10 +67,33 @@ def read_manifest(source: ReadableDisk, folder: str) -> stored.Manifest:
         raise damaged(source, path, f"the manifest is corrupt: {error}") from error
 
 
+def portable_table(names: Sequence[str], columns: Sequence[Column]) -> Any:
+    """Like `arrow_table`, with numbers that other programs can read.
+
+    No Parquet decimal keeps a scale per value, so a ``vardecimal`` becomes a string.
+    """
+    import pyarrow as pa
+
+    arrays = [
+        result_array(name, column, as_string=lambda kind: kind is VARDECIMAL)
+        if column.type.is_wide_decimal
+        else stored_arrow(pa, column)
+        for name, column in zip(names, columns, strict=True)
+    ]
+    return pa.Table.from_arrays(arrays, names=list(names))
+
+
 class CheckpointWriter:
     """Writes one checkpoint chunk by chunk; `manifest` describes it, without files and loads."""
 
-    def __init__(self, disk: Disk, folder: str, manifest: stored.Manifest) -> None:
+    def __init__(
+        self,
+        disk: Disk,
+        folder: str,
+        manifest: stored.Manifest,
+        to_arrow: Callable[[Sequence[str], Sequence[Column]], Any] = arrow_table,
+    ) -> None:
+        self._to_arrow = to_arrow
         self._disk = disk
         self._folder = folder
         self._manifest = manifest
@@ -98,7 +123,7 @@ class CheckpointWriter:
             while name in names:
                 name += "_"
             names.append(name)
-        rows = arrow_table(names, columns)
+        rows = self._to_arrow(names, columns)
         if self._file is None:
             group = "staged" if chunk.load else _table_directory(schema)
             types = tuple(column.type.value for column in columns)
@@ -172,13 +197,14 @@ def _row_groups(data: bytes, types: tuple[str, ...]) -> Iterator[list[Column]]:
 
 
 def columns_of(rows: Any, types: tuple[str, ...]) -> list[Column]:
-    """Return an Arrow table as columns of the named types."""
+    """Return an `arrow_table` or a `portable_table` as columns of the named types."""
     import pyarrow as pa
 
     wide = {pa.string(): pa.large_string(), pa.binary(): pa.large_binary()}
     columns = []
     for array, name, kind in zip(rows.columns, rows.column_names, map(DataType, types), strict=True):
         values = array.cast(wide.get(array.type, array.type)).combine_chunks()
-        read = column_from_arrow(values, ColumnDef(name, DataType.BYTES if kind.is_packed else kind))
+        is_stored_form = kind.is_packed and pa.types.is_large_binary(values.type)
+        read = column_from_arrow(values, ColumnDef(name, DataType.BYTES if is_stored_form else kind))
         columns.append(Column(kind, read.values, read.valid, read.dictionary))
     return columns

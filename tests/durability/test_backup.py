@@ -7,9 +7,11 @@ import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from decimal import Decimal
 from pathlib import Path
 
 import numpy as np
+import pyarrow.parquet as pq
 import pytest
 
 import crescando
@@ -288,3 +290,23 @@ def test_refused_chunks_are_staged_once_when_there_is_room():
 
             until(finished, "there is room")
             assert load.commit([part.finish()]).inserted == 40_000
+
+
+WIDE_NUMBERS = [(1, "3.5000", "-" + "9" * 38, "1.50"), (2, None, "0", "NaN"), (3, "-0.0001", None, None)]
+
+
+def test_wide_numbers_are_readable_in_a_backup_and_restore_from_both_forms(tmp_path):
+    query = "SELECT id, money::text, huge::text, free::text FROM t ORDER BY id"
+    with crescando.open(dialect="postgres") as store:
+        crescando.restore(store, Path(__file__).parent / "stores" / "backup-4-numerics")
+        assert store.sql(query).rows() == WIDE_NUMBERS
+        crescando.backup(store, tmp_path)
+    assert pq.read_table(next(tmp_path.glob("**/*-t"))).sort_by("id").to_pydict() == {
+        "id": [1, 2, 3],
+        "money": [Decimal("3.5"), None, Decimal("-0.0001")],
+        "huge": [1 - 10**38, 0, None],
+        "free": ["1.50", "NaN", None],
+    }
+    with crescando.open(dialect="postgres") as store:
+        crescando.restore(store, tmp_path)
+        assert store.sql(query).rows() == WIDE_NUMBERS
