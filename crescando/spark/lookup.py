@@ -145,6 +145,7 @@ def _keys(
         if not (
             fits(kind, wanted_kind)
             or (not wanted_kind.is_number and is_checked_by_value(kind, wanted_kind))
+            or (kind.precision and wanted_kind.precision)
             or (kind.is_number and kind.descriptor.family == wanted_kind.descriptor.family)
         ):
             raise TypeMismatchError(

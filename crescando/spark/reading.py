@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from crescando.client.binder.arguments import expr
 from crescando.client.data.arrow_results import result_array
 from crescando.client.expressions.expression import Expr, col
-from crescando.errors import SnapshotExpiredError
+from crescando.errors import SnapshotExpiredError, TypeMismatchError
 from crescando.protocol.pins import PinnedPart, PinTicket
 from crescando.schema import TableSchema
 from crescando.spark.connections import ConnectionInfo, connected
@@ -109,7 +109,14 @@ def arrow_rows(columns: Iterable[Any], fields: Iterable[Any]) -> Any:
             column.type: field.type,
             column.type.descriptor.element: getattr(field.type, "value_type", None),
         }
-        return result_array(field.name, column, lambda kind: wanted[kind] == pa.string()).cast(field.type)
+        array = result_array(field.name, column, lambda kind: wanted[kind] == pa.string())
+        try:
+            return array.cast(field.type)
+        except pa.ArrowInvalid as error:
+            problem = (
+                f"a value does not fit {field.type} exactly; declare more digits, or read it as a string"
+            )
+            raise TypeMismatchError.of_value(field.name, None, problem, "22003") from error
 
     schema = pa.schema(fields)
     return pa.Table.from_arrays(list(map(converted, columns, schema)), schema=schema)

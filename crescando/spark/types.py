@@ -10,12 +10,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from crescando.client.data.inference import WIDE_SCALE
 from crescando.datatypes import BY_CLASS
 from crescando.datatypes.arrays import array_type
+from crescando.datatypes.registry import PRECISION_MAX
+from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.errors import SpecError, TypeMismatchError, UnknownColumnError
 from crescando.registry import Choice
-from crescando.schema import DIGITS_MAX, ColumnDef, DataType, Partition, TableSchema, select_partition
+from crescando.schema import ColumnDef, DataType, Partition, TableSchema, select_partition
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame
@@ -24,15 +25,15 @@ if TYPE_CHECKING:
 _TYPES = {kind.descriptor.spark: kind for kind in (*DataType, *BY_CLASS.values())}
 """By class name in `pyspark.sql.types`. Types are matched by name, since older versions lack some classes."""
 
+_DOCUMENTS = "ArrayType", "MapType", "StructType"
+
 _NESTED = (
-    "is nested, which is not supported: flatten it (df.select('{0}.*')), expand it into rows "
+    "is nested, which needs a json or jsonb column: flatten it (df.select('{0}.*')), expand it into rows "
     "(explode), or store it as a string (to_json)"
 )
 
 _UNSUPPORTED_HINTS = {
-    "ArrayType": _NESTED,
-    "MapType": _NESTED,
-    "StructType": _NESTED,
+    **dict.fromkeys(_DOCUMENTS, _NESTED),
     "VariantType": (
         "is nested, which is not supported: store it as a string (to_json), or extract columns from it "
         "(variant_get)"
@@ -121,7 +122,7 @@ def spark_schema(table: TableSchema, columns: Iterable[str] | None = None) -> sp
 
 
 def data_type(kind: spark.DataType, column: str) -> DataType:
-    """Return the column type for a Spark type, reducing a decimal's precision to at most `DIGITS_MAX`.
+    """Return the column type for a Spark type.
 
     Raises `TypeMismatchError`, suggesting an alternative, if the type is not supported.
     """
@@ -130,9 +131,7 @@ def data_type(kind: spark.DataType, column: str) -> DataType:
         precision, scale = int(kind.precision), int(kind.scale)  # type: ignore[attr-defined]
         if scale < 0:
             precision, scale = precision - scale, 0
-        if precision > DIGITS_MAX:
-            precision, scale = DIGITS_MAX, min(scale, WIDE_SCALE)
-        return DataType.decimal(precision, scale)
+        return DataType.decimal(min(precision, PRECISION_MAX), scale)
     element = getattr(kind, "elementType", None)
     if element is not None and _UNSUPPORTED_HINTS.get(type(element).__name__) != _NESTED:
         return array_type(data_type(element, column))
@@ -233,9 +232,9 @@ def is_checked_by_value(source: DataType, target: DataType) -> bool:
         return is_checked_by_value(source.descriptor.element, target.descriptor.element)
     if source is DataType.STRING:
         return _has_string_form(target)
-    return source.is_exact and (
-        target.is_wide_decimal or target.is_decimal or (source.is_decimal and target.is_exact)
-    )
+    if source.is_decimal or source.is_wide_decimal:
+        return target.is_exact or target.is_wide_decimal
+    return source.is_integer and (target.is_decimal or target.is_wide_decimal)
 
 
 def _has_string_form(kind: DataType) -> bool:
@@ -262,7 +261,8 @@ def _is_readable_as(source: DataType, requested: spark.DataType) -> bool:
     from pyspark.sql import types as spark
 
     if isinstance(requested, spark.DecimalType):
-        return _fits_decimal(source, requested.precision, requested.scale)
+        # A vardecimal has no bounds, so the read checks each value.
+        return source is VARDECIMAL or _fits_decimal(source, requested.precision, requested.scale)
     if isinstance(requested, spark.ArrayType) and source.descriptor.element:
         return requested.containsNull and _is_readable_as(source.descriptor.element, requested.elementType)
     if _has_string_form(source):
@@ -340,6 +340,8 @@ def check_write(
     for field in frame.fields:
         definition = column_of(table, field.name)
         if type(field.dataType).__name__ == "NullType" and (definition.nullable or definition.identity):
+            continue
+        if type(field.dataType).__name__ in _DOCUMENTS and definition.string_type.name in ("json", "jsonb"):
             continue
         kind = data_type(field.dataType, field.name)
         target = definition.type

@@ -227,9 +227,9 @@ def test_a_table_is_made_for_a_frame() -> None:
         table_schema("flights", frame(**GOOD), primary_key="idd")
 
 
-def test_a_wide_decimal_keeps_room_for_its_integer_digits():
-    for wide, narrow in {(19, 2): 2, (38, 0): 0, (38, 18): 9}.items():
-        assert data_type(spark.DecimalType(*wide), "x") is DataType.decimal(18, narrow)
+def test_a_wide_decimal_keeps_its_digits():
+    for wide in ((19, 2), (38, 0), (38, 18)):
+        assert data_type(spark.DecimalType(*wide), "x") is DataType.decimal(*wide)
 
 
 def test_names_match_in_any_case_and_an_exact_match_wins():

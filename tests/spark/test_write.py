@@ -291,9 +291,9 @@ def test_a_missing_table_is_created_and_takes_every_value_that_fits(spark, at, s
             row("2::decimal(38,0) AS ID", "3 AS PRICE", "4"), name, create_table=True, primary_key="id", **at
         )
         load(row("3Y AS Id", "0.25 AS price", "NULL"), name, **at)
-        for unfit in ("0.0000000001", "1e12"):
+        for unfit in ("1e-19::decimal(38,19)", "1e21::decimal(38,0)"):
             with pytest.raises(TypeMismatchError, match=r"nothing was written.*'price'"):
-                load(row("4 AS id", f"{unfit}::decimal(38,18) AS price", "1"), name, **at)
+                load(row("4 AS id", f"{unfit} AS price", "1"), name, **at)
         wanted = [(wall, 1, Decimal("12.5"), 0.5), (wall, 2, 3, 4.0), (wall, 3, Decimal("0.25"), None)]
         assert store.table(name).schema.primary_key == ("id", "Wall", "price")
         assert sorted(extract(spark, name, **at).collect()) == wanted
