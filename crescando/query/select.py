@@ -1,9 +1,8 @@
 """Plans queries. A SELECT on one table becomes one read, which shares scans like a call of the table API.
 
 Storage processes filter, project, group and aggregate. HAVING, expressions over aggregates and the final
-order are evaluated in the client, where the groups are complete, as is a SELECT without FROM. Joins,
-subqueries, windows and set operations are planned for DuckDB (`analytic`). `merging` decides which
-plans are one read.
+order are evaluated in the client, where the groups are complete, as is a SELECT without FROM. `merging`
+decides which plans are one read. The others are planned for DuckDB (`analytic`), unless `joins` takes them.
 """
 
 from __future__ import annotations
@@ -76,11 +75,12 @@ _LIMIT = Placeholder("\0limit")
 def plan_query(context: PlanContext, node: Node) -> SqlPlan:
     """Plan a query as one read if its logical plan matches that, or else for DuckDB."""
     query = bind(context.parsed, context.catalog, node)
-    with suppress(UnmergeableError):
-        select = Select(query)
-        if not select.names:
-            return _ConstantQuery(context, select)
-        return (_SystemQuery if is_system_table(select.schema) else TableQuery)(context, node, select)
+    if context.dispatcher.execution == "auto":
+        with suppress(UnmergeableError):
+            select = Select(query)
+            if not select.names:
+                return _ConstantQuery(context, select)
+            return (_SystemQuery if is_system_table(select.schema) else TableQuery)(context, node, select)
     if has_sequence_call(node) and can_postpone(node):
         return SequenceOutputs(context, node, plan_query)
     return AnalyticPlan(context, query)

@@ -145,6 +145,7 @@ class Session:
         atomic_statements: bool = True,
         dialect: str | None = None,
         sequential: bool = False,
+        execution: str = "auto",
     ) -> Session:
         """Open a lightweight session over this session's connection, for example one per client of a server.
 
@@ -168,6 +169,9 @@ class Session:
         sequential : bool
             Whether the caller promises to await each statement before it submits the next. Reads by key can
             then bypass the log in an event loop too, and deadlocks through its advisory locks are found.
+        execution : {"auto", "duckdb"}
+            With ``"duckdb"``, DuckDB computes every SQL query from copies of its tables' rows. This is slow,
+            and serves to check a result on a second execution path.
 
         Examples
         --------
@@ -180,7 +184,9 @@ class Session:
         [(0,)]
         """
         kind = ReadOnlyDispatcher if read_only or self._dispatcher.is_read_only else SubsessionDispatcher
-        dispatcher = kind(self._dispatcher.root, checked_timeout(timeout_s, self._dispatcher.timeout_s))
+        dispatcher = kind(
+            self._dispatcher.root, checked_timeout(timeout_s, self._dispatcher.timeout_s), execution
+        )
         dispatcher.party = Party() if sequential else None
         opened = _Subsession(
             self, dispatcher, checked_atomic(atomic_statements), checked_dialect(dialect, self._dialect)

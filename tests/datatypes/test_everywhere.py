@@ -19,6 +19,7 @@ from crescando.errors import CrescandoError, FileError, TypeMismatchError
 from crescando.testing.conformance import check_engine
 from tests.datatypes.values import BEYOND_ARROW, KINDS, NAMES, fill, schema_of, stored, values_of
 from tests.scale import full_only
+from tests.sql.paths import BOTH_PATHS
 
 _NUMBERS = count()
 
@@ -234,10 +235,8 @@ def test_an_invalid_field_is_located(store, tmp_path, kind, field):
     ],
 )
 def test_expressions_in_the_own_dialect(store, expression, expected):
-    for source in ("plain", "(SELECT *, row_number() OVER () FROM plain) x"):
-        assert repr(store.sql(f"SELECT {expression} FROM {source} WHERE id = 0").rows()) == repr(
-            [(expected,)]
-        )
+    for run in BOTH_PATHS:
+        assert repr(run(store, f"SELECT {expression} FROM plain WHERE id = 0").rows()) == repr([(expected,)])
 
 
 def test_intervals_are_parameters(store):

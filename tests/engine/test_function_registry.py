@@ -19,6 +19,7 @@ from crescando.schema import DataType as T
 from crescando.spec import ClusterSpec
 from crescando.transactions.infallible import is_total
 from tests.engine.workbench import apply, par
+from tests.sql.paths import BOTH_PATHS
 
 CALLS = []
 
@@ -53,19 +54,17 @@ def store(request):
         yield opened
 
 
-@pytest.mark.parametrize(
-    "source", ["t", "(SELECT *, row_number() OVER () AS n FROM t) q"], ids=["scan", "duckdb"]
-)
-def test_queries(store, source):
-    found = store.sql(f"SELECT rotate(s, id), utf8(s), signed(m), signed(id) FROM {source} ORDER BY id")
+@pytest.mark.parametrize("run", BOTH_PATHS)
+def test_queries(store, run):
+    found = run(store, "SELECT rotate(s, id), utf8(s), signed(m), signed(id) FROM t ORDER BY id")
     assert found.rows() == [("bca", b"abc", -1.0, 1.0), ("yzwx", b"wxyz", 1.0, 1.0), (None, None, None, 1.0)]
-    signs = store.sql(f"SELECT x, signed(x) FROM {source} WHERE id < 3").rows()
+    signs = run(store, "SELECT x, signed(x) FROM t WHERE id < 3").rows()
     assert [math.copysign(1, x) for x, _ in signs] == [sign for _, sign in signs]
-    assert store.sql(f"SELECT id FROM {source} WHERE rotate(s, 1 - id) = 'abc' AND id < 2").rows() == [(1,)]
+    assert run(store, "SELECT id FROM t WHERE rotate(s, 1 - id) = 'abc' AND id < 2").rows() == [(1,)]
     with pytest.raises(CrescandoError, match="invalid argument"):
-        store.sql(f"SELECT rotate(s, -id) FROM {source}").rows()
+        run(store, "SELECT rotate(s, -id) FROM t").rows()
     with pytest.raises(TypeMismatchError, match=r"'rotate' takes \(string, integer\)"):
-        store.sql(f"SELECT rotate(id, s) FROM {source}")
+        run(store, "SELECT rotate(id, s) FROM t")
 
 
 def test_expression_strings_and_python(store):

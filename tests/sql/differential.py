@@ -19,6 +19,7 @@ import crescando
 from benchmarks.peers.databases import postgres_server
 from benchmarks.peers.processes import HOST, free_ports
 from tests.sql import generator
+from tests.sql.paths import in_duckdb
 
 STATEMENTS_PER_LOAD = 100
 
@@ -55,7 +56,7 @@ class Direct:
 
 
 class Duck:
-    """Queries and the previews of writes, forced into DuckDB by a WITH clause, on `Direct`'s tables."""
+    """Queries and the previews of writes, forced into DuckDB, on `Direct`'s tables."""
 
     name = "duckdb"
 
@@ -66,7 +67,7 @@ class Duck:
         pass
 
     def run(self, statement):
-        return self.store.sql(f"WITH unused AS (SELECT 1) {statement.preview or statement.sql}").rows()
+        return in_duckdb(self.store, statement.preview or statement.sql).rows()
 
 
 class InTransaction:

@@ -8,15 +8,15 @@ import random
 import re
 import sys
 from collections import Counter
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from unittest.mock import Mock, patch
 
 import crescando
 from crescando.engine.scan.joins import execution, index, rows
 from crescando.engine.scan.match import query_sets
 from crescando.errors import CrescandoError
-from crescando.query import analytic
 from crescando.query.joins import scheduler
+from tests.sql.paths import duckdb_runs, in_duckdb
 
 STATEMENTS_PER_LOAD = 15
 
@@ -164,10 +164,6 @@ def statement(seed):
     return f"SELECT {', '.join(items)} FROM {source}{tail}", is_ordered
 
 
-def in_duckdb(sql):
-    return f"WITH unused AS (SELECT 1) {sql}"
-
-
 def outcome(result, is_ordered=False):
     try:
         answer = result()
@@ -175,14 +171,6 @@ def outcome(result, is_ordered=False):
         return type(error), str(error).partition("\n")[0]
     rows = list(map(repr, answer.rows()))
     return answer.names, answer.types, rows if is_ordered else sorted(rows)
-
-
-@contextmanager
-def duckdb_runs():
-    """Yield a mock that counts the queries that reach DuckDB."""
-    query = analytic.AnalyticQuery
-    with patch.object(query, "run", autospec=True, side_effect=query.run) as run:
-        yield run
 
 
 SMALL_LIMITS = [
@@ -233,7 +221,7 @@ def compare(seeds, storages=3):
             counts["shared" if is_shared else "duckdb"] += 1
             counts["with_rows"] += len(results[0]) == 3 and bool(results[0][2])
             for sql, found in zip(batch, results, strict=True):
-                expected = outcome(lambda sql=sql: store.sql(in_duckdb(sql)), is_ordered)
+                expected = outcome(lambda sql=sql: in_duckdb(store, sql), is_ordered)
                 # Which rows a failing expression meets depends on the plan.
                 if found != expected and not (expected[1] == "division by zero" and len(found) == 3):
                     differences.append(f"seed {seed}: {sql}\n  shared: {found}\n  duckdb: {expected}")

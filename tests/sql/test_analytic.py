@@ -21,7 +21,7 @@ from crescando.errors import (
     UnknownTableError,
 )
 from tests.scale import scaled
-from tests.sql.joins import in_duckdb
+from tests.sql.paths import BOTH_PATHS, in_duckdb
 
 SETUP = [
     *(f"CREATE TABLE {name} (id INT PRIMARY KEY, x INT, s TEXT)" for name in "abc"),
@@ -102,7 +102,7 @@ def sqlite():
     ],
 )
 def test_queries_agree_with_sqlite(store, sqlite, query):
-    assert store.sql(query).rows() == sqlite.execute(query).fetchall()
+    assert store.sql(query).rows() == in_duckdb(store, query).rows() == sqlite.execute(query).fetchall()
 
 
 def random_query(rng):
@@ -140,7 +140,7 @@ def random_query(rng):
 def test_pushdown_does_not_change_random_joins(store, sqlite):
     for seed in range(scaled(80, 2000)):
         query = random_query(random.Random(seed))
-        assert Counter(store.sql(in_duckdb(query))) == Counter(sqlite.execute(query)), query
+        assert Counter(in_duckdb(store, query)) == Counter(sqlite.execute(query)), query
 
 
 @pytest.mark.parametrize(
@@ -196,16 +196,15 @@ def test_explain_shows_what_is_pushed_down(store, query, scans):
     ],
 )
 def test_expressions_agree_with_the_storage_engine(store, items):
-    native = store.sql(f"SELECT {items} FROM v ORDER BY id")
-    analytic = store.sql(f"SELECT {items} FROM (SELECT * FROM v) q ORDER BY id")
+    native, analytic = (run(store, f"SELECT {items} FROM v ORDER BY id") for run in BOTH_PATHS)
 
     assert (analytic.names, analytic.types) == (native.names, native.types)
     assert list(map(repr, analytic)) == list(map(repr, native))
 
 
 def test_aggregates_have_the_types_of_the_storage_engine(store):
-    query = "SELECT sum(i), sum(m), sum(g), avg(i), min(i), max(g), max(t), min(y), count(DISTINCT s) FROM "
-    native, analytic = store.sql(query + "v"), store.sql(query + "(SELECT * FROM v)")
+    query = "SELECT sum(i), sum(m), sum(g), avg(i), min(i), max(g), max(t), min(y), count(DISTINCT s) FROM v"
+    native, analytic = (run(store, query) for run in BOTH_PATHS)
 
     assert (analytic.types, repr(analytic.rows())) == (native.types, repr(native.rows()))
 

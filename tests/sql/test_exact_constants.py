@@ -10,6 +10,7 @@ import crescando
 from crescando import col, lit
 from crescando.client.expressions.parser import parse_output
 from crescando.errors import ReadFailedError, TypeMismatchError
+from tests.sql.paths import BOTH_PATHS, in_duckdb
 
 LITERALS = "3", "3.0", "3.00", "3e0", "3.0000000000000001", "0.0", "0e0", "-0e0"
 VALUES = 1, 1.0, Decimal("1"), Decimal("1.0"), Decimal("1.00"), 0, 0.0, -0.0, float("nan")
@@ -36,18 +37,18 @@ def store():
         ("SELECT {} FROM t GROUP BY ALL", "amount * @"),
         ("SELECT {} FROM t JOIN d USING (id)", "amount * @"),
         ("SELECT {} FROM t JOIN d USING (id)", "sum(amount * @)"),
-        ("WITH unused AS (SELECT 1) SELECT {} FROM t", "sum(amount * @)"),
-        ("WITH unused AS (SELECT 1) SELECT {} FROM t", "x * @"),
-        ("WITH unused AS (SELECT 1) SELECT {} FROM t GROUP BY ALL", "x * @"),
+        ("SELECT {} FROM t", "x * @"),
+        ("SELECT {} FROM t GROUP BY ALL", "x * @"),
         ("SELECT {}", "@"),
     ],
 )
-def test_an_output_does_not_depend_on_a_similar_one(store, query, output):
+@pytest.mark.parametrize("run", BOTH_PATHS)
+def test_an_output_does_not_depend_on_a_similar_one(store, run, query, output):
     outputs = [output.replace("@", each) for each in LITERALS]
-    alone = [store.sql(query.format(each)).rows()[0][0] for each in outputs]
+    alone = [run(store, query.format(each)).rows()[0][0] for each in outputs]
 
     for step in (1, -1):
-        together = store.sql(query.format(", ".join(outputs[::step]))).rows()[0]
+        together = run(store, query.format(", ".join(outputs[::step]))).rows()[0]
         assert repr(list(together[::step])) == repr(alone)
 
 
@@ -67,7 +68,7 @@ def test_a_key_may_be_selected_in_another_spelling_and_keeps_that_type(store):
     ],
 )
 def test_duckdb_takes_both_zeros_in_every_clause(store, query):
-    (row,) = store.sql(f"WITH unused AS (SELECT 1) {query}").rows()
+    (row,) = in_duckdb(store, query).rows()
 
     assert row == (0.0, 0.0)
 

@@ -78,10 +78,11 @@ def test_queries(store, query, is_native, expected):
     assert ("DuckDB" not in repr(store.sql(f"EXPLAIN {query}"))) == is_native
 
 
-@pytest.mark.parametrize("form", ["SELECT count(*) FROM {}", "SELECT count(*) FROM (SELECT * FROM {}) x"])
-def test_the_catalog_is_fresh(store, form):
-    query = form.format("information_schema.tables WHERE table_name = ?")
-    with store.session("other") as other:
+@pytest.mark.parametrize("execution", ["auto", "duckdb"])
+def test_the_catalog_is_fresh(store, execution):
+    query = "SELECT count(*) FROM information_schema.tables WHERE table_name = ?"
+    with store.session("other") as session, session.subsession(execution=execution) as other:
+        assert ("DuckDB" in repr(other.sql(f"EXPLAIN {query}", ["late"]))) == (execution == "duckdb")
         assert other.sql(query, ["late"]).rows() == [(0,)]
         store.sql("CREATE VIEW late AS SELECT table_name FROM information_schema.views")
         assert other.sql_nowait(query, ["late"]).result().rows() == [(1,)]

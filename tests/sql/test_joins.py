@@ -22,6 +22,7 @@ from crescando.query import executor
 from crescando.query.joins import copies, plan, rounds, scheduler
 from tests.scale import scaled
 from tests.sql import joins
+from tests.sql.paths import duckdb_runs, in_duckdb
 
 SUM = "SELECT count(*), sum(n) FROM f JOIN d ON f.k = d.k WHERE tag = ?"
 GROUPS = "SELECT tag, count(*), sum(n * w) FROM f JOIN d USING (k) GROUP BY tag ORDER BY tag"
@@ -47,7 +48,7 @@ def store(cluster, request, monkeypatch):
 
 @pytest.fixture
 def duckdb():
-    with joins.duckdb_runs() as run:
+    with duckdb_runs() as run:
         yield run
 
 
@@ -119,7 +120,7 @@ def test_tables_that_are_partitioned_by_their_keys_join_in_place(
 
 def test_concurrent_writers_never_show_in_part(store, cluster):
     calls = [(SUM, ("a",)), (SUM, ("b",)), (GROUPS, ())] * 3
-    expected = [store.sql(joins.in_duckdb(sql), params).rows() for sql, params in calls[:3]] * 3
+    expected = [in_duckdb(store, sql, params).rows() for sql, params in calls[:3]] * 3
     writer = threading.Thread(target=lambda: [shift_keys(cluster) for _ in range(scaled(8, 300))])
     writer.start()
     try:
@@ -166,7 +167,7 @@ def test_statements_with_literals_form_one_batch_of_one_shape(store, duckdb, mon
 )
 def test_errors_are_those_of_duckdb(store, query):
     for sql in map(query.format, (7, 8)):
-        expected = joins.outcome(lambda sql=sql: store.sql(joins.in_duckdb(sql)))
+        expected = joins.outcome(lambda sql=sql: in_duckdb(store, sql))
 
         assert issubclass(expected[0], Exception)
         assert joins.outcome(lambda sql=sql: store.sql_nowait(sql).result()) == expected
@@ -201,7 +202,7 @@ def test_names_resolve_as_in_duckdb(store, duckdb, query):
     assert shared.rows()
     assert not duckdb.called
 
-    expected = store.sql(f"({query})")
+    expected = in_duckdb(store, query)
     assert (shared.names, shared.rows(), duckdb.called) == (expected.names, expected.rows(), True)
 
 

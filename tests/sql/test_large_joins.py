@@ -17,7 +17,7 @@ from crescando.query.analytic import extracts
 from crescando.query.joins import plan
 from tests.engine.compiled import using
 from tests.scale import scaled
-from tests.sql import joins
+from tests.sql.paths import duckdb_runs
 
 QUERIES = [
     """SELECT region, color, sum(amount * weight), count(DISTINCT day)
@@ -109,7 +109,7 @@ def test_batches_between_writes_agree_with_duckdb(pair, number, kernel_set):
     async def answers(batch):
         return await asyncio.gather(*map(store.sql_nowait, batch))
 
-    with using(kernel_set), joins.duckdb_runs() as fallback:
+    with using(kernel_set), duckdb_runs() as fallback:
         for size in scaled((1, 9), (1, 9, 70, 1, 2, 64)):
             batch = [QUERIES[number].format(a=rng.randrange(5, 60), b=rng.randrange(50)) for _ in range(size)]
             sql = write(rng)
@@ -142,7 +142,7 @@ def test_a_long_join_stalls_no_key_operation_and_can_be_cancelled(pair):
 
 def test_a_limit_without_an_order_ends_a_join_early(pair):
     query = "SELECT a.id, b.id FROM sales a JOIN sales b ON a.id % 2 = b.id % 2 LIMIT 3"
-    with joins.duckdb_runs() as fallback:
+    with duckdb_runs() as fallback:
         assert (len(pair[0].sql(query, timeout_s=30)), fallback.called) == (3, False)
 
 
@@ -159,7 +159,7 @@ def test_a_join_beyond_the_memory_limit_is_refused_with_its_cause(monkeypatch):
     with crescando.open() as store:
         rows = pa.table({"id": np.arange(100_000), "amount": np.arange(100_000)})
         store.create_table("t", like=rows, primary_key="id").insert(rows).result()
-        with joins.duckdb_runs() as fallback:
+        with duckdb_runs() as fallback:
             assert (store.sql(query, (10**6,)).rows(), fallback.called) == ([(100_000,)], True)
         monkeypatch.setattr(plan, "has_duckdb", lambda: False)
 

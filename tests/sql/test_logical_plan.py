@@ -5,13 +5,14 @@ from unittest.mock import patch
 import pytest
 
 import crescando
-from crescando.errors import StatementError
+from crescando.errors import SpecError, StatementError
 from crescando.query.logical.binder import QueryBinder
+from tests.sql.paths import in_duckdb, in_storage
 
 PATHS = {
-    "(native, shared scan)": ("", "t"),
-    "Shared join": ("", "t JOIN u ON t.id = u.k"),
-    "DuckDB": ("WITH unused AS (SELECT 1) ", "t"),
+    "(native, shared scan)": ("auto", "t"),
+    "Shared join": ("auto", "t JOIN u ON t.id = u.k"),
+    "DuckDB": ("duckdb", "t"),
 }
 
 
@@ -25,9 +26,10 @@ def store():
         yield store
 
 
-def on_path(path, query):
-    prefix, source = PATHS[path]
-    return prefix + query.replace("@", source)
+def on_path(store, path, query, params=None):
+    execution, source = PATHS[path]
+    with store.subsession(execution=execution) as session:
+        return session.sql(query.replace("@", source), params)
 
 
 @pytest.mark.parametrize("path", PATHS)
@@ -47,10 +49,8 @@ def on_path(path, query):
     ],
 )
 def test_a_name_has_one_meaning(store, path, query, expected):
-    sql = on_path(path, query)
-
-    assert [row[0] for row in store.sql(sql)] == expected
-    assert path in store.sql(f"EXPLAIN {sql}").rows()[0][0]
+    assert [row[0] for row in on_path(store, path, query)] == expected
+    assert path in on_path(store, path, f"EXPLAIN {query}").rows()[0][0]
 
 
 @pytest.mark.parametrize("path", PATHS)
@@ -67,7 +67,7 @@ def test_a_name_has_one_meaning(store, path, query, expected):
 )
 def test_a_mistake_has_one_error(store, path, query, sqlstate, message):
     with pytest.raises(StatementError, match=message) as raised:
-        store.sql(on_path(path, query))
+        on_path(store, path, query)
 
     assert raised.value.sqlstate == sqlstate
 
@@ -83,9 +83,7 @@ def test_a_scan_refuses_a_clause_without_meaning(store, clause):
 @pytest.mark.parametrize("path", PATHS)
 def test_a_repeated_statement_is_bound_once(store, path):
     with patch.object(QueryBinder, "plan", autospec=True, side_effect=QueryBinder.plan) as plan:
-        found = [
-            store.sql(on_path(path, "SELECT n FROM @ WHERE id = ?"), (n,)).rows()[0][0] for n in (1, 2, 1)
-        ]
+        found = [on_path(store, path, "SELECT n FROM @ WHERE id = ?", (n,)).rows()[0][0] for n in (1, 2, 1)]
 
     assert (found, plan.call_count) == ([20, 10, 20], 1)
 
@@ -97,7 +95,7 @@ def test_a_view_in_another_sessions_new_schema_has_its_local_name(store, path):
         other.sql(f"CREATE SCHEMA {schema}")
         other.sql(f"CREATE VIEW {schema}.t AS SELECT id, -n AS n FROM t")
 
-    assert store.sql(on_path(path, f"SELECT t.n FROM {schema}.@ WHERE id = 1")).rows()[0][0] == -20
+    assert on_path(store, path, f"SELECT t.n FROM {schema}.@ WHERE id = 1").rows()[0][0] == -20
 
 
 def test_rows_in_a_schema_can_be_locked(store):
@@ -124,4 +122,19 @@ def test_only_a_correlated_write_becomes_a_join(store, subquery, is_correlated):
 
 @pytest.mark.parametrize(("path", "n_rows"), [*zip(PATHS, (2, 0, 2), strict=True)])
 def test_an_alias_hides_a_clock_only_in_a_join(store, path, n_rows):
-    assert len(store.sql(on_path(path, "SELECT d AS current_date FROM @ WHERE d < current_date"))) == n_rows
+    assert len(on_path(store, path, "SELECT d AS current_date FROM @ WHERE d < current_date")) == n_rows
+
+
+def test_a_test_on_the_wrong_path_fails(store):
+    with pytest.raises(AssertionError, match="DuckDB ran"):
+        in_storage(store, "SELECT rank() OVER () FROM t")
+    with (
+        patch.object(store, "subsession", return_value=store.subsession()),
+        pytest.raises(AssertionError, match="did not run"),
+    ):
+        in_duckdb(store, "SELECT n FROM t")
+
+
+def test_an_unknown_path_is_refused(store):
+    with pytest.raises(SpecError, match="execution must be 'auto' or 'duckdb', not 'scan'"):
+        store.subsession(execution="scan")

@@ -10,6 +10,7 @@ import pytest
 
 import crescando
 from crescando.errors import SqlError, TypeMismatchError
+from tests.sql.paths import BOTH_PATHS, in_duckdb
 
 
 @pytest.fixture(scope="module")
@@ -77,8 +78,8 @@ def test_queries_and_writes_choose_the_same_rows(store, where, ids):
 )
 def test_predicates_mean_the_same_in_the_table_api(store, where, ids):
     assert store.table("t").select("id", where, order_by="id").column("id") == ids
-    for source in ("t", "(SELECT * FROM t) q"):
-        assert store.sql(f"SELECT id FROM {source} WHERE {where} ORDER BY id").column("id") == ids
+    for run in BOTH_PATHS:
+        assert run(store, f"SELECT id FROM t WHERE {where} ORDER BY id").column("id") == ids
     assert deleted(store, "t", where) == ids
 
 
@@ -94,8 +95,7 @@ def test_predicates_mean_the_same_in_the_table_api(store, where, ids):
             [(1,), (2,)],
         ),
         (
-            "SELECT sum(8 / n) FILTER (WHERE n <> 0), sum(1 / 0) FILTER (WHERE id > 9) "
-            "FROM (SELECT * FROM t)",
+            "SELECT sum(8 / n) FILTER (WHERE n <> 0), sum(1 / 0) FILTER (WHERE id > 9) FROM t",
             [(2, None)],
         ),
         ("SELECT string_agg(s, ',' ORDER BY 8 / n) FILTER (WHERE n <> 0) FROM t", [("a",)]),
@@ -131,7 +131,7 @@ def test_predicates_mean_the_same_in_the_table_api(store, where, ids):
     ],
 )
 def test_results(store, query, rows):
-    assert store.sql(query).rows() == rows
+    assert store.sql(query).rows() == in_duckdb(store, query).rows() == rows
 
 
 def test_decimal_parameter_equals_the_float_that_it_rounds_to(store):

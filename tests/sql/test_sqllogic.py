@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from crescando.client.execution.dispatcher import Dispatcher
 from crescando.query.analytic import pushdown, terms
 from tests.scale import FULL
 from tests.sql.sqllogic import AFTER_REFUSAL, DIFFERENCES, corpus, run, sampled
@@ -56,9 +57,10 @@ def test_wrong_results_and_unlisted_errors_are_reported():
 
 
 def test_planted_bugs_are_not_mistaken_for_differences(monkeypatch):
+    monkeypatch.setattr(Dispatcher, "execution", "duckdb")
     # Both statements match patterns of listed differences.
     divided = "SELECT x.pk / 2 * 2 FROM t x, t y GROUP BY x.pk"
-    joined = "WITH unused AS (SELECT 1) SELECT t.pk / 1 FROM t LEFT JOIN u USING (pk) WHERE u.pk IS NULL"
+    joined = "SELECT t.pk / 1 FROM t LEFT JOIN u USING (pk) WHERE u.pk IS NULL"
     records = [
         *SETUP,
         Statement(3, "CREATE TABLE u (pk INTEGER PRIMARY KEY)", False),

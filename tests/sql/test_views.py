@@ -17,6 +17,7 @@ from crescando.schema import DataType
 from crescando.sql.parser import parse
 from tests.scale import scaled
 from tests.sql import joins
+from tests.sql.paths import BOTH_PATHS, duckdb_runs, in_duckdb
 
 SCRIPT = """
 CREATE TABLE users (id INT PRIMARY KEY, name TEXT, age INT);
@@ -204,7 +205,7 @@ def test_a_view_keeps_its_order(store):
 def test_merging_does_not_change_types(store, term):
     columns = "k, CAST(a AS DECIMAL(9,2)) AS price, 0.1 AS rate, a * 0.5 AS half, 7 AS seven, NULL AS nothing"
     store.sql(f"CREATE VIEW v AS SELECT {columns} FROM t")
-    merged, plain = (store.sql(f"SELECT {term} FROM {x} ORDER BY k") for x in ("v", "(SELECT * FROM v) x"))
+    merged, plain = (run(store, f"SELECT {term} FROM v ORDER BY k") for run in BOTH_PATHS)
     assert (merged.types, merged.rows()) == (plain.types, plain.rows())
 
 
@@ -416,7 +417,7 @@ GENERATED = {
 
 def test_merged_views_and_with_queries_equal_duckdb():
     definitions = {name: ("", query) for name, query in GENERATED.items()}
-    with crescando.open(storages=scaled(1, 3)) as store, joins.duckdb_runs() as duckdb:
+    with crescando.open(storages=scaled(1, 3)) as store, duckdb_runs() as duckdb:
         for table, (columns, _) in joins.TABLES.items():
             store.sql(f"CREATE TABLE {table} ({columns})")
         for name, query in GENERATED.items():
@@ -444,8 +445,7 @@ def test_merged_views_and_with_queries_equal_duckdb():
                 store.sql(f"CREATE VIEW whole ({names}) AS {sql}")
                 views, sql = views | {"whole": (f"({names})", sql)}, "SELECT * FROM whole WHERE c0 = c0"
             written = f"{with_queries(views, sql)} {sql}"
-            forced = f"WITH unused AS (SELECT 1), {written}"
-            expected = joins.outcome(lambda x=forced: store.sql(x), is_ordered)
+            expected = joins.outcome(lambda x=written: in_duckdb(store, f"WITH {x}"), is_ordered)
             for each in (sql, f"WITH {written}"):
                 duckdb.reset_mock()
                 found = joins.outcome(lambda x=each: store.sql(x), is_ordered)

@@ -194,6 +194,9 @@ class Dispatcher:
     is_read_only = False
     """Whether this is the `home` of a subsession that refuses all changes."""
 
+    execution = "auto"
+    """On `home`, where queries run; see `Session.subsession`."""
+
     party: Party | None = None
     """Set on the `home` of a session that runs one statement at a time."""
 

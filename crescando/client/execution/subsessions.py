@@ -9,7 +9,7 @@ from typing import Any, NoReturn, cast
 from crescando.client.execution.backend import Backend, OperationFuture
 from crescando.client.execution.dispatcher import Dispatcher, Rebindable
 from crescando.engine.statement.shape import Kind
-from crescando.errors import ReadOnlyError
+from crescando.errors import ReadOnlyError, SpecError
 from crescando.protocol.requests import Request
 
 _CHANGING = frozenset(
@@ -30,16 +30,19 @@ class SubsessionDispatcher(Dispatcher):
 
     A cached plan keeps the dispatcher that made it, even a closed one. Plans send through the dispatcher that
     they are given, but their handles have the timeout of the one that they keep. So only subsessions with
-    the same timeout share a cache.
+    the same timeout and execution path share a cache.
     """
 
-    def __init__(self, root: Dispatcher, timeout_s: float) -> None:
+    def __init__(self, root: Dispatcher, timeout_s: float, execution: str = "auto") -> None:
+        if execution not in ("auto", "duckdb"):
+            raise SpecError(f"execution must be 'auto' or 'duckdb', not {execution!r}")
         super().__init__(root.unordered.backend, timeout_s)
+        self.execution = execution
         self._root, self.lock, self.unread, self.renewals = root, root.lock, root.unread, root.renewals
-        if timeout_s == root.timeout_s:
+        if timeout_s == root.timeout_s and execution == root.execution:
             self.statements = root.statements
         else:
-            self.statements = root.shared.setdefault(("statements", timeout_s), OrderedDict())
+            self.statements = root.shared.setdefault(("statements", timeout_s, execution), OrderedDict())
 
     @property
     def root(self) -> Dispatcher:
@@ -52,8 +55,8 @@ class ReadOnlyDispatcher(SubsessionDispatcher):
 
     is_read_only = True
 
-    def __init__(self, root: Dispatcher, timeout_s: float) -> None:
-        super().__init__(root, timeout_s)
+    def __init__(self, root: Dispatcher, timeout_s: float, execution: str = "auto") -> None:
+        super().__init__(root, timeout_s, execution)
         # Joins share a round only if they have the same backend.
         self.backend = cast("Backend", root.shared.setdefault("read-only", _ReadOnlyBackend(self.backend)))
 

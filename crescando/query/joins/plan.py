@@ -52,7 +52,7 @@ FALLBACK_ERRORS = (
 def plan_select(context: PlanContext) -> SqlPlan:
     """Plan a statement that is a query: as a single read, as a shared join, or else for DuckDB."""
     plan = plan_query(context, context.parsed.tree)
-    if isinstance(plan, AnalyticPlan):
+    if isinstance(plan, AnalyticPlan) and context.dispatcher.execution == "auto":
         with suppress(UnshareableError, UnmergeableError, StatementError):
             return SharedJoin(context, JoinTemplate(JoinQuery(plan.logical)), plan)
     return plan

@@ -13,6 +13,7 @@ import crescando
 from crescando.engine.expressions import case, case_tables
 from crescando.errors import ReadFailedError, TypeMismatchError
 from tests.engine.expressions import case_tables as generator
+from tests.sql.paths import BOTH_PATHS
 
 EVERY = "".join(chr(point) for point in range(sys.maxunicode + 1) if not 0xD800 <= point < 0xE000)
 
@@ -64,15 +65,13 @@ def test_folding_equates_the_letters_that_a_regular_expression_does():
 
 
 @pytest.mark.parametrize("engine", ["scan", "kv"])
-@pytest.mark.parametrize("start", ["", "WITH unused AS (SELECT 1) "], ids=["storage", "duckdb"])
-def test_letters_that_gained_a_case_after_unicode_14_keep_none(engine, start):
-    if start:
-        pytest.importorskip("duckdb")
+@pytest.mark.parametrize("run", BOTH_PATHS)
+def test_letters_that_gained_a_case_after_unicode_14_keep_none(engine, run):
     small, capital = "\u0264", "\ua7cb"
     with crescando.open(engine=engine, timeout_s=120) as store:
         store.sql("CREATE TABLE t (id INT PRIMARY KEY, s TEXT)")
         store.sql("INSERT INTO t VALUES (1, ?), (2, ?)", (f"ß{small}", f"ÄΣ{capital}"))
-        found = store.sql(f"{start}SELECT upper(s), lower(s), s ILIKE ? FROM t ORDER BY id", (f"%{small}",))
+        found = run(store, "SELECT upper(s), lower(s), s ILIKE ? FROM t ORDER BY id", (f"%{small}",))
 
         assert found.rows() == [(f"SS{small}", f"ß{small}", True), (f"ÄΣ{capital}", f"äς{capital}", False)]
 
