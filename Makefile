@@ -160,6 +160,10 @@ bench: kernels ## Ordinary calls on the flights against DuckDB, SQLite, PostgreS
 	$(INSTALL) -e '.[bench-engine]'
 	$(BIN)/python -m benchmarks.application $(BENCH)
 
+bench-dashboards: kernels ## A shuffled mix of dashboard statements on a live follower, against DuckDB and the source
+	$(INSTALL) -e '.[bench-engine]' -e plugins/postgres
+	$(BIN)/python -m benchmarks.dashboards $(BENCH)
+
 bench-shared: kernels ## Unplanned statements of many kinds, embedded and served, against DuckDB and PostgreSQL
 	$(INSTALL) -e '.[bench-engine]' -e plugins/postgres
 	$(BIN)/python -m benchmarks.shared $(BENCH)

@@ -19,11 +19,12 @@ import crescando
 from benchmarks.joins import star, tpch
 from benchmarks.joins.data import Schema, generate
 from benchmarks.kernels import wait_for_kernels
+from benchmarks.mixes import Mix, mix_table
 from benchmarks.report import machine, markdown, out_path, progress
 from benchmarks.shared.__main__ import duckdb_rate, store_rate
 from benchmarks.shared.workloads import Call
 
-SECTIONS = "star", "three", "updates", "tpch", "growth"
+SECTIONS = "star", "three", "updates", "tpch", "growth", "shuffled"
 
 CLIENTS = 64
 
@@ -129,6 +130,14 @@ def run_schema(name: str, schema: Schema, scale: float, options: argparse.Namesp
             found[name] = measure(store, link, queries, seconds, peer)
             if "growth" in options.only:
                 found[f"{name} footprint"] = footprint(store, queries, found[name])
+            if is_main and "shuffled" in options.only:
+                mix = Mix([partial(calls, query) for query in queries.values()], link, 4 * seconds)
+                mix.verify(store, lambda call, ours, theirs: check(call[0], ours, theirs))
+                updates = calls(partial(star.update if name == "star" else tpch.update, scale=scale))
+                found[f"{name} shuffled"] = {
+                    "quiet": mix.measure(store),
+                    "written": mix.measure(store, updates),
+                }
             if name == "star" and is_main and "updates" in options.only:
                 found["updates"] = with_updates(store, queries, scale, seconds, peer)
         if name == "star" and is_main and "three" in options.only:
@@ -151,6 +160,9 @@ def _mean(figures: Figures, key: str) -> float:
 
 def tables(results: dict[str, Any]) -> Iterator[str]:
     """Yield the results as Markdown."""
+    if mixes := {name: found for name, found in results.items() if name.endswith(" shuffled")}:
+        yield mix_table(mixes)
+    yield "The best case, with all clients sending one kind of query:"
     titles = {"duckdb_one": "DuckDB, 1 client", "one": "1 client", "ratio_one": "Ratio"}
     titles |= {"duckdb_best": "DuckDB, best", "many": f"{CLIENTS} clients", "ratio_many": "Ratio"}
     for name in (each for each in ("star", "tpch") if each in results):

@@ -282,3 +282,16 @@ def _sales_opportunity(rng: Random, _: float) -> str:
                 AND c_acctbal > (
                     SELECT avg(c_acctbal) FROM customer WHERE c_acctbal > 0 AND {chosen})) AS idle
         GROUP BY country ORDER BY country"""
+
+
+def update(rng: Random, scale: float) -> str:
+    """Return an update of one row, in equal shares of the line items, the orders and the customers."""
+    order, customer = 32 * rng.randint(1, round(187_500 * scale)) - 31, rng.randint(1, round(150_000 * scale))
+    return rng.choice(
+        [
+            f"UPDATE lineitem SET l_quantity = l_quantity + 1 "
+            f"WHERE l_orderkey = {order} AND l_linenumber = 1",
+            f"UPDATE orders SET o_totalprice = o_totalprice + 1 WHERE o_orderkey = {order}",
+            f"UPDATE customer SET c_acctbal = c_acctbal + 1 WHERE c_custkey = {customer}",
+        ]
+    )

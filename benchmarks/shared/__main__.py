@@ -6,6 +6,7 @@ import json
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from statistics import geometric_mean
@@ -16,13 +17,14 @@ import numpy as np
 
 import crescando
 from benchmarks.kernels import wait_for_kernels
+from benchmarks.mixes import Mix, mix_table
 from benchmarks.report import machine, out_path, progress
 from benchmarks.shared.events import KINDS, events
 from benchmarks.shared.pgbench import pgbench_unavailable
 from benchmarks.shared.workloads import COLUMNS, JOINS, SINGLE, Call, Dataset, check, dataset
 
 PEERS = ("duckdb", "postgresql")
-SECTIONS = ("kinds", "mixed", "latency", "server")
+SECTIONS = ("shuffled", "kinds", "mixed", "latency", "server")
 
 _CHECKED = 16
 """The answers of a batch that DuckDB computes too."""
@@ -143,11 +145,21 @@ def measure(
                 "ratio_one": alone / one,
                 "ratio_many": many / best,
             }
+        streams = [partial(data.calls, kind) for kind in kinds]
+        # The kinds of events have several spellings for DuckDB, and no updates.
+        has_mix = "shuffled" in sections and data.name in COLUMNS
+        if has_mix:
+            progress(f"{data.name}: shuffled")
+            mix = Mix(streams, link, 3 * seconds)
+            mix.verify(store, lambda call, ours, theirs: check("", call, ours, theirs, "DuckDB"))
+            found["shuffled"] = {"quiet": mix.measure(store)}
         # Before the sections that update rows, since PostgreSQL must reproduce the answers.
         if "server" in sections:
             found["server"] = measure_server(store, link, data, clients_of, seconds, found["answers"])
         if data.name not in COLUMNS:
             return found
+        if has_mix:
+            found["shuffled"]["written"] = mix.measure(store, data.calls("key-update"))
         if "mixed" in sections:
             found["mixed"] = {
                 kind: store_rate(store, data.calls(kind), clients, 3 * seconds)
@@ -241,7 +253,10 @@ def main() -> None:
         progress("idle connections")
         extra["idle_connections_mb"] = idle_megabytes(IDLE_CONNECTIONS)
     out.write_text(json.dumps({**results, **extra}, indent=2) + "\n", encoding="utf-8")
+    if mixes := {name: found["shuffled"] for name, found in results.items() if "shuffled" in found}:
+        print(mix_table(mixes), end="\n\n")
     if "kinds" in sections:
+        print("The best case, with all clients sending one kind of statement:\n")
         print(
             "| Table | Kind | DuckDB | Best | One | Many | Ratio, one | Ratio, many | PostgreSQL | Ratio |\n"
             + "|---" * 10
@@ -251,7 +266,7 @@ def main() -> None:
             for kind, rates in [*found["kinds"].items(), ("geometric mean", found["geometric mean"])]:
                 print("|", " | ".join([name, kind, *(f"{x:,.2f}" for x in rates.values())]), "|")
     for name, found in results.items():
-        tabulated = ("kinds", "geometric mean", "server")
+        tabulated = ("shuffled", "kinds", "geometric mean", "server")
         print(f"\n{name}:", {key: x for key, x in found.items() if key not in tabulated})
     if "server" in sections:
         print("\n" + report(results, extra["idle_connections_mb"]))

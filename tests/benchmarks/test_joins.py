@@ -4,18 +4,21 @@ from decimal import Decimal
 
 import pytest
 
+from benchmarks import mixes
 from benchmarks.joins import __main__ as benchmark
-from tests.sql.joins import duckdb_runs
+from tests.sql.paths import duckdb_runs
 
 
 def test_every_query_is_native_and_agrees_with_duckdb(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(benchmark, "CLIENTS", 4)
+    monkeypatch.setattr(mixes, "CLIENTS", [8])
     monkeypatch.setattr(benchmark, "wait_for_kernels", lambda: None)
     options = ["--scale", "0.01", "--seconds", "0.001", "--out", str(tmp_path / "joins.json")]
     with duckdb_runs() as fallback:
-        results = benchmark.main([*options, "--only", "star", "tpch", "three", "updates"])
+        results = benchmark.main([*options, "--only", "star", "tpch", "three", "updates", "shuffled"])
 
     assert [len(results[each]) for each in ("star", "tpch", "three", "updates")] == [13, 22, 13, 13]
+    assert results["tpch shuffled"]["written"][8]["writes"] > 0
     assert not fallback.called
     assert capsys.readouterr().out.count("Geometric mean") == 2
 

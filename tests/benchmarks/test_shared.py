@@ -19,6 +19,16 @@ def test_every_kind_is_compared_with_duckdb(name, monkeypatch):
         measure(data, ["or"], ["kinds"], 0.001, 2)
 
 
+def test_a_shuffled_mix_runs_beside_writes_and_is_compared_with_duckdb(monkeypatch):
+    data = dataset("flights", 1, 300)
+    written = measure(data, ["or", "top", "join-small"], ["shuffled"], 0.001, 2)["shuffled"]["written"]
+    assert [clients for clients, run in written.items() if run["writes"] > 0] == [1, 8, 64]
+
+    monkeypatch.setattr(crescando.Answer, "rows", lambda _: [(-1,)])
+    with pytest.raises(AssertionError, match="different answers"):
+        measure(data, ["or"], ["shuffled"], 0.001, 2)
+
+
 def test_the_kinds_of_events_are_compared_with_duckdb():
     assert tuple(measure(events(300), KINDS, ["kinds"], 0.001, 2)["kinds"]) == KINDS
 

@@ -1,0 +1,1 @@
+"""Different queries at once on a follower of a PostgreSQL database that is being written."""

@@ -1,0 +1,63 @@
+"""Measure a shuffled mix of dashboard statements on a follower, against DuckDB and the source."""
+
+import argparse
+import json
+from pathlib import Path
+
+import duckdb
+
+from benchmarks.dashboards import report
+from benchmarks.dashboards.measure import Figures, loaded
+from benchmarks.dashboards.shop import Shop
+from benchmarks.kernels import wait_for_kernels
+from benchmarks.peers.databases.postgres_server import unavailable
+from benchmarks.report import machine, out_path
+from benchmarks.shared.pgbench import pgbench_unavailable
+
+CLIENTS = {"quiet": (1, 64), "written": (1, 8, 64, 256), "shuffled": (64,)}
+"""The runs of each setting. Shuffled rows are written too."""
+
+
+def main() -> None:
+    """Run the benchmark."""
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.dashboards", description=__doc__)
+    parser.add_argument("--scale", type=float, default=1.0, help="1 has five million facts")
+    parser.add_argument("--quick", dest="scale", action="store_const", const=0.1, help="use scale 0.1")
+    parser.add_argument("--seconds", type=float, default=8.0, help="how long a run begins new decks")
+    parser.add_argument("--clients", type=int, nargs="+", help="the numbers of clients, for every setting")
+    parser.add_argument("--only", nargs="+", choices=list(CLIENTS), default=list(CLIENTS))
+    parser.add_argument("--out", type=Path, help="the JSON file; the plot is written beside it")
+    args = parser.parse_args()
+    if reason := unavailable() or pgbench_unavailable():
+        parser.error(reason)
+    wait_for_kernels()
+    runs: dict[str, list[Figures]] = {}
+    results: Figures = {"machine": machine(), "duckdb": duckdb.__version__, "scale": args.scale, "runs": runs}
+    for is_shuffled, settings in ((False, ["quiet", "written"]), (True, ["shuffled"])):
+        selected = [each for each in settings if each in args.only]
+        if not selected:
+            continue
+        with loaded(Shop(args.scale, is_shuffled)) as systems:
+            systems.wait_for_kernels()
+            if not is_shuffled:
+                results["check"] = systems.check()
+            elif "check" in results:
+                systems.duckdb_connections = results["check"]["duckdb_connections"]
+            for setting in selected:
+                runs[setting] = [
+                    systems.measure(n_clients, args.seconds, has_writes=setting != "quiet")
+                    for n_clients in args.clients or CLIENTS[setting]
+                ]
+            systems.check_writes()
+    out = out_path(args.out, "dashboards.json")
+    out.write_text(json.dumps(results, indent=1), encoding="utf-8")
+    report.plot(runs, out.with_suffix(".png"))
+    parts = [report.alone(setting, run) for setting in runs for run in runs[setting] if run["clients"] == 1]
+    parts.append(report.mixes(runs))
+    if "check" in results:
+        parts.append(report.summary(results["check"]))
+    print("\n\n".join(parts))
+
+
+if __name__ == "__main__":
+    main()

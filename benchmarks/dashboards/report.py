@@ -1,0 +1,94 @@
+"""The benchmark's tables and plot."""
+
+from collections import defaultdict
+from pathlib import Path
+from statistics import geometric_mean
+
+from benchmarks.dashboards.load import DECK
+from benchmarks.dashboards.measure import Figures
+from benchmarks.report import markdown
+
+
+def mixes(runs: dict[str, list[Figures]]) -> str:
+    """Return a table with a row per run."""
+    header = [
+        "Rows",
+        "Clients",
+        "Per second",
+        "DuckDB",
+        "Ratio",
+        "Median",
+        "p95",
+        "Failed",
+        "Lag, p99",
+        "Peak memory",
+    ]
+    rows = [
+        [
+            setting.capitalize(),
+            str(run["clients"]),
+            f"{run['rate']:.1f}",
+            f"{run['duckdb']:.1f}",
+            f"{run['rate'] / run['duckdb']:.2f}",
+            f"{run['median_s']:.2f} s",
+            f"{run['p95_s']:.2f} s",
+            f"{run['failed']} of {run['statements']}",
+            f"{run['lag_p99_s']:.2f} s" if "lag_p99_s" in run else "",
+            f"{run['peak_mb']:,.0f} MB",
+        ]
+        for setting, measured in runs.items()
+        for run in measured
+    ]
+    return markdown(header, rows)
+
+
+def alone(setting: str, run: Figures) -> str:
+    """Return each statement's time with one client, as the geometric mean of its executions."""
+    by_name = defaultdict(list)
+    for each in run["executions"]:
+        by_name[each["name"]].append(each)
+    rows, ratios = [], []
+    for name in dict.fromkeys(DECK):
+        ours, theirs = (geometric_mean(x[key] for x in by_name[name]) for key in ("seconds", "duckdb_s"))
+        if any(each["has_failed"] for each in by_name[name]):
+            rows.append([name, "failed", f"{theirs * 1e3:,.1f}", ""])
+        else:
+            ratios.append(theirs / ours)
+            rows.append([name, f"{ours * 1e3:,.1f}", f"{theirs * 1e3:,.1f}", f"{theirs / ours:.2f}"])
+    rows.append(
+        [f"Geometric mean of the {len(ratios)} that completed", "", "", f"{geometric_mean(ratios):.2f}"]
+    )
+    return markdown([f"One client, {setting}", "Milliseconds", "DuckDB", "Ratio"], rows)
+
+
+def summary(check: Figures) -> str:
+    """Describe the comparison of the answers, and the peers."""
+    source = check["source"]
+    lines = [
+        f"{check['compared']} of {len(DECK)} answers were compared with the source's, and are equal.",
+        *(f"Failed: {name}: {error}" for name, error in check["errors"].items()),
+        f"The source runs {source['rate']:.1f} statements a second; {source['failed']} timed out.",
+        f"DuckDB is fastest with {check['duckdb_connections']} connections.",
+        f"The idle follower takes {check['idle_mb']:,.0f} MB.",
+    ]
+    return "\n".join(lines)
+
+
+def plot(runs: dict[str, list[Figures]], path: Path) -> None:
+    """Plot the rate and the latency by the number of clients."""
+    from matplotlib.figure import Figure
+
+    figure = Figure((9, 3.6), layout="constrained")
+    rates, latencies = figure.subplots(1, 2, sharex=True)
+    for number, (setting, measured) in enumerate(runs.items()):
+        clients, color = [run["clients"] for run in measured], f"C{number}"
+        rates.plot(clients, [run["rate"] for run in measured], "o-", color=color, label=setting)
+        rates.plot(clients, [run["duckdb"] for run in measured], "x:", color=color)
+        latencies.loglog(clients, [run["median_s"] for run in measured], "o-", color=color)
+        latencies.loglog(clients, [run["p95_s"] for run in measured], "x:", color=color)
+    ticks = sorted({run["clients"] for measured in runs.values() for run in measured})
+    rates.set_xticks(ticks, map(str, ticks))
+    rates.set(xlabel="Clients", title="Statements per second (dotted: DuckDB)", ylim=0)
+    latencies.set(xlabel="Clients", title="Median latency in seconds (dotted: p95)")
+    rates.legend()
+    figure.savefig(path)

@@ -1,0 +1,49 @@
+from collections import Counter
+from decimal import Decimal
+
+import pytest
+
+from benchmarks.dashboards import measure, report
+from benchmarks.dashboards.answers import are_same
+from benchmarks.dashboards.load import AD_HOC, DECK, decks
+from benchmarks.dashboards.shop import Shop
+from tests.benchmarks.test_follow import needs_postgres
+
+
+def test_decks_have_every_statement_in_another_order_with_other_constants():
+    stream = decks(Shop(), 0)
+    first, second = next(stream), next(stream)
+
+    assert first == next(decks(Shop(), 0))
+    assert Counter(each.name for each in first) == Counter(DECK)
+    assert DECK.count(AD_HOC) * 3 == len(DECK)
+    assert [each.name for each in first] != [each.name for each in second]
+    assert len(set(first) & set(second)) < 5
+
+
+@pytest.mark.parametrize(
+    "wrong", [[], [(1, None)], [(1,)], [(Decimal("1.0000000000001"), 2.5)], [(1, 2.5001)]]
+)
+def test_a_wrong_answer_is_found(wrong):
+    assert are_same([(1, 2.5 + 1e-13)], [(1, 2.5)])
+    assert not are_same(wrong, [(1, 2.5)])
+
+
+@needs_postgres
+def test_the_mix_runs_on_a_written_follower_with_the_answers_of_its_source(monkeypatch):
+    monkeypatch.setattr(measure, "ALONE_TIMEOUT_S", 120)
+    monkeypatch.setattr(measure, "LOADED_TIMEOUT_S", 120)
+    with measure.loaded(Shop(0.002)) as systems:
+        check = systems.check()
+        run = systems.measure(4, 0, has_writes=True)
+        systems.check_writes()
+
+        systems.duckdb.execute("DELETE FROM orders WHERE id % 2 = 0")
+        with pytest.raises(AssertionError, match="different answers"):
+            systems.check()
+
+    assert list(check["errors"]) == ["Looker: a sum across a one-to-many join (symmetric aggregate)"]
+    assert check["compared"] == len(DECK) - 1
+    assert min(run["rate"], run["duckdb"], run["writes"], run["lag_p99_s"]) > 0
+    assert "| Written | 4 |" in report.mixes({"written": [run]})
+    assert "| Lookup: one order |" in report.alone("written", run)
