@@ -121,6 +121,12 @@ def _validating(plan: SqlPlan, dispatcher: Dispatcher) -> AbstractContextManager
     return nullcontext() if is_exempt and not isinstance(plan, JoinedWrite) else dispatcher.writing()
 
 
+def _take_snapshot(run: StatementRun) -> None:
+    """Let a transaction's first statement take its snapshot, even if it reads no stored table."""
+    if (begun := run.dispatcher.begin_query()) is not None:
+        wait(begun.outcome_steps(), run.left_s, what="the statement", flush=run.dispatcher.backend.flush)
+
+
 class _PlanLines(Answer, frozen=True, eq=False, gc=False):
     """The result of EXPLAIN, which prints without truncation."""
 
@@ -640,11 +646,11 @@ class Executor:
         if run.is_ddl and run.planned_for:
             verified(run.catalog(), run.planned_for)
         if isinstance(plan, Definition):
+            if plan.parsed.tree.key == "create table":  # Other DDL would release the snapshot at once.
+                _take_snapshot(run)
             with running_ddl(run, plan.parsed), _validating(plan, run.dispatcher):
                 return plan.run(run, params)
-        # A query of system views or functions reads no table, but takes the snapshot like any other.
-        if (begun := run.dispatcher.begin_query()) is not None:
-            wait(begun.outcome_steps(), run.left_s, what="the statement", flush=run.dispatcher.backend.flush)
+        _take_snapshot(run)
         subqueries = plan.subplans()
         with _validating(plan, run.dispatcher):
             if len(subqueries) > 1 and not any(isinstance(each, LockingQuery) for each in subqueries):

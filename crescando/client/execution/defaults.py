@@ -182,7 +182,7 @@ def sequence_defaults(
     for column, n in counts.items():
         numbers = []
         for name in _sequences_in(column.default):
-            sequence, values = yield from next_values(backend, name, n, waits=waits)
+            sequence, values = yield from next_values(backend, name, n, current, waits=waits)
             numbers.append(values)
             if current and values:
                 current.record(*sequence, values[-1])

@@ -28,7 +28,8 @@ RELEASE_S = 0.5
 # `tag` identifies a row while its keys change, and `marks` lists the updates that it has received.
 TABLES = """
 DROP SCHEMA IF EXISTS schedules CASCADE; CREATE SCHEMA schedules; CREATE SEQUENCE numbers;
-CREATE TABLE parent (tag int, id int PRIMARY KEY, code int UNIQUE, n int CHECK (n >= 0), marks text DEFAULT '');
+CREATE TABLE parent (
+    tag int, id int PRIMARY KEY, code int UNIQUE, n int CHECK (n >= 0), marks text DEFAULT '');
 CREATE TABLE child (
     tag int, id int, part int, parent int REFERENCES parent ON DELETE CASCADE ON UPDATE CASCADE,
     marks text DEFAULT '', PRIMARY KEY (id, part));
@@ -44,6 +45,7 @@ STRENGTHS = ("UPDATE", "NO KEY UPDATE", "SHARE", "KEY SHARE")
 
 APPEND = "UPDATE {table} SET marks = marks || ' {fresh}' WHERE id = {k} RETURNING tag, marks"
 READ = "SELECT tag, marks FROM {table} WHERE id = {k} FOR UPDATE"
+INTERFERE = "UPDATE {table} SET marks = marks || ' {fresh}' WHERE tag = {tag} RETURNING tag, marks"
 WRITE_BACK = "UPDATE {table} SET marks = '{marks} {fresh}' WHERE tag = {tag} RETURNING tag, marks"
 GRANT = "GRANT SELECT ON {table} TO PUBLIC; -- Outside a transaction."
 RESTART = "ALTER SEQUENCE numbers RESTART {fresh}00"
@@ -332,6 +334,8 @@ class Schedule:
             )
         if read := self._write_backs.pop(number, None):
             return WRITE_BACK.format(fresh=fresh, **read)
+        if self._write_backs and rng.random() < 0.5:  # This is the update that could be lost.
+            return INTERFERE.format(fresh=fresh, **rng.choice(list(self._write_backs.values())))
         if status == TransactionStatus.IDLE and rng.random() < 0.65:
             return "BEGIN"
         if status == TransactionStatus.INTRANS and rng.random() < 0.2:

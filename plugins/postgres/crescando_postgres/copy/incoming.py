@@ -65,6 +65,8 @@ class CopyIn:
         self._part: StagedPart | None = None
         self._receipt: PartReceipt | None = None
         self._transaction: SerializableTransaction | None = None
+        self._implicit: SerializableTransaction | None = None
+        """Holds the locks of a COPY outside a transaction."""
         self._insertion: WriteHandle | None = None
         self._is_over = False
         self._is_private = False
@@ -195,16 +197,39 @@ class CopyIn:
             if self._load is not None:
                 self._load.abort()
             self._insert(self._transaction)
-        elif self._part is not None:
-            self._receipt = self._part.finish()
         else:
-            self._session.schemas_nowait().result()  # An outage must delay this step, which can be cancelled.
+            self._prepare_alone()
+
+    def _prepare_alone(self) -> None:
+        """Wait for locks, and for the end of an outage, while the COPY can still be cancelled."""
+        self._session.schemas_nowait().result()
+        self._implicit = self._session.begin()
+        if self._part is None:
+            try:
+                self._insert(self._implicit)
+            except (errors.ConflictError, errors.TableChangedError):
+                self._release_locks()  # `_commit` repeats it.
+            return
+        self._receipt = self._part.finish()
+        # A load bypasses the lock table, so a write without effect takes its lock.
+        self._complete(self._implicit.table(self._table.name).delete(where="false"))
 
     def _commit(self) -> None:
         if self._load is not None and self._receipt is not None:
             self._load.commit([self._receipt], LEASE_S)
-        elif self.n_rows:
+            self._release_locks()
+            return
+        if self._implicit is not None:
+            with suppress(errors.ConflictError):
+                self._implicit.commit()
+                return
+        if self.n_rows:
             self._session.run_transaction(self._insert)
+
+    def _release_locks(self) -> None:
+        implicit, self._implicit = self._implicit, None
+        if implicit is not None:
+            implicit.rollback()
 
     def _insert(self, transaction: SerializableTransaction) -> None:
         """Insert all rows in one statement, so that they may reference each other in any order."""
@@ -230,10 +255,13 @@ class CopyIn:
                 timeout_s=LEASE_S,
             )
         else:
-            self._insertion = transaction.table(self._table.name).insert(rows, nan_is_null=False)
-            if self._is_over:
-                self._insertion.cancel()
-            self._insertion.result(LEASE_S)
+            self._complete(transaction.table(self._table.name).insert(rows, nan_is_null=False))
+
+    def _complete(self, write: WriteHandle) -> None:
+        self._insertion = write
+        if self._is_over:
+            write.cancel()
+        write.result(LEASE_S)
 
     def _check_running(self) -> None:
         if self._is_over:
@@ -260,6 +288,7 @@ class CopyIn:
 
     def _discard(self) -> None:
         self._held.clear()
+        self._release_locks()
         # If the store cannot be reached, the lease ends the load.
         with suppress(errors.CrescandoError):
             if self._load is not None:

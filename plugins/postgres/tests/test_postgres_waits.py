@@ -1,0 +1,239 @@
+"""Timeouts and deadlocks for every kind of wait, and the effect of DDL on writers and snapshots."""
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from itertools import product
+
+import pytest
+from test_postgres_locks import connect, outcome
+
+from crescando.query.executor import READERS
+from crescando.transactions.locks import LockTable
+from tests.scale import full_only
+
+TABLES = """
+CREATE TABLE items{0} (id int PRIMARY KEY, n int); INSERT INTO items{0} VALUES (1, 10), (2, 20);
+CREATE SEQUENCE numbers{0};
+CREATE TABLE labels{0} (id int UNIQUE, name text DEFAULT 'x' || nextval('numbers{0}'))
+"""
+UPDATE = "UPDATE items{} SET n = n + 1 WHERE id = 1"
+RESTART = "BEGIN; ALTER SEQUENCE numbers{} RESTART"
+CONFLICTS = {
+    "row": (f"BEGIN; {UPDATE}", UPDATE),
+    "table": ("BEGIN; LOCK items{} IN SHARE MODE", UPDATE),
+    "advisory": ("SELECT pg_advisory_lock({})", "SELECT pg_advisory_lock({})"),
+    "sequence": (RESTART, "SELECT nextval('numbers{}')"),
+}
+"""A statement that takes a lock, and one that then waits."""
+VARIANTS = {
+    "join": (f"BEGIN; {UPDATE}", "UPDATE items{} SET n = d FROM (VALUES (1, 2)) v (k, d) WHERE id = k"),
+    "truncated": ("BEGIN; TRUNCATE items{}", "INSERT INTO items{} VALUES (3, 0)"),
+    "truncate": (f"BEGIN; {UPDATE}", "TRUNCATE items{}"),
+    "no row": ("BEGIN; DELETE FROM items{} WHERE id = 9", "ALTER TABLE items{} ADD x int"),
+    "drop": (f"BEGIN; {UPDATE}", "DROP TABLE items{}"),
+    "index": (f"BEGIN; {UPDATE}", "CREATE INDEX ON items{} (n)"),
+    "reference": (f"BEGIN; {UPDATE}", "CREATE TABLE lines (item int REFERENCES items{})"),
+    "setval": (RESTART, "SELECT setval('numbers{}', 5)"),
+    "condition": (RESTART, "SELECT id FROM items{0} WHERE nextval('numbers{0}') > 0"),
+    "default": (RESTART, "INSERT INTO labels{} (id) VALUES (1)"),
+    "upsert": (RESTART, "INSERT INTO labels{} (id) VALUES (1) ON CONFLICT (id) DO UPDATE SET name = 'y'"),
+    "alter sequence": (RESTART, "ALTER SEQUENCE numbers{} INCREMENT 2"),
+    "copy": ("BEGIN; TRUNCATE items{}", "COPY items{} FROM STDIN -- 3"),
+    "copied key": ("BEGIN; INSERT INTO items{} VALUES (3, 0)", "COPY items{} FROM STDIN -- 3"),
+    "large copy": ("BEGIN; TRUNCATE items{}", "COPY items{} FROM STDIN -- 3000"),
+}
+
+
+def run(connection, statement):
+    """Like `outcome`. A comment gives the number of rows of a COPY."""
+    if not statement.startswith("COPY"):
+        return outcome(connection, statement)
+    try:
+        with connection.cursor().copy(statement) as copy:
+            copy.write("".join(f"{3 + n}\t0\n" for n in range(int(statement.split()[-1]))))
+    except connection.Error as error:
+        return error.sqlstate
+    return "COPY"
+
+
+class Clients:
+    def __init__(self, stack, server):
+        self._stack, self._server, self._locks = stack, server, LockTable.of(server.store._dispatcher)
+        self._pool = stack.enter_context(ThreadPoolExecutor(READERS + 1))
+        self.a, self.b = self.connect(), self.connect()
+
+    def connect(self):
+        connection = connect(self._server.conninfo)
+        self._stack.callback(connection.close)
+        self._stack.callback(connection.execute, "ROLLBACK; SELECT pg_advisory_unlock_all()")
+        self._stack.callback(connection.cancel_safe)
+        connection.execute("SET crescando.lock_idle_timeout = 0; SET statement_timeout = '20s'")
+        return connection
+
+    def waiting(self, connection, statement):
+        """Start a statement, and return its future once it waits for a lock."""
+        n_waits, future = len(self._locks.all_waits()), self._pool.submit(run, connection, statement)
+        while len(self._locks.all_waits()) == n_waits:
+            assert not future.done(), future.result()
+            time.sleep(0.002)
+        return future
+
+
+@pytest.fixture
+def clients(server):
+    with ExitStack() as stack:
+        opened = Clients(stack, server)
+        opened.a.execute("DROP SCHEMA public CASCADE; CREATE SCHEMA public")
+        for number in (1, 2):
+            opened.a.execute(TABLES.format(number))
+        yield opened
+
+
+@pytest.mark.parametrize(("first", "last"), list(product(CONFLICTS, repeat=2)))
+def test_the_last_waiter_of_any_cycle_fails(clients, first, last):
+    a, b = clients.a, clients.b
+    a.execute(CONFLICTS[first][0].format(1))
+    b.execute(CONFLICTS[last][0].format(2))
+    other = clients.waiting(b, CONFLICTS[first][1].format(1))
+    assert run(a, CONFLICTS[last][1].format(2)) == "40P01"
+    a.execute("ROLLBACK; SELECT pg_advisory_unlock_all()")
+    assert other.result() in ("UPDATE 1", [("",)], [(1,)])
+
+
+@pytest.mark.parametrize("block", ["SELECT 1", pytest.param("BEGIN", marks=full_only)])
+@pytest.mark.parametrize("kind", [*CONFLICTS, *VARIANTS])
+def test_a_wait_ends_by_timeout_cancellation_or_deadlock(clients, kind, block):
+    a, b = clients.a, clients.b
+    hold, request = (each.format(1) for each in (CONFLICTS | VARIANTS)[kind])
+    a.execute(hold)
+    b.execute(f"{block}; SET lock_timeout = 10")
+    assert run(b, request) == "55P03"
+    b.execute(f"ROLLBACK; RESET lock_timeout; {block}")
+    cancelled = clients.waiting(b, request)
+    b.cancel_safe()
+    assert cancelled.result(10) == "57014"
+    b.execute(f"ROLLBACK; {block}; SELECT pg_advisory_lock(2)")
+    clients.waiting(a, "SELECT pg_advisory_lock(2)")
+    assert run(b, request) == "40P01"
+
+
+def test_a_request_for_a_table_waits_for_all_its_writers_at_once(clients):
+    a, b, c = clients.a, clients.b, clients.connect()
+    a.execute("BEGIN; DELETE FROM items1 WHERE id = 1")
+    b.execute("BEGIN; DELETE FROM items1 WHERE id = 2")
+    c.execute("BEGIN; DELETE FROM items2")
+    clients.waiting(c, "LOCK items1")
+    assert run(b, "DELETE FROM items2") == "40P01"
+
+
+def test_a_writer_passes_a_queued_request_that_waits_for_it(clients):
+    a, b, c = clients.a, clients.b, clients.connect()
+    a.execute("BEGIN; DELETE FROM items1 WHERE id = 1")
+    b.execute("BEGIN; DELETE FROM items2")
+    clients.waiting(c, "BEGIN; LOCK items1")
+    queued = clients.waiting(b, "DELETE FROM items1 WHERE id = 2; COMMIT")
+    assert (run(a, "DELETE FROM items2"), queued.result()) == ("DELETE 0", "DELETE 1")
+
+
+def test_waits_for_a_sequence_leave_workers_for_other_queries(clients):
+    clients.a.execute(RESTART.format(1))
+    waits = [clients.waiting(clients.connect(), "SELECT nextval('numbers1')") for _ in range(READERS)]
+    assert run(clients.b, "SELECT nextval('numbers2')") == [(1,)]
+    clients.a.execute("COMMIT")
+    assert sorted(each.result()[0][0] for each in waits) == list(range(1, READERS + 1))
+
+
+@pytest.mark.parametrize(
+    "ddl",
+    [
+        "GRANT SELECT ON items1 TO PUBLIC",
+        "COMMENT ON COLUMN items1.n IS 'stock'",
+        "CREATE VIEW shelf AS SELECT * FROM items1",
+    ],
+)
+@pytest.mark.parametrize(
+    ("level", "later"),
+    [
+        ("READ COMMITTED", "SELECT 1"),
+        ("READ COMMITTED", "CREATE INDEX ON items1 (n)"),
+        ("REPEATABLE READ", "SELECT 1"),
+        ("REPEATABLE READ", "CREATE TEMP TABLE t (n int)"),
+    ],
+)
+def test_a_writer_survives_ddl_that_keeps_the_rules_of_its_table(clients, level, ddl, later):
+    a, b = clients.a, clients.b
+    a.execute(f"BEGIN ISOLATION LEVEL {level}; {UPDATE.format(1)}")
+    b.execute(ddl)
+    a.execute(f"{later}; UPDATE items1 SET n = n * 2; INSERT INTO items1 VALUES (3, 0)")
+    assert run(a, "SELECT sum(n) FROM items1") == [(62,)]
+    a.execute("COMMIT")
+    assert run(b, "SELECT n FROM items1 ORDER BY id") == [(22,), (40,), (0,)]
+
+
+def test_a_writer_that_survives_a_grant_still_validates_its_rows(server, clients):
+    clients.a.execute("BEGIN; SELECT * FROM items1 WHERE id = 1 FOR UPDATE")
+    clients.b.execute("GRANT SELECT ON items1 TO PUBLIC")
+    server.store.sql(UPDATE.format(1))  # It ignores locks.
+    assert run(clients.a, "UPDATE items1 SET n = 0 WHERE id = 1; COMMIT") == "40001"
+
+
+def test_ddl_follows_the_open_writers_and_precedes_later_ones(clients):
+    clients.a.execute(f"BEGIN; {UPDATE.format(1)}")
+    altered = clients.waiting(clients.b, "ALTER TABLE items1 ALTER n TYPE bigint USING n * 2")
+    later = clients.waiting(clients.connect(), UPDATE.format(1))
+    clients.a.execute("COMMIT")
+    assert (altered.result(), later.result()) == ("ALTER TABLE", "UPDATE 1")
+    assert run(clients.a, "SELECT n FROM items1 ORDER BY id") == [(23,), (40,)]
+
+
+@pytest.mark.parametrize(
+    "first",
+    [
+        "SELECT count(*) FROM pg_class",
+        "SELECT * FROM generate_series(1, 2)",
+        "SELECT current_setting('lock_timeout')",
+        "SELECT nextval('numbers1')",
+        "SELECT pg_advisory_xact_lock(1)",
+        "VALUES (1)",
+        "CREATE TEMP TABLE t (n int)",
+    ],
+)
+def test_any_first_query_takes_the_snapshot(clients, first):
+    clients.a.execute(f"BEGIN ISOLATION LEVEL REPEATABLE READ; {first}")
+    clients.b.execute("DELETE FROM items1")
+    assert run(clients.a, "SELECT count(*) FROM items1") == [(2,)]
+
+
+@pytest.mark.parametrize(
+    ("before", "during"),
+    [
+        ("", "CREATE TEMP TABLE t AS SELECT * FROM items1"),
+        ("", "CREATE TEMP TABLE t AS SELECT id FROM generate_series(1, 70000) id"),
+        ("", "CREATE TEMP TABLE t (id serial PRIMARY KEY, n int); INSERT INTO t (n) SELECT n FROM items1"),
+        ("", "CREATE TEMP TABLE t AS TABLE items1; CREATE UNIQUE INDEX ON t (id); ALTER TABLE t DROP n"),
+        ("", "CREATE TEMP TABLE t AS TABLE items1; SAVEPOINT s; TRUNCATE t; DROP TABLE t; ROLLBACK TO s"),
+        ("", "CREATE TEMP VIEW t AS SELECT id FROM items1"),
+        ("CREATE TEMP TABLE t (id int)", "INSERT INTO t SELECT id FROM items1"),
+        ("CREATE TEMP TABLE t (x int)", "DROP TABLE t; CREATE TEMP TABLE t AS TABLE items1"),
+        ("CREATE TEMP TABLE t AS TABLE items1", "SELECT count(*) FROM t; ALTER TABLE t ADD x int DEFAULT 1"),
+        ("CREATE TEMP TABLE t AS TABLE items1", "SAVEPOINT s; ALTER TABLE t RENAME TO u; ROLLBACK TO s"),
+    ],
+)
+def test_temporary_objects_keep_the_snapshot(clients, before, during):
+    a, query = clients.a, "SELECT sum(items1.n) FROM items1 JOIN t USING (id)"
+    a.execute(before)
+    a.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT sum(n) FROM items1")
+    clients.b.execute("UPDATE items1 SET n = 1")
+    a.execute(during)
+    assert run(a, query) == [(30,)]
+    a.execute("COMMIT")
+    assert run(a, query) == [(2,)]
+
+
+@pytest.mark.parametrize("write", [UPDATE.format(2), "CREATE TABLE kept AS TABLE t"])
+def test_a_write_that_others_can_see_still_validates_the_snapshot(clients, write):
+    clients.a.execute("BEGIN ISOLATION LEVEL SERIALIZABLE; CREATE TEMP TABLE t AS TABLE items1")
+    clients.b.execute("UPDATE items1 SET n = 1")
+    clients.a.execute(write)
+    assert run(clients.a, "COMMIT") == "40001"
