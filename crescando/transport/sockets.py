@@ -9,6 +9,8 @@ Invariants:
 - The listener opens a channel only on CONFIRM, so an abandoned dial never displaces a working connection.
 - A confirmed connection replaces an existing one, which the dialler has evidently lost.
 - If two processes dial each other at once, the dial of the one with the lower name wins.
+- A process does not dial a peer while it awaits that peer's CONFIRM. Otherwise both dials could be confirmed,
+  and each side would replace the connection that the other has kept.
 - Both sides check the peer's identity before notifying an endpoint. Until then, frame size, handshake time
   and the number of connections are limited; a connection that exceeds a limit is closed.
 - A connection closes when either of its certificates expires.
@@ -248,7 +250,7 @@ class SocketTransport(NetworkTransport):
         dial = self._dials[pair] = Dial(None, timer)
         if pair not in self._welcomed:
             dial.task = self._loop.create_task(self._dial(pair, dial))
-        # Otherwise the peer's dial is in progress, and this request shares its outcome.
+        # Otherwise the peer's dial is in progress, and satisfies this request if it succeeds.
 
     async def _dial(self, pair: Pair, dial: Dial) -> None:
         if delay_s := self._backoff.delay_s(pair[1]):
@@ -294,11 +296,16 @@ class SocketTransport(NetworkTransport):
         if dial is None:
             return False
         dial.timer.cancel()
+        self._stop_dialling(dial)
+        return True
+
+    def _stop_dialling(self, dial: Dial) -> None:
+        """Abandon the outgoing connection of a request, which itself stays pending."""
         if dial.link is not None and dial.link.is_connected:
             dial.link.connection.close("the connection attempt was cancelled")
         elif dial.task is not None:
             dial.task.cancel()
-        return True
+        dial.link = dial.task = None
 
     # Connections, and the `ConnectionHandler` callbacks.
 
@@ -418,10 +425,12 @@ class SocketTransport(NetworkTransport):
             else:
                 self.audit.refuse(f"{who} at {connection.address or 'a local socket'}", cause.text)
         if link.pair is not None:
+            dial = self._dials.get(link.pair)
             if self._welcomed.get(link.pair) is link:
                 del self._welcomed[link.pair]
-            dial = self._dials.get(link.pair)
-            if dial is not None and (dial.link is link or dial.link is None):
+                if dial is not None:  # The peer has abandoned its dial, but may still accept one.
+                    dial.task = self._loop.create_task(self._dial(link.pair, dial))
+            elif dial is not None and dial.link is link:
                 self._refuse(link.pair, cause)
 
     def gone(self, connection: StreamConnection) -> None:
@@ -460,6 +469,8 @@ class SocketTransport(NetworkTransport):
             self._reject(link, Refuse(fault, is_permanent=True))
         elif hello.receiver not in self._endpoints:
             self._reject_quietly(link, Refuse(f"{hello.receiver} is not running at this address"))
+        elif hello.receiver == hello.sender:
+            self._reject_quietly(link, Refuse("a process cannot connect to itself"))
         elif dial is not None and dial.link is not None and pair[0] < pair[1]:
             self._reject_quietly(
                 link, Refuse("a connection in the opposite direction is in progress", is_crossed=True)
@@ -470,6 +481,8 @@ class SocketTransport(NetworkTransport):
             self._reject(link, Refuse(limit_error))
         else:
             assert decode is not None
+            if dial is not None:
+                self._stop_dialling(dial)
             if earlier is not None:
                 earlier.pair, earlier.is_routine_close = None, True
                 earlier.connection.close("superseded by a newer connection attempt")
