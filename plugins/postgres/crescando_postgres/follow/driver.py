@@ -13,11 +13,18 @@ import psycopg
 from psycopg import pq
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from crescando_postgres.follow.problems import FollowError, SourceError, StoppedError, TransientError
+from crescando_postgres.follow.problems import (
+    FollowError,
+    LockedError,
+    SourceError,
+    StoppedError,
+    TransientError,
+)
 
 VERSION_MIN = 14
 
 _POLL_S, _IDLE_S = 0.1, 0.02
+_LOCK_RETRIES = 10
 _DEFAULTS = {
     "fallback_application_name": "crescando",
     "connect_timeout": "10",
@@ -28,10 +35,12 @@ _DEFAULTS = {
 }
 # The formats are those that the conversion reads. Without row_security = off, a policy would hide rows from
 # the copy but not from the stream. The keepalives free the lock of a follower whose host has vanished.
+# Implicit locks have no NOWAIT. The shortest lock_timeout replaces it, since a statement that waits for one
+# lock while it holds another can make a transaction of the source the victim of a deadlock.
 _SETTINGS = """
     SET DateStyle = 'ISO, MDY'; SET TimeZone = 'UTC'; SET IntervalStyle = postgres; SET bytea_output = hex;
     SET extra_float_digits = 3; SET search_path = ''; SET standard_conforming_strings = on; SET jit = off;
-    SET row_security = off; SET statement_timeout = 0; SET lock_timeout = 0; SET idle_session_timeout = 0;
+    SET row_security = off; SET statement_timeout = 0; SET lock_timeout = '1ms'; SET idle_session_timeout = 0;
     SET idle_in_transaction_session_timeout = 0; SET default_transaction_isolation = 'read committed';
     SET tcp_keepalives_idle = 15; SET tcp_keepalives_interval = 5; SET tcp_keepalives_count = 3;
     SELECT set_config(name, '0', false) FROM pg_settings WHERE name = 'transaction_timeout'
@@ -43,7 +52,7 @@ _LOGIN_FIXES = {
     "pg_hba": "allow the user and this host in the source's pg_hba.conf",
     "does not exist": "check the URL",
 }
-_TRANSIENT = ("08", "40", "55006", "55P03", "57")
+_TRANSIENT = ("08", "40", "55006", "57")
 
 
 class Address:
@@ -103,6 +112,16 @@ class Link:
             while self._pq.flush():
                 self.wait(0.001)
             return self._results()
+
+    def run_when_unlocked(self, sql: str, undo: str = "") -> list[list[str]]:
+        """Like `run`, but retry for about a second after a lock conflict, each time after ``undo``."""
+        for _ in range(_LOCK_RETRIES):
+            try:
+                return self.run(sql)
+            except LockedError:
+                self.run(undo)
+                self.wait()
+        return self.run(sql)
 
     def receive(self, n_max: int) -> list[memoryview]:
         """Return the COPY messages that have arrived, up to about ``n_max`` bytes. Without any, pause."""
@@ -209,4 +228,6 @@ def _error_of(result: pq.abc.PGresult) -> FollowError:
     if not sqlstate:
         return TransientError("lost the connection to the source")
     message = f"the source reports: {message}" + (f". {hint}" if hint else "")
+    if sqlstate == "55P03":
+        return LockedError(f"{message}; if that lasts, find the lock's holder in pg_locks there")
     return TransientError(message) if sqlstate.startswith(_TRANSIENT) else SourceError(message, sqlstate)

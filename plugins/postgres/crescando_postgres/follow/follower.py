@@ -27,7 +27,7 @@ from crescando_postgres.follow.records import Note
 from crescando_postgres.follow.replication import Replication
 from crescando_postgres.follow.source import Options, Slot
 from crescando_postgres.follow.status import Status, running
-from crescando_postgres.follow.tables import OutdatedError
+from crescando_postgres.follow.tables import COPY_WAIT_S, OutdatedError
 from crescando_postgres.follow.tracker import Tracker
 from crescando_postgres.follow.values import convert
 
@@ -175,15 +175,17 @@ class Follower:
                 link.wait(_STANDBY_S)
             source.check_settings(link)
             suspects: set[int] = set()
+            wait_s: int | None = COPY_WAIT_S
             while True:
                 position = self._tracker.position
                 try:
-                    self._replicate(link, suspects)
+                    self._replicate(link, suspects, wait_s)
                 except OutdatedError as error:
                     # Without a flush since, the copies of the earlier suspects were discarded.
                     suspects = {*error.oids, *(suspects if self._tracker.position == position else ())}
+                    wait_s = error.wait_s
 
-    def _replicate(self, link: Link, suspects: set[int]) -> NoReturn:
+    def _replicate(self, link: Link, suspects: set[int], wait_s: int | None) -> NoReturn:
         options = self._options
         if (note := _note(self._store, options.publication)) is None:
             _log.warning('the store no longer follows publication "%s"', options.publication)
@@ -202,7 +204,7 @@ class Follower:
                 raise loss
             is_new = loss or not mirror.position or identity != note.source
             replication = Replication(mirror, self._mapper, link, options, self._tracker, self._stop)
-            replication.copy(suspects, identity if is_new else None)
+            replication.copy(suspects, identity if is_new else None, wait_s)
             try:
                 replication.follow()
             except DivergedError as error:

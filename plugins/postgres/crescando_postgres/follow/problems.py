@@ -21,6 +21,10 @@ class TransientError(FollowError):
     """The source is unreachable or busy, which may pass by itself."""
 
 
+class LockedError(TransientError):
+    """A transaction on the source holds a lock that a command needs."""
+
+
 class StoppedError(Exception):
     """Unwinds a thread that was asked to stop."""
 

@@ -1,4 +1,8 @@
-"""Read the definitions of a publication's tables from the source's catalog."""
+"""Read the definitions of a publication's tables from the source's catalog.
+
+The query locks no user table. It therefore avoids ``pg_publication_tables``, ``pg_partition_tree`` and
+``pg_get_expr``, which do, and derives the same facts from the catalog's rows.
+"""
 
 from __future__ import annotations
 
@@ -53,6 +57,8 @@ class Table(Struct, frozen=True):
     ----------
     index : tuple of str
         The columns of the replica identity's index, or else of the primary key.
+    filter_oid : int or None
+        The row of ``pg_publication_rel`` that has the table's row filter.
     membership : str
         Changes when the publication may have omitted changes, or the primary key may have had duplicates.
     files : str
@@ -68,7 +74,7 @@ class Table(Struct, frozen=True):
     generated: tuple[str, ...]
     n_attributes: int
     index: tuple[str, ...]
-    row_filter: str | None
+    filter_oid: int | None
     membership: str
     files: str
     is_partitioned: bool
@@ -142,11 +148,53 @@ _SCHEMA_MEMBERSHIP = """ARRAY(
     WHERE pnpubid = p.oid AND classid = 'pg_class'::regclass AND objid = ANY (lineage)
         AND refclassid = 'pg_namespace'::regclass ORDER BY m.oid, objid)"""
 
+# The relation c, followed by its ancestors or its partitions. OFFSET 0 keeps each step an index lookup.
+_LINEAGE = """ARRAY(
+    WITH RECURSIVE up (relid) AS (
+        SELECT c.oid UNION ALL
+        SELECT inhparent FROM up, LATERAL (SELECT * FROM pg_inherits WHERE inhrelid = relid OFFSET 0) i
+        WHERE c.relispartition AND NOT inhdetachpending)
+    SELECT relid FROM up)"""
+
+_TREE = """ARRAY(
+    WITH RECURSIVE down (relid, kind) AS (
+        SELECT c.oid, c.relkind UNION ALL
+        SELECT inhrelid, (SELECT relkind FROM pg_class WHERE oid = inhrelid)
+        FROM down, LATERAL (SELECT * FROM pg_inherits WHERE inhparent = relid OFFSET 0) i
+        WHERE kind = 'p' AND NOT inhdetachpending)
+    SELECT relid FROM down)"""
+
+_FIRST_USER_OID = 16384
+
+
+def _members(schemas: str) -> str:
+    """Return a query for the OIDs under which the publication p, with these schemas, sends changes."""
+    is_publishable = f"relkind IN ('r', 'p') AND relpersistence = 'p' AND oid >= {_FIRST_USER_OID}"
+    return f"""
+        WITH named AS (
+            SELECT oid, relkind, relispartition FROM pg_class
+            WHERE oid IN (SELECT prrelid FROM pg_publication_rel WHERE prpubid = p.oid)
+            UNION
+            SELECT oid, relkind, relispartition FROM pg_class
+            WHERE relnamespace = ANY ({schemas}) AND {is_publishable})
+        SELECT oid FROM pg_class WHERE p.puballtables AND {is_publishable}
+            AND CASE WHEN p.pubviaroot THEN NOT relispartition ELSE relkind = 'r' END
+        UNION
+        SELECT oid FROM named c WHERE p.pubviaroot AND NOT ({_LINEAGE})[2:] && ARRAY(
+            SELECT oid FROM named WHERE relkind = 'p')
+        UNION
+        SELECT leaf FROM named c, unnest({_TREE}) leaf
+        WHERE NOT p.pubviaroot AND (SELECT relkind FROM pg_class WHERE oid = leaf) <> 'p'"""
+
 
 def _query(version: int, publication: str) -> str:
     has_filters = version >= 15
-    is_listed = "a.attname = ANY (t.attnames)" if has_filters else "true"
-    is_sent = is_listed if version >= 18 else f"{is_listed} AND a.attgenerated = ''"
+    schemas, is_sent = "ARRAY[]::oid[]", "a.attgenerated = ''"
+    if has_filters:
+        schemas = "ARRAY(SELECT pnnspid FROM pg_publication_namespace WHERE pnpubid = p.oid)"
+        if version >= 18:
+            is_sent = "a.attgenerated IN ('', p.pubgencols)"
+        is_sent = f"coalesce(a.attnum = ANY (r.prattrs), {is_sent})"
     attributes = "pg_attribute a WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped"
     return f"""
         SELECT json_build_object(
@@ -156,11 +204,11 @@ def _query(version: int, publication: str) -> str:
                     attnum, attname, atttypid::int8, atttypmod, format_type(atttypid, atttypmod),
                     a.xmin::text, array_to_string(attmissingval, ''),
                     (has_column_privilege(c.oid, attnum, 'SELECT') AND has_schema_privilege(n.oid, 'USAGE'))
-                        IS TRUE, {_BASE})
+                        IS NOT FALSE, {_BASE})
                 FROM {attributes} AND {is_sent} ORDER BY attnum),
             'generated', ARRAY(SELECT attname FROM {attributes} AND attgenerated <> '' AND NOT ({is_sent})),
             'index', {_INDEX},
-            'row_filter', {"t.rowfilter" if has_filters else "NULL"},
+            'filter_oid', {"CASE WHEN r.prqual IS NOT NULL THEN r.oid::int8 END" if has_filters else "NULL"},
             'membership', concat(p.xmin, {_SCHEMA_MEMBERSHIP if has_filters else "NULL"},
                 (SELECT oid FROM pg_constraint WHERE conrelid = c.oid AND contype = 'p'),
                 ARRAY(SELECT oid FROM pg_publication_rel WHERE prpubid = p.oid AND prrelid = ANY (lineage)
@@ -174,20 +222,18 @@ def _query(version: int, publication: str) -> str:
                 WHERE c.oid = ANY (tree[2:]) AND c.relkind = 'r' AND c.relreplident IN ('d', 'i')),
             'has_children', c.relkind = 'r' AND EXISTS (SELECT FROM pg_inherits WHERE inhparent = c.oid),
             'has_policy', row_security_active(c.oid))
-        FROM pg_publication p JOIN pg_publication_tables t USING (pubname)
-            JOIN pg_namespace n ON n.nspname = t.schemaname
-            JOIN pg_class c ON c.relnamespace = n.oid AND c.relname = t.tablename,
-            LATERAL (SELECT
-                c.oid || ARRAY(SELECT relid::oid FROM pg_partition_ancestors(c.oid)) AS lineage,
-                c.oid || ARRAY(SELECT relid::oid FROM pg_partition_tree(c.oid) WHERE c.relkind = 'p') AS tree
-                OFFSET 0) family
+        FROM pg_publication p CROSS JOIN unnest(ARRAY({_members(schemas)})) member
+            JOIN pg_class c ON c.oid = member JOIN pg_namespace n ON n.oid = c.relnamespace
+            LEFT JOIN pg_publication_rel r
+                ON r.prpubid = p.oid AND r.prrelid = c.oid AND c.relnamespace <> ALL ({schemas}),
+            LATERAL (SELECT {_LINEAGE} AS lineage, {_TREE} AS tree OFFSET 0) family
         WHERE p.pubname = {literal(publication)} ORDER BY c.oid"""
 
 
 def describe(link: Link, publication: str) -> dict[int, Table]:
     """Return the published tables by OID."""
     # With one snapshot, a publication that is being replaced is not taken for an empty one.
-    [[is_complete, tables]] = link.run(f"""
+    [[is_complete, tables]] = link.run_when_unlocked(f"""
         SELECT (SELECT pubinsert AND pubupdate AND pubdelete AND pubtruncate FROM pg_publication
             WHERE pubname = {literal(publication)}), to_json(ARRAY({_query(link.version, publication)}))""")
     name = quoted(publication)

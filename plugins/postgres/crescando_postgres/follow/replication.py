@@ -24,10 +24,10 @@ from crescando_postgres.follow import pgoutput
 from crescando_postgres.follow.additions import Addition
 from crescando_postgres.follow.driver import Link
 from crescando_postgres.follow.mapping import Mapper
-from crescando_postgres.follow.problems import FollowError, TransientError, retry_delay_s
+from crescando_postgres.follow.problems import FollowError, LockedError, TransientError, retry_delay_s
 from crescando_postgres.follow.publication import Table, describe
 from crescando_postgres.follow.snapshot import copy_tables
-from crescando_postgres.follow.source import Options, Slot, probe
+from crescando_postgres.follow.source import Options, Slot, probe, writers
 from crescando_postgres.follow.stream import streaming
 from crescando_postgres.follow.tables import OutdatedError, Tables
 from crescando_postgres.follow.tracker import Tracker
@@ -45,6 +45,7 @@ CATALOG_S, CATALOG_SHARE = 1.0, 0.02
 """The source's catalog is read at most this often, and for at most this share of the time."""
 
 _RECEIVE_BYTES = 1 << 16
+_COPY_WAIT_S_MAX = 3600
 
 
 class _Probe(NamedTuple):
@@ -53,6 +54,13 @@ class _Probe(NamedTuple):
     time_s: float
     end: int
     published: dict[int, Table] | None
+
+
+class _Postponement(NamedTuple):
+    """The source transactions that delay a new copy, and how long its next attempt may wait."""
+
+    blockers: set[str]
+    next_wait_s: int
 
 
 class Replication:
@@ -76,14 +84,19 @@ class Replication:
         self._probes: deque[_Probe] = deque()
         self._extended: dict[int, Table] | None = None
         self._flushed_s = self._described_s = self._next_catalog_s = self._next_addition_s = -inf
+        self._catalog_costs_s = deque([0.0], maxlen=5)
+        self._postponement: _Postponement | None = None
         self._addition: Addition | None = None
         self._has_failed_addition = False
         self._added_s = self._probed_s = -inf
         self._clock_offset_s = 0.0
         self._notices: list[str] = []  # Logged after the next flush, which can fail.
 
-    def copy(self, suspects: Set[int], new_source: str | None) -> None:
-        """Copy the tables that the log cannot update; with ``new_source``, all of them from a new slot."""
+    def copy(self, suspects: Set[int], new_source: str | None, wait_s: int | None) -> None:
+        """Copy the tables that the log cannot update; with ``new_source``, all of them from a new slot.
+
+        See `OutdatedError` for ``wait_s``.
+        """
         tables, mirror = self._tables, self._mirror
         old = set(tables.since) if new_source else tables.outdated() | (tables.since.keys() & suspects)
         copied = [each for each in tables.followed() if each.oid in old]
@@ -96,9 +109,6 @@ class Replication:
         if not (old or new_source):
             return
         self._tracker.state = "copying"
-        for name in names - {each.stored_name for each in copied}:
-            self._notices.append(f"table {name} was renamed or has left the publication, and is dropped")
-            mirror.drop(name)
         targets = [(each, mirror.stage(self._mapper.table(each))) for each in copied]
         if new_source in (None, tables.note.source):  # The OIDs of another source mean other tables.
             for table, target in targets:
@@ -106,9 +116,20 @@ class Replication:
         if new_source:
             self._slot.drop()
             tables.note.source = new_source
-        self._horizon = (
-            self._copy(targets, bool(new_source)) if copied or new_source else probe(self._link)[0]
-        )
+            wait_s = None
+        try:
+            if copied or new_source:
+                self._horizon = self._copy(targets, bool(new_source), wait_s)
+            else:
+                self._horizon = probe(self._link)[0]
+        except LockedError:
+            if wait_s is None:
+                raise
+            self._postpone(old, targets, wait_s)
+            return
+        for name in names - {each.stored_name for each in copied}:
+            self._notices.append(f"table {name} was renamed or has left the publication, and is dropped")
+            mirror.drop(name)
         for _, target in targets:
             mirror.adopt(target)
         tables.replace(old, copied, self._horizon)
@@ -117,13 +138,25 @@ class Replication:
         if self._start() == self._horizon:
             self._flush(self._horizon)
 
-    def _copy(self, targets: list[tuple[Table, HiddenCopy]], keeps_slot: bool) -> int:
+    def _copy(self, targets: list[tuple[Table, HiddenCopy]], keeps_slot: bool, wait_s: int | None) -> int:
         try:
-            return copy_tables(self._options, targets, self._tracker, self._stop, keeps_slot=keeps_slot)
+            return copy_tables(
+                self._options, targets, self._tracker, self._stop, keeps_slot=keeps_slot, wait_s=wait_s
+            )
         except CrescandoError as error:
             if keeps_slot and not isinstance(error, TransientError):
                 self._slot.drop()  # Without its copy, it would only retain the source's log.
             raise
+
+    def _postpone(self, old: set[int], targets: list[tuple[Table, HiddenCopy]], wait_s: int) -> None:
+        for _, target in targets:
+            target.discard()
+        self._tables.postponed = old | {table.oid for table, _ in targets}
+        # The wait grows, so that a source that always has a slow transaction cannot starve the copy.
+        self._postponement = _Postponement(writers(self._link), min(2 * wait_s, _COPY_WAIT_S_MAX))
+        names = ", ".join(str(table) for table, _ in targets)
+        problem = f"the new copy of {names} waits for open transactions on the source; see pg_locks there"
+        self._tracker.fail(LockedError(problem), monotonic())
 
     def follow(self) -> NoReturn:
         """Apply changes."""
@@ -138,7 +171,10 @@ class Replication:
             # Unless it is a new enum label, only a new copy can get past the value.
             self._tables.refresh()
             raise OutdatedError(*self._tables.having(error.column)) from None
+        except OutdatedError as error:
+            raise OutdatedError(*error.oids, *self._tables.postponed, wait_s=error.wait_s) from None
         finally:
+            self._tracker.verified_end = 0
             if self._addition is not None:
                 self._addition.close()
 
@@ -197,9 +233,13 @@ class Replication:
         added = tables.added()
         if has_progressed:
             tracker.state, tracker.progressed_s = "following", monotonic()
-            if not (added and self._has_failed_addition):
+            if not (self._postponement or (added and self._has_failed_addition)):
                 self._has_failed_addition = False
                 tracker.recover()
+        if self._postponement:
+            if settled_s is not None and self._postponement.blockers.isdisjoint(writers(self._link)):
+                raise OutdatedError(wait_s=self._postponement.next_wait_s)
+            return False
         if settled_s is not None and not added:
             tracker.settle(settled_s)
         if self._addition is not None:
@@ -220,11 +260,15 @@ class Replication:
         ):
             tables.refresh()
             self._described_s, published = now_s, tables.published
-            self._next_catalog_s = now_s + max(CATALOG_S, (monotonic() - now_s) / CATALOG_SHARE)
+            # The minimum is the query's cost; a stall of either side must not delay the next read.
+            self._catalog_costs_s.append(monotonic() - now_s)
+            self._next_catalog_s = now_s + max(CATALOG_S, min(self._catalog_costs_s) / CATALOG_SHARE)
         elif not self._n_transactions and now_s - self._probed_s < CATALOG_S:
             return
         self._probed_s = monotonic()
         self._tracker.end, source_s = probe(self._link)
+        if published is not None and not self._postponement:
+            self._tracker.verified_s, self._tracker.verified_end = now_s, self._tracker.end
         self._probes.append(_Probe(now_s, self._tracker.end, published))
         self._clock_offset_s = self._probed_s - source_s
 

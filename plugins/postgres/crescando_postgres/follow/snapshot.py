@@ -1,4 +1,7 @@
-"""Copy tables from the snapshot that a new replication slot exports."""
+"""Copy tables from the snapshot that a new replication slot exports.
+
+Only the creation of the slot waits for the source's transactions, and it precedes all table locks.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +9,7 @@ import secrets
 import sys
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 
 import pyarrow as pa
 
@@ -35,49 +38,65 @@ def copy_tables(
     stop: threading.Event,
     *,
     keeps_slot: bool = False,
+    wait_s: int | None = None,
 ) -> int:
-    """Fill empty tables, and return the position from which the log continues them."""
+    """Fill empty tables, and return the position from which the log continues them.
+
+    Raises `LockedError` if a table is locked, or a transaction delays the snapshot by more than ``wait_s``.
+    """
     tables = [table for table, _ in targets]
-    with Link(options.address, stop) as link, _bar(link, tables, options.shows_progress) as advance:
-        position = _open_snapshot(link, options, tables, stop, keeps_slot)
-        for table, target in targets:
-            load, part = target.begin_load()
-            try:
-                for rows in _read(link, table, target.schema.columns):
-                    part.write(rows, nan_is_null=False)
-                    tracker.copied_rows += len(rows)
-                    advance(table, len(rows))
-                load.commit([part.finish()], LEASE_S)
-            except BaseException:
-                with suppress(CrescandoError):
-                    load.abort()
-                raise
+    shows_progress = options.shows_progress and sys.stderr.isatty()
+    slot = quoted(options.slot) if keeps_slot else f"crescando_copy_{secrets.token_hex(8)} TEMPORARY"
+    with Link(options.address, stop) as link:
+        with _spinner(shows_progress), Link(options.address, stop, is_replication=True) as exporter:
+            position = _open_snapshot(link, exporter, slot, wait_s)
+            # A rewritten table looks empty to an older snapshot. The locks prevent a rewrite, and the
+            # comparison finds an earlier one.
+            _lock(link, tables)
+            current = describe(exporter, options.publication)
+        if any(current.get(each.oid) != each for each in tables):
+            raise TransientError(_CHANGED)
+        with _bar(link, tables, shows_progress) as advance:
+            for table, target in targets:
+                load, part = target.begin_load()
+                try:
+                    for rows in _read(link, table, target.schema.columns):
+                        part.write(rows, nan_is_null=False)
+                        tracker.copied_rows += len(rows)
+                        advance(table, len(rows))
+                    load.commit([part.finish()], LEASE_S)
+                except BaseException:
+                    with suppress(CrescandoError):
+                        load.abort()
+                    raise
     return position
 
 
-def _open_snapshot(
-    link: Link, options: Options, tables: Sequence[Table], stop: threading.Event, keeps_slot: bool
-) -> int:
-    slot = quoted(options.slot) if keeps_slot else f"crescando_copy_{secrets.token_hex(8)} TEMPORARY"
-    with Link(options.address, stop, is_replication=True) as exporter:
-        [[_, lsn, snapshot, _]] = exporter.run(
-            f"CREATE_REPLICATION_SLOT {slot} LOGICAL pgoutput EXPORT_SNAPSHOT"
-        )
-        link.run(
-            f"BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET TRANSACTION SNAPSHOT {literal(snapshot)}"
-        )
-        # A rewritten table looks empty to an older snapshot. The queries take locks that prevent a rewrite,
-        # and the comparison finds an earlier one. LOCK TABLE would need more than column privileges.
-        try:
-            link.run("".join(f"SELECT FROM {_relation(each)} LIMIT 0;" for each in tables))
-        except SourceError as error:
-            raise TransientError(_CHANGED) if error.sqlstate == "42P01" else error from None
-        # This connection could wait behind DDL that waits for the other, which the source cannot detect.
-        exporter.run("SET lock_timeout = '2s'")
-        current = describe(exporter, options.publication)
-    if any(current.get(each.oid) != each for each in tables):
-        raise TransientError(_CHANGED)
+def _open_snapshot(link: Link, exporter: Link, slot: str, wait_s: int | None) -> int:
+    [[usual_timeout]] = exporter.run("SHOW lock_timeout")
+    exporter.run(f"SET lock_timeout = '{wait_s or 0}s'")
+    [[_, lsn, snapshot, _]] = exporter.run(f"CREATE_REPLICATION_SLOT {slot} LOGICAL pgoutput EXPORT_SNAPSHOT")
+    link.run(f"BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET TRANSACTION SNAPSHOT {literal(snapshot)}")
+    exporter.run(f"SET lock_timeout = {literal(usual_timeout)}")
     return position_of(lsn)
+
+
+def _lock(link: Link, tables: Sequence[Table]) -> None:
+    """Lock all tables, with their partitions and indexes, or none."""
+    rows = link.run(f"SELECT oid FROM unnest({_oids(tables)}) oid WHERE has_table_privilege(oid, 'SELECT')")
+    lockable = {int(oid) for [oid] in rows}
+    locks = [f"LOCK {_relation(each)} IN ACCESS SHARE MODE NOWAIT" for each in tables if each.oid in lockable]
+    # Only a query locks indexes, or a table on which the user has just column privileges.
+    locks += [f"SELECT FROM {_relation(each)} LIMIT 0" for each in tables]
+    link.run("SAVEPOINT unlocked")
+    try:
+        link.run_when_unlocked(";".join(locks), undo="ROLLBACK TO unlocked")
+    except SourceError as error:
+        raise TransientError(_CHANGED) if error.sqlstate in ("42P01", "3F000") else error from None
+
+
+def _oids(tables: Sequence[Table]) -> str:
+    return f"ARRAY{[each.oid for each in tables]}::oid[]"
 
 
 def _relation(table: Table) -> str:
@@ -87,10 +106,12 @@ def _relation(table: Table) -> str:
 
 def _read(link: Link, table: Table, columns: Sequence[crescando.ColumnDef]) -> Iterator[pa.Table]:
     names = [each.name for each in columns]
-    link.run(
-        f"COPY (SELECT {quoted_names(names)} FROM {_relation(table)} "
-        f"WHERE {table.row_filter or 'true'}) TO STDOUT"
-    )
+    condition = "true"
+    if table.filter_oid is not None:
+        [[condition]] = link.run(
+            f"SELECT pg_get_expr(prqual, prrelid) FROM pg_publication_rel WHERE oid = {table.filter_oid}"
+        )
+    link.run(f"COPY (SELECT {quoted_names(names)} FROM {_relation(table)} WHERE {condition}) TO STDOUT")
     lines, data = splitter(TEXT_FORMAT, names), bytearray()
     try:
         while link.is_copying:
@@ -111,9 +132,21 @@ def _read(link: Link, table: Table, columns: Sequence[crescando.ColumnDef]) -> I
         ) from None
 
 
+def _spinner(is_wanted: bool) -> AbstractContextManager[object]:
+    if not is_wanted:
+        return nullcontext()
+    from rich.console import Console
+    from rich.live import Live
+    from rich.spinner import Spinner
+
+    spinner = Spinner("line", "waiting for the source's open transactions")
+    return Live(spinner, console=Console(stderr=True), transient=True, redirect_stdout=False)
+
+
 @contextmanager
 def _bar(link: Link, tables: Sequence[Table], is_wanted: bool) -> Iterator[Callable[[Table, int], None]]:
-    if not (is_wanted and sys.stderr.isatty()):
+    """Show the progress of a copy. The estimate needs the tables' locks, so ``link`` must hold them."""
+    if not is_wanted:
         yield lambda table, n_rows: None
         return
     from rich.console import Console
@@ -122,10 +155,10 @@ def _bar(link: Link, tables: Sequence[Table], is_wanted: bool) -> Iterator[Calla
     # A table that was never analyzed has no estimate; assume rows of 100 bytes.
     [[estimate]] = link.run(f"""
         SELECT coalesce(sum(CASE WHEN reltuples > 0 THEN reltuples ELSE pg_relation_size(oid) / 100 END), 0)
-        FROM unnest(ARRAY{[each.oid for each in tables]}::oid[]) root
+        FROM unnest({_oids(tables)}) root
             LEFT JOIN pg_partition_tree(root) ON isleaf JOIN pg_class ON oid = coalesce(relid, root)""")
     parts = TextColumn("{task.description}", markup=False), BarColumn(), "{task.completed:,} rows"
     with Progress(*parts, TimeRemainingColumn(), console=Console(stderr=True), redirect_stdout=False) as bar:
-        task = bar.add_task("waiting for the source's open transactions", total=float(estimate) or None)
+        task = bar.add_task("copying", total=float(estimate) or None)
         yield lambda table, n_rows: bar.update(task, advance=n_rows, description=f"copying {table}")
         bar.update(task, total=bar.tasks[0].completed, description="copied")

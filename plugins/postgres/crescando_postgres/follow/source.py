@@ -65,6 +65,11 @@ def probe(link: Link) -> tuple[int, float]:
     return position_of(lsn), float(now_s)
 
 
+def writers(link: Link) -> set[str]:
+    """Return the open transactions that have written or locked a table. A new slot waits for them."""
+    return {xid for [xid] in link.run("SELECT transactionid FROM pg_locks WHERE locktype = 'transactionid'")}
+
+
 class Slot:
     """A replication slot, seen through an ordinary connection."""
 

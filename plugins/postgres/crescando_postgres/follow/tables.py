@@ -11,13 +11,19 @@ from crescando_postgres.follow.mapping import Mapper
 from crescando_postgres.follow.publication import Table
 from crescando_postgres.follow.records import Note, Record
 
+COPY_WAIT_S = 1
+"""How long a new copy first waits for a transaction of the source before it is postponed."""
+
 
 class OutdatedError(Exception):
-    """The stream must restart after DDL or a new copy. ``oids`` need one even if their records match."""
+    """The stream must restart after DDL or a new copy. ``oids`` need one even if their records match.
 
-    def __init__(self, *oids: int) -> None:
+    The copy may be postponed after ``wait_s``; None means that the stream cannot continue without it.
+    """
+
+    def __init__(self, *oids: int, wait_s: int | None = None) -> None:
         super().__init__()
-        self.oids = oids
+        self.oids, self.wait_s = oids, wait_s
 
 
 class Tables:
@@ -29,6 +35,8 @@ class Tables:
         The source's latest known definitions, which can be ahead of the stream.
     since : dict of int to int
         For each followed table, the position before which it already has the transactions.
+    postponed : set of int
+        The tables whose new copy is postponed. The stream continues until it has a row of one of them.
     may_be_outdated : bool
         Whether `refresh` must precede the next flush.
     has_changed : bool
@@ -40,6 +48,7 @@ class Tables:
         self.note = Note.decode(mirror.note)
         self.published = describe()
         self.since = dict.fromkeys(self.note.tables, mirror.position)
+        self.postponed: set[int] = set()
         self.may_be_outdated = self.has_changed = False
         self._relations: dict[int, pgoutput.Relation] = {}
         self._verified: dict[int, str] = {}
@@ -81,8 +90,8 @@ class Tables:
         """Read the source's catalog, and raise `OutdatedError` unless the stream can continue."""
         if (published := self._describe()) != self.published:
             self.published = published
-            if self.outdated() or self._mapper.prerequisites(self.followed()):
-                raise OutdatedError
+            if self.outdated() - self.postponed or self._mapper.prerequisites(self.followed()):
+                raise OutdatedError(wait_s=COPY_WAIT_S)
         self.may_be_outdated = False
 
     def replace(self, old: Iterable[int], copied: Iterable[Table], position: int) -> None:
@@ -110,6 +119,8 @@ class Tables:
         """Handle a message of the transaction that commits at a position."""
         if kind in (pgoutput.UPDATE, pgoutput.INSERT, pgoutput.DELETE):
             (oid,) = pgoutput.table_oid(message)
+            if oid in self.postponed:
+                raise OutdatedError(oid)  # Skipping the row would publish a part of its transaction.
             if oid not in self.since or position < self.since[oid]:
                 return
             name = self._verified.get(oid) or self._verify(oid)

@@ -26,6 +26,8 @@ class Tracker:
         self.position = self.end = self.copied_rows = self.transactions = 0
         self.current_s = -inf
         """The latest time at which the source is known to have had the state of the copy."""
+        self.verified_s, self.verified_end = -inf, 0
+        """When the source's catalog last showed no change that needs a new copy, and `end` at that time."""
         self.progressed_s = -inf
         """When the follower last had no unfinished work."""
         self.wanted_s = -inf
@@ -38,8 +40,13 @@ class Tracker:
 
     def status(self) -> Status:
         """Return the present state."""
-        age_s, n_bytes = max(0.0, monotonic() - self.current_s), max(0, self.end - self.position)
-        is_current = self.state == "following" and not n_bytes and age_s < _SILENCE_S
+        now_s, n_bytes = monotonic(), max(0, self.end - self.position)
+        age_s = max(0.0, now_s - self.current_s)
+        # The stream omits DDL and truncated partitions, so it cannot prove alone that the copy is current.
+        if now_s - self.verified_s >= _SILENCE_S:
+            age_s = max(age_s, now_s - self.verified_s)
+        is_complete = not n_bytes and self.verified_end == self.end
+        is_current = self.state == "following" and is_complete and age_s < _SILENCE_S
         return Status(
             self._publication,
             self.state,
