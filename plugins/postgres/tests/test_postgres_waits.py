@@ -1,5 +1,6 @@
 """Timeouts and deadlocks for every kind of wait, and the effect of DDL on writers and snapshots."""
 
+import random
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -10,7 +11,7 @@ from test_postgres_locks import connect, outcome
 
 from crescando.query.executor import READERS
 from crescando.transactions.locks import LockTable
-from tests.scale import full_only
+from tests.scale import full_only, scaled
 
 TABLES = """
 CREATE TABLE items{0} (id int PRIMARY KEY, n int); INSERT INTO items{0} VALUES (1, 10), (2, 20);
@@ -176,6 +177,41 @@ def test_a_writer_that_survives_a_grant_still_validates_its_rows(server, clients
     clients.b.execute("GRANT SELECT ON items1 TO PUBLIC")
     server.store.sql(UPDATE.format(1))  # It ignores locks.
     assert run(clients.a, "UPDATE items1 SET n = 0 WHERE id = 1; COMMIT") == "40001"
+
+
+DISTURBANCES = [
+    "GRANT SELECT ON items1 TO PUBLIC",
+    "REVOKE SELECT ON items1 FROM PUBLIC",
+    "ALTER TABLE items1 ADD IF NOT EXISTS x int DEFAULT 1",
+    "ALTER TABLE items1 DROP IF EXISTS x",
+    "CREATE INDEX i ON items1 (n); DROP INDEX i",
+    "BEGIN; LOCK items1 IN SHARE MODE; COMMIT",
+    "BEGIN; TRUNCATE items1; ROLLBACK",
+]
+
+
+def test_concurrent_writers_never_fail_during_ddl(clients):
+    def write(connection):
+        n_committed = 0
+        while not disturbing.done():
+            connection.execute("BEGIN")
+            [(n,)] = connection.execute("SELECT n FROM items1 WHERE id = 1 FOR UPDATE")
+            connection.execute(f"UPDATE items1 SET n = {n + 1} WHERE id = 1")
+            connection.execute("COMMIT")
+            connection.execute(UPDATE.format(1))
+            n_committed += 2
+        return n_committed
+
+    def disturb():
+        for each in random.Random(0).choices(DISTURBANCES, k=scaled(20, 300)):
+            clients.a.execute(each)
+
+    writers = [clients.connect() for _ in range(3)]
+    with ThreadPoolExecutor(4) as pool:
+        disturbing = pool.submit(disturb)
+        total = sum(pool.map(write, writers))
+        disturbing.result()
+    assert run(clients.b, "SELECT n FROM items1 WHERE id = 1") == [(10 + total,)]
 
 
 def test_ddl_follows_the_open_writers_and_precedes_later_ones(clients):
