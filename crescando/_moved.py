@@ -93,6 +93,9 @@ MOVED: dict[str, tuple[str, ...]] = {
     "client.serializable.desk": ("transactions.dispatcher",),
     "client.sizes": ("client.binder.sizes",),
     "client.slot": ("client.expressions.parameters",),
+    "client.data.lengths": ("client.data.fitting",),
+    "client.data.precisions": ("client.data.fitting",),
+    "files.spelling": ("client.data.arrow_strings",),
     "client.data.constant": ("sql.constant",),
     "client.expressions.lexer": ("sql.lexer", "sql.lexicon", "sql.tokens"),
     "client.expressions.tree": ("sql.tree",),
@@ -400,6 +403,7 @@ RENAMED: dict[str, str] = {
         "Deal=RowSplit checked=check_nullable deal=split_column text_column=string_column unite=concatenate"
     ),
     "sql.constant": "DIGITS_READ_MAX=INPUT_DIGITS_MAX fit=to_stored whole_as_float=exact_float",
+    "client.data.fitting": "rounded_column=normalised_column",
     "client.data.intake": "Intake=TypedRows take_in=convert_rows",
     "client.execution.backend": "Flight=OperationFuture",
     "client.execution.clauses": "ordered=sort_and_slice Rows=RowEvaluator",

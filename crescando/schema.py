@@ -85,8 +85,8 @@ class ColumnDef(msgspec.Struct, frozen=True, array_like=True):
     identity : Identity or None
         Generates the values of rows that omit the column.
     declared : str
-        The type as SQL declared it, such as ``"varchar(20)"``, if that says more than `type`. It is only
-        recorded.
+        The type as SQL declared it, such as ``"varchar(20)"``, if that says more than `type`. Writes
+        are normalised to some such types, such as ``"uuid"`` and ``"jsonb"``.
     max_length : int
         The most characters that a string may have, or 0 for no limit. Excess spaces at the end are removed;
         any other excess raises `ValueTooLongError`.
@@ -198,7 +198,8 @@ class Partitioner(Protocol):
         """Return one integer from 0 to ``2**64 - 1`` per key, as an array or a list.
 
         `column` is never empty and has no NULLs. Its dtype is bool, int64, float64, ``datetime64[D]``,
-        ``datetime64[us]``, or object for `str`, `bytes` and `decimal.Decimal` keys.
+        ``datetime64[us]``, or object for `str`, `bytes` and `decimal.Decimal` keys. Intervals, addresses and
+        arrays are opaque `bytes` that sort as the values do.
         """
 
 

@@ -28,6 +28,9 @@ CLOCK_CALLS = frozenset({"now", "today", "utcnow"})
 LAZY = frozenset({"pandas", "pyarrow", "polars", "pyspark", "rich", "prometheus_client"})
 """Extras: imported when needed, inside a function, so that the core installs without them."""
 
+BUILT_ON_ARROW = ("crescando.files", "crescando.client.data.arrow_strings")
+"""These import pyarrow at once, so the rule applies to imports of them."""
+
 VAGUE_NAMES = frozenset({"utils", "util", "helpers", "helper", "common", "manager", "misc"})
 
 
@@ -122,10 +125,9 @@ def _check_place(path: str, name: str) -> Iterator[Fault]:
 def _check_lazy(path: str, found: list[Import]) -> Iterator[Fault]:
     for item in found:
         package = item.module.partition(".")[0]
-        # crescando.files is built on pyarrow, so the rule applies to that package as a whole.
-        if item.module.startswith("crescando.files"):
+        if item.module.startswith(BUILT_ON_ARROW):
             package = "pyarrow"
-        if package == "pyarrow" and path.startswith("crescando/files/"):
+        if package == "pyarrow" and f"crescando.{module_name(path)}".startswith(BUILT_ON_ARROW):
             continue
         if package in LAZY and not item.lazy:
             yield Fault(

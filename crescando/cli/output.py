@@ -69,7 +69,7 @@ def table_lines(answer: Answer, n_rows: int, width: int | None) -> Iterator[str]
     from rich.cells import cell_len
 
     from crescando.client.data.arrow_results import result_array
-    from crescando.files.spelling import is_parsed
+    from crescando.client.data.arrow_strings import is_parsed
 
     columns, head = [], answer.slice(0, n_rows)
     for name, stored in zip(head.names, head._columns, strict=True):

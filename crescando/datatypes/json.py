@@ -1,6 +1,6 @@
 """Reads and writes ``json`` and ``jsonb``, which the store holds as strings.
 
-The Python API stores such strings unchecked, so no reader assumes that one is valid or normalized.
+Earlier releases stored such strings unchecked, so no reader assumes that one is valid or normalized.
 A tree consists of dict, list, str, Decimal, bool and None.
 """
 

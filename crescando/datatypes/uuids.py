@@ -4,9 +4,22 @@ from __future__ import annotations
 
 import re
 
+import numpy as np
+from numpy.typing import NDArray
+
 from crescando.datatypes.registry import DataError
 
+LENGTH = 36
+STANDARD = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+
+_NIL = b"00000000-0000-0000-0000-000000000000"
+_DIGITS_TO_ZERO = bytes.maketrans(b"123456789abcdef", b"0" * 15)
 _UUID = re.compile(r"(\{)?((?:[0-9a-fA-F]{4}-?){7}[0-9a-fA-F]{4})(?(1)\})")
+
+
+def are_standard(data: bytes) -> NDArray[np.bool_]:
+    """Return which of some concatenated strings of `LENGTH` bytes match `STANDARD`."""
+    return np.asarray(np.frombuffer(data.translate(_DIGITS_TO_ZERO), f"S{LENGTH}") == _NIL)
 
 
 def normalized(string: str) -> str:

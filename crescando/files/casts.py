@@ -7,10 +7,10 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from crescando.client.data.arrow_strings import is_parsed, is_uuid, spell
 from crescando.files import dates, numbers
 from crescando.files.base import as_numpy, matches
 from crescando.files.jsonlines import array_literals
-from crescando.files.spelling import is_parsed, is_uuid, spell
 from crescando.schema import DataType
 
 _NUMBER = r"[-+]?(?:(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d{1,4})?|(?i:nan|inf|infinity))"
@@ -42,6 +42,8 @@ def cast(array: Any, kind: DataType, timezone: str | None) -> Any:
         return spell(array) if is_special else array.cast(target)
     if kind.descriptor.element and stored == pa.string():
         return array_literals(array)
+    if kind.descriptor.element is DataType.TIMESTAMP and types.is_nested(stored) and timezone:
+        return array_literals(spell(array))  # `DeclaredStrings` applies the zone.
     if is_parsed(kind):
         return array  # Staging converts it, and rounds nothing.
     is_temporal = types.is_timestamp(stored) or types.is_date(stored)

@@ -13,14 +13,15 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
+from crescando.client.data.arrow_strings import decoded, is_parsed
 from crescando.client.data.inference import WIDE_SCALE, infer_type
 from crescando.errors import FileError, TypeMismatchError
 from crescando.files import casts
 from crescando.files.base import Findings, Options, RowBatch, find_name, shown
 from crescando.files.columns import Columns, first_failure
 from crescando.files.dataset import Dataset
+from crescando.files.declared import DeclaredStrings
 from crescando.files.source import BLOCK_BYTES, SourceFile
-from crescando.files.spelling import decoded, is_parsed
 from crescando.schema import DIGITS_MAX, DataType
 
 _BATCH_ROWS = 65_536
@@ -157,7 +158,9 @@ class ColumnarInput:
                 self._casts.add(name)
             if options.timezone and kind is DataType.TIMESTAMP and pa.types.is_timestamp(stored):
                 self._casts.add(name)
-            if kind is DataType.STRING and pa.types.is_nested(stored):
+            if options.timezone and kind.descriptor.element is DataType.TIMESTAMP:
+                self._casts.add(name)
+            if kind is DataType.STRING and pa.types.is_nested(stored) and not columns.form(name):
                 findings.notes["nested", name] = f"column {name!r}: nested values are JSON strings"
 
     def _merge(self, file: _File, columns: Columns) -> None:
@@ -204,6 +207,10 @@ class ColumnarInput:
                 raise FileError(problem, int(batch.lines[row]), name) from None
             if pa.types.is_temporal(array.type) and not is_parsed(kind):
                 self._check_temporal(name, array, kind)
+        for name, array in arrays.items():
+            if array.type == pa.string():
+                strings = DeclaredStrings(name, array, batch.lines, self._findings)
+                arrays[name] = strings.for_type(self._types[name], self._options.timezone)
         return RowBatch(arrays, batch.lines)
 
     def report(self) -> None:

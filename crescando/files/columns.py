@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 from crescando.errors import FileError
 from crescando.files.base import Options, find_name
 from crescando.schema import COLUMNS_MAX, ColumnDef, DataType, TableSchema
+from crescando.sql.column_input import StringForm, form_of
 
 T = TypeVar("T")
 
@@ -57,6 +58,10 @@ class Columns:
         if given not in (None, kind):
             raise FileError(f"the existing column is {kind.value}; omit its --type", column=name)
         return kind
+
+    def form(self, name: str) -> StringForm | None:
+        """Return the normal form of a string column of the existing table, if it has one."""
+        return form_of(self.existing.column(self.targets[name] or name)) if self.existing else None
 
     def is_required(self, name: str) -> bool:
         """Return whether a column is NOT NULL."""

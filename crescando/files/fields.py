@@ -16,12 +16,12 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from crescando.client.data.arrow_strings import is_parsed
 from crescando.errors import FileError
 from crescando.files import dates, numbers
 from crescando.files.base import FORMULA, SPACES, Cells, Indices, as_numpy, matches, shown
 from crescando.files.columns import first_failure
 from crescando.files.jsonlines import array_literals
-from crescando.files.spelling import is_parsed
 from crescando.schema import DataType
 
 _TRUE, _FALSE = "(?i:true|t|yes|y|on|1)", "(?i:false|f|no|n|off|0)"
@@ -163,8 +163,6 @@ class Fields:
             values = self._apply(array_literals, strings, self.present, problem)
             if kind.descriptor.element.is_integer:  # pandas writes integers as floats if one is missing.
                 values = pc.replace_substring_regex(values, r"(\d)\.0+([,}])", r"\1\2")
-        elif kind is DataType("time"):
-            values = pc.replace_substring_regex(strings, r"^(\d:)", r"0\1")  # Spreadsheets write 9:30.
         elif is_parsed(kind):
             values = pc.replace_substring(strings, "\xa0", " ")
         elif is_date:

@@ -18,14 +18,17 @@ from typing import Any
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from crescando.errors import FileError
 from crescando.files import dates, numbers
-from crescando.files.base import MARKERS, NULL, Findings, Indices, Options, RowBatch, matches, shown
+from crescando.files.base import MARKERS, NULL, SPACES, Findings, Indices, Options, RowBatch, matches, shown
 from crescando.files.columns import Columns, first_failure
+from crescando.files.declared import DeclaredStrings
 from crescando.files.fields import ColumnRule, Fields
 from crescando.files.layout import FileLayout
 from crescando.schema import DIGITS_MAX, DataType
+from crescando.sql.column_input import UUID
 
 _FAMILIES = (
     dict.fromkeys(numbers.FORMS, "number")
@@ -159,6 +162,7 @@ class StringInput:
     ) -> None:
         self._batches, self._columns, self._options, self._findings = batches, columns, options, findings
         self._names = layout.names if layout else []
+        self._is_json = layout is None
         # Without a delimiter, the format itself distinguishes strings from numbers.
         self._layout = layout if layout and layout.delimiter else None
         self._delimiter = self._layout.delimiter if self._layout else ","
@@ -191,7 +195,7 @@ class StringInput:
         for name, fields in found.items():
             if (declared := self._profiles[name].declared) and declared.is_wide_decimal:
                 found[name] = fields.as_written()  # Trailing zeros are part of the value.
-            elif declared and declared.descriptor.element:
+            elif declared and (declared.descriptor.element or self._columns.form(name)):
                 self._findings.notes.pop(("nested", name), None)
             self._profiles[name].observe(found[name])
         return RowBatch(found, batch.lines)
@@ -248,7 +252,7 @@ class StringInput:
         arrays, errors = {}, []
         for name, fields in batch.columns.items():
             try:
-                arrays[name] = self._convert(fields, self._rules[name])
+                arrays[name] = self._declared(fields, self._convert(fields, self._rules[name]), batch.lines)
             except FileError as error:
                 errors.append(error)
         if errors:
@@ -259,6 +263,19 @@ class StringInput:
         """Add the final decisions to the findings."""
         self._findings.notes |= self._decided.notes
         self._findings.warnings |= self._decided.warnings
+
+    def _declared(self, fields: Fields, array: Any, lines: Indices) -> Any:
+        if array.type != pa.string():
+            return array
+        strings, form = (
+            DeclaredStrings(fields.name, array, lines, self._findings),
+            self._columns.form(fields.name),
+        )
+        if form is UUID:
+            return pc.utf8_trim(array, SPACES)
+        if form and form.is_json and self._is_json:
+            return strings.as_documents(fields.cells.quoted[fields.cells.codes])
+        return strings.for_type(self._rules[fields.name].type, self._options.timezone)
 
     def _convert(self, fields: Fields, rule: ColumnRule) -> Any:
         if rule.type is not DataType.STRING:
@@ -463,6 +480,9 @@ class StringInput:
     def _is_null(self, profile: _Profile, key: tuple[str, bool], proven: set[tuple[str, bool]]) -> bool:
         """Return whether a marker is NULL in a string column. `proven` ones occur in typed columns too."""
         marker, quoted = key
+        form = self._columns.form(profile.name)
+        if form is UUID or (form and form.is_json and not self._is_json and marker != "null"):
+            return True  # The marker is not a value of the type.
         if quoted and not self._quotes_all:
             return not self._layout and marker in (self._options.null or ())
         if marker in ("", NULL) or self._options.null is not None:

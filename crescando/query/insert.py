@@ -23,8 +23,8 @@ from crescando.client.data.columns import (
     null_column,
     take,
 )
+from crescando.client.data.fitting import fitted_column
 from crescando.client.data.intake import TypedRows, fillable
-from crescando.client.data.lengths import fitted_column
 from crescando.client.data.sources import is_generated
 from crescando.client.execution.batches import combine_writes
 from crescando.client.execution.clauses import BoundTerms

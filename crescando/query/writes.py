@@ -32,6 +32,7 @@ from crescando.client.expressions.expression import (
     Placeholder,
     connect,
 )
+from crescando.client.expressions.parameters import SUBQUERY
 from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Kind
@@ -171,12 +172,16 @@ class WriteScope(TableScope):
         clause = tested.parent.parent
         while clause.key in ("and", "or", "paren"):
             clause = clause.parent
-        typed = [LeftOperand(term, binder.projection(term).type) for term in terms]
+        typed = []
+        for term in terms:
+            kind = binder.projection(term).type
+            # The subquery's strings are stored values. The cast keeps them from being normalised as constants.
+            typed.append(LeftOperand(term.cast(kind) if kind is DataType.STRING else term, kind))
         return quantified(typed, op, is_all, answer, is_filter=clause.key == "where")
 
     def subquery(self, node: Node, *, is_exists: bool = False) -> Placeholder:
         """Plan a query and return the parameter that will hold its result."""
-        key = f"\0subquery {self._subqueries.count}"
+        key = f"{SUBQUERY}{self._subqueries.count}"
         self._subqueries.count += 1
         if self._subqueries.results is not None:
             return Placeholder(key)

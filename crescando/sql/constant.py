@@ -16,17 +16,26 @@ import ipaddress
 import math
 import re
 import uuid
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from fractions import Fraction
 from functools import partial
 from typing import Any
 
 import numpy as np
 
-from crescando.datatypes import BY_CLASS, datetimes, vardecimal
-from crescando.datatypes.array_literals import ELEMENTS_MAX, Shifted, starting_at, too_many
+from crescando.datatypes import BY_CLASS, datetimes, elements, vardecimal
+from crescando.datatypes.array_literals import (
+    ELEMENTS_MAX,
+    Shifted,
+    mapped,
+    split_array,
+    starting_at,
+    too_many,
+)
 from crescando.datatypes.arrays import LAYOUTS, array_type
 from crescando.datatypes.datetimes import DATE_MAX, DATE_MIN, EPOCH, TIMESTAMP_MAX, TIMESTAMP_MIN
+from crescando.datatypes.documents import Document, to_json
 from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.scaled import UNITS_MAX
@@ -46,6 +55,7 @@ Constant = (
     | dt.time
     | dt.timedelta
     | tuple[Any, ...]
+    | Document
 )
 """A literal or bound parameter after `normalise`, unless its class is in `BY_CLASS`. A tuple is an array."""
 
@@ -67,7 +77,6 @@ INTEGER_RANGE = {
 _TYPE_HINTS: tuple[tuple[type, str], ...] = (
     (complex, "use two float columns"),
     (set, "a set is allowed only in isin()"),
-    (dict, "use one column per key"),
 )
 
 LIST_HINT = "only IN, isin() and arrays take a list"
@@ -79,6 +88,11 @@ _TIMESTAMP = re.compile(
     r"([T ](?P<hour>\d\d?)(?P<rest>:\d{2}(:\d{2}(\.\d{1,6}0{0,3})?)?)"
     r"\s?(?P<zone>Z|UTC|GMT|[+-]\d{2}(:\d{2}(:\d{2})?|\d{2})?)?)?",
     re.ASCII,
+)
+_TIME = re.compile(
+    r"\s*(?P<hour>\d\d?)(?P<minute>:\d\d)((?P<second>:\d\d)(?P<fraction>\.\d+)?)?"
+    r"([ \u202f]?(?P<half>[AP]M))?\s*",
+    re.ASCII | re.IGNORECASE,
 )
 
 
@@ -169,7 +183,7 @@ def normalise(value: object) -> Constant:
         return value
     if isinstance(value, decimal.Decimal):
         return math.nan if value.is_qnan() else _finite(value)
-    if isinstance(value, (Numeral, UuidString, AssumedUtc)):
+    if isinstance(value, (Numeral, UuidString, AssumedUtc, Document)):
         return value
     if isinstance(value, np.generic):
         return normalise(_numpy_scalar(value))
@@ -203,6 +217,8 @@ def normalise(value: object) -> Constant:
         return _array(value)
     if isinstance(value, np.ndarray):
         return normalise(value[()])
+    if isinstance(value, Mapping):
+        return _document(value)
     for kind, fix in _TYPE_HINTS:
         if isinstance(value, kind):
             raise TypeMismatchError(f"values of type {type(value).__name__} are not supported; {fix}")
@@ -216,8 +232,18 @@ def _array(values: Any) -> Constant:
     if len(values) > ELEMENTS_MAX:
         raise TypeMismatchError(too_many().message, sqlstate="54000")
     if any(map(is_list, values)):
-        raise TypeMismatchError("an array has only one dimension; flatten the list", sqlstate="0A000")
+        return _document(values)
     return with_elements(values, map(normalise, values))
+
+
+def _document(value: object) -> Document:
+    return Document(str(converted(to_json, value, DataType.STRING)))
+
+
+def _misplaced(document: Document) -> TypeMismatchError:
+    if document.json.startswith("["):
+        return TypeMismatchError("an array has only one dimension; flatten the list", sqlstate="0A000")
+    return TypeMismatchError("values of type dict are not supported here; use one column per key, or jsonb")
 
 
 def _finite(value: decimal.Decimal) -> decimal.Decimal:
@@ -343,7 +369,7 @@ def _datetime(value: dt.datetime) -> dt.datetime | None:
 def type_of(value: Constant) -> DataType | None:
     """Return a constant's own type, or None for NULL.
 
-    Raises `TypeMismatchError` for an integer beyond int64.
+    Raises `TypeMismatchError` for an integer beyond int64, and for a `Document`, which needs a column.
     """
     match value:
         case None:
@@ -375,6 +401,8 @@ def type_of(value: Constant) -> DataType | None:
                 key=lambda x: x.descriptor.element is DataType.INT64,
                 default=array_type(DataType.STRING),
             )
+        case Document():
+            raise _misplaced(value)
         case _:
             return BY_CLASS[type(value)]
 
@@ -394,7 +422,7 @@ def physical(value: Constant) -> Scalar:
     if isinstance(value, dt.datetime):
         return datetimes.microseconds(value)
     if kind := BY_CLASS.get(type(value)):
-        return _converted(kind.descriptor.from_python, value, kind)
+        return converted(kind.descriptor.from_python, value, kind)
     if isinstance(value, UuidString):
         return str(value)
     if isinstance(value, str) and not value.isascii():
@@ -402,11 +430,13 @@ def physical(value: Constant) -> Scalar:
     return value  # type: ignore[return-value]
 
 
-def _converted(convert: Any, value: object, kind: DataType) -> Scalar:
+def converted(convert: Any, value: object, kind: DataType) -> Scalar:
+    """Call a conversion to `kind`, and report its failure as a `TypeMismatchError`."""
     try:
         stored: Scalar = convert(value)
     except PostgresError as error:
-        message = error.message if error.message.isprintable() else repr(error.message)[1:-1]
+        message = f"{error.message}: {error.detail.rstrip('.')}" if error.detail else error.message
+        message = message if message.isprintable() else repr(message)[1:-1]
         raise TypeMismatchError(message, sqlstate=error.sqlstate) from None
     except ValueError:
         raise TypeMismatchError(f"{value!r:.200} is not a valid {kind.value}", sqlstate="22P02") from None
@@ -492,9 +522,9 @@ def to_stored(value: Constant, kind: DataType) -> Scalar:
     if isinstance(value, str) and kind.is_timestamp:
         return physical(parse_timestamp(value, kind))
     if kind.is_wide_decimal and isinstance(value, (str, int, float, decimal.Decimal)):
-        return _converted(partial(_fit_wide_decimal, kind), value, kind)
+        return converted(partial(_fit_wide_decimal, kind), value, kind)
     if isinstance(value, str) and kind.descriptor.parse:
-        return _converted(kind.descriptor.parse, value, kind)
+        return converted(partial(_parse, kind), value, kind)
     if isinstance(value, tuple):
         if not (element := kind.descriptor.element):
             raise TypeMismatchError(f"a list is not {kind.value}; {LIST_HINT}")
@@ -523,9 +553,38 @@ def to_stored(value: Constant, kind: DataType) -> Scalar:
     raise TypeMismatchError(f"{value!r} is {describe(value)}, not {kind.value}{conversion_hint(value, kind)}")
 
 
+def _parse(kind: DataType, string: str) -> Any:
+    """Extend `Descriptor.parse`, which cannot accept more spellings because the log replays its casts."""
+    if element := kind.descriptor.element:
+        return LAYOUTS[kind].store(mapped(partial(_parse_element, element), split_array(string)))
+    assert kind.descriptor.parse is not None
+    return kind.descriptor.parse(_iso_time(string) if kind is BY_CLASS[dt.time] else string)
+
+
+def _parse_element(kind: DataType, string: str) -> Any:
+    if kind is BY_CLASS[dt.time]:
+        string = _iso_time(string)
+    elif kind is DataType.DATE or kind.is_timestamp:
+        with suppress(TypeMismatchError):  # Reported below, in PostgreSQL's words.
+            string = (parse_datetime(string) if kind.is_timestamp else parse_date(string)).isoformat()
+    return elements.from_string(kind, string)
+
+
+def _iso_time(string: str) -> str:
+    """Rewrite a time such as ``9:30 PM`` in ISO 8601, and return any other string unchanged."""
+    if not (found := _TIME.fullmatch(string)):
+        return string
+    hour = int(found["hour"])
+    if found["half"]:
+        if not 1 <= hour <= 12:
+            return string
+        hour = hour % 12 + (12 if found["half"].upper() == "PM" else 0)
+    return f"{hour:02}{found['minute']}{found['second'] or ''}{(found['fraction'] or '').rstrip('.0')}"
+
+
 def stored_array(elements: list[Scalar], kind: DataType) -> Scalar:
     """Return the physical value of an array from those of its elements."""
-    return _converted(LAYOUTS[kind].store, elements, kind)
+    return converted(LAYOUTS[kind].store, elements, kind)
 
 
 def _element(value: Constant, kind: DataType) -> Scalar:

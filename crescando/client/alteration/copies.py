@@ -9,14 +9,13 @@ import numpy as np
 from msgspec.structs import replace
 
 from crescando.client.alteration.attempts import SchemaChange
-from crescando.client.alteration.definitions import Alteration
+from crescando.client.alteration.definitions import Alteration, has_new_rules
 from crescando.client.alteration.validation import DUPLICATED, verify_not_null
 from crescando.client.binder.arguments import expression_of
 from crescando.client.bulk.load import Load, StagedPart
 from crescando.client.bulk.pin import Pinned
 from crescando.client.bulk.tickets import LoadTicket, make_begin
-from crescando.client.data.answer import Answer
-from crescando.client.data.lengths import fitted_column
+from crescando.client.data.fitting import checked_column, normalised_column
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.locks import result_steps
 from crescando.client.expressions.expression import Expr, col
@@ -82,7 +81,7 @@ def fill(
     names = copy.column_names
     with part:
         for page in chain([first], pages):
-            part.write(Answer.of(pinned.ticket.position, names, page), change.left_s, nan_is_null=False)
+            part.write(dict(zip(names, page, strict=True)), change.left_s)
         receipt = part.finish(change.left_s)
     try:
         load.commit([receipt], change.left_s)
@@ -121,8 +120,11 @@ def _converted(
         for name, identity in identities.items():
             numbers = identity.start + identity.step * np.arange(n_before, n_before + n)
             values[name] = Column(DataType.INT64, numbers)
+        for column in new.columns:
+            if column.name in using or has_new_rules(old.column_by_id(column.id), column):
+                values[column.name] = normalised_column(column, values[column.name])
         try:
-            columns = [fitted_column(new.name, each, values[each.name]) for each in new.columns]
+            columns = [checked_column(new.name, each, values[each.name]) for each in new.columns]
         except ValueTooLongError as error:  # The table is locked, so a newer catalog cannot help.
             raise ValueTooLongError(*error.args) from None
         if new.has_generated:

@@ -22,6 +22,7 @@ from crescando.engine.statement.partitioner import with_fingerprint
 from crescando.errors import Refused, RefusedError, SpecError, StatementError
 from crescando.references import has_same_layout, linked, retargeted
 from crescando.schema import LENGTH_CHECK, ColumnDef, HashPartition, TableSchema
+from crescando.sql.column_input import input_of
 
 
 def prepared_schema(schema: TableSchema) -> TableSchema:
@@ -208,9 +209,18 @@ def requirements(catalog: Catalog, old: TableSchema, alteration: Alteration) -> 
     )
 
 
+def has_new_rules(old: ColumnDef | None, new: ColumnDef) -> bool:
+    """Return whether a column's values must be normalised, because it or its declared type is new."""
+    if (rules := input_of(new)) is None:
+        return False
+    if old is None or (before := input_of(old)) is None or old.type is not new.type:
+        return True
+    return before.form is not rules.form if rules.form else old.declared != new.declared
+
+
 def _is_converted(old: ColumnDef, new: ColumnDef) -> bool:
     """Return whether a column's values may have to change. A shorter length can cut off spaces."""
-    if new.is_canonical and not old.is_canonical:
+    if (new.is_canonical and not old.is_canonical) or has_new_rules(old, new):
         return True
     if new.enum and not (old.enum and set(old.enum.labels) <= set(new.enum.labels)):
         return True

@@ -31,9 +31,9 @@ from crescando.client.binder.intervals import (
     interval_arithmetic,
     interval_of,
 )
+from crescando.client.binder.spelled import all_spellings, only_spelling, returns_form
 from crescando.client.data.coercion import coerced
-from crescando.client.data.lengths import fitted_value
-from crescando.client.data.precisions import precision_of
+from crescando.client.data.fitting import fitted_value
 from crescando.client.data.spellings import canonical_constant, canonical_term
 from crescando.client.expressions.draws import DRAWS, new_seed
 from crescando.client.expressions.exact import SCALE_MAX, cast_operand, compared, operand, ratio_part
@@ -53,6 +53,7 @@ from crescando.client.expressions.expression import (
 from crescando.client.expressions.interval import DAY_US, UNITS, parts_of, steps_of
 from crescando.client.expressions.parameters import (
     NOW,
+    SUBQUERY,
     UNBOUND,
     Convert,
     Rebind,
@@ -82,6 +83,7 @@ from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.errors import PredicateError, StatementError, TypeMismatchError, UnknownColumnError
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, TableSchema
 from crescando.sql.clock import current_time
+from crescando.sql.column_input import ColumnInput, input_of, precision_of
 from crescando.sql.constant import (
     INT64_MAX,
     INT64_MIN,
@@ -206,6 +208,8 @@ class Binder:
         if is_assignable(kind, bound.type):
             if column.enum:
                 return _apply("enum_value", bound, self._typed(Literal(column.enum.argument), None))
+            if not column.generated:  # Its stored expression alone defines its values.
+                bound = self._normalised(bound, column)
             limit = column.max_length
             return _apply("fit_length", bound, self._typed(Literal(limit), None)) if limit else bound
         if {kind, bound.type} == _SMALLINT_ARRAYS:
@@ -222,6 +226,52 @@ class Binder:
             f"column {column.name!r} is {kind.value} and cannot take {expression!r}, which is "
             f"{bound.type.value}; convert it with {rounded}.cast({kind.value!r})"
         )
+
+    def _normalised(self, term: Term, column: ColumnDef) -> Term:
+        """Convert a computed value to its column's normal form. A stored value of that type is copied."""
+        rules = input_of(column)
+        if rules is None or (form := rules.form) is None:
+            return term
+        if isinstance(term, ColumnRef):
+            source = self._schema.column_by_id(term.column)
+            if source and input_of(source) == rules:
+                return term
+        elif isinstance(term, Apply):
+            if returns_form(term.op, form) or (term.op == form.operator and len(term.args) == 1):
+                return term
+            if term.op in ("case", "coalesce"):
+                args = (self._normalised(x, column) if x.type is term.type else x for x in term.args)
+                return Apply(term.op, tuple(args), term.type)
+        if column.type is DataType.STRING:
+            return _apply(form.operator, term)
+        each = self._typed(Literal(f"$0 {form.operator}/1"), None)
+        return _apply("array_map", term, each, self._typed(Literal(None), column.type))
+
+    def _spelling_rules(self, expression: Expr) -> ColumnInput | None:
+        """Return the rules for constants that are compared with a column whose strings have a normal form."""
+        if not isinstance(expression, ColumnName):
+            return None
+        name = resolve(expression, self._names)
+        rules = input_of(self._schema.column(name)) if name in self._names else None
+        return rules if rules and rules.form else None
+
+    def _spelled_comparison(self, op: str, column: Expr, other: Expr, expression: Call) -> Term | None:
+        """Bind the comparison of a column that has `_spelling_rules` with a constant; None for any other."""
+        if (rules := self._spelling_rules(column)) is None or not _is_constant(other):
+            return None
+        term, constant = self._typed(column, None), self._bind(other)
+        assert isinstance(constant, _Untyped)
+        with suppress(Rebind):
+            return self._comparison(op, term, constant.converted(partial(only_spelling, rules)), expression)
+        assert rules.form is not None and not isinstance(constant.value, Unbound)
+        self.is_reusable &= not _has_placeholder(other)
+        if op in ("=", "<>"):
+            is_equal = self._membership(InList(column, (constant.value,)))
+            return is_equal if op == "=" else _apply("not", is_equal)
+        # The constant may come from a row that was stored in its spelling, as in keyset pagination.
+        if term.type is DataType.STRING:
+            term = _apply(rules.form.operator, term)
+        return self._comparison(op, term, self._bind(Literal(rules.spellings(constant.value)[0])), expression)
 
     def _is_rounded(self, term: Term, scale: int) -> bool:
         """Check that a term's values have at most `scale` fractional digits, whatever its type."""
@@ -370,7 +420,10 @@ class Binder:
 
     def _membership(self, expression: InList) -> Term:
         source = expression.values
-        listed = list_values(source, self._values)
+        listed, convert = list_values(source, self._values), None
+        if rules := self._spelling_rules(expression.term):
+            convert = partial(all_spellings, rules)
+            listed = convert(listed)
         with self._decimal_context(expression):
             bound = self._bind(expression.term)
         try:
@@ -392,9 +445,8 @@ class Binder:
         if dropped and not stored:
             self.is_reusable &= not _has_placeholder(source)
             return _constant_truth(term, truth=False)
-        return Apply(
-            "in", (term, self._parameter(kind, source, stored, peer_type=term.type, many=True)), DataType.BOOL
-        )
+        values = self._parameter(kind, source, stored, peer_type=term.type, many=True, convert=convert)
+        return Apply("in", (term, values), DataType.BOOL)
 
     def _call(self, expression: Call) -> Term | _Untyped:
         op, args = expression.op, expression.args
@@ -403,6 +455,9 @@ class Binder:
         if op in CLOCKS:
             return self._clock(op)
         if op in _MIRRORED:
+            for symbol, column, other in ((op, args[0], args[1]), (_MIRRORED[op], args[1], args[0])):
+                if (spelled := self._spelled_comparison(symbol, column, other, expression)) is not None:
+                    return spelled
             with self._decimal_context(expression):
                 left, right = map(self._compared, sides := _without_difference(*args))
             if sides[0] is not args[0] and any(getattr(x, "type", None) is TIME_TYPE for x in (left, right)):
@@ -620,6 +675,8 @@ class Binder:
                 bound = bound.converted(partial(cast_operand, target))
             elif isinstance(bound.value, str) and not target.is_number:
                 bound = bound.converted(partial(_cast_string, target))
+        elif target is DataType.STRING and bound.type is target:
+            return bound
         elif target.is_decimal and bound.type.scale <= target.scale:
             bound = wide.without_widening(bound) or bound  # A result that overflows would not fit either.
         return _cast(self._as_term(bound, target if _is_unbound(bound) else None), target)
@@ -849,6 +906,12 @@ def _defers_to(left: _Untyped, right: _Untyped) -> bool:
     if isinstance(left.value, float):
         return isinstance(right.value, Decimal)
     return isinstance(right.value, dt.date) and (isinstance(left.value, str) or left.source is NOW)
+
+
+def _is_constant(expression: Expr) -> bool:
+    if isinstance(expression, Placeholder):
+        return not str(expression.key).startswith(SUBQUERY)
+    return isinstance(expression, Literal)
 
 
 def _has_placeholder(source: Any) -> bool:

@@ -9,6 +9,7 @@ Binding two integers and a string takes 1 µs this way and 12 µs on the general
 from __future__ import annotations
 
 import datetime as dt
+import sys
 from collections.abc import Callable, Sequence
 from decimal import Decimal
 from functools import partial
@@ -17,13 +18,15 @@ from typing import Any
 
 import numpy as np
 
-from crescando.client.data.lengths import fitted_value
+from crescando.client.binder.spelled import only_spelling
+from crescando.client.data.fitting import fitted_value
 from crescando.client.expressions.draws import new_seed
 from crescando.client.expressions.parameters import NOW, Rebind, Slot, fill_slot
 from crescando.datatypes import TYPES
 from crescando.datatypes.datetimes import microseconds
 from crescando.schema import DataType
 from crescando.sql.clock import current_time
+from crescando.sql.column_input import form_of
 from crescando.sql.constant import INTEGER_RANGE, AssumedUtc, Numeral, UuidString, physical
 
 Signature = tuple[type, ...]
@@ -112,11 +115,16 @@ def _converter(slot: Slot, value_type: type) -> Callable[[Any], Any] | None:
         return new_seed
     if value_type is str and slot.target is not None and slot.target.type is DataType.STRING:
         limit = slot.target.max_length
+        if form := form_of(slot.target):
+            return partial(_normal_string, slot, form.is_normal, limit or sys.maxsize)
         if getattr(slot.convert, "func", None) is fitted_value:
             if slot.target.enum:
                 labels = slot.target.enum.ranks
                 return lambda value: value if value in labels else fill_slot(slot, value)
             return lambda value: value if len(value) <= limit and value.isascii() else fill_slot(slot, value)
+    is_spelled = isinstance(slot.convert, partial) and slot.convert.func is only_spelling
+    if is_spelled and value_type is str and slot.kind is DataType.STRING:
+        return lambda value: physical(slot.convert(value))  # type: ignore[misc]
     if slot.convert is None and not slot.many:
         # Compared with another type, a constant's type can depend on its value.
         if (
@@ -143,6 +151,10 @@ def _converter(slot: Slot, value_type: type) -> Callable[[Any], Any] | None:
         return known[1]
 
     return convert
+
+
+def _normal_string(slot: Slot, is_normal: Callable[[str], object], limit: int, value: str) -> Any:
+    return value if len(value) <= limit and value.isascii() and is_normal(value) else fill_slot(slot, value)
 
 
 def decimal_units(kind: DataType, otherwise: Callable[[Decimal], Any], value: Decimal) -> Any:

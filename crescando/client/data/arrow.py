@@ -32,10 +32,13 @@ from crescando.engine.kernels.string_codes import NO_MASK, factorize_strings
 from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError
 from crescando.schema import ColumnDef, DataType
+from crescando.sql.column_input import UUID, form_of, is_json
 from crescando.sql.constant import stored_array
 
 _SAMPLE_MIN, _SAMPLE_MAX = 1_024, 2_048
 """Bounds on the sample (one value in 32) that decides whether to deduplicate a string column."""
+
+_VENDOR = "crescando"
 
 _TOO_FINE = "the value is finer than a microsecond; round it to microseconds"
 
@@ -53,6 +56,10 @@ def column_from_arrow(array: Any, definition: ColumnDef, *, nan_is_null: bool = 
     if array.null_count == len(array):
         return null_column(definition, len(array))
     valid = array.is_valid().to_numpy(zero_copy_only=False) if array.null_count else None
+    if is_json(definition) and types.is_nested(kind):
+        array = _as_json(array, definition).cast(kind := pa.large_string())
+    if form_of(definition) is UUID and types.is_large_binary(kind):
+        return column_from_list(array.to_pylist(), definition)
     if target.is_textual and target.descriptor.is_plain and kind == _large(pa, target):
         return check_nullable(_from_strings(array, definition, valid), definition)
     if types.is_large_string(kind):
@@ -89,6 +96,27 @@ def column_from_arrow(array: Any, definition: ColumnDef, *, nan_is_null: bool = 
     raise _mismatch(definition, kind, "cast it")
 
 
+def _as_json(array: Any, definition: ColumnDef) -> Any:
+    from crescando.client.data.arrow_strings import json_values
+
+    try:
+        return json_values(array)
+    except NotImplementedError as error:
+        raise _mismatch(definition, array.type, "convert it to JSON strings") from error
+
+
+def marked_normal(array: Any) -> Any:
+    """Mark strings as being in their column's normal form, so that a write does not parse them again."""
+    import pyarrow as pa
+
+    return pa.opaque(array.type, "normal", _VENDOR).wrap_array(array)
+
+
+def is_marked_normal(values: object) -> bool:
+    """Return whether a column in any container comes from `marked_normal`."""
+    return getattr(getattr(values, "type", None), "vendor_name", None) == _VENDOR
+
+
 def _from_distinct(array: Any, definition: ColumnDef) -> Column:
     """Convert each distinct value once, in Python."""
     encoded = array.dictionary_encode("encode")
@@ -121,7 +149,8 @@ def _from_lists(array: Any, definition: ColumnDef, element: DataType, valid: Mas
     flat = normalise_column(definition.name, array.flatten())
     convert: Any = column_from_list if isinstance(flat, list) else column_from_arrow
     try:
-        items = convert(flat, ColumnDef(definition.name, element)).to_list()
+        declared = definition.declared.removesuffix("[]")
+        items = convert(flat, ColumnDef(definition.name, element, declared=declared)).to_list()
         stored = [
             stored_array(items[start:stop], definition.type) if valid is None or valid[row] else None
             for row, (start, stop) in enumerate(pairwise([0, *ends.tolist()]))

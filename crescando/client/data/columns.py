@@ -4,8 +4,8 @@ A string column holds int32 codes into a `StringArray`, its dictionary, which ma
 
 Invariants:
 
-- Only the conversions of `constant.to_stored` apply. Any other value raises a `TypeMismatchError` that
-  names the column, the row and a fix.
+- Only the conversions of `constant.to_stored` and `ColumnInput.as_written` apply; `fitting` normalises the
+  result. Any other value raises a `TypeMismatchError` that names the column, the row and a fix.
 - In a newly built column, NULL slots hold 0.
 - NumPy's ``datetime64`` has no time zone; a ``timestamp`` column takes it as UTC.
 """
@@ -30,6 +30,7 @@ from crescando.engine.kernels.grouping import factorize_codes
 from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError
 from crescando.schema import ColumnDef, DataType
+from crescando.sql.column_input import input_of, is_json
 from crescando.sql.constant import INTEGER_RANGE, normalise, to_stored
 
 I64 = NDArray[np.int64]
@@ -93,11 +94,11 @@ def _convert_each(
     values: Sequence[object], definition: ColumnDef, nan_is_null: bool, first_row: int = 0
 ) -> list[Any]:
     converted: list[Any] = []
+    rules, kind = input_of(definition), definition.type
     for row, value in enumerate(values, first_row):
         try:
-            converted.append(
-                None if nan_is_null and is_nan(value) else to_stored(normalise(value), definition.type)
-            )
+            constant = None if nan_is_null and is_nan(value) else normalise(value)
+            converted.append(rules.as_written(constant) if rules else to_stored(constant, kind))
         except TypeMismatchError as error:
             problem = str(error)
             if is_nan(value):
@@ -168,7 +169,7 @@ def column_from_array(
         valid = unmasked if valid is None else valid & unmasked
         values = np.asarray(values.data)
     kind = values.dtype.kind
-    if kind in "OUT" or definition.type.is_packed:
+    if kind in "OUT" or definition.type.is_packed or is_json(definition):
         listed = values.tolist() if kind in "OUT" else _scalars(values)
         if valid is not None:
             listed = [

@@ -13,10 +13,11 @@ from dataclasses import dataclass, field
 import numpy as np
 from msgspec.structs import replace
 
-from crescando.client.data.arrow import column_from_arrow
+from crescando.client.data.answer import Answer
+from crescando.client.data.arrow import column_from_arrow, is_marked_normal
 from crescando.client.data.coercion import coerced_column
 from crescando.client.data.columns import Mask, column_from_array, column_from_list, take
-from crescando.client.data.lengths import fitted_column
+from crescando.client.data.fitting import checked_column, fitted_column
 from crescando.client.data.sources import Ragged, is_generated, normalise_column, split_columns
 from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError, UnknownColumnError, counted
@@ -42,6 +43,8 @@ def convert_rows(
     schema: TableSchema, rows: object, *, fills_missing: bool = True, nan_is_null: bool | None = None
 ) -> TypedRows:
     """Convert any container that `split_columns` accepts to typed columns of a table.
+
+    Values are normalised, except in a `Column`: a restore or a rewrite must copy stored rows as they are.
 
     Parameters
     ----------
@@ -84,12 +87,15 @@ def convert_rows(
     if not definitions:
         raise TypeMismatchError("the rows have no columns")
     omitted = {name: x.is_omitted for name, x in raw.items() if type(x) is Ragged and x.is_omitted.any()}
-    columns = tuple(
-        fitted_column(
-            schema.name, x, _convert_column(raw[x.name], fillable(x, x.name in omitted), nan_is_null)
-        )
-        for x in definitions
-    )
+
+    def convert(column: ColumnDef) -> Column:
+        given = raw[column.name]
+        values = _convert_column(given, fillable(column, column.name in omitted), nan_is_null)
+        is_stored = isinstance(given, Column) and not isinstance(rows, Answer)
+        fit = checked_column if is_stored or is_marked_normal(given) else fitted_column
+        return fit(schema.name, column, values)
+
+    columns = tuple(map(convert, definitions))
     _check_lengths(definitions, columns)
     _check_partition_key(schema, definitions, columns)
     return TypedRows(len(columns[0]), definitions, columns, omitted)

@@ -11,6 +11,7 @@ from __future__ import annotations
 import uuid
 from collections.abc import Iterable, Iterator, Mapping, Sized
 from contextlib import contextmanager
+from copy import deepcopy
 from typing import Any
 
 import numpy as np
@@ -18,10 +19,17 @@ import numpy as np
 from crescando.client.data.answer import Answer
 from crescando.errors import TypeMismatchError, counted
 from crescando.schema import ColumnDef, TableSchema
+from crescando.sql.column_input import is_json
 from crescando.sql.constant import is_list
 
 _SCALARS = (int, str, float, bytes, bytearray, memoryview, Mapping)
-_COPIES: dict[type, Any] = {bytearray: bytes, memoryview: bytes, list: list, np.ndarray: np.copy}
+_COPIES: dict[type, Any] = {
+    bytearray: bytes,
+    memoryview: bytes,
+    list: deepcopy,
+    dict: deepcopy,
+    np.ndarray: np.copy,
+}
 
 
 class Ragged(list[Any]):
@@ -49,7 +57,7 @@ def split_columns(
         is_default_row = not rows and schema is not None and any(map(is_generated, schema.columns))
         return _split_rows([rows], schema, True) if is_default_row else _split_mapping(rows, schema)
     if isinstance(rows, (list, tuple)):
-        is_one_row = isinstance(rows, tuple) and not all(map(_is_row, rows if _arrays(schema) else rows[:1]))
+        is_one_row = isinstance(rows, tuple) and not all(map(_is_row, rows if _nested(schema) else rows[:1]))
         return _split_rows([rows] if is_one_row else rows, schema, fills_missing)
     if isinstance(rows, np.ndarray):
         if rows.dtype.names is None:
@@ -154,16 +162,25 @@ def _arrays(schema: TableSchema | None) -> set[str]:
     return {each.name for each in schema.columns if each.type.descriptor.element} if schema else set()
 
 
+def _nested(schema: TableSchema | None) -> set[str]:
+    """Return the columns in which a list can be one value."""
+    return _arrays(schema) | {each.name for each in schema.columns if is_json(each)} if schema else set()
+
+
+def _is_one_row(rows: Mapping[str, Any], listed: list[str], schema: TableSchema | None) -> bool:
+    """Return whether a dict is a row although its members `listed` hold lists."""
+    if len(listed) < len(rows):
+        return _nested(schema).issuperset(listed)
+    are_flat = (is_list(each) and not any(map(is_list, each)) for each in rows.values())
+    return _arrays(schema).issuperset(listed) and all(are_flat)
+
+
 def _split_mapping(rows: Mapping[Any, Any], schema: TableSchema | None) -> Mapping[str, object]:
     _check_names(rows)
     listed = [name for name, value in rows.items() if _is_columnar(value)]
     if not rows:
         raise TypeMismatchError("the row is empty")
-    # For an array column, a flat list is one value.
-    if not listed or (
-        _arrays(schema).issuperset(listed)
-        and (len(listed) < len(rows) or all(is_list(x) and not any(map(is_list, x)) for x in rows.values()))
-    ):
+    if not listed or _is_one_row(rows, listed, schema):
         return {name: [value] for name, value in rows.items()}
     if len(listed) < len(rows):
         single = next(name for name in rows if name not in listed)
@@ -343,6 +360,8 @@ def _decoded(array: Any) -> Any:
     match getattr(kind, "extension_name", None):
         case "arrow.json":
             return _decoded(array.storage)
+        case "arrow.opaque" if types.is_large_string(kind.storage_type):
+            return array.storage
         case "arrow.bool8":
             return array.storage.cast(pa.bool_())
     return array

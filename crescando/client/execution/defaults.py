@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from crescando.client.binder.generated import generated_error
 from crescando.client.data.coercion import coerced, coerced_column
 from crescando.client.data.columns import check_nullable, column_from_list, concatenate, null_column, take
+from crescando.client.data.fitting import fitted_column
 from crescando.client.data.intake import TypedRows
-from crescando.client.data.lengths import fitted_column
 from crescando.client.data.sources import is_generated
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.claims import furthest_in

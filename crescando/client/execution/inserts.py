@@ -23,9 +23,8 @@ from crescando.client.binder.fast_bind import PHYSICAL_TYPES
 from crescando.client.binder.sizes import bytes_of_all, checked_size
 from crescando.client.binder.template import ReturnedColumn, bind_returning
 from crescando.client.data.columns import Mask, RowSplit, split_column, take
+from crescando.client.data.fitting import fitted_column
 from crescando.client.data.intake import TypedRows, convert_rows
-from crescando.client.data.lengths import fitted_column
-from crescando.client.data.precisions import precision_of
 from crescando.client.execution.defaults import (
     check_not_supplied,
     omitted_counts,
@@ -51,7 +50,8 @@ from crescando.engine.validate import with_name_check
 from crescando.errors import StatementError, TableChangedError, TypeMismatchError, UnknownTableError
 from crescando.protocol.requests import REQUEST_BYTES_MAX, Request
 from crescando.schema import ColumnDef, CustomPartition, DataType, TableSchema
-from crescando.sql.constant import INTEGER_RANGE, normalise
+from crescando.sql.column_input import form_of, precision_of
+from crescando.sql.constant import INTEGER_RANGE, is_list, normalise
 from crescando.types import KeyRange
 
 ROWS_MAX = 8_192
@@ -166,6 +166,7 @@ class RowPlan:
             if index not in generated
         ]
         """For each column, the Python type that needs no conversion, and the range of values or lengths."""
+        self._forms = list(map(form_of, columns))
         self._precisions = [(n, x) for n, x in enumerate(map(precision_of, columns)) if x is not None]
         self._labels = [(n, x.enum.ranks) for n, x in enumerate(columns) if x.enum and n not in generated]
         self._key = None
@@ -184,11 +185,14 @@ class RowPlan:
                     if low <= value <= high:
                         continue
                 elif exact is str:
-                    if value.isascii() and len(value) <= high:
+                    form = self._forms[index]
+                    if value.isascii() and len(value) <= high and (form is None or form.is_normal(value)):
                         continue
                 elif exact is not bytes and value == value:
                     continue
             column = self.source.definitions[index]
+            if self._forms[index] and is_list(value):
+                return None  # In a dict, this can also be a column of values.
             try:
                 value = values[index] = fit_column(normalise(value), column)
             except TypeMismatchError:

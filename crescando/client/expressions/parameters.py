@@ -25,6 +25,7 @@ from crescando.client.expressions.expression import Expr, InList, Literal, Place
 from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.errors import PredicateError, TypeMismatchError, counted
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType
+from crescando.sql.column_input import input_of
 from crescando.sql.constant import (
     INT64_MAX,
     INT64_MIN,
@@ -54,6 +55,9 @@ Value = Constant | Unbound
 
 Convert = Callable[[Constant], Constant]
 
+SUBQUERY = "\0subquery "
+"""Begins the key of a placeholder that holds the result of a subquery."""
+
 NOW = Placeholder("\0now")
 """The current time is a parameter, so that no plan holds it and all replicas see one value."""
 
@@ -78,7 +82,7 @@ class Slot:
     stored : object
         The physical value at the time of binding.
     convert : callable or None
-        Applied to each value before it is typed.
+        Applied to each value, or to a whole IN list, before it is typed.
     compute : callable or None
         Returns the physical value from several placeholders. `source` is one of them, and `NOW` if possible.
     """
@@ -221,7 +225,8 @@ def fit_column(value: Constant, column: ColumnDef) -> Any:
             column=column.name,
         )
     try:
-        stored, canonical = to_stored(value, column.type), column.type.descriptor.canonical
+        rules, canonical = input_of(column), column.type.descriptor.canonical
+        stored = rules.stored(value) if rules else to_stored(value, column.type)
         return (
             canonical(stored) if column.is_canonical and canonical and isinstance(stored, bytes) else stored
         )
@@ -254,7 +259,8 @@ def fill(slots: Sequence[Slot], values: Mapping[int | str, Value]) -> tuple[Any,
 def _fill_slot(slot: Slot, values: Mapping[int | str, Value]) -> Any:
     if slot.many:
         assert slot.peer_type is not None
-        stored, dropped = type_list(list_values(slot.source, values), slot.peer_type)
+        listed: Any = list_values(slot.source, values)
+        stored, dropped = type_list(slot.convert(listed) if slot.convert else listed, slot.peer_type)
         if dropped and not stored:
             raise Rebind
         return stored

@@ -19,6 +19,7 @@ import numpy as np
 from msgspec.structs import replace
 from numpy.typing import NDArray
 
+from crescando.datatypes import vardecimal
 from crescando.engine.statement.shape import Column, Scalar
 from crescando.errors import PluginError
 from crescando.registry import Plugin
@@ -32,13 +33,17 @@ _RECHECKED = 16
 _NUMBERS = (0, 1, 2, 7, 42, 100, -1, 2_013, 19_000, 1_000_003)
 _STRINGS = ("", "a", "Z", "42", "JFK", "eu-1", "us/west:7", "2013-01-01", "a@example.org", "\u00e9t\u00e9")
 
+_DECIMALS = "decimal:"
+"""Begins the fingerprint if wide decimals are passed as such. Older tables placed their stored bytes."""
+
 
 class CheckedPartitioner:
     """A partitioner plug-in for one key type. Any failure is raised as a `PluginError` that names it."""
 
-    def __init__(self, plugin: Plugin, kind: DataType) -> None:
+    def __init__(self, plugin: Plugin, kind: DataType, fingerprint: str = "") -> None:
         self._plugin = plugin
         self._kind = kind
+        self._unpacks = kind.is_wide_decimal and (not fingerprint or fingerprint.startswith(_DECIMALS))
         self._partitioner = plugin.call()
 
     def positions(self, column: Column) -> NDArray[np.uint64]:
@@ -71,6 +76,8 @@ class CheckedPartitioner:
     def fingerprint(self) -> str:
         """Hash the positions of fixed probe keys and of the partitioner's ``examples``."""
         probes: Any = _STRINGS if self._kind.is_textual else _NUMBERS
+        if self._unpacks:
+            probes = [vardecimal.pack(vardecimal.rescaled(Decimal(x), self._kind.scale)) for x in _NUMBERS]
         keys = self._keys([each.encode() for each in probes] if self._kind is DataType.BYTES else probes)
         found: list[int] = []
         for key in keys.reshape(-1, 1):
@@ -83,10 +90,13 @@ class CheckedPartitioner:
             examples = np.sort(np.array(list(getattr(self._partitioner, "examples", ())), keys.dtype))
         if len(examples):
             found += self._rechecked(examples, self._call(examples)).tolist()
-        return hashlib.blake2b(np.array(found, "<u8").tobytes(), digest_size=8).hexdigest()
+        digest = hashlib.blake2b(np.array(found, "<u8").tobytes(), digest_size=8).hexdigest()
+        return _DECIMALS + digest if self._unpacks else digest
 
     def _keys(self, physical: Any) -> NDArray[Any]:
         kind = self._kind
+        if self._unpacks:
+            return np.array(list(map(vardecimal.unpack, physical)), object)
         if kind.is_textual:
             return np.array(physical, object)
         if kind.is_decimal:
@@ -141,14 +151,15 @@ def with_fingerprint(schema: TableSchema) -> TableSchema:
     partition = schema.partition
     if not isinstance(partition, CustomPartition):
         return schema
-    partitioner = CheckedPartitioner(partition.plugin, schema.column(schema.partition_key).type)
+    kind = schema.column(schema.partition_key).type
+    partitioner = CheckedPartitioner(partition.plugin, kind, partition.fingerprint)
     return replace(schema, partition=replace(partition, fingerprint=partitioner.fingerprint()))
 
 
 @lru_cache(maxsize=256)
 def load_partitioner(partition: CustomPartition, kind: DataType) -> CheckedPartitioner:
     """Return a table's partitioner; raises `PluginError` unless it behaves as when the table was created."""
-    partitioner = CheckedPartitioner(partition.plugin, kind)
+    partitioner = CheckedPartitioner(partition.plugin, kind, partition.fingerprint)
     if partition.fingerprint and partition.fingerprint != partitioner.fingerprint():
         raise PluginError(
             f"{partition.plugin} computes other positions than when the table was created: it has changed "

@@ -329,8 +329,10 @@ class QueryCompiler:
             self._stored[key] = {name: self._column(name) for name in schema.column_names}
         scan, stored, columns = TableScan(schema), self._stored[key], {x.name: x for x in schema.columns}
         values = [
-            CompiledField(x, stored[x], columns[x].type, (scan, x), declared=columns[x].declared)
-            for x in table.columns
+            CompiledField(
+                x.name, stored[x.name], x.type, (scan, x.name), declared=x.declared, max_length=x.max_length
+            )
+            for x in map(columns.__getitem__, table.columns)
         ]
         self._positional.append((scan, table.columns[: table.n_aliases]))
         source = self._aliased(f"t{self._context.pushdown.add(scan)}", values, table.fields)

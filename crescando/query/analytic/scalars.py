@@ -299,7 +299,10 @@ class ScalarCompiler:
         if (is_predicate or not isinstance(expression, ColumnName)) and any(map(_adapts, leaves.values())):
             expression = self._adapted(expression)
             leaves = self._leaves_of(expression)
-        columns = tuple(ColumnDef(name, each.type, True, n) for n, (name, each) in enumerate(leaves.items()))
+        columns = tuple(
+            ColumnDef(name, each.type, True, n, declared=each.declared, max_length=each.max_length)
+            for n, (name, each) in enumerate(leaves.items())
+        )
         binder = Binder(TableSchema("query", columns, ""), self._context.values)
         term = binder.predicate(expression) if is_predicate else binder.projection(expression)
         if isinstance(expression, ColumnName):

@@ -174,7 +174,14 @@ class JoinTemplate:
             number, source = table.number, table.source
             if not isinstance(source, Body):
                 columns += (
-                    ColumnDef(f"{number}.{x.name}", x.type, True, column_id(number, x.id))
+                    ColumnDef(
+                        f"{number}.{x.name}",
+                        x.type,
+                        True,
+                        column_id(number, x.id),
+                        declared=x.declared,
+                        max_length=x.max_length,
+                    )
                     for x in source.columns
                 )
             elif source.is_grouped and values is not None:

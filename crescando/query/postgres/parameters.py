@@ -11,6 +11,7 @@ from crescando.client.binder.template import Params
 from crescando.client.expressions.parameters import by_key
 from crescando.datatypes import BY_CLASS
 from crescando.datatypes.array_literals import lower_bound, mapped, multidimensional, starting_at
+from crescando.datatypes.documents import Document
 from crescando.datatypes.elements import to_string
 from crescando.errors import PostgresError
 from crescando.sql.constant import AssumedUtc, UuidString, is_list, normalise, physical
@@ -64,6 +65,8 @@ def _scalar(value: Any) -> tuple[int, Any]:
         value = normalise(value)
     if (oid := _OIDS.get(type(value))) is not None:
         return oid, value
+    if isinstance(value, Document):
+        return 0, value.json
     if isinstance(value, int):
         for oid in _INTEGERS:
             low, high = oids.INTEGER_RANGES[oid]

@@ -26,6 +26,7 @@ from crescando.sql.postgres.routines import ROUTINES
 from crescando.sql.postgres.system import type_named
 from crescando.sql.postgres.types import (
     BOOL,
+    BPCHAR,
     FLOAT4,
     FLOAT8,
     INT4,
@@ -125,6 +126,11 @@ def padded(value: Value) -> Value:
     return Value(value.shown, TEXT) if value.shown else value
 
 
+def verbatim(value: Value) -> Value:
+    """Hide a column's declared type from the store, which would normalise the constants compared with it."""
+    return replace(value, node=cast(value.node, TEXT).node) if value.node.key == "column" else value
+
+
 def scalar(value: Value) -> Value:
     """Return a value that can be selected or passed on: of a known type, and no row."""
     if value.is_listed or (value.type.is_array and value.parameter):
@@ -207,6 +213,8 @@ def converted(value: Value, kind: Type) -> Value:
             return cast(value.node, kind)
         if kind.name == "bpchar" and source.name != "bpchar":
             return Value(function("rtrim", value.node), kind)
+        if source.category in ("uuid", "json"):
+            value = verbatim(value)
         return replace(value, type=kind, shown=None)
     if (source.name, kind.name) == ("jsonb", "json"):
         return replace(value, type=kind)
@@ -283,6 +291,8 @@ def _numeric(value: Value, kind: Type) -> Value:
 
 def explicitly(value: Value, kind: Type) -> Value:
     """Convert a value as CAST does, which truncates strings."""
+    if value.type.base == BPCHAR and kind.name in ("text", "varchar"):
+        value = verbatim(value)
     if kind.category != "string" or not (length := kind.length or int(kind.name == "char")):
         return converted(value, kind)
     if kind.name == "char" and value.type.category not in ("string", "unknown"):

@@ -16,6 +16,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from crescando import ColumnDef, TableSchema
+from crescando.client.data.arrow import marked_normal
+from crescando.sql.column_input import is_json
 from crescando.sql.parser.copy import Copy
 from crescando.sql.postgres import zones
 from crescando.sql.postgres.inputs import BOOLEANS
@@ -62,7 +64,8 @@ class Converter:
         failures = [_FieldError(0, _null_error(self._table, name), "") for name in self._omitted]
         for column, fields in zip(self._columns, block.columns, strict=True):
             try:
-                arrays.append(column.convert(fields))
+                array = column.convert(fields)
+                arrays.append(marked_normal(array) if column.is_json else array)
             except _FieldError as failure:
                 failures.append(failure)
         if failures:
@@ -80,6 +83,7 @@ def _null_error(table: str, column: str) -> PgError:
 class _Column:
     def __init__(self, copy: Copy, column: ColumnDef, force_not_null: bool, force_null: bool) -> None:
         self._copy, self._column, self._field = copy, column, field_of(column)
+        self.is_json = is_json(column)
         self._force_not_null, self._force_null = force_not_null, force_null
         kind = column.type.descriptor.arrow(pa) if fits_arrow(column.type) else pa.string()
         self._type = {pa.string(): pa.large_string(), pa.binary(): pa.large_binary()}.get(kind, kind)

@@ -12,6 +12,7 @@ from crescando.datatypes.array_literals import mapped
 from crescando.datatypes.precisions import with_precision
 from crescando.datatypes.vardecimal import fitted
 from crescando.sql.constant import normalise, to_stored
+from crescando.sql.postgres import literals
 from crescando.sql.postgres.types import WITH_PRECISION, Type, type_of
 from crescando_postgres.errors import PgError, from_exception
 from crescando_postgres.types.decoding import decoder
@@ -51,7 +52,9 @@ def _fitter(declared: Type, kind: DataType) -> Step | None:
     if declared.name in WITH_PRECISION:
         return partial(_fit_seconds, declared.length - 1, kind)
     return (
-        partial(_fit_number, declared, kind) if declared.name == "numeric" else partial(_fit_string, declared)
+        partial(_fit_number, declared, kind)
+        if declared.name == "numeric"
+        else partial(literals.fitted, declared)
     )
 
 
@@ -77,9 +80,3 @@ def _fit_number(declared: Type, kind: DataType, value: Decimal) -> Decimal:
         hint = "Use NULL, or numeric without a precision."
         raise PgError("0A000", "a numeric column with a precision cannot store NaN", hint=hint)
     return fitted(value, declared.length, declared.scale)
-
-
-def _fit_string(declared: Type, string: str) -> str:
-    if string[declared.length :].strip(" "):
-        raise PgError("22001", f"value too long for type {declared}({declared.length})")
-    return string[: declared.length]

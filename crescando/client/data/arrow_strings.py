@@ -1,4 +1,4 @@
-"""Format Arrow arrays as strings or JSON, for `export` and for loads into string columns."""
+"""Format Arrow arrays as strings or JSON, for exports and for writes to string and JSON columns."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from crescando.files.base import as_numpy
+from crescando.datatypes.documents import iso_duration
 from crescando.schema import DataType
 
 _STRINGS = (pa.string(), pa.large_string(), pa.string_view())
@@ -62,7 +62,7 @@ def spell(array: Any) -> Any:
         return concat(pc.replace_substring(strings, " ", "T"), "Z" if kind.tz else "")
     if pa.types.is_duration(kind):
         digits = {"s": 0, "ms": 3, "us": 6, "ns": 9}[kind.unit]
-        return _mapped(array.cast(pa.int64()), lambda ticks: _duration(ticks, digits))
+        return _mapped(array.cast(pa.int64()), lambda ticks: iso_duration(ticks, digits))
     strings = array.cast(pa.string())
     if pa.types.is_floating(kind):
         strings = pc.if_else(
@@ -109,7 +109,7 @@ def _member(array: Any) -> Any:
 
 def _joined(lists: Any, items: Any) -> Any:
     """Join the formatted `items` of each list with commas."""
-    offsets = np.append(0, np.cumsum(as_numpy(pc.list_value_length(lists).fill_null(0))))
+    offsets = np.append(0, np.cumsum(pc.list_value_length(lists).fill_null(0).to_numpy()))
     regrouped = pa.ListArray.from_arrays(pa.array(offsets, pa.int32()), items, mask=lists.is_null())
     return pc.binary_join(regrouped, ",")
 
@@ -118,11 +118,6 @@ def _quoted(strings: Any) -> Any:
     if pc.any(pc.match_substring_regex(strings, r'["\\\x00-\x1f]')).as_py():
         return _mapped(strings, json_string)
     return concat('"', strings, '"')
-
-
-def _duration(ticks: int, digits: int) -> str:
-    seconds, fraction = divmod(abs(ticks), 10**digits)
-    return "-" * (ticks < 0) + f"PT{seconds}" + f".{fraction:0{digits}}".rstrip("0").rstrip(".") + "S"
 
 
 def _mapped(array: Any, convert: Callable[[Any], str]) -> Any:
