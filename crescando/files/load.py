@@ -23,6 +23,7 @@ from zoneinfo import ZoneInfo
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
+from msgspec.structs import replace
 
 from crescando.client.bulk.chunks import CHUNK_BYTES_MAX
 from crescando.client.bulk.load import Load, StagedPart
@@ -45,6 +46,7 @@ from crescando.errors import (
     StatementError,
     TypeMismatchError,
     UnknownTableError,
+    ValueTooLongError,
     counted,
 )
 from crescando.files.base import Findings, Input, Options, RowBatch, as_numpy, shown
@@ -235,7 +237,7 @@ def load_file(
             findings.notes["format"] = f"format: {dataset.format}"
             findings.unit = "row" if dataset.format in ("parquet", "arrow", "xlsx") else "line"
             rows = open_input(dataset, columns, options, findings)
-            loader = _Loader(store, rows, columns, on_conflict, findings)
+            loader = _Loader(store, rows, columns, on_conflict, findings, name)
             schema, outcome = loader.run(lambda: progress and progress(dataset.position, dataset.size))
     except FileError as error:
         error.path = findings.locate(error).path or name
@@ -350,10 +352,10 @@ class _Loader:
     """Stages and commits one file, and removes what it created if that fails."""
 
     def __init__(
-        self, store: Session, rows: Input, columns: Columns, rule: LoadRuleName, findings: Findings
+        self, store: Session, rows: Input, columns: Columns, rule: LoadRuleName, findings: Findings, path: str
     ) -> None:
         self._store, self._rows, self._columns, self._rule = store, rows, columns, rule
-        self._findings = findings
+        self._findings, self._path = findings, path
         self._creation: ControlHandle[Table] | None = None
         self._table_id = -1
         self._is_profiled = False  # Whether a full pass has ended, so that the types are final.
@@ -377,7 +379,7 @@ class _Loader:
                 self._discard()
             except CrescandoError as failure:
                 error.add_note(f"could not clean up table {self._columns.table!r}: {failure}")
-            if isinstance(error, ConstraintError):
+            if isinstance(error, ConstraintError) and not isinstance(error, ValueTooLongError):
                 raise self._located(error) from None
             raise
 
@@ -402,7 +404,7 @@ class _Loader:
                     if is_staging:
                         part, begun = part or self._begin(schema), layout
                         try:
-                            _write(part, batch)
+                            _write(part, batch, self._location)
                         except ConstraintError:
                             # Later rows can change how this one is read.
                             if self._is_profiled:
@@ -471,7 +473,7 @@ class _Loader:
         lines: list[int] = []
         if not values or values.keys() & self._columns.defaulted():
             return lines
-        bare = TableSchema(schema.name, tuple(ColumnDef(x, schema.column(x).type) for x in values), "")
+        bare = TableSchema(schema.name, tuple(replace(schema.column(x), nullable=True) for x in values), "")
         for batch in self._rows.batches():
             batch = self._typed(schema, self._rows.observe(batch))
             taken = convert_rows(bare, {name: batch.columns[name] for name in values})
@@ -494,10 +496,11 @@ class _Loader:
         lines = self._lines_with(schema, values, 2 if error.kind == "unique" else 1)
         if not lines:
             return error
-        cause = f"{error.cause} ({' and '.join(map(self._findings.location, lines))})"
-        located = type(error)(error.kind, error.table, error.constraint, error.columns, error.key, cause)
-        vars(located).update(vars(error), cause=cause)
-        return located
+        return _with_location(error, " and ".join(map(self._findings.location, lines)))
+
+    def _location(self, line: int) -> str:
+        location = self._findings.location(line)
+        return location if self._findings.files else f"{self._path}, {location}"
 
     def _duplicate(self, schema: TableSchema, conflict: LoadConflictError) -> FileError:
         if not conflict.keys:
@@ -517,6 +520,13 @@ class _Loader:
         )
 
 
+def _with_location(error: ConstraintError, location: str) -> ConstraintError:
+    cause = f"{error.cause} ({location})"
+    located = type(error)(error.kind, error.table, error.constraint, error.columns, error.key, cause)
+    vars(located).update(vars(error), cause=cause)
+    return located
+
+
 def _equals(array: Any, kind: DataType, value: Any) -> Any:
     if kind.is_packed and value is not None:
         (value,) = canonical_column(column_from_list([value], ColumnDef("value", kind))).to_list()
@@ -525,7 +535,7 @@ def _equals(array: Any, kind: DataType, value: Any) -> Any:
     )
 
 
-def _write(part: StagedPart, batch: RowBatch) -> None:
+def _write(part: StagedPart, batch: RowBatch, location: Callable[[int], str]) -> None:
     for name, array in batch.columns.items():
         if array.nbytes <= CHUNK_BYTES_MAX or array.type not in (pa.string(), pa.binary()):
             continue
@@ -534,7 +544,9 @@ def _write(part: StagedPart, batch: RowBatch) -> None:
             raise FileError(problem, int(batch.lines[row]), name)
     try:
         part.write(batch.columns)
-    except ConstraintError:
+    except ConstraintError as error:
+        if isinstance(error, TypeMismatchError) and error.row is not None:  # A string is too long.
+            raise _with_location(error, location(int(batch.lines[error.row]))) from None
         raise
     except TypeMismatchError as error:
         if error.row is not None:  # It counts within the batch.

@@ -30,9 +30,9 @@ from crescando.client.expressions.expression import (
     Expr,
     Literal,
     Placeholder,
+    call,
     connect,
 )
-from crescando.client.expressions.parameters import SUBQUERY
 from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Kind
@@ -58,6 +58,7 @@ from crescando.query.running import StatementRun
 from crescando.query.sequence_functions import has_sequence_call
 from crescando.query.translate import COMPARISONS, TableScope, is_constant_query
 from crescando.schema import DataType, TableSchema
+from crescando.sql.column_input import input_of
 from crescando.sql.dialects import EXPRESSION
 from crescando.sql.parser import Parser
 from crescando.sql.tree import Node, literal
@@ -157,6 +158,11 @@ class WriteScope(TableScope):
                 ancestor = ancestor.parent
             if ancestor and value.value is not None:
                 return value.cast(kind)
+        if kind is DataType.STRING and node.parent.key in _PREDICATES:
+            # A query compares this value exactly, whereas a constant would match its normal form too.
+            rules = filter(None, map(input_of, self.schema.columns))
+            if any(each.form and len(each.spellings(value.value)) > 1 for each in rules):
+                return call("concat", value, "")
         return value
 
     def _quantified(self, tested: Node, op: str, is_all: bool, query: Node) -> Expr:
@@ -175,13 +181,14 @@ class WriteScope(TableScope):
         typed = []
         for term in terms:
             kind = binder.projection(term).type
-            # The subquery's strings are stored values. The cast keeps them from being normalised as constants.
-            typed.append(LeftOperand(term.cast(kind) if kind is DataType.STRING else term, kind))
+            # The cast keeps the subquery's strings from being normalised as constants are.
+            is_string_column = kind is DataType.STRING and isinstance(term, ColumnName)
+            typed.append(LeftOperand(term.cast(kind) if is_string_column else term, kind))
         return quantified(typed, op, is_all, answer, is_filter=clause.key == "where")
 
     def subquery(self, node: Node, *, is_exists: bool = False) -> Placeholder:
         """Plan a query and return the parameter that will hold its result."""
-        key = f"{SUBQUERY}{self._subqueries.count}"
+        key = f"\0subquery {self._subqueries.count}"
         self._subqueries.count += 1
         if self._subqueries.results is not None:
             return Placeholder(key)

@@ -1,5 +1,6 @@
 """Sample partitioners, and a way to install them for one test."""
 
+import zlib
 from contextlib import contextmanager
 
 import pytest
@@ -22,6 +23,13 @@ class Stripes:
             return [(0, 2**64 - 1)]
         stripes = range(low // self.width, high // self.width + 1)[:8]
         return [((each % 8) << 61,) * 2 for each in stripes]
+
+
+class Checksum:
+    """Takes keys of any class."""
+
+    def positions(self, column):
+        return [zlib.crc32(str(key).encode()) << 32 for key in column]
 
 
 class Newer(Stripes):

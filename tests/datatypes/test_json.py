@@ -7,6 +7,7 @@ import sys
 import pytest
 
 import crescando
+from crescando.client.data.columns import string_column
 from crescando.datatypes import json
 from crescando.datatypes.registry import DataError
 from crescando.engine.functions import FUNCTIONS, json_comparison
@@ -69,7 +70,9 @@ def test_length_and_containment_are_limited(monkeypatch):
 def test_an_unchecked_document_is_normalized_or_reported():
     with crescando.open(dialect="postgres") as store:
         store.sql("CREATE TABLE t (id integer PRIMARY KEY, doc jsonb)")
-        store.table("t").insert([(1, '{"a":0, "a":{"z":1e1,"y":2}}'), (2, "{")]).result()
+        # A `Column` is stored as it is, as in the restore of an old backup.
+        documents = string_column(crescando.DataType.STRING, ['{"a":0, "a":{"z":1e1,"y":2}}', "{"], None)
+        store.table("t").insert({"id": [1, 2], "doc": documents}).result()
         query = """SELECT doc ->> 'a', doc = '{"a": {"y": 2.0, "z": 10}}' FROM t WHERE id = $1"""
         assert store.sql(query, [1]).rows() == [('{"y": 2, "z": 10}', True)]
         with pytest.raises(crescando.errors.CrescandoError, match="invalid input syntax for type json"):

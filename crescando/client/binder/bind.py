@@ -53,7 +53,6 @@ from crescando.client.expressions.expression import (
 from crescando.client.expressions.interval import DAY_US, UNITS, parts_of, steps_of
 from crescando.client.expressions.parameters import (
     NOW,
-    SUBQUERY,
     UNBOUND,
     Convert,
     Rebind,
@@ -257,13 +256,18 @@ class Binder:
 
     def _spelled_comparison(self, op: str, column: Expr, other: Expr, expression: Call) -> Term | None:
         """Bind the comparison of a column that has `_spelling_rules` with a constant; None for any other."""
-        if (rules := self._spelling_rules(column)) is None or not _is_constant(other):
+        if (rules := self._spelling_rules(column)) is None:
+            return None
+        if isinstance(other, Call) and other.target is DataType.STRING and self._is_string(other.args[0]):
+            other = other.args[0]  # CAST(... AS UUID) is only a cast to string.
+        if not isinstance(other, Literal | Placeholder):
             return None
         term, constant = self._typed(column, None), self._bind(other)
         assert isinstance(constant, _Untyped)
         with suppress(Rebind):
             return self._comparison(op, term, constant.converted(partial(only_spelling, rules)), expression)
-        assert rules.form is not None and not isinstance(constant.value, Unbound)
+        assert rules.form is not None
+        assert not isinstance(constant.value, Unbound)
         self.is_reusable &= not _has_placeholder(other)
         if op in ("=", "<>"):
             is_equal = self._membership(InList(column, (constant.value,)))
@@ -272,6 +276,11 @@ class Binder:
         if term.type is DataType.STRING:
             term = _apply(rules.form.operator, term)
         return self._comparison(op, term, self._bind(Literal(rules.spellings(constant.value)[0])), expression)
+
+    def _is_string(self, expression: Expr) -> bool:
+        if isinstance(expression, Placeholder):
+            return isinstance(self._values.get(expression.key), str)
+        return isinstance(expression, Literal) and isinstance(expression.value, str)
 
     def _is_rounded(self, term: Term, scale: int) -> bool:
         """Check that a term's values have at most `scale` fractional digits, whatever its type."""
@@ -675,7 +684,7 @@ class Binder:
                 bound = bound.converted(partial(cast_operand, target))
             elif isinstance(bound.value, str) and not target.is_number:
                 bound = bound.converted(partial(_cast_string, target))
-        elif target is DataType.STRING and bound.type is target:
+        elif bound.type is target and DataType.STRING in (target, target.descriptor.element):
             return bound
         elif target.is_decimal and bound.type.scale <= target.scale:
             bound = wide.without_widening(bound) or bound  # A result that overflows would not fit either.
@@ -906,12 +915,6 @@ def _defers_to(left: _Untyped, right: _Untyped) -> bool:
     if isinstance(left.value, float):
         return isinstance(right.value, Decimal)
     return isinstance(right.value, dt.date) and (isinstance(left.value, str) or left.source is NOW)
-
-
-def _is_constant(expression: Expr) -> bool:
-    if isinstance(expression, Placeholder):
-        return not str(expression.key).startswith(SUBQUERY)
-    return isinstance(expression, Literal)
 
 
 def _has_placeholder(source: Any) -> bool:

@@ -93,7 +93,13 @@ def checked_column(table: str, column: ColumnDef, values: Column) -> Column:
         or strings.char_lengths().max() <= limit
     ):
         return values
-    fitted = [fitted_value(table, column, value) for value in values.to_list()]
+    fitted = []
+    for row, value in enumerate(values.to_list()):
+        try:
+            fitted.append(fitted_value(table, column, value))
+        except _UnsentError as error:
+            error.column, error.row = column.name, row
+            raise
     return string_column(values.type, fitted, values.valid)
 
 

@@ -145,7 +145,9 @@ def _from_arrow(name: str, array: Any) -> DataType:
         return array_type(infer_type(name, array.flatten()))
     if types.is_decimal(kind):
         precision = max(kind.precision, kind.scale)
-        if kind.scale >= 0 and precision <= DIGITS_MAX:
+        # Without values, nothing shows that fewer digits would suffice.
+        most = PRECISION_MAX if array.null_count == len(array) else DIGITS_MAX
+        if kind.scale >= 0 and precision <= most:
             return DataType.decimal(precision, kind.scale)
         return _reduced_decimal(array.drop_null().unique().to_pylist(), kind.scale)
     found = _NUMPY.get({"float": "float32", "double": "float64"}.get(str(kind), str(kind)))

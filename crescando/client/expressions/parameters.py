@@ -55,9 +55,6 @@ Value = Constant | Unbound
 
 Convert = Callable[[Constant], Constant]
 
-SUBQUERY = "\0subquery "
-"""Begins the key of a placeholder that holds the result of a subquery."""
-
 NOW = Placeholder("\0now")
 """The current time is a parameter, so that no plan holds it and all replicas see one value."""
 

@@ -218,7 +218,7 @@ def printable(array: Value) -> Value:
 def explicitly(value: Value, kind: Type) -> Value:
     """Convert to an array as CAST does, which truncates strings."""
     if not kind.length or kind.element.category != "string":
-        return converted(value, kind)
+        return converted(values.verbatim(value, kind), kind)
     array = with_items(converted(value, TEXT.array))
     if array.is_listed and len(array.items) <= VARIADIC_MAX:
         return Value.of(kind, items=[values.explicitly(each, kind.element) for each in array.items])

@@ -74,7 +74,7 @@ def comparable(values: Sequence[Value], symbol: str) -> list[Value]:
         return [each if each.type.name == "bpchar" else converted(each, BPCHAR) for each in values]
     if kind.category == "string" and kind.name != "name":
         kind = TEXT
-        values = [verbatim(each) if each.type.name == "bpchar" else each for each in values]
+        values = [verbatim(each, TEXT) for each in values]
     if kind.is_float:  # The store would read a float parameter as a decimal.
         values = [converted(x, FLOAT8) if x.type.data_type.is_wide_decimal else x for x in values]
     kind = NUMERIC if kind == VARDECIMAL else kind

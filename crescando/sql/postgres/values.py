@@ -26,7 +26,6 @@ from crescando.sql.postgres.routines import ROUTINES
 from crescando.sql.postgres.system import type_named
 from crescando.sql.postgres.types import (
     BOOL,
-    BPCHAR,
     FLOAT4,
     FLOAT8,
     INT4,
@@ -126,9 +125,12 @@ def padded(value: Value) -> Value:
     return Value(value.shown, TEXT) if value.shown else value
 
 
-def verbatim(value: Value) -> Value:
-    """Hide a column's declared type from the store, which would normalise the constants compared with it."""
-    return replace(value, node=cast(value.node, TEXT).node) if value.node.key == "column" else value
+def verbatim(value: Value, kind: Type) -> Value:
+    """Keep the store from normalising the constants that are compared with a column as the type `kind`."""
+    loses_form = value.type.name in ("bpchar", "uuid", "json", "jsonb") and kind.name in ("text", "varchar")
+    if not loses_form or value.node.key not in ("column", "paren", "subquery"):
+        return value
+    return replace(value, node=cast(value.node, value.type).node)
 
 
 def scalar(value: Value) -> Value:
@@ -213,8 +215,6 @@ def converted(value: Value, kind: Type) -> Value:
             return cast(value.node, kind)
         if kind.name == "bpchar" and source.name != "bpchar":
             return Value(function("rtrim", value.node), kind)
-        if source.category in ("uuid", "json"):
-            value = verbatim(value)
         return replace(value, type=kind, shown=None)
     if (source.name, kind.name) == ("jsonb", "json"):
         return replace(value, type=kind)
@@ -291,8 +291,7 @@ def _numeric(value: Value, kind: Type) -> Value:
 
 def explicitly(value: Value, kind: Type) -> Value:
     """Convert a value as CAST does, which truncates strings."""
-    if value.type.base == BPCHAR and kind.name in ("text", "varchar"):
-        value = verbatim(value)
+    value = verbatim(value, kind)
     if kind.category != "string" or not (length := kind.length or int(kind.name == "char")):
         return converted(value, kind)
     if kind.name == "char" and value.type.category not in ("string", "unknown"):

@@ -12,6 +12,7 @@ import pytest
 from crescando.client.expressions import functions as f
 from crescando.client.expressions.expression import DEPTH_MAX, Call, Expr, Literal, col, lit, param
 from crescando.errors import PredicateError, TypeMismatchError
+from crescando.sql.constant import type_of
 
 a, b = col("a"), col("b")
 
@@ -121,7 +122,7 @@ def test_deep_nesting_is_refused_when_built() -> None:
 )
 def test_values_of_no_column_type_are_refused_with_the_substitute(value: object, fix: str) -> None:
     with pytest.raises(TypeMismatchError, match=fix):
-        lit(value)
+        type_of(lit(value).value)
 
 
 def test_numpy_instants_are_utc() -> None:
