@@ -308,7 +308,7 @@ def test_a_missing_table_is_created_and_takes_every_value_that_fits(spark, at, s
 def test_a_table_like_a_frame_has_the_types_of_table_schema(spark, store):
     df = spark.sql("SELECT 1 AS id, now() AS at, localtimestamp() AS wall, 1::decimal(38,18) AS price")
     alike = store.create_table(fresh("alike"), like=df, primary_key="id").schema
-    wanted = [("id", "int32"), ("at", "timestamp"), ("wall", "timestamp_ntz"), ("price", "decimal(18,9)")]
+    wanted = [("id", "int32"), ("at", "timestamp"), ("wall", "timestamp_ntz"), ("price", "decimal(38,18)")]
     for schema in (alike, table_schema("t", df, primary_key="id")):
         assert [(column.name, column.type.value) for column in schema.columns] == wanted
 
