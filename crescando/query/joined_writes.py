@@ -85,6 +85,7 @@ def plan_update_or_delete(context: PlanContext, node: Node) -> SqlPlan:
     is_joined = bool(node.args.get("sources")) or any(map(has_sequence_call, _inputs(node)))
     is_joined |= any(_is_row_subquery(each) for each in node.expressions)
     queries = [each for root in _inputs(node) for each in _own_nodes(root) if each.key in QUERIES]
+    is_joined |= any(each.parent.name == "array_of_rows" for each in queries)  # Only a query can build it.
     if queries and node.this and not is_joined:
         is_joined = bool(target_columns(context, node, queries))
     return (JoinedWrite if is_joined else UpdateOrDelete)(context, node)
@@ -218,7 +219,6 @@ class JoinedWrite(WritePlan):
         scope = WriteScope(context, table, Subqueries(None))
         self.schema, self._kind = scope.schema, Kind(node.key)
         self._check(scope, node)
-        self._locked = LockedSubqueries(context, node)
         constants: dict[str, Expr] = {}
         self._selected: list[tuple[tuple[str, ...], Node]] = []
         for names, value in scope.set_list(node) if self._kind is Kind.UPDATE else ():
@@ -245,6 +245,7 @@ class JoinedWrite(WritePlan):
         self._binding = Binding(context.dispatcher, template, self.schema)
         self._tree = self._select(node, scope.label, foreign)
         self._query, self._join_keys = plan_query(context, self._tree), _JoinKeys.of(context, node, scope)
+        self._locked = LockedSubqueries(context, node, self._tree)
         self._calls = self._query if isinstance(self._query, SequenceOutputs) else None
         if self._calls:  # They run once, whereas the query is repeated until its rows are locked.
             self._tree, self._query = self._calls.tree, self._calls.query
@@ -353,7 +354,9 @@ class JoinedWrite(WritePlan):
         # A locking clause that could not take its locks relies on validation.
         is_validated = not isinstance(dispatcher, TransactionDispatcher) or locking_queries(self._tree)
         strength = LockStrength.UPDATE if self._kind is Kind.DELETE else LockStrength.NO_KEY_UPDATE
-        answer: Answer = query() if is_validated else rows_to_write(run, self.schema, strength, query)
+        answer: Answer = (
+            query() if is_validated else rows_to_write(run, self.schema, strength, query, self._identity)
+        )
         if dispatcher.catalog().get(self.schema.name) != self.schema:
             self.rebind(params, dispatcher.catalog())
         if len(answer) > CHANGED_MAX:

@@ -1,16 +1,14 @@
 """Plans queries with FOR UPDATE or FOR SHARE.
 
-A transaction with row locks runs the query with the keys of its tables as further outputs, locks those rows,
-and runs it again to see them as they are now. Any other transaction has its commit validate the query. So
-does one whose rows have no keys to lock, as those of a view or a group.
+A transaction with row locks runs the query with the identities of its rows as further outputs, locks those
+rows, and runs it again to see them as they are now. Any other transaction has its commit validate the query.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from contextlib import nullcontext, suppress
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import ExitStack, nullcontext
 from dataclasses import replace
-from itertools import count
 from typing import Any
 
 import numpy as np
@@ -22,30 +20,36 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import PENDING, ReadHandle, StepsHandle
 from crescando.client.execution.local_rows import hashable
 from crescando.client.expressions.expression import Literal
-from crescando.errors import StatementError
+from crescando.engine.statement.shape import Column
+from crescando.errors import ConflictError, NotSupportedError, TableChangedError
 from crescando.protocol.commits import require_writable
+from crescando.query.locked_subqueries import locking_queries as locking_queries
+from crescando.query.locked_subqueries import require_lockable, with_clause_lifted, with_results
+from crescando.query.logical.binder import bind
+from crescando.query.logical.locked_tables import Identities
 from crescando.query.plans import ParamValues, PlanContext, SqlPlan
 from crescando.query.running import StatementRun
 from crescando.query.select import TableQuery, plan_query, row_bounds
-from crescando.query.translate import AGGREGATES, TableScope, label_of, named_table
+from crescando.query.sequence_outputs import SequenceOutputs
+from crescando.query.translate import TableScope
 from crescando.schema import TableSchema
-from crescando.sql.tree import LockStrength, Node, RowLock, column, identifier
-from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.layout import Values
+from crescando.sql.tree import LockStrength, Node
+from crescando.transactions.dispatcher import StoredRow, TransactionDispatcher
+from crescando.transactions.flights import StatementFlight
+from crescando.transactions.layout import Values, identity_columns
 from crescando.transactions.locking_overlay import LISTED_MAX
+from crescando.transactions.moves import Trail
 
 _LIMIT = "\0locked rows"
 
 _PASSES_MAX = 4
 """After so many, a query with LIMIT returns rows that it has locked even if newer ones precede them."""
 
-Row = tuple[tuple[TableSchema, Values], ...]
-"""The keys of the stored rows that make up a row of the result."""
+_MOVES_MAX = 1_000
+"""How often a statement follows rows that have moved before it could lock them."""
 
-
-def locking_queries(node: Node) -> list[Node]:
-    """Return the queries in a tree that have a locking clause."""
-    return [each for each in node.walk() if isinstance(each.value, RowLock)]
+Row = tuple[StoredRow, ...]
+"""The stored rows that make up a row of the result."""
 
 
 def plan_locking(context: PlanContext, node: Node) -> SqlPlan:
@@ -54,46 +58,71 @@ def plan_locking(context: PlanContext, node: Node) -> SqlPlan:
     return LockingQuery(context, node, plan) if context.parsed.locks and locking_queries(node) else plan
 
 
+class LockedSubqueries:
+    """The locking clauses of a statement, whose subqueries all occur in the query `checked`.
+
+    If one cannot lock its rows, PostgreSQL's dialect refuses it, and the store's has the commit validate it.
+    """
+
+    def __init__(self, context: PlanContext, node: Node, checked: Node | None = None) -> None:
+        self._context, self._node, self._checked = context, node, checked or node
+        queries = locking_queries(node) if context.parsed.locks else []
+        self.exist = any(each is not node for each in queries)
+        self.can_lock = True
+        try:
+            if queries:
+                require_lockable(context, self._checked)
+        except NotSupportedError:
+            if context.parsed.source and any(each.value.wait for each in queries):
+                raise
+            self.can_lock = False
+
+    def restricted(self, run: StatementRun, params: Params) -> Node | None:
+        """Lock the rows of the subqueries and return the statement on those, or None if it is unchanged."""
+        transaction, context = run.dispatcher, self._context
+        if not (isinstance(transaction, TransactionDispatcher) and transaction.mode.locks):
+            return None
+        if context.parsed.source and not self.can_lock:
+            require_lockable(context, self._checked)
+        if not (self.exist and self.can_lock):
+            return None
+        with transaction.not_writing():
+            return with_results(self._node, lambda query: plan_locking(context, query).run(run, params))
+
+
 class LockingQuery(SqlPlan):
-    """A query with a locking clause. `query` is its plan without that."""
+    """A query with a locking clause at any depth. `query` is its plan without locks."""
+
+    _rows: _LockedRows | None = None
 
     def __init__(self, context: PlanContext, node: Node, query: SqlPlan) -> None:
         super().__init__(context)
-        self.query, self._lock = query.guard_names(), node.value
-        self._tables = _locked_tables(context, node) if locking_queries(node) == [node] else []
-        # Only a plan that its caller can repeat may fail with `TableChangedError` in flight.
-        self._is_plain = (
-            bool(self._tables) and context.is_exact and not (self._lock.wait or node.args.get("offset"))
-        )
-        if not self._tables:
-            refuse_waiting_options(context, node)
+        self._context, self.query = context, query.guard_names()
+        # Sequence functions run once, whereas the rest is repeated until its rows are locked.
+        self._calls = query if isinstance(query, SequenceOutputs) else None
+        node = with_clause_lifted(self._calls.tree if self._calls else node)
+        self._subqueries = LockedSubqueries(context, node)
+        self._strength: LockStrength | None = None
+        """The lock of a query that `try_submit` may send."""
+        if not self._subqueries.can_lock or self._subqueries.exist:
             return
-        scope = TableScope(context.parsed, {}, None)
-        offset, limit = (
-            scope.expression(x.expression) if x else Literal(None)
-            for x in map(node.args.get, ("offset", "limit"))
-        )
-        self._bounds = offset, limit
-        keys = [column(label, name) for label, schema in self._tables for name in schema.primary_key]
-        outputs = [_aliased(each, str(n)) for n, each in enumerate(keys)]
-        bound = Node("limit", expression=Node("placeholder", -1, _LIMIT))
-        keyed = node.copy(expressions=[*node.expressions, *outputs], limit=bound, offset=None)
-        parsed = replace(context.parsed, keys=(*self.keys, _LIMIT))
-        self._keyed, self._n_keys = (
-            plan_query(replace(context, parsed=parsed), keyed).guard_names(),
-            len(keys),
-        )
+        if not (identities := Identities(bind(context.parsed, context.catalog, node))).tables:
+            return
+        self._rows, lock = _LockedRows(context, node, identities), identities.tables[0].lock
+        # Only a plan that its caller can repeat may fail with `TableChangedError` in flight.
+        if context.is_exact and not (lock.wait or node.args.get("offset")):
+            self._strength = lock.strength
 
     def try_submit(self, dispatcher: Dispatcher, params: Params) -> Any:
         """See `SqlPlan.try_submit`. A query of one row by key is a single statement of the transaction."""
         if not (
-            self._is_plain
+            self._strength is not None
             and isinstance(dispatcher, TransactionDispatcher)
             and isinstance(self.query, TableQuery)
         ):
             return None
         request, finish = self.query.bind(params)
-        flight = dispatcher.read_locked(request, self._lock.strength)
+        flight = dispatcher.read_locked(request, self._strength)
         return flight and ReadHandle(dispatcher.home, finish, flight)  # type: ignore[arg-type]
 
     def run_or_submit(self, dispatcher: Dispatcher, params: Params) -> Any:
@@ -106,162 +135,166 @@ class LockingQuery(SqlPlan):
         transaction = run.dispatcher
         if not isinstance(transaction, TransactionDispatcher):
             return self.query.run(run, params)
-        is_locking = transaction.mode.locks and self._tables
-        with nullcontext() if is_locking and transaction.mode.is_read_committed else transaction.writing():
-            return (
-                self._locked(run, transaction, self.values(params))
-                if is_locking
-                else self.query.run(run, params)
-            )
-
-    def _locked(self, run: StatementRun, transaction: TransactionDispatcher, values: ParamValues) -> Answer:
-        offset, limit = row_bounds(self._bounds, values)
-        n_wanted, locked = None if limit is None else offset + limit, set[Row]()
-        passes = count()
-        while True:
-            is_late, n_read = next(passes) >= _PASSES_MAX, n_wanted
-            if n_read is not None and self._lock.wait == "skip locked":
-                n_read += sum(transaction.count_locked(schema) for _, schema in self._tables)
-            answer: Answer = self._keyed.run(
-                run, ParamValues({**values, _LIMIT: None if is_late else n_read})
-            )
-            rows = self._rows(answer)
-            chosen = [at for at, row in enumerate(rows) if row in locked][:n_wanted]
-            # Without LIMIT, a row that has appeared since the first pass is not part of the result.
-            if locked and (n_wanted is None or (is_late and len(chosen) == n_wanted)):
-                break
-            flight = transaction.lock_rows(rows, self._lock, n_wanted)
-            run.track(flight)
-            chosen = StepsHandle(transaction.home, flight.outcome_steps, "a row lock").result(run.left_s)
-            if locked.issuperset(rows[at] for at in chosen) and (
-                len(chosen) == n_wanted or is_late or len(rows) != n_read
-            ):
-                break
-            locked.update(rows[at] for at in chosen)
-        width, indexes = len(answer.names) - self._n_keys, np.array(chosen[offset:], np.int64)
-        return Answer.of(
-            answer.position, answer.names[:width], [take(x, indexes) for x in answer._columns[:width]]
-        )
-
-    def _rows(self, answer: Answer) -> list[Row]:
-        columns, tables = iter(answer._columns[len(answer.names) - self._n_keys :]), []
-        for _, schema in self._tables:
-            keys = zip(*(next(columns).to_list() for _ in schema.primary_key), strict=True)
-            tables.append([(schema, hashable(key)) for key in keys])
-        # An outer join can leave a table without a row.
-        return [tuple(each for each in row if None not in each[1]) for row in zip(*tables, strict=True)]
+        transaction.check_writable()
+        node = self._subqueries.restricted(run, params)
+        if not (transaction.mode.locks and self._subqueries.can_lock):
+            with transaction.writing():
+                return self.query.run(run, params)
+        with nullcontext() if transaction.mode.is_read_committed else transaction.writing():
+            if node is not None:
+                answer = plan_locking(self._context, node).run(run, params)
+            elif self._rows is not None:
+                answer = self._rows.run(run, transaction, self.values(params))
+            else:
+                return self.query.run(run, params)
+        return self._calls.completed(run, params, answer) if self._calls else answer
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the query."""
         return self.query.explain(run, params)
 
 
+class _LockedRows:
+    """Runs a query whose only locking clause is its own, until it returns rows that were already locked."""
+
+    def __init__(self, context: PlanContext, node: Node, identities: Identities) -> None:
+        self._tables, self._names = identities.tables, tuple(each.name for each in identities.columns)
+        for each in self._tables:
+            if each.schema.followed:
+                require_writable(each.schema)
+        scope = TableScope(context.parsed, {}, None)
+        offset, limit = (
+            scope.expression(x.expression) if x else Literal(None)
+            for x in map(node.args.get, ("offset", "limit"))
+        )
+        self._bounds = offset, limit
+        keyed = node.copy(limit=Node("limit", expression=Node("placeholder", -1, _LIMIT)), offset=None)
+        keyed.value = node.value._replace(selects_identities=True)
+        parsed = replace(context.parsed, keys=(*context.parsed.keys, _LIMIT))
+        self._keyed = plan_query(replace(context, parsed=parsed), keyed).guard_names()
+
+    def run(self, run: StatementRun, transaction: TransactionDispatcher, values: ParamValues) -> Answer:
+        offset, limit = row_bounds(self._bounds, values)
+        if limit is None:
+            with ExitStack() as stack:
+                trails = [
+                    stack.enter_context(transaction.trails.recording(x.schema.id)) for x in self._tables
+                ]
+                answer, chosen = self._lock_all(run, values, trails)
+        else:
+            answer, chosen = self._lock_first(run, transaction, values, offset + limit)
+        width, indexes = len(answer.names) - len(self._names), np.array(chosen[offset:], np.int64)
+        return Answer.of(
+            answer.position, answer.names[:width], [take(x, indexes) for x in answer._columns[:width]]
+        )
+
+    def _lock_all(
+        self, run: StatementRun, values: ParamValues, trails: Sequence[Trail]
+    ) -> tuple[Answer, list[int]]:
+        """Lock the rows of the first result, wherever they move. Rows that appear later are left out."""
+        answer, rows = self._read(run, values, None)
+        for _ in range(_MOVES_MAX):
+            chosen, held = self._lock(run, rows, None)
+            requested = _parts(rows[at] for at in chosen)
+            if not rows:
+                return answer, []
+            answer, rows = self._read(run, values, None)
+            expected = {
+                (number, identity)
+                for number, trail in enumerate(trails)
+                for identity in trail.follow(key for table, key in requested if table == number)
+            }
+            if not expected <= held | _parts(rows):
+                continue  # A row may have moved anywhere.
+            known = requested | expected
+            chosen = [at for at, row in enumerate(rows) if known.issuperset(row)]
+            rows = [rows[at] for at in chosen]
+            if held >= _parts(rows):
+                return answer, chosen
+        raise _always_moving()
+
+    def _lock_first(
+        self, run: StatementRun, transaction: TransactionDispatcher, values: ParamValues, n_wanted: int
+    ) -> tuple[Answer, list[int]]:
+        skipping = [each.schema for each in self._tables if each.lock.wait == "skip locked"]
+        held: set[StoredRow] = set()
+        for n_passes in range(_MOVES_MAX):
+            is_late = n_passes >= _PASSES_MAX
+            n_read = None if is_late else n_wanted + sum(map(transaction.count_locked, skipping))
+            answer, rows = self._read(run, values, n_read)
+            chosen = [at for at, row in enumerate(rows) if held.issuperset(row)][:n_wanted]
+            if is_late and len(chosen) == n_wanted:
+                return answer, chosen
+            chosen, taken = self._lock(run, rows, n_wanted)
+            if held >= _parts(rows[at] for at in chosen) and (len(chosen) == n_wanted or len(rows) != n_read):
+                return answer, chosen
+            held |= taken
+        raise _always_moving()
+
+    def _lock(
+        self, run: StatementRun, rows: Sequence[Row], n_wanted: int | None
+    ) -> tuple[list[int], set[StoredRow]]:
+        assert isinstance(run.dispatcher, TransactionDispatcher)
+        tables = [(each.schema, each.lock) for each in self._tables]
+        chosen, held = _result(run, run.dispatcher.lock_rows(tables, rows, n_wanted))
+        return chosen, held
+
+    def _read(self, run: StatementRun, values: ParamValues, limit: int | None) -> tuple[Answer, list[Row]]:
+        answer: Answer = self._keyed.run(run, ParamValues({**values, _LIMIT: limit}))
+        if tuple(answer.names[-len(self._names) :]) != self._names:
+            raise TableChangedError
+        columns = iter(answer._columns[-len(self._names) :])
+        rows: list[list[StoredRow]] = [[] for _ in range(len(answer))]
+        for number, table in enumerate(self._tables):
+            identities = _tuples([next(columns) for _ in identity_columns(table.schema)])
+            for row, identity in zip(rows, identities, strict=True):
+                if not table.is_optional or any(each is not None for each in identity):
+                    row.append((number, identity))
+        return answer, list(map(tuple, rows))
+
+
 def rows_to_write(
-    run: StatementRun, schema: TableSchema, strength: LockStrength, query: Callable[[], Answer]
+    run: StatementRun,
+    schema: TableSchema,
+    strength: LockStrength,
+    query: Callable[[], Answer],
+    identity: Sequence[str] = (),
 ) -> Answer:
-    """Run a query whose first columns are the keys of the rows that a write will change.
+    """Run a query whose first columns, the primary key or `identity`, find the rows that a write changes.
 
     Under READ COMMITTED with locks, these rows are locked and read again. Otherwise the commit validates it.
     """
-    transaction, locked = run.dispatcher, set[Row]()
+    transaction, identity = run.dispatcher, schema.primary_key or identity
     assert isinstance(transaction, TransactionDispatcher)
-    if not (transaction.mode.locks and transaction.mode.is_read_committed and schema.primary_key):
+    if not (transaction.mode.locks and transaction.mode.is_read_committed):
         return query()
-    for _ in range(_PASSES_MAX):
+    held, n_passes = set[Values](), 0
+    for _ in range(_MOVES_MAX):
         with transaction.not_writing():
             answer = query()
         if len(answer) > LISTED_MAX:
             break
-        keys = zip(*(each.to_list() for each in answer._columns[: len(schema.primary_key)]), strict=True)
-        rows: list[Row] = [((schema, hashable(key)),) for key in sorted(keys)]
-        if locked.issuperset(rows):
+        keys = _tuples(answer._columns[: len(identity)])
+        if held.issuperset(keys):
             return answer
-        flight = transaction.lock_rows(rows, RowLock(strength, "", ()), None)
-        run.track(flight)
-        StepsHandle(transaction.home, flight.outcome_steps, "a row lock").result(run.left_s)
-        locked.update(rows)
+        held.update(_result(run, transaction.lock_matching(schema, identity, keys, strength)))
+        if held.issuperset(keys) and (n_passes := n_passes + 1) == _PASSES_MAX:
+            break
     return query()
 
 
-class LockedSubqueries:
-    """The locking queries inside a write with a join, which is otherwise evaluated as a whole.
-
-    Each must read one table with a key of one column. It runs first, and is then restricted to its keys.
-    """
-
-    def __init__(self, context: PlanContext, node: Node) -> None:
-        self._node, self._queries = node, list[tuple[Node, SqlPlan]]()
-        common = {each.alias.lower() for each in node.walk() if each.key == "cte"}
-        queries = locking_queries(node) if context.parsed.locks else []
-        with suppress(StatementError):  # A correlated one cannot run alone.
-            for each in queries:
-                if not common.isdisjoint(x.name.lower() for x in each.walk() if x.key == "table"):
-                    break
-                match _locked_tables(context, each):
-                    case [(label, schema)] if len(schema.primary_key) == 1 and locking_queries(each) == [
-                        each
-                    ]:
-                        key = column(label, schema.primary_key[0])
-                        keyed = each.copy(expressions=[*each.expressions, _aliased(key, "key")])
-                        self._queries.append((key, plan_locking(context, keyed)))
-        if len(self._queries) < len(queries):
-            self._queries.clear()
-            refuse_waiting_options(context, node)
-
-    def restricted(self, run: StatementRun, params: Params) -> Node | None:
-        """Lock the rows and return the write without locking clauses, or None if no row can be locked."""
-        transaction = run.dispatcher
-        if not (self._queries and isinstance(transaction, TransactionDispatcher) and transaction.mode.locks):
-            return None
-        node = self._node.copy()
-        for query, (key, plan) in zip(locking_queries(node), self._queries, strict=True):
-            with transaction.not_writing():
-                keys = tuple(row[-1] for row in plan.run(run, params))
-            condition = Node("in", this=key.copy(), expressions=[Node("constants", -1, keys or (None,))])
-            if where := query.args.get("where"):
-                condition = Node("and", expressions=[where.this, condition])
-            query.args.update(where=Node("where", this=condition), limit=None, offset=None)
-            query.value = None
-        return node.linked()
+def _tuples(columns: Sequence[Column]) -> list[Values]:
+    return list(map(hashable, zip(*(each.to_list() for each in columns), strict=True)))
 
 
-def _aliased(node: Node, name: str) -> Node:
-    return Node("alias", this=node, alias=identifier(f"\0{name}"))
+def _parts(rows: Iterable[Row]) -> set[StoredRow]:
+    return {part for row in rows for part in row}
 
 
-def refuse_waiting_options(context: PlanContext, node: Node) -> None:
-    """Refuse NOWAIT and SKIP LOCKED where no row can be locked. The store's dialect ignores them."""
-    for each in locking_queries(node) if context.parsed.source else ():
-        if option := each.value.wait:
-            problem = (
-                "it needs a query on tables with primary keys, at the top of a statement or inside a write"
-            )
-            raise context.parsed.unsupported(each, f"{option.upper()} is not supported here; {problem}")
+def _result(run: StatementRun, flight: StatementFlight) -> Any:
+    run.track(flight)
+    return StepsHandle(run.dispatcher.home, flight.outcome_steps, "a row lock").result(run.left_s)
 
 
-def _locked_tables(context: PlanContext, node: Node) -> list[tuple[str, TableSchema]]:
-    """Return the label and schema of each table to lock; none unless all of them have a key."""
-    args = node.args
-    if (
-        node.key != "select"
-        or not args.get("from_")
-        or any(map(args.get, ("distinct", "group", "having", "with_")))
-    ):
-        return []
-    calls = (x for each in node.expressions for x in each.walk() if x.key == "function")
-    if any(each.this in AGGREGATES for each in calls):
-        return []
-    items: Sequence[Node] = [each.this for each in (args["from_"], *(args.get("joins") or ()))]
-    wanted, tables = {each.lower() for each in node.value.tables}, []
-    for item in items:
-        if wanted and (item.alias or item.name).lower() not in wanted:
-            continue
-        if item.key != "table" or item.this.key != "identifier" or item.args.get("joins"):
-            return []
-        schema = named_table(context.parsed, item, context.catalog)
-        if schema.followed:
-            require_writable(schema)
-        if not schema.primary_key or (item.alias and item.args["alias"].columns):
-            return []
-        tables.append((item.alias or label_of(schema), schema))
-    return tables
+def _always_moving() -> ConflictError:
+    return ConflictError("other transactions keep changing the rows to lock; run the transaction again")

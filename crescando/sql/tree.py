@@ -70,6 +70,34 @@ class RowLock(NamedTuple):
     strength: LockStrength
     wait: str
     tables: tuple[str, ...]
+    clauses: tuple[RowLock, ...] = ()
+    """The clauses as written, if it is the `combined` form of several."""
+    selects_identities: bool = False
+    """Whether the query also returns the identities of the rows to lock; only a planner sets it."""
+
+    @property
+    def sql(self) -> str:
+        """The clause without its tables."""
+        return f"FOR {self.strength.name.replace('_', ' ')} {self.wait.upper()}".rstrip()
+
+    @staticmethod
+    def combined(clauses: Sequence[RowLock]) -> RowLock:
+        """Return the strongest lock of several clauses, on all their tables. NOWAIT overrides SKIP LOCKED."""
+        waits = {each.wait for each in clauses}
+        are_named = all(each.tables for each in clauses)
+        return RowLock(
+            max(each.strength for each in clauses),
+            "nowait" if "nowait" in waits else max(waits),
+            tuple(name for each in clauses for name in each.tables) if are_named else (),
+            tuple(clauses),
+        )
+
+    def of(self, label: str) -> RowLock | None:
+        """Return the lock of an item of FROM, if a clause applies to it."""
+        found = [
+            x for x in self.clauses or [self] if not x.tables or label.lower() in map(str.lower, x.tables)
+        ]
+        return RowLock.combined(found)._replace(tables=(), clauses=()) if found else None
 
 
 class Node:

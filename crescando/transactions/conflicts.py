@@ -32,7 +32,7 @@ from crescando.schema import ColumnDef
 from crescando.sql.clock import current_time
 from crescando.sql.tree import LockStrength
 from crescando.transactions.layout import TableLayout, Values, excluding, projector
-from crescando.transactions.overlay import KeyedOverlay, Overlay
+from crescando.transactions.overlay import KeyedOverlay, Overlay, has_update
 from crescando.transactions.probes import probe_of
 
 _Keys = Sequence[Key]
@@ -101,11 +101,15 @@ def _without_conflicts(overlay: Overlay, writes: Sequence[Request], keys: _Keys)
     probes = {
         at: probe_of(overlay, names) for at, names in enumerate(keys) if names != layout.schema.primary_key
     }
+    # DO UPDATE locks the existing rows, even those that its condition skips.
+    lock = overlay.lock_rows_with if has_update(writes) else overlay.lock
     for at, probe in probes.items():
-        yield from overlay.lock(keys[at], wanted[at], LockStrength.NO_KEY_UPDATE)
+        yield from lock(keys[at], wanted[at], LockStrength.NO_KEY_UPDATE)
         probe.start(wanted[at])
     taken: set[tuple[int, Values]] = set()
     for at, values in enumerate(wanted):
+        if at not in probes and has_update(writes):
+            yield from overlay.lock_rows(values, LockStrength.NO_KEY_UPDATE)
         found = yield from probes[at].counts(values) if at in probes else _existing(overlay, values)
         taken.update((at, each) for each in found)
     remaining = []

@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from functools import partial
-from itertools import chain
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from msgspec import structs
@@ -63,10 +63,12 @@ from crescando.transactions.conflicts import depends_on_rows, write_resolving
 from crescando.transactions.ending import Ending
 from crescando.transactions.enforcement import Enforcement, Write
 from crescando.transactions.flights import QueuedStatement, StatementFlight
+from crescando.transactions.keyless_locking import KeylessLockingOverlay
 from crescando.transactions.layout import Values, layout_of
 from crescando.transactions.locking_overlay import LockingOverlay
 from crescando.transactions.locks import Locker
 from crescando.transactions.mode import DEFAULT_MODE, Mode
+from crescando.transactions.moves import Trails
 from crescando.transactions.overlay import KeyedOverlay, KeylessOverlay, Mark, Overlay, are_same
 from crescando.transactions.read_point import ReadPoint, Repeats
 from crescando.transactions.reads import ReadSet
@@ -81,6 +83,9 @@ if TYPE_CHECKING:
     from crescando.transactions.drafts.draft import Draft
 
 V = TypeVar("V")
+
+StoredRow = tuple[int, Values]
+"""The index of one of a query's tables, and the identity of a row there."""
 
 
 _TOO_LATE = "a write of the transaction completed while it was being cancelled; roll back and run it again"
@@ -591,61 +596,104 @@ class TransactionDispatcher(Dispatcher):
         overlay.is_used = True
         return [outcome]
 
-    def lock_rows(
-        self, rows: Sequence[Sequence[tuple[TableSchema, Values]]], lock: RowLock, n_wanted: int | None
-    ) -> StatementFlight:
-        """Queue the locking of the first `n_wanted` rows of a query; the result is their indexes.
+    @property
+    def trails(self) -> Trails:
+        """Reports the rows that other transactions move, if this one takes locks."""
+        return self._rounds.trails
 
-        Each row consists of keys. With SKIP LOCKED, those that another transaction has locked do not count.
+    def lock_rows(
+        self,
+        tables: Sequence[tuple[TableSchema, RowLock]],
+        rows: Sequence[Sequence[StoredRow]],
+        n_wanted: int | None,
+    ) -> StatementFlight:
+        """Queue the locking of the first `n_wanted` rows of a query, apart from those that it must skip.
+
+        The result is their indexes, and the stored rows that are now locked: not those that have moved.
         """
+        return self._enqueue_locking(
+            [schema for schema, _ in tables], self._lock_rows(tables, rows, n_wanted)
+        )
+
+    def lock_matching(
+        self, schema: TableSchema, columns: Sequence[str], values: Sequence[Values], strength: LockStrength
+    ) -> StatementFlight:
+        """Queue `Overlay.lock_matching`."""
+
+        def steps() -> Steps[Sequence[Values]]:
+            yield from self._await_table(schema)
+            return (yield from self.overlay_of(schema).lock_matching(columns, values, strength))
+
+        return self._enqueue_locking([schema], steps())
+
+    def _enqueue_locking(self, tables: Sequence[TableSchema], steps: Steps[Any]) -> StatementFlight:
         self.check_usable()
         self.check_writable()
-        return self._enqueue(self._lock_rows(rows, lock, n_wanted), False)
+
+        def statement() -> Steps[list[Any]]:
+            self._blind.clear()
+            overlays = list(map(self.overlay_of, tables))
+            try:
+                for each in tables:
+                    yield from self._await_table(each, LockMode.LOCKED_ROWS)
+                result = yield from steps
+            except (SchemaChanged, RefusedError) as error:
+                yield from self._raise_change(error, overlays)
+                raise
+            for overlay in overlays:
+                overlay.is_used = True
+            return [result]
+
+        return self._enqueue(statement(), False)
 
     def _lock_rows(
-        self, rows: Sequence[Sequence[tuple[TableSchema, Values]]], lock: RowLock, n_wanted: int | None
-    ) -> Steps[list[Any]]:
-        locker, chosen, keys = self._locker, list[int](), dict[Overlay, list[Values]]()
-        assert locker is not None
-        self._blind.clear()
-        for at, row in enumerate(rows):
-            if len(chosen) == n_wanted:
-                break
-            mark, parts = locker.mark(), [(self.overlay_of(schema), key) for schema, key in row]
-            for overlay, key in parts if lock.wait else ():
-                (name,) = overlay.layout.lock_names(overlay.layout.schema.primary_key, [key])
-                if not locker.try_acquire(name, lock.strength):
-                    if lock.wait == "nowait":
-                        table = overlay.layout.schema.name
-                        raise LockNotAvailableError(f'could not obtain lock on row in relation "{table}"')
-                    locker.revert(mark)
-                    break
-            else:
-                chosen.append(at)
-                for overlay, key in parts:
-                    keys.setdefault(overlay, []).append(key)
-        try:
-            for overlay, listed in keys.items():
-                yield from self._await_table(overlay.layout.schema, LockMode.LOCKED_ROWS)
-                yield from overlay.lock_rows(listed, lock.strength)
+        self,
+        tables: Sequence[tuple[TableSchema, RowLock]],
+        rows: Sequence[Sequence[StoredRow]],
+        n_wanted: int | None,
+    ) -> Steps[tuple[list[int], set[StoredRow]]]:
+        available = (at for at, row in enumerate(rows) if self._is_available(tables, row))
+        chosen, held = list(islice(available, n_wanted and min(n_wanted, len(rows)))), set[StoredRow]()
+        for number, (schema, lock) in enumerate(tables):
+            overlay = self.overlay_of(schema)
+            if keys := list({key: None for at in chosen for table, key in rows[at] if table == number}):
+                locked = yield from overlay.lock_rows(keys, lock.strength)
+                held.update((number, key) for key in locked)
                 if self._sender.snapshot is not None:
-                    yield from self._require_unchanged(overlay, listed, lock.strength)
-                overlay.is_used = True
-        except (SchemaChanged, RefusedError) as error:
-            yield from self._raise_change(error, keys)
-            raise
-        return [chosen]
+                    yield from self._require_unchanged(overlay, keys, lock.strength)
+                if len(locked) < len(keys):
+                    break  # Locking the later tables before a moved row could cause a deadlock.
+        return chosen, held
+
+    def _is_available(self, tables: Sequence[tuple[TableSchema, RowLock]], row: Sequence[StoredRow]) -> bool:
+        """Take those locks of a row that must not wait; return False if SKIP LOCKED omits it."""
+        locker = self._locker
+        assert locker is not None
+        mark = locker.mark()
+        for number, identity in row:
+            schema, lock = tables[number]
+            layout = layout_of(self, schema)
+            if lock.wait and not locker.try_acquire(
+                layout.lock_namer(layout.identity)(identity), lock.strength
+            ):
+                if lock.wait == "nowait":
+                    raise LockNotAvailableError(f'could not obtain lock on row in relation "{schema.name}"')
+                locker.revert(mark)
+                return False
+        return True
 
     def _require_unchanged(self, overlay: Overlay, keys: list[Values], strength: LockStrength) -> Steps[None]:
         """Raise `ConflictError` if locked rows have changed since the snapshot, as PostgreSQL does."""
-        layout, keys = overlay.layout, list(dict.fromkeys(keys))
-        indices = tuple(layout.key_indices)
-        outputs = indices if strength is LockStrength.KEY_SHARE else tuple(range(len(layout.ids)))
-        lookup = Lookup.of(layout, indices, outputs)
-        (outcome,) = yield from ReadSet.run_unrecorded(self._sender, [lookup.read(keys, self._sender.seed())])
-        before = lookup.grouped(physical_rows(outcome))
-        now, _ = yield from self._rounds.look_up(lookup, keys, None)
-        if not are_same(list(map(before.get, keys)), list(map(now.get, keys))):
+        layout, seed = overlay.layout, self._sender.seed()
+        predicate = layout.key_predicate(keys, seed) if layout.key_indices else layout.among_rows(keys, seed)
+        request = layout.read(*predicate)
+        (outcome,) = yield from ReadSet.run_unrecorded(self._sender, [request])
+        before = {layout.identity_of(row): row for row in physical_rows(outcome)}
+        now = {layout.identity_of(row): row for row in (yield from self._rounds.read(request))}
+        if before.keys() != now.keys() or (
+            strength is not LockStrength.KEY_SHARE
+            and not are_same([*before.values()], [*map(now.get, before)])
+        ):
             raise ConflictError("a locked row has changed since the transaction's snapshot; run it again")
 
     def _check_schema(self, request: Request) -> None:
@@ -779,6 +827,8 @@ class TransactionDispatcher(Dispatcher):
             layout, locker = layout_of(self, schema), self._locker
             if locker is not None and schema.primary_key and self.mode.is_read_committed:
                 overlay = LockingOverlay(layout, self._sender, locker, self._rounds)
+            elif locker is not None and self.mode.is_read_committed:
+                overlay = KeylessLockingOverlay(layout, self._sender, locker, self.trails)
             else:
                 kind = KeyedOverlay if schema.primary_key else KeylessOverlay
                 overlay = kind(layout, ReadSet(self._sender), locker)
@@ -866,6 +916,12 @@ class TransactionDispatcher(Dispatcher):
             yield from self.table_locks.await_writable(schema)
         if (has_waited or schema.locked_by) and self.catalog().get(schema.name) != schema:
             raise SchemaChanged
+
+    def lock_table(self, name: str, mode: LockMode) -> Steps[None]:
+        """Lock a table that a constraint involves. The caller looks up its definition afterwards."""
+        while self._locker is not None:
+            with suppress(SchemaChanged):
+                return (yield from self._await_table(self.catalog().get(name), mode))
 
     def _run_generating(self, parts: list[list[Request]], sources: Sequence[Rebindable]) -> Steps[list[Any]]:
         """Run a statement with identity columns. Its own keys move no counter until the commit."""
@@ -1135,6 +1191,9 @@ class TransactionDispatcher(Dispatcher):
         overlays = list(self._overlays.values())
         ending = self._ending = Ending(self._sender, overlays, self._blind)
         locker, is_read_committed = self._locker, self.mode.is_read_committed
+        if has_writes and locker is not None and self._rounds.trails.active:
+            for overlay in overlays:
+                self.trails.report(overlay.layout.schema.id, overlay.moves)
         # Other clients learn of locked rows only through a commit.
         must_send = has_writes and locker is not None and bool(locker.rows)
         may_share = is_read_committed and (must_send or (has_writes and any(x.log for x in overlays)))

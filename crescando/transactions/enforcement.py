@@ -33,12 +33,15 @@ from crescando.transactions.deferral import ConstraintName, Deferral, current_ke
 from crescando.transactions.layout import FEW, TableLayout, Values, projector
 from crescando.transactions.overlay import Mark, Overlay, RowChange
 from crescando.transactions.probes import probe_of
+from crescando.transactions.table_locks import LockMode
 from crescando.transactions.units import units_of
 
 T = TypeVar("T")
 
 CASCADE_DEPTH_MAX = 1_000
 """How many levels of referencing rows one statement may delete or change."""
+
+_WRITING_ACTIONS = frozenset({"cascade", "set null", "set default"})
 
 Write = Callable[[Sequence[Request], bool], Steps[list[Count]]]
 """`Overlay.write`, or a function that builds on it."""
@@ -61,6 +64,9 @@ class Tables(Protocol):
 
     def overlay_of(self, schema: TableSchema) -> Overlay:
         """Return the transaction's view of one."""
+
+    def lock_table(self, name: str, mode: LockMode) -> Steps[None]:
+        """Lock one, if the transaction takes locks."""
 
     @property
     def enforcement(self) -> Enforcement:
@@ -183,12 +189,14 @@ class Enforcement:
     ) -> Steps[list[RowChange]]:
         """Apply a key's actions to the rows that reference values which have `moved`; see `_moved`."""
         yield from parent.lock(key.references, moved, LockStrength.UPDATE)
+        actions = {old: key.on_delete if new is None else key.on_update for old, new in moved.items()}
+        if not _WRITING_ACTIONS.isdisjoint(actions.values()):
+            yield from self._tables.lock_table(table, LockMode.ROW_EXCLUSIVE)
         child, layout = self._table(table), self._table(table).layout
         if key not in layout.schema.constraints:
             raise SchemaChanged
-        actions = {old: key.on_delete if new is None else key.on_update for old, new in moved.items()}
         restricted = [old for old, action in actions.items() if action == "restrict"]
-        if referenced := (yield from probe_of(child, key.columns).counts(restricted)):
+        if referenced := (yield from _referenced(child, key, restricted)):
             raise orphaned(layout.schema, key, next(iter(referenced)))
         deleted = [old for old, action in actions.items() if action == "cascade" and moved[old] is None]
         updated = {old: new for old, new in moved.items() if new is not None and actions[old] == "cascade"}
@@ -276,13 +284,13 @@ class Enforcement:
                 raise SchemaChanged
             probe = probe_of(parent, key.references)
             missing = probe.without_local(missing)
-            yield from parent.lock(key.references, missing, LockStrength.KEY_SHARE)
+            yield from parent.lock_rows_with(key.references, missing, LockStrength.KEY_SHARE)
             # A unique value that this statement has removed cannot be in another stored row.
             found = yield from probe.counts([each for each in missing if values[each] or is_late])
             missing = [each for each in missing if each not in found]
         probe = probe_of(child, key.columns)
         unwritten = probe.without_local(missing)
-        referenced = set(missing).difference(unwritten) or (yield from probe.counts(unwritten))
+        referenced = set(missing).difference(unwritten) or (yield from _referenced(child, key, unwritten))
         broken = next((each for each in missing if each in referenced), None)
         if broken is None:
             return
@@ -290,6 +298,13 @@ class Enforcement:
         if key.table not in self._tables.catalog():
             raise violation(schema, key, broken, f"needs table {key.table!r}, which does not exist")
         raise (dangling if values[broken] else orphaned)(schema, key, broken)
+
+
+def _referenced(child: Overlay, key: ForeignKey, values: Sequence[Values]) -> Steps[dict[Values, int]]:
+    """Count the rows that reference some values, after waiting for the transactions that may delete them."""
+    if child.locker is not None and child.locker.count_others(child.layout.schema.id):
+        yield from child.lock_rows_with(key.columns, values, LockStrength.KEY_SHARE, is_unique=False)
+    return (yield from probe_of(child, key.columns).counts(values))
 
 
 def _verify_unique(overlay: Overlay, unique: Unique, values: Sequence[Values]) -> Steps[None]:

@@ -24,7 +24,7 @@ from crescando.client.integrity.checks import BoundCheck, row_condition
 from crescando.client.integrity.keys import ComputedKey
 from crescando.constraints import Check, Key, Unique
 from crescando.engine.expressions.constants import as_value
-from crescando.engine.expressions.row_hash import hash_rows
+from crescando.engine.expressions.row_hash import hash_each, hash_rows
 from crescando.engine.statement.partition import carries_positions, position_of, with_positions
 from crescando.engine.statement.ranges import (
     key_constant,
@@ -48,6 +48,7 @@ from crescando.engine.statement.shape import (
 )
 from crescando.protocol.requests import Request
 from crescando.schema import DataType, TableSchema
+from crescando.sql.tree import LockStrength
 from crescando.transactions.infallible import fixed_columns
 from crescando.transactions.locks import Name
 from crescando.types import FULL_RING, KeyRange
@@ -76,6 +77,7 @@ class TableLayout:
         self.types = tuple(column.type for column in schema.columns)
         self.indices = {column: index for index, column in enumerate(self.ids)}
         self.key_indices = [schema.column_names.index(name) for name in schema.primary_key]
+        self.identity = identity_columns(schema)
         self.placing_indices = frozenset(self.indices_of(schema.key_columns))
         self._partition = schema.column_names.index(schema.partition_key) if schema.partition_key else 0
         self._constrained = frozenset(
@@ -145,6 +147,22 @@ class TableLayout:
     def key_of(self, row: Values) -> Values:
         """Return a row's primary key."""
         return hashable(map(row.__getitem__, self.key_indices))
+
+    def identity_of(self, row: Values) -> Values:
+        """Return the values that name a row's lock."""
+        return self.key_of(row) or hashable(row)
+
+    @cached_property
+    def unique_keys(self) -> dict[tuple[str, ...], Callable[[Values], Values]]:
+        """The `projector` of each unique constraint that a foreign key could reference."""
+        keys = [x.columns for x in self.schema.enforced if isinstance(x, Unique) and x.is_on_columns]
+        return {each: projector(self, self.indices_of(each)) for each in keys}
+
+    def strength_of(self, before: Values | None, after: Values | None) -> LockStrength:
+        """Return the lock that a change needs. It stops FOR KEY SHARE if it removes a unique value."""
+        if after is None or (before and any(key(before) != key(after) for key in self.unique_keys.values())):
+            return LockStrength.UPDATE
+        return LockStrength.NO_KEY_UPDATE
 
     def lock_namer(self, columns: Key) -> Callable[[Values], Name]:
         """Return the function that names the lock on values. A foreign key may list columns in any order."""
@@ -238,6 +256,19 @@ class TableLayout:
         exact = condition("in", hashed, Parameter(len(lists) + 1, DataType.INT64, True))
         return conjunction((*_tests("in", refs), exact)), (*lists, seed, tuple(hashes))
 
+    def among_rows(self, rows: Sequence[Values], seed: int, names: Sequence[str] = ()) -> tuple[Term, Values]:
+        """Like `among`, for rows that may have NULLs. They consist of the columns `names`, or else of all."""
+        refs = [self.refs[index] for index in self.indices_of(names)] or self.refs
+        hashed = Apply("row_hash", (Parameter(0, DataType.INT64), *refs), DataType.INT64)
+        where = condition("in", hashed, Parameter(1, DataType.INT64, True))
+        parameters = seed, tuple(dict.fromkeys(hash_each(seed, rows)))
+        # A list of values lets the store skip most rows without hashing them.
+        for ref, values in zip(refs, zip(*rows, strict=True), strict=True):
+            if ref.type.is_integer and None not in values:
+                listed = condition("in", ref, Parameter(2, literal_type(ref.type), True))
+                return condition("and", listed, where), (*parameters, tuple(dict.fromkeys(values)))
+        return where, parameters
+
     def equal(self, indices: Sequence[int]) -> Term | None:
         """Return the predicate that compares some columns with as many parameters."""
         return conjunction(_tests("=", [self.refs[index] for index in indices]))
@@ -317,6 +348,16 @@ def layout_of(dispatcher: Dispatcher, schema: TableSchema) -> TableLayout:
     if layout is None:
         dispatcher.cache(("layout", id(schema)), layout := TableLayout(schema))
     return layout
+
+
+def identity_columns(schema: TableSchema) -> tuple[str, ...]:
+    """Return the columns that identify a row for its lock: the primary key, or else all."""
+    return schema.primary_key or schema.column_names
+
+
+def lock_order(identity: Values) -> list[tuple[bool, Any]]:
+    """Return the sort key of the order in which a statement locks rows."""
+    return [(each is None, each) for each in identity]
 
 
 def _is_key_value(column: ColumnRef, parameter: Parameter) -> bool:

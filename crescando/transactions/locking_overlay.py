@@ -20,6 +20,7 @@ from crescando.protocol.requests import ReadOutcome, Request
 from crescando.sql.tree import LockStrength
 from crescando.transactions.layout import TableLayout, Values
 from crescando.transactions.locks import LockedRow, Locker, Name
+from crescando.transactions.moves import Trail
 from crescando.transactions.overlay import KeyedOverlay, LocalRows, RowChange, are_same, exclude
 from crescando.transactions.probes import Probe
 from crescando.transactions.reads import ReadSet
@@ -144,14 +145,31 @@ class LockingOverlay(KeyedOverlay):
         self.locker.remember(self._locked, key, [] if row is None else [row])
         self.locker.remember(self.locker.rows, name, (self.layout, row, self._rows, position))
 
-    def lock_rows(self, keys: Sequence[Values], strength: LockStrength) -> Steps[None]:
-        """See `Overlay.lock_rows`."""
+    def lock_rows(self, keys: Sequence[Values], strength: LockStrength) -> Steps[Sequence[Values]]:
+        """See `Overlay.lock_rows`. The statement releases the keys that have no row."""
         if strength is LockStrength.KEY_SHARE:  # Others may still change the rest of the row.
-            yield from super().lock_rows(keys, strength)
-            yield from self.probe(self.layout.schema.primary_key).counts(keys)
-        else:
-            yield from self.claim(keys, strength)
-        self._tentative.clear()
+            return (yield from self._share_keys(list(dict.fromkeys(keys))))
+        yield from self.claim(keys, strength)
+        existing = {key for key, row in self._current(keys) if row is not None}
+        self._tentative = [each for each in self._tentative if each[0] or each[1] not in existing]
+        return list(existing)
+
+    def _share_keys(self, keys: list[Values]) -> Steps[list[Values]]:
+        probe = self.probe(self.layout.identity)
+        new = {
+            key: name
+            for key, name in zip(keys, self._names(keys), strict=True)
+            if name not in self.locker.held
+        }
+        yield from super().lock_rows(keys, LockStrength.KEY_SHARE)
+        existing = yield from probe.counts(keys)
+        for key in new.keys() - existing.keys():
+            del probe.found[key]
+            self.locker.weaken({new[key]: None})
+        return list(existing)
+
+    def _identities_with(self, columns: Key, values: Sequence[Values]) -> Steps[list[Values]]:
+        return self.probe(columns).stored_keys(values)
 
     def end_statement(self, *, has_failed: bool) -> None:
         """Release the rows and values that a statement has locked but not written."""
@@ -255,9 +273,15 @@ class LockingOverlay(KeyedOverlay):
         keys, where = self.layout.named_keys(request)
         if keys is None:
             return request.shape.where, (yield from self._found(request, strength))
-        keys = yield from self._worth_waiting_for(keys, where, request.parameters)
-        yield from self.claim(keys, strength)
-        return where, self._current(keys)
+        claimed = yield from self._worth_waiting_for(keys, where, request.parameters)
+        yield from self.claim(claimed, strength)
+        if len(claimed) < len(keys) and self._lacks_any(claimed):  # It may now have one of the other keys.
+            claimed = yield from self._worth_waiting_for(keys, where, request.parameters)
+            yield from self.claim(claimed, strength)
+        return where, self._current(claimed)
+
+    def _lacks_any(self, claimed: Iterable[Values]) -> bool:
+        return any(row is None for _, row in self._current(claimed))
 
     def _worth_waiting_for(
         self, keys: list[Values], where: Term | None, parameters: Values
@@ -285,18 +309,38 @@ class LockingOverlay(KeyedOverlay):
         shape = layout.shared_shape(Kind.READ, where, projections=outputs)
         read = Request(shape, parameters, key_ranges(layout.schema, where, parameters), schema=layout.schema)
         skipped, local = self._split_local()
-        outcome = yield from self._read_stored(exclude(read, skipped))
-        keys, self.reads.position = list(map(hashable, physical_rows(outcome))), outcome.position
-        if len(keys) <= LISTED_MAX and request is not self._truncation:
-            self._is_replayable = False
-            yield from self.claim(keys, strength)
-            return (dict(self._current(keys)) | dict(local)).items()
+        search = exclude(read, skipped)
+        with self._rounds.trails.recording(layout.schema.id) as trail:
+            keys = yield from self._keys(search)
+            if len(keys) <= LISTED_MAX and request is not self._truncation:
+                self._is_replayable = False
+                claimed = yield from self._claim_following(keys, search, trail, strength)
+                return (dict(self._current(claimed)) | dict(local)).items()
         yield from super().lock(layout.schema.primary_key, sorted(keys), strength)
         stored = {
             layout.key_of(row): row for row in (yield from self._fetch_stored(where, parameters, skipped))
         }
         self._base.update((key, row) for key, row in stored.items() if not self.has_read(key))
         return (dict(self._current(stored)) | dict(local)).items()
+
+    def _keys(self, search: Request) -> Steps[list[Values]]:
+        outcome = yield from self._read_stored(search)
+        self.reads.position = outcome.position
+        return list(map(hashable, physical_rows(outcome)))
+
+    def _claim_following(
+        self, keys: list[Values], search: Request, trail: Trail, strength: LockStrength
+    ) -> Steps[Iterable[Values]]:
+        """Claim the keys that a search has found, and those to which their rows have moved since."""
+        claimed: dict[Values, None] = {}
+        while keys:
+            yield from self.claim(keys, strength)
+            claimed.update(dict.fromkeys(keys))
+            expected = sorted(trail.follow(keys))
+            if self._lacks_any(each for each in expected if each in claimed):
+                expected = yield from self._keys(search)
+            keys = [each for each in expected if each not in claimed]
+        return claimed
 
     def _by_rows(self, request: Request, write: Steps[Count]) -> Steps[Count]:
         """Run an update or delete. Log its rows instead of it, if it could match others at the commit."""
@@ -340,17 +384,11 @@ class LockingOverlay(KeyedOverlay):
         self._base[key] = known[1]
         return True
 
-    def _names(self, keys: Iterable[Values]) -> list[Name]:
-        return self.layout.lock_names(self.layout.schema.primary_key, keys)
-
     def _replace_rows(self, request: Request, changes: list[RowChange]) -> Steps[list[RowChange]]:
         moved = [(key, new) for key, _, after in changes if (new := self.layout.key_of(after)) != key]
         yield from self.claim((old for old, _ in moved), LockStrength.UPDATE)
         yield from self.claim(new for _, new in moved)
         return (yield from super()._replace_rows(request, changes))
-
-    def _lock_changes(self, n_undo: int) -> Steps[None]:
-        yield from ()
 
     # The commit.
 
@@ -415,3 +453,8 @@ class _LockedProbe(Probe):
                 overlay.locker.remember(self.found, each, found.get(each, []))
         self._stored = {each: [hashable(row[width:]) for row in self.found[each]] for each in values}
         return self._counted(values)
+
+    def stored_keys(self, values: Sequence[Values]) -> Steps[list[Values]]:
+        """Return the primary keys of the stored rows that have some values."""
+        yield from self.counts(values)
+        return [key for keys in self._stored.values() for key in keys]

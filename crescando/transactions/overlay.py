@@ -39,9 +39,11 @@ from crescando.transactions.layout import (
     Values,
     coalesced,
     excluding,
+    lock_order,
     projector,
 )
-from crescando.transactions.locks import Locker
+from crescando.transactions.locks import Locker, Name
+from crescando.transactions.moves import Moves
 from crescando.transactions.reads import ReadSet, RecordedRead
 from crescando.transactions.sender import Sender
 from crescando.types import FULL_RING
@@ -51,6 +53,9 @@ if TYPE_CHECKING:
 
 CHANGED_MAX = 1 << 20
 """Maximum number of rows that one update or delete may fetch into the client."""
+
+FETCHES_MAX = 4 * FEW
+"""After so many predicates, a table without a key is fetched whole, since each read must exclude them all."""
 
 LocalRows = Iterable[tuple[Any, Values | None]]
 """Pairs of key and row; None means that the row does not exist."""
@@ -82,7 +87,7 @@ class Overlay:
     probes : dict
         The `probes.Probe` of each combination of columns that has needed one.
     n_fetches : int
-        Increases whenever `unfetched` begins to exclude more rows.
+        Increases whenever `unfetched` begins to exclude other rows.
     """
 
     n_fetches = 0
@@ -92,6 +97,8 @@ class Overlay:
         self.log: list[Request] = []
         self.is_used = self.has_all_rows = False
         self._rows: dict[Any, Values | None] = {}
+        self._base: dict[Any, Values | None] = {}
+        """The rows as they were read from the store, whereas `_rows` has the transaction's changes."""
         self._undo: list[tuple[Any, Values | None]] = []
         self._n_expanded = 0
         self._supplied: list[tuple[int, dict[int, int]]] = []
@@ -150,19 +157,77 @@ class Overlay:
             for name in self.layout.lock_names(columns, values):
                 yield from self.locker.acquire(name, strength)
 
-    def lock_rows(self, keys: Sequence[Values], strength: LockStrength) -> Steps[None]:
-        """Lock rows until the end of the transaction."""
-        return Overlay.lock(self, self.layout.schema.primary_key, sorted(keys), strength)
+    def lock_rows(self, keys: Sequence[Values], strength: LockStrength) -> Steps[Sequence[Values]]:
+        """Lock rows by their identity until the end of the transaction, and return those that it holds."""
+        yield from Overlay.lock(self, self.layout.identity, sorted(keys, key=lock_order), strength)
+        return keys
+
+    def lock_matching(
+        self, columns: Sequence[str], values: Sequence[Values], strength: LockStrength
+    ) -> Steps[Sequence[Values]]:
+        """Like `lock_rows`, by the values of some columns. These are the primary key if there is one."""
+        return self.lock_rows(values, strength)
+
+    def lock_rows_with(
+        self, columns: Key, values: Sequence[Values], strength: LockStrength, *, is_unique: bool = True
+    ) -> Steps[None]:
+        """Lock the stored rows that have some values and, if the key `is_unique`, those values too.
+
+        It holds no value while it waits for a row, since the row's holder needs that value to delete it.
+        """
+        if (locker := self.locker) is None or not values:
+            return
+        mark, awaited = locker.mark(), dict[Name, LockStrength | None]()
+        while True:
+            if is_unique:
+                yield from self.lock(columns, values, strength)
+                if columns == self.layout.identity:
+                    return
+            names = self._names((yield from self._identities_with(columns, values)))
+            busy = next((each for each in names if not locker.try_acquire(each, strength)), None)
+            if busy is None:
+                locker.weaken({name: before for name, before in awaited.items() if name not in names})
+                return
+            locker.revert(mark)
+            awaited = {busy: locker.held.get(busy)}
+            yield from locker.acquire(busy, strength)
+
+    def _identities_with(self, columns: Key, values: Sequence[Values]) -> Steps[list[Values]]:
+        layout = self.layout
+        predicate = layout.among(layout.parts_of(columns), list(zip(*values, strict=True)), self.reads.seed())
+        return list(map(layout.identity_of, (yield from self._stored_rows(*predicate))))
+
+    def _stored_rows(self, where: Term | None, parameters: Values) -> Steps[list[Values]]:
+        """Return the matching rows that `unfetched` leaves, without recording the read."""
+        if self.has_all_rows and not self.layout.key_indices:
+            return []
+        request = self.unfetched(self.layout.read(where, parameters))
+        (outcome,) = yield from ReadSet.run_unrecorded(self.reads.sender, [request])
+        self.reads.position = outcome.position
+        return self._rows_of(outcome)
+
+    def _names(self, identities: Iterable[Values]) -> list[Name]:
+        return self.layout.lock_names(self.layout.identity, identities)
+
+    def moves(self) -> Moves:
+        """Return what the commit does to the identities of stored rows."""
+        raise NotImplementedError
 
     def claim(self, keys: Iterable[Values]) -> Steps[None]:
         """Prepare for `KeyedOverlay.current` on the keys of an insert."""
         yield from ()
 
     def _lock_changes(self, n_undo: int) -> Steps[None]:
-        """Lock the rows that a write has changed. If their holder commits, this transaction conflicts."""
-        for key, _ in self._undo[n_undo:] if self.locker and self.layout.key_indices else ():
-            strength = LockStrength.UPDATE if self._rows[key] is None else LockStrength.NO_KEY_UPDATE
-            yield from self.lock_rows([key], strength)
+        """Lock the rows that a write has changed, as strongly as each change requires."""
+        if (locker := self.locker) is None:
+            return
+        layout, name_of = self.layout, self.layout.lock_namer(self.layout.identity)
+        for key, _ in self._undo[n_undo:]:
+            stored = self._base.get(key)
+            if identity := key if layout.key_indices else stored and layout.identity_of(stored):
+                name, strength = name_of(identity), layout.strength_of(stored, self._rows[key])
+                if not locker.try_acquire(name, strength):
+                    yield from locker.acquire(name, strength)
 
     def end_statement(self, *, has_failed: bool) -> None:
         """Called after each statement of a transaction that takes locks."""
@@ -209,7 +274,9 @@ class Overlay:
         self, where: Term | None, parameters: Values, skipped: list[Predicate]
     ) -> Steps[list[Values]]:
         request = self.layout.read(where, parameters)
-        outcome = yield from self.reads.run(exclude(request, skipped), is_cached=True)
+        return self._rows_of((yield from self.reads.run(exclude(request, skipped), is_cached=True)))
+
+    def _rows_of(self, outcome: ReadOutcome) -> list[Values]:
         if sum(map(len, outcome.pages)) > CHANGED_MAX:
             raise TransactionTooLargeError(
                 f"a statement in a transaction can change at most {CHANGED_MAX:,} rows of table "
@@ -314,8 +381,7 @@ class Overlay:
                     else self._update_or_delete(each)
                 )
                 counts.append((yield from steps))
-            if self.locker is not None:
-                yield from self._lock_changes(mark[1])
+            yield from self._lock_changes(mark[1])
         except Exception:
             self.revert(mark)
             raise
@@ -358,8 +424,10 @@ class Overlay:
     def rewrite(self, delete: Request, transform: Callable[[Values], Values]) -> Steps[Count]:
         """Replace each row that `delete` matches by a function of it."""
         where, local = yield from self._candidates(delete)
-        matching = self._matching(where, delete.parameters, local)
-        return (yield from self._move(delete, [(key, row, transform(row)) for key, row, _ in matching]))
+        matching, n_undo = self._matching(where, delete.parameters, local), len(self._undo)
+        result = yield from self._move(delete, [(key, row, transform(row)) for key, row, _ in matching])
+        yield from self._lock_changes(n_undo)
+        return result
 
     def _move(self, request: Request, changes: list[RowChange]) -> Steps[Count]:
         """Apply an update that no engine can execute, by deleting its rows and inserting new ones."""
@@ -425,14 +493,12 @@ class Overlay:
 
 
 class KeyedOverlay(Overlay):
-    """The overlay of a table with a primary key.
-
-    `_base` caches rows as they were read from the store, and `_rows` holds the transaction's changes.
-    """
+    """The overlay of a table with a primary key."""
 
     def __init__(self, layout: TableLayout, reads: ReadSet, locker: Locker | None = None) -> None:
         super().__init__(layout, reads, locker)
-        self._base: dict[Values, Values | None] = {}
+        self._origins: dict[Values, Values] = {}
+        """The stored key of each row whose key has changed, if the transaction takes locks."""
         self._lookups: dict[Values, RecordedRead] = {}
         self._insert_rows: dict[int, list[tuple[Values, Values]]] = {}
         """The keys and rows of each queued insert, by the request's identity."""
@@ -568,9 +634,28 @@ class KeyedOverlay(Overlay):
             if duplicates := taken or [key for key, n_rows in counts.items() if n_rows > 1]:
                 return [(key, None, Cause.DUPLICATE_KEY) for key in duplicates]
             yield from super()._replace_rows(request, changes)
+            if self.locker is not None:
+                origins = [self._origins.get(old, old) for old, _, _ in changes]
+                for new, origin in zip(keys, origins, strict=True):
+                    self.locker.remember(self._origins, new, origin)
         for key, row in zip(keys, rows, strict=True):
             self.set_row(key, row)
         return changes
+
+    def write(self, requests: Sequence[Request], skips_duplicates: bool) -> Steps[list[Count]]:
+        """See `Overlay.write`. DO UPDATE locks the existing rows, even those that its condition skips."""
+        if self.locker is not None and skips_duplicates and has_update(requests):
+            keys = [key for each in requests for key, _ in self._insert_rows.get(id(each), ())]
+            yield from self.lock_rows(keys, LockStrength.NO_KEY_UPDATE)
+        return (yield from super().write(requests, skips_duplicates))
+
+    def moves(self) -> Moves:
+        """See `Overlay.moves`."""
+        moves: Moves = {key: [] for key, row in self._rows.items() if row is None}
+        for new, origin in self._origins.items():
+            if self._rows.get(new) is not None:
+                moves.setdefault(origin, []).append(new)
+        return moves
 
     def writes(self) -> list[Request]:
         """Return the logged writes if they are few, and otherwise their net effect."""
@@ -614,7 +699,28 @@ class KeylessOverlay(Overlay):
         return self._rows.items()
 
     def _split_local(self) -> tuple[list[Predicate], LocalRows]:
-        return self._fetched, self._local_rows()
+        return self._skipped(), self._local_rows()
+
+    def _skipped(self) -> list[Predicate]:
+        return self._fetched
+
+    def _replace_rows(self, request: Request, changes: list[RowChange]) -> Steps[list[RowChange]]:
+        yield from super()._replace_rows(request, changes)
+        # The rows keep their numbers, which link them to their stored versions.
+        for number, _, after in changes:
+            self.set_row(number, after)
+        self._n_expanded = len(self.log)
+        return changes
+
+    def moves(self) -> Moves:
+        """See `Overlay.moves`."""
+        moves: Moves = {}
+        for number, row in self._rows.items():
+            if stored := self._base.get(number):
+                successors = moves.setdefault(self.layout.identity_of(stored), [])
+                if row is not None:
+                    successors.append(self.layout.identity_of(row))
+        return moves
 
     def local_counts(self, indices: Parts) -> Counter[Values]:
         """See `Overlay.local_counts`."""
@@ -628,9 +734,11 @@ class KeylessOverlay(Overlay):
     def fetch(self, where: Term | None, parameters: Values) -> Steps[LocalRows]:
         """See `Overlay.fetch`."""
         if not self.has_all_rows:
-            where = where if len(self._fetched) < 4 * FEW else None
-            stored = yield from self._fetch_stored(where, parameters, self._fetched)
-            self._rows.update(zip(self._numbers, stored, strict=False))
+            where = where if len(self._fetched) < FETCHES_MAX else None
+            stored = yield from self._fetch_stored(where, parameters, self._skipped())
+            numbered = dict(zip(self._numbers, stored, strict=False))
+            self._rows.update(numbered)
+            self._base.update(numbered)
             self._fetched.append((where, parameters))
             self._counts.clear()
             self.n_fetches += 1
@@ -657,6 +765,11 @@ class KeylessOverlay(Overlay):
     def writes(self) -> list[Request]:
         """Return the logged writes; without a key, their net effect cannot be expressed."""
         return coalesced(self.log)
+
+
+def has_update(requests: Iterable[Request]) -> bool:
+    """Return whether the writes of an ON CONFLICT statement are those of DO UPDATE."""
+    return any(each.shape.kind is Kind.UPDATE for each in requests)
 
 
 def _reads_several(request: Request, keys: Sequence[Values]) -> bool:

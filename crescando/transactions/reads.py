@@ -77,11 +77,11 @@ class ReadSet:
     def __init__(self, sender: Sender) -> None:
         self.completed: list[RecordedRead] = []
         self.position = Position(0)
-        self._sender = sender
+        self.sender = sender
 
     def seed(self) -> int:
         """Return a new random seed."""
-        return self._sender.seed()
+        return self.sender.seed()
 
     def _new(self, request: Request, keys: Sequence[Values] = (), *, is_cached: bool = False) -> RecordedRead:
         request, shape = _sequential(request), request.shape
@@ -90,14 +90,14 @@ class ReadSet:
             limited = self._limited(request)
         if limited is not None:
             requests = [limited.widened(request)]
-        elif (shape.projections and shape.limit is None) or self._sender.snapshot is not None:
+        elif (shape.projections and shape.limit is None) or self.sender.snapshot is not None:
             requests = [request]
         else:
             requests = [request, check]
         return RecordedRead(request, check, keys, requests, limited, is_cached=is_cached)
 
     def _limited(self, request: Request) -> LimitedShape | None:
-        home, key = self._sender.home, ("limited", id(request.shape))
+        home, key = self.sender.home, ("limited", id(request.shape))
         limited: LimitedShape | None = home.statements.get(key)
         if limited is None:
             assert request.schema is not None
@@ -107,7 +107,7 @@ class ReadSet:
     def start(self, request: Request, keys: Sequence[Values] = (), *, is_cached: bool = True) -> RecordedRead:
         """Submit a read."""
         read = self._new(request, keys, is_cached=is_cached)
-        read.sent = self._sender.send(read.requests)
+        read.sent = self.sender.send(read.requests)
         return read
 
     def run(self, request: Request, *, is_cached: bool = False) -> Steps[ReadOutcome]:
@@ -116,7 +116,7 @@ class ReadSet:
         try:
             return (yield from self.finish(read))
         except ReadCancelledError:
-            self._sender.cancel(read.sent)
+            self.sender.cancel(read.sent)
             raise
 
     @staticmethod
@@ -173,7 +173,7 @@ class ReadSet:
                 read.check = self._check(bounded)
                 self._record(read, _rows_digest(rows, read.check.parameters[-1]), positions)
                 return outcome
-            read.sent = self._sender.send([read.request, read.check])
+            read.sent = self.sender.send([read.request, read.check])
         return (yield from self._finish_locally(read.request))
 
     def _record(self, read: RecordedRead, digest: int | None, positions: Sequence[int]) -> None:
@@ -184,13 +184,13 @@ class ReadSet:
     def compute_digests(self) -> Steps[None]:
         """Run the checks that were postponed, on the snapshot that their reads saw."""
         if postponed := [each for each in self.completed if each.digest is None]:
-            sent = self._sender.send([each.check for each in postponed])
+            sent = self.sender.send([each.check for each in postponed])
             yield from sent
             for read, check in zip(postponed, sent, strict=True):
                 read.digest = digest_of(check.result())
 
     def _check(self, request: Request) -> Request:
-        home, key = self._sender.home, ("check", id(request.shape), len(request.parameters))
+        home, key = self.sender.home, ("check", id(request.shape), len(request.parameters))
         cached = home.statements.get(key)
         if cached is None:
             shape = request.shape
@@ -198,7 +198,7 @@ class ReadSet:
             cached = shape, check_shape(shape, shape.where, outputs_of(shape), len(request.parameters))
             home.cache(key, cached)
         return Request(
-            cached[1], (*request.parameters, self._sender.seed()), request.ranges, schema=request.schema
+            cached[1], (*request.parameters, self.sender.seed()), request.ranges, schema=request.schema
         )
 
     def _repeat_failed(self, read: RecordedRead) -> Steps[ReadOutcome]:
@@ -208,14 +208,14 @@ class ReadSet:
         """
         request = read.request
         shape = check_shape(request.shape, None, _columns(request), 0)
-        read.check = check = Request(shape, (self._sender.seed(),), (FULL_RING,), schema=request.schema)
+        read.check = check = Request(shape, (self.sender.seed(),), (FULL_RING,), schema=request.schema)
         for _ in range(TRIES):
-            first, second, third = self._sender.send([check, request, check])
+            first, second, third = self.sender.send([check, request, check])
             yield from (first, second, third)
             after: ReadOutcome = third.result()
             between = second.result().position if second.exception() is None else after.position - 1
             positions = [first.result().position, between, after.position]
-            if self._sender.snapshot or positions == [after.position - back for back in (2, 1, 0)]:
+            if self.sender.snapshot or positions == [after.position - back for back in (2, 1, 0)]:
                 self._record(read, digest_of(after), positions)
                 outcome: ReadOutcome = second.result()
                 return outcome

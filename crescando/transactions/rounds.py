@@ -39,6 +39,7 @@ from crescando.protocol.requests import Request, SchemaChanged
 from crescando.transactions.commit import commit_request, position_of
 from crescando.transactions.layout import FEW, Parts, TableLayout, Values, coalesced, inputs_of, projector
 from crescando.transactions.locks import LockTable
+from crescando.transactions.moves import Trails
 from crescando.transactions.reads import RecordedRead, check_shape
 from crescando.types import FULL_RING, NO_POSITION, Position
 
@@ -183,7 +184,7 @@ class Rounds:
         self._commits: list[Effects] = []
         self._n_in_flight = 0
         self._is_collecting = False
-        self.locks = LockTable.of(session)
+        self.locks, self.trails = LockTable.of(session), Trails()
         self._alone: tuple[Effects, Pending] | None = None
         """The commit in flight, if it has one member."""
 
@@ -220,6 +221,12 @@ class Rounds:
             outcome = batch.sent.result()
             batch.position, batch.found = outcome.position, lookup.grouped(physical_rows(outcome))
         return batch.found, Position(batch.position)
+
+    def read(self, request: Request) -> Steps[list[Values]]:
+        """Return the current rows of a read that is not part of a round."""
+        self._backend.submit_batch([request], [sent := Pending()])
+        yield sent
+        return physical_rows(sent.result())
 
     def commit(self, effects: Effects) -> None:
         """Add a commit to the next round."""

@@ -135,7 +135,13 @@ class _Statement:
             return False
         stored = yield from parent.probed(lookup, values)
         parent.is_used = True
-        return bool(stored) and not parent.is_written(hashable(stored[0][len(values) :]))
+        if not stored or parent.is_written(row_key := hashable(stored[0][len(values) :])):
+            return False
+        if key.references == schema.primary_key:
+            return True
+        return bool(
+            parent.locker.try_acquire(parent.layout.lock_namer(schema.primary_key)(row_key), _KEY_SHARE)
+        )
 
     def _counts(self, before: Values | None, after: Values | None) -> tuple[Count]:
         n_rows = int(before is not None or after is not None)
@@ -224,6 +230,8 @@ class ByKey(_Statement):
                     if type(value) is Cause:
                         return None
                 after = tuple(values)
+            if self._unique and not locker.try_acquire(name, self._layout.strength_of(row, after)):
+                return None
             if self._has_constraints and not (yield from self._is_valid(overlay, row, after, tables)):
                 return None
             if is_blind:

@@ -34,7 +34,7 @@ from crescando.protocol.requests import SchemaChanged
 from crescando.query.analytic.cancellation import Cancellation
 from crescando.query.analytic.compiler import Program, QueryCompiler
 from crescando.query.analytic.database import database
-from crescando.query.analytic.extracts import ExtractFetch, system_columns
+from crescando.query.analytic.extracts import ExtractFetch, TableExtract, system_columns
 from crescando.query.analytic.shared_extracts import SharedExtracts
 from crescando.query.logical.binder import bind
 from crescando.query.logical.plan import Query
@@ -85,6 +85,16 @@ class _QueryThreads:
 _threads = _QueryThreads()
 
 
+def _given_rows(query: Query, program: Program, position: Position) -> dict[TableExtract, list[Answer]]:
+    """Return the extracts of the relations that carry their own rows."""
+    given = {x.value.name: x.args.get("rows") for x in query.node.walk() if x.key == "relation"}
+    return {
+        each: [Answer.of(position, each.columns, [rows[name] for name in each.columns])]
+        for each in program.extracts
+        if (rows := given.get(each.schema.name))
+    }
+
+
 class AnalyticQuery:
     """A query for DuckDB, given its plan for `catalog`.
 
@@ -122,6 +132,8 @@ class AnalyticQuery:
                 fetched[0][0].position if fetched else Position(0),
                 dict(zip(stored, fetched, strict=True)),
             )
+            if self._parsed.locks:
+                known.update(_given_rows(self._bound[0], program, position))
             catalog = dispatcher.backend.catalog()
             pages = [
                 known.get(x)

@@ -10,6 +10,7 @@ from crescando.client.expressions.expression import Literal
 from crescando.errors import SqlError, UnknownColumnError, counted
 from crescando.query.expansion import ViewCatalog, opened, visible_names
 from crescando.query.logical.expressions import ExpressionBinder
+from crescando.query.logical.locked_tables import Identities
 from crescando.query.logical.plan import (
     COMMA,
     CommonTable,
@@ -32,7 +33,7 @@ from crescando.query.logical.scope import Names, NameScope, find_field
 from crescando.query.translate import check_args, label_of, name_of, named_table
 from crescando.schema import COLUMNS_MAX, TableSchema
 from crescando.sql.aggregates import aggregate_of
-from crescando.sql.tree import SET_OPERATIONS, Node, Parsed
+from crescando.sql.tree import SET_OPERATIONS, Node, Parsed, RowLock
 
 _TAIL = ("order", "limit", "offset")
 _AROUND = ("with_", *_TAIL)
@@ -89,6 +90,8 @@ class QueryBinder:
         What each table name has resolved to.
     uses : list of Reference
         The uses of fields so far.
+    locking : list of Query
+        The queries so far that have a locking clause.
     """
 
     def __init__(self, parsed: Parsed, catalog: Catalog, *, expands_views: bool = True) -> None:
@@ -97,11 +100,15 @@ class QueryBinder:
         self._views: dict[str, Query] = {}
         self.tables: dict[Node, Table] = {}
         self.uses: list[Reference] = []
+        self.locking: list[Query] = []
 
     def plan(self, node: Node) -> Query:
         """Bind a query that no other encloses."""
         try:
-            return self._query(node, NameScope(self._parsed))
+            query = self._query(node, NameScope(self._parsed))
+            if isinstance(node.value, RowLock) and node.value.selects_identities:
+                return Identities(query).query
+            return query
         except RecursionError:
             raise too_deep(self._parsed, node) from None
 
@@ -148,6 +155,8 @@ class QueryBinder:
         if n_items:
             uses = dict.fromkeys(self.uses[n_uses:])
             query.outer = [each for each in uses if cast(Field, each.target).item <= n_items]
+        if isinstance(node.value, RowLock):
+            self.locking.append(query)
         return query
 
     def _with(self, node: Node | None, outer: NameScope) -> tuple[list[CommonTable], NameScope]:
@@ -277,6 +286,8 @@ class QueryBinder:
         names = self._names(columns, alias, label_of(schema), schema.name)
         if query:
             _link(names.fields, query, map(schema.column_names.index, columns))
+        if relation and "rows" in relation.args:  # It needs no session.
+            relation = None
         table = Table(names.fields, schema, columns, len(alias.columns) if alias else 0, query, relation)
         self.tables[node] = table
         return table, names

@@ -225,7 +225,7 @@ class Parser(Alterations):
         args["expression"], node.value = self.stored_query()
         self.refuse("with check option", "with cascaded check option", "with local check option")
         has_parameters = not self.is_postgres and any(each.kind == "parameter" for each in self.tokens)
-        if has_parameters or (self.locks and not self.is_postgres):
+        if has_parameters or self.locks:
             self.at = start
             raise self.unsupported(
                 f"{'a parameter' if has_parameters else 'FOR UPDATE or FOR SHARE'} in a view"

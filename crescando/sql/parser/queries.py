@@ -33,9 +33,9 @@ class Queries(Calls):
         if (order := self.order_by()) is not None:
             args["order"] = order
         if self.key() in ("limit", "offset", "fetch", "for"):
-            self._lock(node)
+            locks = self._locks()
             self._limits(args)
-            self._lock(node)
+            self._attach(node, locks + self._locks())
         return node
 
     def with_clause(self) -> Node | None:
@@ -192,15 +192,24 @@ class Queries(Calls):
                 self.expect("only")
                 args["limit"] = Node("limit", expression=count)
 
-    def _lock(self, query: Node) -> None:
-        """Read locking clauses. Several count as one with the strongest lock on all their tables."""
+    def _locks(self) -> list[RowLock]:
+        locks = []
         while phrase := self.accept(*_LOCKS):
             tables = tuple(x[-1].name for x in self.listed(self.qualified)) if self.accept("of") else ()
-            lock = RowLock(LockStrength(_LOCKS.index(phrase)), self.accept("nowait", "skip locked"), tables)
-            if other := query.value:
-                tables = tables and other.tables and (*other.tables, *tables)
-                lock = RowLock(max(lock.strength, other.strength), lock.wait or other.wait, tables)
-            query.value, self.locks = lock, True
+            locks.append(
+                RowLock(LockStrength(_LOCKS.index(phrase)), self.accept("nowait", "skip locked"), tables)
+            )
+        return locks
+
+    def _attach(self, query: Node, locks: list[RowLock]) -> None:
+        """Make locking clauses the value of their query, inside any parentheses that add no other clause."""
+        if not locks:
+            return
+        while query.key == "subquery" and sum(map(bool, query.args.values())) == 1:
+            query = query.this
+        if own := query.value:
+            locks = [*(own.clauses or [own]), *locks]
+        query.value, self.locks = locks[0] if len(locks) == 1 else RowLock.combined(locks), True
 
     # FROM
 

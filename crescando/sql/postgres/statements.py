@@ -226,7 +226,7 @@ class Statement:
                 tree, outputs = binder.write(body) if body.key in _WRITES else _returned(binder.query(body))
         except RecursionError:
             raise _too_deep() from None
-        is_explain, is_locking = self.kind == "explain", self.kind != "ddl" and self.reader.locks
+        is_explain, is_locking = self.kind == "explain", self.reader.locks
         template = Template(self.text, tree, binder, is_explain=is_explain, is_locking=is_locking)
         if SESSION_KEY in template.keys and not system:
             raise needs_server("a type such as regclass")
