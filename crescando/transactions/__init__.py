@@ -5,5 +5,5 @@ writes at one log position. See ``docs/internals/transactions.md``.
 
 Reading order: mode, dispatcher, flights, overlay, layout, sender, reads, limits, ending, commit,
 read_point, savepoints, retry; then guarded, infallible, update_guards and blind_updates; for row locks,
-locks, rounds, locking_overlay and row_statements.
+lock_modes, locks, rounds, moves, locking_overlay, keyless_locking, row_statements and versions.
 """

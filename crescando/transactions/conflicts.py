@@ -168,7 +168,8 @@ def _with_defaults(overlay: Overlay, backend: Backend, write: Request) -> Steps[
     added = dict(zip(ids, columns, strict=False))
     for column in (each for each in omitted if not each.generated):
         if needs_sequence(column):
-            numbered = yield from sequence_defaults(backend, {column: len(new)})
+            current = overlay.reads.sender.home.current_values
+            numbered = yield from sequence_defaults(backend, {column: len(new)}, current)
             generated = fitted_column(layout.schema.name, column, numbered[column.name])
         elif column.identity is None:
             generated = fitted_column(layout.schema.name, column, default_column(column, len(new), now))

@@ -31,9 +31,9 @@ from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.tree import LockStrength
 from crescando.transactions.deferral import ConstraintName, Deferral, current_keys
 from crescando.transactions.layout import FEW, TableLayout, Values, projector
+from crescando.transactions.lock_modes import LockMode
 from crescando.transactions.overlay import Mark, Overlay, RowChange
 from crescando.transactions.probes import probe_of
-from crescando.transactions.table_locks import LockMode
 from crescando.transactions.units import units_of
 
 T = TypeVar("T")
@@ -190,8 +190,10 @@ class Enforcement:
         """Apply a key's actions to the rows that reference values which have `moved`; see `_moved`."""
         yield from parent.lock(key.references, moved, LockStrength.UPDATE)
         actions = {old: key.on_delete if new is None else key.on_update for old, new in moved.items()}
-        if not _WRITING_ACTIONS.isdisjoint(actions.values()):
-            yield from self._tables.lock_table(table, LockMode.ROW_EXCLUSIVE)
+        only_reads = _WRITING_ACTIONS.isdisjoint(actions.values())
+        yield from self._tables.lock_table(
+            table, LockMode.LOCKED_ROWS if only_reads else LockMode.ROW_EXCLUSIVE
+        )
         child, layout = self._table(table), self._table(table).layout
         if key not in layout.schema.constraints:
             raise SchemaChanged
@@ -277,6 +279,7 @@ class Enforcement:
     ) -> Steps[None]:
         """Raise an error if one of `values` is referenced but absent."""
         (table, key), missing = link, list(values)
+        yield from self._tables.lock_table(key.table, LockMode.LOCKED_ROWS)
         child = self._table(table)
         if key.table in self._tables.catalog() or key.table in (yield from self._tables.refreshed_catalog()):
             parent = self._table(key.table)

@@ -67,8 +67,6 @@ LOCKING = [
     "INSERT INTO note VALUES (2, 1)",
     "UPDATE item SET code = 9 WHERE id = 3",
     "UPDATE item SET code = 9 WHERE id = 4",
-    "UPDATE item SET n = 0 WHERE n <> 20; DELETE FROM item WHERE n = 0",
-    "UPDATE item SET n = 0 WHERE id = 1; SELECT n FROM item WHERE n = 0 FOR {s}",
     "SAVEPOINT s; UPDATE item SET n = 0; ROLLBACK TO s; UPDATE item SET n = 1 WHERE id = 2",
 ]
 HOLDERS = [
@@ -110,7 +108,7 @@ def outcome(connection, statement):
 
 def connect(conninfo):
     return psycopg.connect(
-        conninfo, autocommit=True, prepare_threshold=None, options="-cstatement_timeout=60s"
+        conninfo, autocommit=True, prepare_threshold=None, options="-cstatement_timeout=20s"
     )
 
 
@@ -124,10 +122,12 @@ class Database:
     def locks_of(self, statement, level):
         """Return a statement's outcome, and the rows that remain available to each strength."""
         self.holder.execute(f"BEGIN ISOLATION LEVEL {level}")
+        self.other.execute("BEGIN; SET LOCAL lock_timeout = 50")
         found = [outcome(self.holder, statement)]
         for table, strength in product(("item", "note", "tag"), STRENGTHS):
             found.append(outcome(self.other, f"SELECT id FROM {table} ORDER BY 1 FOR {strength} SKIP LOCKED"))
         self.holder.execute("ROLLBACK")
+        self.other.execute("ROLLBACK")
         return found
 
     def overlap(self, first, second, last="COMMIT"):
@@ -171,6 +171,8 @@ def test_waiters_find_the_rows_that_postgresql_finds(both):
     ]
     cases += [(HOLDERS[9], each, "DELETE FROM item WHERE id = 1; COMMIT") for each in WAITERS[-2:]]
     cases += [(HOLDERS[6], WAITERS[4], "ROLLBACK")]
+    for stronger in ("DELETE FROM item WHERE n = 0", "SELECT n FROM item WHERE n = 0 FOR UPDATE"):
+        cases.append((HOLDERS[8], f"UPDATE item SET n = 0 WHERE id = 4; {stronger}"))
     assert not (found := differences(both, Database.overlap, cases)), found
 
 
