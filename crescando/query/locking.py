@@ -37,6 +37,7 @@ from crescando.sql.tree import LockStrength, Node
 from crescando.transactions.dispatcher import StoredRow, TransactionDispatcher
 from crescando.transactions.flights import StatementFlight
 from crescando.transactions.layout import Values, identity_columns
+from crescando.transactions.lock_modes import LockMode
 from crescando.transactions.locking_overlay import LISTED_MAX
 from crescando.transactions.moves import Trail
 
@@ -175,6 +176,7 @@ class _LockedRows:
 
     def run(self, run: StatementRun, transaction: TransactionDispatcher, values: ParamValues) -> Answer:
         offset, limit = row_bounds(self._bounds, values)
+        _result(run, transaction.lock_tables([each.schema for each in self._tables], LockMode.LOCKED_ROWS))
         if limit is None:
             with ExitStack() as stack:
                 trails = [
@@ -194,10 +196,10 @@ class _LockedRows:
         """Lock the rows of the first result, wherever they move. Rows that appear later are left out."""
         answer, rows = self._read(run, values, None)
         for _ in range(_MOVES_MAX):
-            chosen, held = self._lock(run, rows, None)
-            requested = _parts(rows[at] for at in chosen)
             if not rows:
                 return answer, []
+            chosen, held = self._lock(run, rows, None)
+            requested = _parts(rows[at] for at in chosen)
             answer, rows = self._read(run, values, None)
             expected = {
                 (number, identity)
@@ -268,6 +270,7 @@ def rows_to_write(
     assert isinstance(transaction, TransactionDispatcher)
     if not (transaction.mode.locks and transaction.mode.is_read_committed):
         return query()
+    _result(run, transaction.lock_tables([schema], LockMode.ROW_EXCLUSIVE))
     held, n_passes = set[Values](), 0
     for _ in range(_MOVES_MAX):
         with transaction.not_writing():

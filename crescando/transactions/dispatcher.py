@@ -601,6 +601,15 @@ class TransactionDispatcher(Dispatcher):
         """Reports the rows that other transactions move, if this one takes locks."""
         return self._rounds.trails
 
+    def lock_tables(self, tables: Sequence[TableSchema], mode: LockMode) -> StatementFlight:
+        """Queue the table locks that a query needs before it searches for rows to lock."""
+
+        def steps() -> Steps[None]:
+            for each in tables:
+                yield from self._await_table(each, mode)
+
+        return self._enqueue_locking(tables, steps())
+
     def lock_rows(
         self,
         tables: Sequence[tuple[TableSchema, RowLock]],
@@ -621,8 +630,10 @@ class TransactionDispatcher(Dispatcher):
         """Queue `Overlay.lock_matching`."""
 
         def steps() -> Steps[Sequence[Values]]:
-            yield from self._await_table(schema)
-            return (yield from self.overlay_of(schema).lock_matching(columns, values, strength))
+            overlay = self.overlay_of(schema)
+            locked = yield from overlay.lock_matching(columns, values, strength)
+            overlay.is_used = True
+            return locked
 
         return self._enqueue_locking([schema], steps())
 
@@ -632,17 +643,11 @@ class TransactionDispatcher(Dispatcher):
 
         def statement() -> Steps[list[Any]]:
             self._blind.clear()
-            overlays = list(map(self.overlay_of, tables))
             try:
-                for each in tables:
-                    yield from self._await_table(each, LockMode.LOCKED_ROWS)
-                result = yield from steps
+                return [(yield from steps)]
             except (SchemaChanged, RefusedError) as error:
-                yield from self._raise_change(error, overlays)
+                yield from self._raise_change(error, map(self.overlay_of, tables))
                 raise
-            for overlay in overlays:
-                overlay.is_used = True
-            return [result]
 
         return self._enqueue(statement(), False)
 
@@ -661,6 +666,7 @@ class TransactionDispatcher(Dispatcher):
                 held.update((number, key) for key in locked)
                 if self._sender.snapshot is not None:
                     yield from self._require_unchanged(overlay, keys, lock.strength)
+                overlay.is_used = True
                 if len(locked) < len(keys):
                     break  # Locking the later tables before a moved row could cause a deadlock.
         return chosen, held

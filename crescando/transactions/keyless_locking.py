@@ -33,7 +33,7 @@ from crescando.transactions.layout import (
 from crescando.transactions.locking_overlay import LISTED_MAX
 from crescando.transactions.locks import Locker
 from crescando.transactions.moves import Trails
-from crescando.transactions.overlay import FETCHES_MAX, KeylessOverlay, LocalRows, Mark, exclude
+from crescando.transactions.overlay import FETCHES_MAX, KeylessOverlay, LocalRows, Mark, RowChange, exclude
 from crescando.transactions.reads import ReadSet, RecordedRead, check_shape
 from crescando.transactions.rounds import Effects, Found
 from crescando.transactions.sender import Sender
@@ -218,9 +218,9 @@ class KeylessLockingOverlay(KeylessOverlay):
             return request.shape.where, self._local_rows()
         return (yield from super()._candidates(request))
 
-    def _update_or_delete(self, request: Request) -> Steps[Count]:
+    def _evaluate(self, request: Request) -> Steps[tuple[Request, list[RowChange]]]:
         strength = LockStrength.NO_KEY_UPDATE if request.shape.assignments else LockStrength.UPDATE
-        return (yield from super()._update_or_delete((yield from self._restrict(request, strength))))
+        return (yield from super()._evaluate((yield from self._restrict(request, strength))))
 
     def rewrite(self, delete: Request, transform: Callable[[Values], Values]) -> Steps[Count]:
         """See `Overlay.rewrite`."""

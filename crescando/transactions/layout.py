@@ -160,7 +160,8 @@ class TableLayout:
 
     def strength_of(self, before: Values | None, after: Values | None) -> LockStrength:
         """Return the lock that a change needs. It stops FOR KEY SHARE if it removes a unique value."""
-        if after is None or (before and any(key(before) != key(after) for key in self.unique_keys.values())):
+        keys = self.key_of, *self.unique_keys.values()
+        if after is None or (before and any(key(before) != key(after) for key in keys)):
             return LockStrength.UPDATE
         return LockStrength.NO_KEY_UPDATE
 

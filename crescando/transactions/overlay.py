@@ -445,6 +445,43 @@ class Overlay:
 
     def _update_or_delete(self, request: Request) -> Steps[Count]:
         """Apply an update or delete to the local rows."""
+        layout, shape = self.layout, request.shape
+        if self.locker is not None and shape.assignments and layout.changes_keys(shape):
+            request, changes = yield from self._evaluate_on_keys(self.locker, request)
+        else:
+            request, changes = yield from self._evaluate(request)
+        if any(layout.indices[each.column] in layout.placing_indices for each in shape.assignments):
+            return (yield from self._move(request, changes))
+        for key, _, after in changes:
+            self.set_row(key, after)
+        if changes:
+            self.log.append(request)
+        return self._write_result(shape, changes)
+
+    def _evaluate_on_keys(self, locker: Locker, update: Request) -> Steps[tuple[Request, list[RowChange]]]:
+        """Like `_evaluate`, for an update whose new values decide how strongly it must lock its rows.
+
+        It gives up the weaker locks while it waits, since a holder of FOR KEY SHARE may update the row too.
+        """
+        layout, mark, locks = self.layout, self.mark(), locker.mark()
+        while True:
+            request, changes = yield from self._evaluate(update)
+            names = self._names(
+                layout.identity_of(stored)
+                for key, _, after in changes
+                if (stored := self._base.get(key))
+                and type(after) is tuple
+                and layout.strength_of(stored, after) is LockStrength.UPDATE
+            )
+            busy = next((each for each in names if not locker.try_acquire(each, LockStrength.UPDATE)), None)
+            if busy is None:
+                return request, changes
+            self.revert(mark)
+            locker.revert(locks)
+            yield from locker.acquire(busy, LockStrength.UPDATE)
+
+    def _evaluate(self, request: Request) -> Steps[tuple[Request, list[RowChange]]]:
+        """Return an update or delete as the commit must send it, and its changes."""
         where, local = yield from self._candidates(request)
         indices, columns = self.layout.indices, self.layout.schema.columns
         assignments = [
@@ -460,13 +497,7 @@ class Overlay:
                     after[index] = cast_for_column(columns[index], term(row), kind)
                 after = smallest_cause(after) or tuple(after)
             changes.append((key, row, after))
-        if any(index in self.layout.placing_indices for index, _, _ in assignments):
-            return (yield from self._move(request, changes))
-        for key, _, after in changes:
-            self.set_row(key, after)
-        if changes:
-            self.log.append(request)
-        return self._write_result(request.shape, changes)
+        return request, changes
 
     def _write_result(self, shape: Shape, changes: list[RowChange]) -> Count:
         """Return the result of a write, or raise its row errors."""

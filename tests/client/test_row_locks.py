@@ -309,3 +309,40 @@ def test_a_lock_of_another_client_counts_although_it_changes_nothing(n_storages,
             second.commit()
         with other.begin(locks=True) as later:
             later.sql("SELECT * FROM rooms WHERE id = 1 FOR UPDATE")
+
+
+@pytest.mark.parametrize(
+    ("change", "conflicts", "rows"),
+    [
+        ("UPDATE bag SET n = 5 WHERE id = 2", False, [(1, 2), (2, 5)]),
+        ("INSERT INTO bag VALUES (1, 7)", False, [(1, 2), (1, 7), (2, 0)]),
+        ("UPDATE bag SET n = 5 WHERE id = 1", True, [(1, 5), (2, 0)]),
+        ("INSERT INTO bag VALUES (1, 0)", True, [(1, 0), (1, 0), (2, 0)]),
+        ("INSERT INTO bag VALUES (1, 1)", True, [(1, 0), (1, 1), (2, 0)]),
+    ],
+)
+def test_a_commit_without_a_key_validates_the_rows_that_equal_its_own(store, change, conflicts, rows):
+    store.sql("DROP TABLE IF EXISTS bag")
+    store.sql("CREATE TABLE bag (id INT, n INT)")
+    store.sql("INSERT INTO bag VALUES (1, 0), (2, 0)")
+    tx = store.begin(locks=True)
+    for _ in range(2):
+        tx.sql("UPDATE bag SET n = n + 1 WHERE id = 1")
+    with store.session("other") as other:
+        other.sql(change)
+    with pytest.raises(ConflictError) if conflicts else nullcontext():
+        tx.commit()
+    assert store.sql("SELECT * FROM bag ORDER BY id, n").rows() == rows
+
+
+def test_a_subquery_with_parameters_locks_and_an_aggregate_is_validated(store):
+    query = "WITH a AS (SELECT id FROM accounts WHERE id > ? ORDER BY id LIMIT ? FOR UPDATE SKIP LOCKED) "
+    with store.begin(locks=True) as first, store.begin(locks=True) as second:
+        found = [each.sql(query + "SELECT id + ? FROM a", (1, 2, 10)).rows() for each in (first, second)]
+    assert found == [[(12,), (13,)], [(14,), (15,)]]
+    tx = store.begin(locks=True)
+    tx.sql("SELECT sum(euro) FROM accounts FOR UPDATE")
+    store.sql("UPDATE accounts SET euro = 0 WHERE id = 1")
+    tx.sql("UPDATE accounts SET euro = 0 WHERE id = 2")
+    with pytest.raises(ConflictError):
+        tx.commit()

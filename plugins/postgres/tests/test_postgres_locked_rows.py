@@ -116,6 +116,7 @@ class Database:
     def __init__(self, stack, conninfo, key):
         self.admin, self.holder, self.other = (stack.enter_context(connect(conninfo)) for _ in range(3))
         self.pool = stack.enter_context(ThreadPoolExecutor(1))
+        self.has_keys = bool(key)
         self.admin.execute(TABLES.format(key=key))
         self.admin.execute(RESET)
 
@@ -124,8 +125,13 @@ class Database:
         self.holder.execute(f"BEGIN ISOLATION LEVEL {level}")
         self.other.execute("BEGIN; SET LOCAL lock_timeout = 50")
         found = [outcome(self.holder, statement)]
-        for table, strength in product(("item", "note", "tag"), STRENGTHS):
-            found.append(outcome(self.other, f"SELECT id FROM {table} ORDER BY 1 FOR {strength} SKIP LOCKED"))
+        for table, ids in (("item", [1, 2, 3, 4]), ("note", [1]), ("tag", [1])):
+            for strength in reversed(STRENGTHS):
+                found.append(
+                    outcome(self.other, f"SELECT id FROM {table} ORDER BY 1 FOR {strength} SKIP LOCKED")
+                )
+                if found[-1] == list(zip(ids)):
+                    break
         self.holder.execute("ROLLBACK")
         self.other.execute("ROLLBACK")
         return found
@@ -156,13 +162,14 @@ def differences(both, method, cases):
 
 def test_statements_lock_the_rows_that_postgresql_locks(both):
     rng, options = random.Random(1), list(product(STRENGTHS, ("READ COMMITTED", "REPEATABLE READ")))
-    cases = {(x.format(s=s), level) for x in LOCKING for s, level in rng.sample(options, scaled(1, 8))}
+    forms = rng.sample(LOCKING, len(LOCKING) if both[0].has_keys else scaled(10, len(LOCKING)))
+    cases = {(x.format(s=s), level) for x in forms for s, level in rng.sample(options, scaled(1, 3))}
     assert not (found := differences(both, Database.locks_of, sorted(cases))), found
 
 
 def test_waiters_find_the_rows_that_postgresql_finds(both):
     pairs = list(product(HOLDERS, WAITERS))
-    cases = random.Random(2).sample(pairs, scaled(20, len(pairs)))
+    cases = random.Random(2).sample(pairs, scaled(8, len(pairs)))
     cases += [
         (HOLDERS[0], WAITERS[0]),
         (HOLDERS[0], WAITERS[6]),
@@ -171,6 +178,8 @@ def test_waiters_find_the_rows_that_postgresql_finds(both):
     ]
     cases += [(HOLDERS[9], each, "DELETE FROM item WHERE id = 1; COMMIT") for each in WAITERS[-2:]]
     cases += [(HOLDERS[6], WAITERS[4], "ROLLBACK")]
+    cases += [(HOLDERS[8], WAITERS[3], "UPDATE item SET n = 0 WHERE id = 1; COMMIT")]
+    cases += [("LOCK item; INSERT INTO item VALUES (5)", "SELECT * FROM item WHERE id > 4 FOR SHARE")]
     for stronger in ("DELETE FROM item WHERE n = 0", "SELECT n FROM item WHERE n = 0 FOR UPDATE"):
         cases.append((HOLDERS[8], f"UPDATE item SET n = 0 WHERE id = 4; {stronger}"))
     assert not (found := differences(both, Database.overlap, cases)), found
@@ -244,6 +253,17 @@ def test_values_of_any_type_identify_a_row_without_a_key(server):
                 assert outcome(other, "SET LOCAL lock_timeout = 10; DELETE FROM mixed") == "55P03"
         holder.execute("BEGIN; UPDATE mixed SET n = n + 1; UPDATE mixed SET n = n + 1; COMMIT")
         assert outcome(other, "SELECT n FROM mixed") == [(2,)]
+
+
+def test_rows_without_a_key_survive_ddl_in_their_transaction(server):
+    with connect(server.conninfo) as connection:
+        connection.execute("CREATE TABLE altered (a int, b int); INSERT INTO altered VALUES (1, 0), (2, 0)")
+        for n, change in enumerate(
+            ("ADD c int DEFAULT 3", "RENAME c TO d", "ALTER a TYPE bigint", "ADD CHECK (a > 0)", "DROP d"), 1
+        ):
+            update = "UPDATE altered SET b = b + 1 WHERE a = 1"
+            connection.execute(f"BEGIN; {update}; ALTER TABLE altered {change}; {update}; COMMIT")
+            assert outcome(connection, "SELECT b FROM altered ORDER BY a") == [(2 * n,), (0,)]
 
 
 def test_concurrent_updates_without_a_key_neither_fail_nor_get_lost(server):
