@@ -3,10 +3,11 @@
 import random
 import threading
 import time
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 
 import pytest
 from crescando_postgres.follow import Follower, replication, snapshot, tracker
+from postgres_source import SourceServer
 from test_postgres_follow import WAIT_S, Pair
 
 from tests.nodes.clusters import until
@@ -147,6 +148,36 @@ def test_the_lag_is_not_zero_before_the_catalog_confirms_it(pair, monkeypatch):
     assert pair.follower.status.lag_s > 0
     monkeypatch.setattr(tracker, "_SILENCE_S", 0)
     assert time.monotonic() - truncated_s <= pair.follower.status.lag_s
+
+
+def test_the_catalog_is_read_only_when_streamed_ddl_is_visible(fresh_server, monkeypatch):
+    # A synchronous commit stays invisible until its wait for the absent standby is cancelled.
+    settings = {"synchronous_standby_names": "absent", "synchronous_commit": "local"}
+    with (
+        closing(SourceServer(**settings)) as server,
+        server.database() as source,
+        closing(source.connect()) as writer,
+    ):
+        writers, open_transactions = replication.writers, []
+
+        def cancel_at_second_look(link):
+            open_transactions.extend(found := writers(link))
+            if len(open_transactions) == 2:
+                writer.cancel()
+            return found
+
+        monkeypatch.setattr(replication, "_VISIBLE_S", WAIT_S)
+        monkeypatch.setattr(replication, "writers", cancel_at_second_look)
+        pair = Pair(source, fresh_server)
+        pair.start(TABLES, "TABLE plain")
+        with pair.follower:
+            pair.check()
+            writer.pgconn.send_query(
+                b"SET synchronous_commit = on; ALTER TABLE plain ADD w int; UPDATE plain SET w = 1"
+            )
+            until(lambda: len(open_transactions) > 1, "the follower waits for the commit")
+            pair.check("plain")
+            assert pair.follower.status.copied_rows == 1
 
 
 def random_statement(rng, table):

@@ -20,8 +20,8 @@ Row = tuple[Any, ...]
 
 keepalive = struct.Struct(">xQ").unpack_from
 """Returns the position up to which the log has been decoded."""
-begin = struct.Struct(f">{KIND + 1}xQ").unpack_from
-"""Returns the start of the commit record."""
+begin = struct.Struct(f">{KIND + 1}xQ8xI").unpack_from
+"""Returns the start of the commit record, and the transaction ID."""
 commit = struct.Struct(f">{KIND + 10}xQq").unpack_from
 """Returns the end of the commit record, and its time in microseconds since 2000."""
 table_oid = struct.Struct(f">{KIND + 1}xI").unpack_from

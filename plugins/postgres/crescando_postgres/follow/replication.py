@@ -13,7 +13,6 @@ import threading
 from collections import deque
 from collections.abc import Set
 from contextlib import closing
-from functools import partial
 from math import inf
 from time import monotonic
 from typing import NamedTuple, NoReturn
@@ -46,6 +45,7 @@ CATALOG_S, CATALOG_SHARE = 1.0, 0.02
 
 _RECEIVE_BYTES = 1 << 16
 _COPY_WAIT_S_MAX = 3600
+_VISIBLE_S = 1.0
 
 
 class _Probe(NamedTuple):
@@ -59,7 +59,7 @@ class _Probe(NamedTuple):
 class _Postponement(NamedTuple):
     """The source transactions that delay a new copy, and how long its next attempt may wait."""
 
-    blockers: set[str]
+    blockers: set[int]
     next_wait_s: int
 
 
@@ -78,7 +78,8 @@ class Replication:
         self._mirror, self._mapper, self._link = mirror, mapper, link
         self._options, self._tracker, self._stop = options, tracker, stop
         self._slot = Slot(link, options.slot)
-        self._tables = Tables(mirror, mapper, partial(describe, link, options.publication))
+        self._altering: set[int] = set()  # The received transactions that may have changed the catalog.
+        self._tables = Tables(mirror, mapper, self._describe)
         self._horizon = self._acknowledged = mirror.position
         self._n_transactions, self._committed_s = 0, -inf
         self._probes: deque[_Probe] = deque()
@@ -183,7 +184,7 @@ class Replication:
 
     def _receive(self, stream: Link) -> None:
         """Return when the stream must be read again for added tables."""
-        reached, transaction, apply = self._start(), 0, self._tables.apply
+        reached, transaction, xid, apply = self._start(), 0, 0, self._tables.apply
         stepped_s = monotonic()
         while stream.is_copying:
             messages = stream.receive(_RECEIVE_BYTES)
@@ -192,8 +193,10 @@ class Replication:
                     if not transaction:
                         reached = max(reached, *pgoutput.keepalive(message))
                 elif (kind := message[pgoutput.KIND]) == pgoutput.BEGIN:
-                    (transaction,) = pgoutput.begin(message)
+                    transaction, xid = pgoutput.begin(message)
                 elif kind != pgoutput.COMMIT:
+                    if kind == pgoutput.RELATION:
+                        self._altering.add(xid)
                     apply(kind, message, transaction)
                 else:
                     (reached, time_us), transaction = pgoutput.commit(message), 0
@@ -271,6 +274,15 @@ class Replication:
             self._tracker.verified_s, self._tracker.verified_end = now_s, self._tracker.end
         self._probes.append(_Probe(now_s, self._tracker.end, published))
         self._clock_offset_s = self._probed_s - source_s
+
+    def _describe(self) -> dict[int, Table]:
+        # A commit is streamed before it is visible. The wait is bounded, because a synchronous commit can
+        # itself wait for this follower.
+        end_s = monotonic() + _VISIBLE_S
+        while self._altering and self._altering & writers(self._link) and monotonic() < end_s:
+            self._link.wait(0.02)
+        self._altering.clear()
+        return describe(self._link, self._options.publication)
 
     def _flush(self, position: int) -> None:
         self._mirror.flush(position)

@@ -65,9 +65,10 @@ def probe(link: Link) -> tuple[int, float]:
     return position_of(lsn), float(now_s)
 
 
-def writers(link: Link) -> set[str]:
+def writers(link: Link) -> set[int]:
     """Return the open transactions that have written or locked a table. A new slot waits for them."""
-    return {xid for [xid] in link.run("SELECT transactionid FROM pg_locks WHERE locktype = 'transactionid'")}
+    rows = link.run("SELECT transactionid FROM pg_locks WHERE locktype = 'transactionid'")
+    return {int(xid) for [xid] in rows}
 
 
 class Slot:
