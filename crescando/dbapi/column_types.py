@@ -64,6 +64,7 @@ class TypeCompiler(GenericTypeCompiler):
         return f"{self.process(type_.item_type, **kw)}[]"
 
     visit_VARDECIMAL = visit_INTERVAL = visit_INET = visit_CIDR = visit_TINYINT  # noqa: N815
+    visit_JSONB = visit_BYTEA = visit_TINYINT  # noqa: N815
     visit_DATETIME = visit_TIMESTAMP = visit_datetime  # noqa: N815
     visit_FLOAT = visit_float  # noqa: N815
     visit_TIME = visit_JSON = visit_time  # noqa: N815
@@ -106,6 +107,23 @@ class _Interval(postgresql.INTERVAL):
         return lambda value: f"CAST('{Interval.of(*span_of(value))}' AS INTERVAL)"
 
 
+class _GenericInterval(types.Interval):
+    cache_ok = True
+
+    def result_processor(self, dialect: Any, coltype: object) -> Any:
+        # SQL strings and arrays return the store's own intervals unconverted.
+        return lambda value: value - self.epoch if isinstance(value, dt.datetime) else value
+
+
+class _JsonPath(types.JSON.JSONPathType):
+    def bind_processor(self, dialect: Any) -> Any:
+        return lambda path: list(map(str, path))
+
+    def literal_processor(self, dialect: Any) -> Any:
+        render = _Array(types.TEXT).literal_processor(dialect)
+        return lambda path: render(list(map(str, path)))
+
+
 class _Array(postgresql.ARRAY[Any]):
     def literal_processor(self, dialect: Any) -> Any:
         name = dialect.type_compiler_instance.process(self)
@@ -119,6 +137,8 @@ IMPLEMENTATIONS: dict[Any, Any] = {
     types.Time: _Time,
     NativeTime: NativeTime,
     postgresql.INTERVAL: _Interval,
+    types.Interval: _GenericInterval,
+    types.JSON.JSONPathType: _JsonPath,
     types.ARRAY: _Array,
     types.LargeBinary: _Binary,
     types.Numeric: _Numeric,

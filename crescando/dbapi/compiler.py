@@ -5,19 +5,23 @@ from __future__ import annotations
 
 from typing import Any
 
-from sqlalchemy import ARRAY, Double, String, bindparam, cast, exc, func
-from sqlalchemy.dialects.postgresql import CIDR, INET
+from sqlalchemy import ARRAY, JSON, Boolean, Double, String, bindparam, cast, func
+from sqlalchemy.dialects.postgresql import CIDR, INET, JSONB
 from sqlalchemy.dialects.sqlite.base import SQLiteCompiler
 from sqlalchemy.sql import compiler, elements, operators
 
 from crescando.dbapi.ddl import is_generated_key
-from crescando.dbapi.intervals import IntervalCompiler
+from crescando.dbapi.interval_columns import IntervalColumnCompiler
+from crescando.dbapi.namesakes import NamesakeCompiler
 from crescando.sql.parser import quote_name
 
 OMITTED = object()
 """A key that ``executemany`` omits. For None, SQLAlchemy would add a RETURNING clause, which costs time."""
 
 _ARRAY_OPERATORS = {"@>": "array_contains", "<@": "array_contains", "&&": "array_overlaps", "||": "array_cat"}
+_JSON_OPERATORS = {"->>": "json_get_text", "#>>": "json_text_at", "?": "jsonb_exists"}
+_DOCUMENT_OPERATORS = {"@>": "jsonb_contains", "<@": "jsonb_contained", "||": "jsonb_concat"}
+"""These take two documents in the normal form of ``jsonb``."""
 
 
 class Preparer(compiler.IdentifierPreparer):
@@ -27,7 +31,7 @@ class Preparer(compiler.IdentifierPreparer):
         return quote_name(value) != value or super()._requires_quotes(value)
 
 
-class StatementCompiler(IntervalCompiler):
+class StatementCompiler(IntervalColumnCompiler, NamesakeCompiler):
     """Compiles queries and writes."""
 
     key_column: Any = None
@@ -156,11 +160,23 @@ class StatementCompiler(IntervalCompiler):
             operands = left, cast(right, left.type)
             call = getattr(func, _ARRAY_OPERATORS[symbol])
             return self.process(call(*(operands[::-1] if symbol == "<@" else operands)), **kw)
+        if symbol in _JSON_OPERATORS and isinstance(left.type, JSON):
+            return self.process(getattr(func, _JSON_OPERATORS[symbol])(left, right), **kw)
+        if symbol in _DOCUMENT_OPERATORS and isinstance(left.type, JSONB):
+            call = getattr(func, _DOCUMENT_OPERATORS[symbol])
+            return self.process(call(func.jsonb_input(left), func.jsonb_input(right)), **kw)
         return super().visit_binary(binary, *args, **kw)
 
     def visit_json_getitem_op_binary(self, binary: Any, operator: Any, **kw: Any) -> str:
-        raise exc.CompileError(
-            "crescando stores JSON as a string and cannot index it; select the whole value"
-        )
+        return self._json_item(binary, func.json_get, func.json_get_text, kw)
 
-    visit_json_path_getitem_op_binary = visit_json_getitem_op_binary
+    def visit_json_path_getitem_op_binary(self, binary: Any, operator: Any, **kw: Any) -> str:
+        return self._json_item(binary, func.json_at, func.json_text_at, kw)
+
+    def _json_item(self, binary: Any, as_document: Any, as_string: Any, kw: dict[str, Any]) -> str:
+        if binary.type._type_affinity is JSON:
+            return self.process(as_document(binary.left, binary.right), **kw)
+        item = as_string(binary.left, binary.right)
+        if isinstance(binary.type, Boolean):  # The store does not cast strings to it.
+            return f"({self.process(item, **kw)} = 'true')"
+        return self.process(cast(item, binary.type), **kw)

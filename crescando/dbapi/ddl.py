@@ -38,9 +38,14 @@ class SchemaCompiler(compiler.DDLCompiler):
         except errors.DatabaseError as error:
             if not self._optional_parts or not _is_refusal(error):
                 raise
-            cursor.execute(self._required_part)
+            cursor.execute(self._translated(self._required_part))
             for part in self._optional_parts:
-                _run_optional(cursor, part)
+                _run_optional(cursor, self._translated(part))
+
+    def _translated(self, sql: str) -> str:
+        """Apply ``schema_translate_map``, as SQLAlchemy does for the main statement."""
+        schemas = self.schema_translate_map
+        return self.preparer._render_schema_translates(sql, schemas) if schemas else sql
 
     # Tables and columns.
     def visit_create_table(self, create: Any, **kw: Any) -> Any:

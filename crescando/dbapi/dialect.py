@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
+from datetime import timedelta
 from importlib import import_module
 from numbers import Integral
 from typing import Any
@@ -16,8 +17,10 @@ from sqlalchemy.sql.compiler import InsertmanyvaluesSentinelOpts
 from sqlalchemy.util import asbool
 
 from crescando import __version__, dbapi
+from crescando.datatypes import BY_CLASS
 from crescando.dbapi import column_types, compiler, ddl, reflection, sequences, stores
 from crescando.dbapi.errors import translated
+from crescando.dbapi.interval_columns import ModelColumn
 
 _NUMERIC_OPTIONS: dict[str, Callable[[str], object]] = {
     **dict.fromkeys(("routers", "storages", "supers", "replication", "seed"), int),
@@ -41,6 +44,19 @@ class _ExecutionContext(default.DefaultExecutionContext):
     _is_unpaged = False
     _overrides_identity = False
     """Whether the statement supplies reserved keys to a ``GENERATED ALWAYS`` column."""
+
+    @classmethod
+    def _init_compiled(
+        cls, dialect: Any, connection: Any, pooled: Any, options: Any, compiled: Any, *args: Any, **kw: Any
+    ) -> Any:
+        if compiled.interval_columns:
+            driver = reflection.driver_of(connection)
+            with translated():
+                native = frozenset(
+                    x for x in compiled.interval_columns if _holds_intervals(driver, options, x)
+                )
+            compiled = compiled.variant(native)
+        return super()._init_compiled(dialect, connection, pooled, options, compiled, *args, **kw)
 
     def create_cursor(self) -> Any:
         # The only hook that runs after the parameters are collected and before they are converted.
@@ -68,15 +84,34 @@ class _ExecutionContext(default.DefaultExecutionContext):
         missing = [(row, name) for row, name in cells if row[name] is None or row[name] is compiler.OMITTED]
         # SQLAlchemy needs the keys in advance if it cannot use RETURNING, or to match its rows to parameters.
         is_returned = column.table.implicit_returning and not self.executemany
-        if missing and not (is_returned and sequences.fills_null(driver, column)):
+        schema = _translated_schema(column.table.schema, self.execution_options)
+        if missing and not (is_returned and sequences.fills_null(driver, column, schema)):
             given = max((int(row[name]) for row, name in cells if isinstance(row[name], Integral)), default=0)
             with translated():
-                table, stored = sequences.find_column(driver, column.table.name, column.name)
+                table, stored = sequences.find_column(driver, column.table.name, column.name, schema)
                 keys = sequences.allocate(driver, table, stored.name, len(missing), given)
             is_always = stored.identity is not None and stored.identity.is_always
             self._overrides_identity = is_always and len(missing) == len(cells)
             for (row, name), key in zip(missing, keys, strict=True):
                 row[name] = key
+
+
+def _translated_schema(schema: str | None, options: Any) -> str | None:
+    renamed: dict[str | None, str | None] = options.get("schema_translate_map") or {}
+    return renamed.get(schema, schema)
+
+
+def _holds_intervals(driver: dbapi.Connection, options: Any, column: ModelColumn) -> bool:
+    """Return whether a column, or its elements, have the store's interval type."""
+    names = _translated_schema(column.schema, options), column.table
+    table = reflection.find_table(driver.store.schemas(), *names)
+    if table is None or reflection.stored_name(column.name, table.column_names) not in table.column_names:
+        table = reflection.find_table(reflection.current_catalog(driver), *names)
+    if table is None:
+        return False
+    name = reflection.stored_name(column.name, table.column_names)
+    kinds = (each.type for each in table.columns if each.name == name)
+    return any(BY_CLASS[timedelta] in (each, each.descriptor.element) for each in kinds)
 
 
 class CrescandoDialect(reflection.ReflectingDialect):
@@ -102,7 +137,6 @@ class CrescandoDialect(reflection.ReflectingDialect):
 
     supports_statement_cache = True
     supports_alter = False
-    supports_schemas = False
     supports_identity_columns = True
     supports_native_boolean = True
     supports_native_decimal = True

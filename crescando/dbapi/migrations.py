@@ -27,7 +27,11 @@ class CrescandoImpl(DefaultImpl):
 
     __dialect__ = "crescando"
     transactional_ddl = False
-    type_synonyms = (*DefaultImpl.type_synonyms, {"TEXT", "CLOB", "UUID"}, {"BLOB", "BINARY", "VARBINARY"})
+    type_synonyms = (
+        *DefaultImpl.type_synonyms,
+        {"TEXT", "CLOB", "UUID", "JSONB"},
+        {"BLOB", "BINARY", "VARBINARY", "BYTEA"},
+    )
 
     def _exec(self, construct: Any, *args: Any, **kw: Any) -> Any:
         if self.as_sql:
@@ -55,7 +59,7 @@ class CrescandoImpl(DefaultImpl):
         default = kw.get("server_default", False)
         if (default is None or isinstance(default, Identity)) and not kw.get("existing_server_default"):
             # Autogenerate does not write the identity that an operation changes or removes.
-            kw["existing_server_default"] = self._stored_identity(table_name, column_name)
+            kw["existing_server_default"] = self._stored_identity(table_name, column_name, kw.get("schema"))
         if (kind := kw.pop("type_", None)) is not None:
             # The old default need not fit the new type, nor the new default the old type.
             names = table_name, column_name
@@ -64,8 +68,8 @@ class CrescandoImpl(DefaultImpl):
             self._exec(_ColumnType(*names, kind, using, kw.get("schema")))
         super().alter_column(table_name, column_name, **kw)
 
-    def _stored_identity(self, table: str, column: str) -> Identity | None:
-        columns = [] if self.as_sql else self.dialect.get_columns(self.connection, table)  # type: ignore[arg-type]
+    def _stored_identity(self, table: str, column: str, namespace: str | None) -> Identity | None:
+        columns = [] if self.as_sql else self.dialect.get_columns(self.connection, table, namespace)  # type: ignore[arg-type]
         return next((Identity() for each in columns if each["name"] == column and "identity" in each), None)
 
     # Autogenerate.

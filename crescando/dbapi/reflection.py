@@ -16,14 +16,13 @@ from crescando.constraints import _QUOTED, Check, Constraint, ForeignKey, Index,
 from crescando.dbapi import column_types
 from crescando.dbapi.connection import Connection
 from crescando.dbapi.errors import translated
-from crescando.names import PUBLIC, Namespace, namespace_of
+from crescando.names import PUBLIC, SCHEMA, SCHEMA_ALIAS, Namespace, namespace_of
 from crescando.namespaces import namespaces_of
 from crescando.schema import ColumnDef, TableSchema
 
 COUNTER_TABLE = "crescando_sequences"
 """The dialect's own table, which is not listed; see `sequences`."""
 
-_SCHEMAS = (None, "public", "main")
 _INDEX_KEY = re.compile(r'"((?:[^"]|"")*)"( ASC| DESC)?( NULLS FIRST| NULLS LAST)?', re.IGNORECASE)
 
 T = TypeVar("T", Check, ForeignKey, Unique)
@@ -43,13 +42,14 @@ class ReflectingDialect(default.DefaultDialect):
     @cache
     def _catalog(self, connection: Any, schema: str | None, **kw: Any) -> Mapping[str, TableSchema]:
         """Return the tables and views of a schema by their local names."""
-        entries, namespace = self._entries(connection, **kw).values(), _namespace(schema)
-        return {each.local_name: each for each in entries if each.namespace == namespace and each.is_listed}
+        entries = self._entries(connection, **kw)
+        namespace = _namespace(schema, entries)
+        return {x.local_name: x for x in entries.values() if x.namespace == namespace and x.is_listed}
 
     def _table(self, connection: Any, name: str, schema: str | None, kw: Any) -> TableSchema:
-        catalog = self._catalog(connection, schema, info_cache=kw.get("info_cache"))
+        entries = self._entries(connection, info_cache=kw.get("info_cache"))
         with translated():
-            found = catalog.get(stored_name(name, tuple(catalog)))
+            found = find_table(entries, schema, name)
         if found is None:
             raise exc.NoSuchTableError(f"{schema}.{name}" if schema else name)
         return found
@@ -159,6 +159,20 @@ def current_catalog(driver: Connection) -> Mapping[str, TableSchema]:
     return catalog
 
 
+def find_table(catalog: Mapping[str, TableSchema], schema: str | None, name: str) -> TableSchema | None:
+    """Return the table or view that a statement reaches with SQLAlchemy's names for it."""
+    namespace = _namespace(schema, catalog)
+    if (found := catalog.get(namespace.prefix + name)) is None:
+        local = {
+            each.local_name: each
+            for each in catalog.values()
+            if each.namespace == namespace and each.is_listed
+        }
+        found = local.get(stored_name(name, tuple(local)))
+    # Without a schema, the name can be a stored one such as "sales.orders".
+    return found if found and found.is_listed and (not schema or found.namespace == namespace) else None
+
+
 def stored_name(name: str, names: tuple[str, ...]) -> str:
     """Return the one of `names` that SQLAlchemy's name selects, or else the name itself.
 
@@ -200,12 +214,16 @@ def _unique(unique: Unique) -> dict[str, Any]:
     return found if unique.is_enforced else found | {"dialect_options": _options(unique)}
 
 
-def _namespace(schema: str | None) -> Namespace:
-    return PUBLIC if schema in _SCHEMAS else Namespace(schema=str(schema))
+def _namespace(schema: str | None, catalog: Mapping[str, TableSchema]) -> Namespace:
+    if not schema or schema.lower() in (SCHEMA, SCHEMA_ALIAS):
+        return PUBLIC
+    if (exact := Namespace(schema=str(schema))).exists_in(catalog):
+        return exact
+    return Namespace(schema=stored_name(schema, tuple(each.schema for each in namespaces_of(catalog))))
 
 
 def _foreign_key(key: ForeignKey, schema: str | None, entries: Mapping[str, TableSchema]) -> dict[str, Any]:
-    if (target := namespace_of(key.table, entries)) != _namespace(schema):
+    if (target := namespace_of(key.table, entries)) != _namespace(schema, entries):
         schema = None if target == PUBLIC else target.schema
     actions = {"ondelete": key.on_delete, "onupdate": key.on_update}
     options = _options(key) | {name: x.upper() for name, x in actions.items() if x != "no action"}

@@ -7,15 +7,15 @@ Both kinds of counter advance outside the caller's transaction; inside it, concu
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Any
 
 from crescando.client.execution.claims import furthest
 from crescando.client.futures.waiting import Steps, checked_timeout, wait
 from crescando.dbapi.connection import Connection
-from crescando.dbapi.reflection import COUNTER_TABLE, current_catalog, stored_name
+from crescando.dbapi.reflection import COUNTER_TABLE, current_catalog, find_table, stored_name
 from crescando.errors import ConflictError, UnknownTableError
 from crescando.protocol.requests import SchemaChanged
+from crescando.query.dialects import NATIVE
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.parser import quote_name
 from crescando.transactions.overlay import KeylessOverlay, Overlay
@@ -29,18 +29,20 @@ _ADVANCE = (
 )
 
 
-def fills_null(connection: Connection, column: Any) -> bool:
+def fills_null(connection: Connection, column: Any, namespace: str | None = None) -> bool:
     """Return whether the cached catalog shows that the store replaces NULL in a SQLAlchemy column."""
-    schema = connection.store._dispatcher.backend.catalog().get(column.table.name)
+    schema = find_table(connection.store._dispatcher.backend.catalog(), namespace, column.table.name)
     columns = () if schema is None else schema.columns
     return any(each.identity and not each.identity.is_always and each.name == column.name for each in columns)
 
 
-def find_column(connection: Connection, table: str, column: str) -> tuple[TableSchema, ColumnDef]:
+def find_column(
+    connection: Connection, table: str, column: str, namespace: str | None = None
+) -> tuple[TableSchema, ColumnDef]:
     """Return the current definitions of a table and a column, by the names that SQLAlchemy has for them."""
     catalog = current_catalog(connection)
-    if (schema := catalog.get(stored_name(table, tuple(catalog)))) is None:
-        raise UnknownTableError(table, tuple(catalog))
+    if (schema := find_table(catalog, namespace, table)) is None:
+        raise UnknownTableError(f"{namespace}.{table}" if namespace else table, tuple(catalog))
     return schema, schema.column(stored_name(column, schema.column_names))
 
 
@@ -68,7 +70,10 @@ def allocate(connection: Connection, schema: TableSchema, column: str, n_keys: i
 def _from_counter_table(
     connection: Connection, schema: TableSchema, column: str, n_keys: int, above: int
 ) -> range:
-    sql = partial(connection.store.sql, timeout_s=connection.timeout_s)
+    def sql(text: str, parameters: Any = ()) -> Any:
+        # The store's session may have another dialect.
+        return connection.store._executors.of(NATIVE).run(text, parameters, connection.timeout_s)
+
     [(largest,)] = sql(f"SELECT max({quote_name(column)}) FROM {quote_name(schema.name)}")
     floor = max(largest or 0, above, _largest_uncommitted(connection, schema, column))
     parameters = {"table": schema.id, "n": n_keys, "at_least": floor + n_keys}

@@ -131,7 +131,8 @@ def _find(
     for table in tables:
         for each in _names(table, are_constraints=are_constraints):
             prefix = "" if node.args.get("table") else table.namespace.prefix
-            indexes.setdefault(prefix + each, []).append((table.name, each))
+            for written in {prefix + each, table.namespace.prefix + each}:
+                indexes.setdefault(written, []).append((table.name, each))
     found = indexes.get(exact := resolved(name, indexes), [])
     if len(found) > 1:
         raise RefusedError(

@@ -9,14 +9,6 @@ from sqlalchemy.testing import eq_, suite
 from sqlalchemy.testing.suite import *  # noqa: F403
 
 
-class JSONTest(suite.JSONTest):
-    @pytest.mark.skip(reason="JSON values cannot be indexed")
-    def test_index_cross_casts(self):
-        pass
-
-    test_index_distinct_per_statement = test_index_cross_casts
-
-
 class TrueDivTest(suite.TrueDivTest):
     @pytest.fixture(autouse=True)
     def _skip_wide_decimals(self, request):
@@ -40,11 +32,3 @@ class TableViaSelectTest(suite.TableViaSelectTest):
         def commit(connection, cursor, statement, *_):
             if statement.lstrip().startswith("DROP"):
                 cursor.connection.commit()
-
-
-class ComponentReflectionTestExtra(suite.ComponentReflectionTestExtra):
-    @pytest.fixture(autouse=True)
-    def _skip_other_schemas(self, request):
-        # This fixture does not consult the requirement `schemas`.
-        if "use_schema_fixture" in request.fixturenames and request.getfixturevalue("use_schema_fixture"):
-            pytest.skip("there is one schema")
