@@ -96,6 +96,11 @@ def counter_key(table: TableSchema, column: ColumnDef) -> tuple[int, int]:
     return (table.id, column.id) if column.sequence_id < 0 else (column.sequence_id, 0)
 
 
+def sequence_name(table: TableSchema, column: ColumnDef) -> str:
+    """Like `counter_key`, but return the stored name of the sequence."""
+    return Sequence(table, column).name if column.sequence_id < 0 else sequences_in(column.default)[0]
+
+
 def range_of(kind: DataType) -> tuple[int, int]:
     """Return the least and the greatest value of an integer type."""
     limit = 1 << (_BITS.get(kind, 64) - 1)

@@ -79,7 +79,7 @@ class Ending:
         if not supplying:
             return steps
         keys = [key for each in supplying for key in keys_by_id(each.layout.schema, each.supplied_keys)]
-        self._claims = Claims(self._sender.home.backend, keys)
+        self._claims = Claims(self._sender.home.backend, keys, self._sender.home.current_values)
         return self._with_claims(self._claims, steps)
 
     def _with_claims(self, claims: Claims, steps: Steps[T]) -> Steps[T]:

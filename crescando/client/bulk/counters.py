@@ -37,7 +37,7 @@ class LoadCounters:
     ) -> None:
         self._dispatcher, self._may_skip = dispatcher, may_skip
         keys = furthest_keys(schema, *(dict(each.supplied) for each in receipts))
-        self._claims = Claims(dispatcher.backend, keys_by_id(schema, keys))
+        self._claims = Claims(dispatcher.backend, keys_by_id(schema, keys), dispatcher.home.current_values)
         self._first: dict[int, int] = {}
         """The value with which each counter continued before the claim, by column id."""
         self._existing: dict[int, Column | None] = {}

@@ -63,15 +63,15 @@ def completed_rows(
         for name in plan.preserved:
             columns[name] = take(concatenate([columns[name], old.columns[name]]), source)
         columns[EXISTED] = Column(DataType.BOOL, found >= 0)
-    backend = dispatcher.backend
+    backend, current = dispatcher.backend, dispatcher.home.current_values
     for column in map(table.column, plan.defaulted):
         values = columns.get(column.name)
         if column.identity and values is not None and values.valid is not None:
-            columns[column.name] = (
-                Column(values.type, values.values)
-                if values.valid.all()
-                else (yield from generated_after(backend, table, column, values, supplied.get(column.id)))
-            )
-            for last in columns[column.name].values[~values.valid][-1:]:
-                dispatcher.home.current_values.record(table, column, int(last))
+            if values.valid.all():
+                columns[column.name] = Column(values.type, values.values)
+                continue
+            current.check_generation(table, column)
+            beyond = supplied.get(column.id) if current.may_advance(table, column) else None
+            columns[column.name] = yield from generated_after(backend, table, column, values, beyond)
+            current.record(table, column, int(columns[column.name].values[~values.valid][-1]))
     return columns | generated_columns(plan.formulas, columns, rows.n_rows)

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.batches import rows_of
+from crescando.client.execution.current_values import CurrentValues
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.shape import Column, ColumnRef, Returned, Row
@@ -138,11 +139,15 @@ class Claims:
     Attributes
     ----------
     keys : list of SuppliedKey
-        Those that a counter is not known to have passed.
+        Those that a counter is not known to have passed, and that the session of `current` may move it to.
     """
 
-    def __init__(self, backend: Backend, keys: Iterable[SuppliedKey]) -> None:
+    def __init__(
+        self, backend: Backend, keys: Iterable[SuppliedKey], current: CurrentValues | None = None
+    ) -> None:
         self._backend = cast("ClaimingBackend", backend)
+        if current is not None:
+            keys = (each for each in keys if current.may_advance(each.schema, each.column))
         self.keys = [each for each in keys if not self._is_covered(each, is_issued=True)]
         # The furthest claim covers the others.
         self.keys.sort(key=lambda each: -each.key * direction(each.column))

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 
 from crescando.client.futures.waiting import Steps
 from crescando.schema import ColumnDef, TableSchema
-from crescando.sequences import Sequence, sequences_of
+from crescando.sequences import Sequence, sequence_name, sequences_of
 
 
 def _key(schema: TableSchema, column: ColumnDef) -> tuple[int, int]:
@@ -25,6 +25,8 @@ class CurrentValues:
         Set by a server, whose read-only transactions need not begin one in the store.
     authorize : callable or None
         Set by a server: receives a function and its sequence's name, which a statement may have computed.
+    may_advance : callable
+        Set by a server: whether a key that the session supplies for a column may move its sequence.
     await_unlocked : callable or None
         Set by the session: waits on its behalf for the DDL that has locked a sequence's host.
     """
@@ -35,6 +37,12 @@ class CurrentValues:
         self.is_read_only: Callable[[], bool] = bool
         self.authorize: Callable[[str, str], None] | None = None
         self.await_unlocked: Callable[[TableSchema], Steps[None]] | None = None
+        self.may_advance: Callable[[TableSchema, ColumnDef], bool] = lambda *_: True
+
+    def check_generation(self, schema: TableSchema, column: ColumnDef) -> None:
+        """Raise unless the session may replace NULL in a column. An identity needs no privilege."""
+        if self.authorize and column.is_serial and not schema.is_hidden:
+            self.authorize("nextval", sequence_name(schema, column))
 
     def record(self, schema: TableSchema, column: ColumnDef, value: int) -> None:
         """Note a value that was generated for a column."""

@@ -41,7 +41,7 @@ class Generation:
     is_needed : bool
         Whether there is any NULL to replace.
     has_keys : bool
-        Whether there is any supplied key.
+        Whether there is any supplied key that may move its counter.
     """
 
     def __init__(
@@ -62,8 +62,11 @@ class Generation:
                 assert write.schema is not None
                 key, at = furthest_of(write, column), (write.schema.id, column.id)
                 keys[at] = key = furthest(column, (key, keys.get(at), (earlier or {}).get(column.id)))
+                if key is not None and not current.may_advance(write.schema, column):
+                    key = None
                 self.has_keys |= key is not None
                 if n := _n_missing(write, column):
+                    current.check_generation(write.schema, column)
                     self._wanted.append((step, write.schema, column, n, key))
         self.is_needed = bool(self._wanted)
 

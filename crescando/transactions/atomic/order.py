@@ -85,7 +85,7 @@ class SessionOrder:
         """The last write in `_sent` that may move an identity counter."""
         self._running: AtomicWrite | None = None
         session.current_values.await_unlocked = partial(await_sequence, session)
-        self._unordered.current_values.await_unlocked = session.current_values.await_unlocked
+        self._unordered.current_values = session.current_values
 
     def submit(self, request: Request, pending: Pending) -> None:
         """Submit a write that may have to observe rules."""

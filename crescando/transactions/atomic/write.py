@@ -166,7 +166,8 @@ class AtomicWrite:
             if schema.view:  # Only the store knows whether a table is still followed.
                 require_writable(schema)
         dispatcher, writes = self._dispatcher, self._writes
-        self._claims = Claims(dispatcher.backend, supplied_keys(writes) if self._generation.has_keys else ())
+        keys = supplied_keys(writes) if self._generation.has_keys else ()
+        self._claims = Claims(dispatcher.backend, keys, self._generation.current)
         self.is_plain = is_plain(dispatcher, request)
         if self.has_claims and (self.is_plain or self._skips_duplicates):
             writes = self._claims.reporting(writes)

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Iterator
 
 from crescando.names import Namespace, namespace_of
 from crescando.schema import TableSchema, sources_of
-from crescando.sequences import Sequence, calls_in, find_sequence
+from crescando.sequences import Sequence, calls_in, find_sequence, sequence_name
 from crescando.sql.bound import Bound, parsed_from
 from crescando.sql.parser.locks import MODES
 from crescando.sql.postgres.statements import Translated
@@ -226,6 +226,8 @@ class Check:
                 self._relation(node.table, "x")
             elif node.key == "rename":
                 self._creation(tree.name if tree.key == "alter index" else node.text("to"))
+            elif tree.key == "alter table" and node.key in ("set identity", "restart"):
+                self._altered_sequence(tree.name, node.name)
             elif tree.key == "alter table" and node.key in ("add column", "set type"):
                 # These evaluate their expressions for the existing rows.
                 domain = node.args["to"].value.domain
@@ -235,6 +237,14 @@ class Check:
                 ):
                     for call in calls_in(sql):
                         self.call(*call)
+
+    def _altered_sequence(self, name: str, column: str) -> None:
+        """Identity options also apply to the sequence that a default names, which can have another owner."""
+        if (table := self._entry(name)) is None:
+            return
+        for linked in (x for x in table.columns if x.name == column and x.sequence_id >= 0):
+            for each in _found(self._catalog, "sequence", sequence_name(table, linked)):
+                self._rights.require_owner(each)
 
     def _creation(self, name: str) -> None:
         namespace = namespace_of(name, self._catalog)

@@ -10,11 +10,13 @@ from msgspec.structs import replace
 import crescando
 from crescando.constraints import ForeignKey
 from crescando.errors import TableChangedError
-from crescando.schema import TableSchema
+from crescando.names import local_name_of
+from crescando.schema import ColumnDef, TableSchema
+from crescando.sequences import counter_key, find_sequence, sequences_of
 from crescando.sql.parser.copy import Copy
 from crescando.sql.postgres.statements import Translated
-from crescando_postgres.access.checks import Check
-from crescando_postgres.access.privileges import Rights, denied, of_database, of_entry
+from crescando_postgres.access.checks import SEQUENCE_CALLS, Check
+from crescando_postgres.access.privileges import Rights, denied, of_database, of_entry, of_sequence
 from crescando_postgres.access.roles import MAIN, READ_ONLY, Catalog, roles_of
 from crescando_postgres.auth import READ_ONLY_USER, USER
 from crescando_postgres.copy.tables import find_table
@@ -28,6 +30,30 @@ Definitions = Mapping[str, TableSchema | None]
 _APPROVALS_MAX = 256
 
 
+class _SequenceRights(Rights):
+    """Caches the checks that every insert with a sequence repeats."""
+
+    def __init__(self, catalog: Catalog, oid: int) -> None:
+        super().__init__(catalog, oid)
+        self._calls: set[tuple[str, str]] = set()
+        self._counters: dict[tuple[int, int], bool] = {}
+
+    def may_call(self, function: str, name: str) -> bool:
+        if (function, name) not in self._calls:
+            sequence = find_sequence(self.catalog, name)
+            if sequence is None or not self.has(of_sequence(sequence), SEQUENCE_CALLS[function]):
+                return False
+            self._calls.add((function, name))
+        return True
+
+    def may_set(self, counter: tuple[int, int]) -> bool:
+        if counter not in self._counters:
+            found = next((x for x in sequences_of(self.catalog.values()) if x.key == counter), None)
+            # The catalog lacks a sequence that the committing transaction has created.
+            self._counters[counter] = found is None or self.has(of_sequence(found), SEQUENCE_CALLS["setval"])
+        return self._counters[counter]
+
+
 class Guard:
     """`store` is the session's, and `root` the server's, which is never in a transaction."""
 
@@ -37,13 +63,15 @@ class Guard:
         self._approvals: dict[int, tuple[Definitions, Definitions]] = {}
         """By the identity of `Translated.used`, which statements share if only their literals differ."""
         self._written = ""
+        self._sequence_rights: _SequenceRights | None = None
         settings.assume, settings.authorize_session = self._assume, self._authorize_session
         if settings.user not in (USER, READ_ONLY_USER):
             role = roles_of(store.schemas()).required(settings.user, "28000")
             if not role.login:
                 raise PgError("28000", f'role "{role.name}" is not permitted to log in')
             settings.login = role.oid
-        store.sql_runner().current_values.authorize = self._check_call
+        current = store.sql_runner().current_values
+        current.authorize, current.may_advance = self._check_call, self._may_advance
 
     def connect(self, database: str) -> dict[str, str]:
         """Check the CONNECT privilege, and return the login's settings."""
@@ -106,8 +134,19 @@ class Guard:
 
     def _check_call(self, function: str, name: str) -> None:
         """Check a call in a worker. Only these functions can have a computed name."""
-        if (role := self._settings.path.role) and function in ("nextval", "currval", "setval"):
-            Check(Rights(self._store.schemas(), role)).call(function, name)
+        is_checked = self._settings.path.role and function in ("nextval", "currval", "setval")
+        if is_checked and not self._on_sequences().may_call(function, name):
+            raise denied(f"for sequence {local_name_of(name, self._store.schemas()):.200}")
+
+    def _may_advance(self, table: TableSchema, column: ColumnDef) -> bool:
+        """A supplied key has the effect of ``setval``, so it needs the same privilege."""
+        return not self._settings.path.role or self._on_sequences().may_set(counter_key(table, column))
+
+    def _on_sequences(self) -> _SequenceRights:
+        catalog, role, cached = self._store.schemas(), self.role, self._sequence_rights
+        if cached is None or cached.catalog is not catalog or cached.oid != role:
+            cached = self._sequence_rights = _SequenceRights(catalog, role)
+        return cached
 
     async def start_copy(self, copy: Copy, start: Callable[[], Awaitable[None]]) -> None:
         """Authorize the COPY of a table, and start it. The name must keep its meaning meanwhile."""
