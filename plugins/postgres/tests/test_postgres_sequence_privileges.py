@@ -72,6 +72,12 @@ def test_sequences_move_as_in_postgresql(both, privilege, table):  # noqa: F811
     assert not found, "\n".join(map(str, found))
 
 
+def test_a_load_into_an_uncommitted_table_moves_no_sequence(both):  # noqa: F811
+    with connect(new_database(both[0], SETUP.format("SELECT")), "ann") as ann:
+        ann.execute(f"BEGIN; {TABLES['mine']}; INSERT INTO mine SELECT generate_series(1, 200000); COMMIT")
+        assert outcome(ann, "SELECT last_value, is_called FROM q") == [(1, False)]
+
+
 def test_the_comparison_finds_a_key_that_moves_a_sequence(both, monkeypatch):  # noqa: F811
     monkeypatch.setattr(Guard, "_may_advance", lambda *_: True)
     assert differences(both, "SELECT", "mine", WRITES[:1], [""])
