@@ -46,10 +46,10 @@ class _ExecutionContext(default.DefaultExecutionContext):
     """Whether the statement supplies reserved keys to a ``GENERATED ALWAYS`` column."""
 
     @classmethod
-    def _init_compiled(
+    def _init_compiled(  # type: ignore[override]
         cls, dialect: Any, connection: Any, pooled: Any, options: Any, compiled: Any, *args: Any, **kw: Any
     ) -> Any:
-        if compiled.interval_columns:
+        if isinstance(compiled, compiler.StatementCompiler) and compiled.interval_columns:
             driver = reflection.driver_of(connection)
             with translated():
                 native = frozenset(

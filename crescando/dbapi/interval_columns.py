@@ -12,7 +12,7 @@ import re
 from collections.abc import Callable
 from datetime import datetime
 from functools import partial
-from typing import Any, NamedTuple, Self
+from typing import Any, NamedTuple
 
 from sqlalchemy import (
     ARRAY,
@@ -46,14 +46,14 @@ class IntervalColumnCompiler(IntervalCompiler):
     def __init__(self, *args: Any, native: frozenset[ModelColumn] = frozenset(), **kw: Any) -> None:
         self.interval_columns: set[ModelColumn] = set()
         self._native, self._recompile = native, partial(type(self), *args, **kw)
-        self._variants: dict[frozenset[ModelColumn], Self] = {}
+        self._variants: dict[frozenset[ModelColumn], IntervalColumnCompiler] = {}
         self._assigned_keys: set[str] = set()
         self._has_native_array = False
         super().__init__(*args, **kw)
         if native:
             self._convert_parameters()
 
-    def variant(self, native: frozenset[ModelColumn]) -> Self:
+    def variant(self, native: frozenset[ModelColumn]) -> IntervalColumnCompiler:
         """Return the statement for tables in which these columns have the store's type."""
         if native and native not in self._variants:
             self._variants[native] = self._recompile(native=native)
@@ -156,7 +156,8 @@ def _with_values_converted(statement: Any, targets: dict[str, Any]) -> Any:
 def _converted_row(table: Any, row: Any, targets: dict[str, Any]) -> dict[Any, Any]:
     converted = dict(zip(table.c, row, strict=False) if isinstance(row, list | tuple) else row)
     for key, value in converted.items():
-        if (column := targets.get(getattr(key, "key", key))) is None or value is None:
+        column = targets.get(key if isinstance(key, str) else getattr(key, "key", ""))
+        if column is None or value is None:
             continue
         is_untyped = isinstance(value, BindParameter) or not isinstance(value, ClauseElement)
         typed = type_coerce(value, column.type) if is_untyped else value

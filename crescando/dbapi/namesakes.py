@@ -48,5 +48,6 @@ class NamesakeCompiler(compiler.SQLCompiler):
     def visit_column(self, column: Any, *args: Any, **kw: Any) -> str:
         kw["ambiguous_table_name_map"] = None
         if kw.get("include_table", True) and (alias := self._alias_of(column.table)):
-            return f"{alias}.{super().visit_column(column, *args, **kw | {'include_table': False})}"
+            kw["include_table"] = False
+            return f"{alias}.{super().visit_column(column, *args, **kw)}"
         return super().visit_column(column, *args, **kw)

@@ -7,9 +7,8 @@ from tests.scale import full_only
 from tests.spark.tables import fresh
 
 
-@pytest.mark.parametrize(
-    ("spelling", "prefix"), [("public.{}", ""), pytest.param('App."{}"', "app.", marks=full_only)]
-)
+@full_only
+@pytest.mark.parametrize(("spelling", "prefix"), [("public.{}", ""), ('App."{}"', "app.")])
 def test_a_qualified_name_is_created_written_and_read(spark, store, at, spelling, prefix):
     store.sql("CREATE SCHEMA IF NOT EXISTS app")
     local = fresh("named")
