@@ -39,7 +39,7 @@ def to_json(value: Any, depth: int = 0) -> str:
         return value.json
     if isinstance(value, np.generic | np.ndarray):
         # NumPy would convert nanoseconds to integers.
-        is_temporal = value.dtype.kind in "mM" and np.datetime_data(value.dtype)[0] == "ns"
+        is_temporal = value.dtype.name.endswith("[ns]")
         return to_json((value.astype(f"{value.dtype.kind}8[us]") if is_temporal else value).tolist(), depth)
     if type(value).__name__ in ("NAType", "NaTType"):
         return "null"

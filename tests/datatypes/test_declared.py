@@ -118,6 +118,8 @@ def test_lists_and_scalars_fit_jsonb(store, value):
 def test_a_dict_that_does_not_fit_is_rejected(store, kind, value):
     with pytest.raises(TypeMismatchError, match="column 'v', row 0"):
         create(store, kind).insert([(0, value)])
+    with pytest.raises(crescando.errors.StatementError):
+        store.sql("INSERT INTO t VALUES (0, $1)", [value])
 
 
 def test_an_unenforced_char_keeps_its_spaces(store):

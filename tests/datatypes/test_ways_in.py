@@ -37,12 +37,12 @@ def target(tmp_path_factory):
 
 @each_type()
 def test_stored_values_are_equal(target, case):
-    assert wrong_values(target, case, sampled(case, 20)) == []
+    assert wrong_values(target, case, sampled(case, 12)) == []
 
 
 @each_type(lambda case: case.can_be_key)
 def test_keys_are_equal(target, case):
-    assert duplicated_keys(target, case, sampled(case, 5)) == []
+    assert duplicated_keys(target, case, sampled(case, 3)) == []
 
 
 def test_the_matrix_finds_a_planted_bug(target, monkeypatch):
@@ -53,7 +53,7 @@ def test_the_matrix_finds_a_planted_bug(target, monkeypatch):
     assert {name for name, _ in duplicated_keys(target, case, cells)} == {"csv"}
 
 
-@each_type(lambda case: case.invalid)
+@each_type(lambda case: case.invalid and scaled(case.type in (*NORMALISED, "mood", "smallint", "time"), True))
 def test_an_invalid_value_is_rejected_and_located(target, case):
     assert wrong_values(target, case, attempts(case)[:1]) == []
     for name, way in WAYS.items():

@@ -134,6 +134,8 @@ def _sql(dialect, statement):
     return write
 
 
+_ON_CONFLICT = "INSERT INTO {table} (v, n) VALUES (?, ?) ON CONFLICT (n) DO UPDATE SET v = excluded.v"
+
 WAYS = {
     "row": Way(lambda to, x: to.table.insert({"n": to.n, "v": x}).result(), _python),
     "tuple": Way(lambda to, x: to.table.insert((to.n, x)).result(), _python),
@@ -158,6 +160,8 @@ WAYS = {
         lambda to, x: to.table.update(col("n") == to.n, {"v": x}).result(), _python, is_update=True
     ),
     "sql update": Way(_sql("own", "UPDATE {table} SET v = ? WHERE n = ?"), _both, is_update=True),
+    "upsert": Way(lambda to, x: to.table.upsert((to.n, x)).result(), _python, is_update=True),
+    "on conflict": Way(_sql("own", _ON_CONFLICT), _both, is_update=True),
     "postgres update": Way(_sql("postgres", "UPDATE {table} SET v = $1 WHERE n = $2"), _both, is_update=True),
 }
 

@@ -257,7 +257,9 @@ def _fill_slot(slot: Slot, values: Mapping[int | str, Value]) -> Any:
     if slot.many:
         assert slot.peer_type is not None
         listed: Any = list_values(slot.source, values)
-        stored, dropped = type_list(slot.convert(listed) if slot.convert else listed, slot.peer_type)
+        if slot.convert is not None:
+            listed = slot.convert(listed)
+        stored, dropped = type_list(listed, slot.peer_type)
         if dropped and not stored:
             raise Rebind
         return stored

@@ -66,7 +66,7 @@ def _scalar(value: Any) -> tuple[int, Any]:
     if (oid := _OIDS.get(type(value))) is not None:
         return oid, value
     if isinstance(value, Document):
-        return 0, value.json
+        return 0, value
     if isinstance(value, int):
         for oid in _INTEGERS:
             low, high = oids.INTEGER_RANGES[oid]
@@ -97,9 +97,14 @@ def _array(items: list[tuple[int, Any]]) -> tuple[int, list[Any]]:
 
 
 def _parsed(value: Any, oid: int) -> Any:
+    if isinstance(value, Document):
+        if oids.built_in(oid) not in (oids.JSON, oids.JSONB):
+            message = f"a dict was passed for a parameter of type {oids.type_name(oid)}"
+            raise PostgresError("42804", message, hint="Cast the parameter, as in $1::jsonb.")
+        value = value.json
     if not isinstance(value, list):
         return None if value is None else inputs.parser(oid)(value)
     if (oid := oids.built_in(oid)) not in oids.ELEMENTS:
         message = f"a list was passed for a parameter of type {oids.type_name(oid)}"
         raise PostgresError("42804", message, hint="Compare with a list as in id = ANY($1).")
-    return mapped(inputs.parser(oids.ELEMENTS[oid]), value)
+    return mapped(lambda each: _parsed(each, oids.ELEMENTS[oid]), value)

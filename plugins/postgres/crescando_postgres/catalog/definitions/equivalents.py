@@ -21,7 +21,7 @@ from crescando.sql.tree import COMPARISONS, Node
 
 _UTC = "({} AT TIME ZONE 'utc')"
 _ARITHMETIC = ("add", "sub", "mul", "div", "mod")
-_TESTS = (*COMPARISONS, "in", "between", "nullsafeeq", "nullsafeneq")
+TESTS = (*COMPARISONS, "in", "between", "nullsafeeq", "nullsafeneq")
 _CHOICES = ("coalesce", "greatest", "least", "nullif", "ifnull")
 _FIELDS = ("year", "quarter", "month", "day", "doy", "dow", "isodow", "week", "isoyear", "hour", "minute")
 _MEANS = re.compile("avg|stddev.*|var.*")
@@ -83,7 +83,7 @@ class Operand(NamedTuple):
 def conversions(node: Node, operands: Sequence[Operand]) -> list[str]:
     """Return a pattern for each operand, which converts it as the store does."""
     names, key = {each.type.name for each in operands}, node.key
-    is_compared = key in _TESTS or (key == "function" and node.this in _CHOICES)
+    is_compared = key in TESTS or (key == "function" and node.this in _CHOICES)
 
     def conversion(x: Operand) -> str:
         kind = x.type

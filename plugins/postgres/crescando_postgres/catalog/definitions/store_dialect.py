@@ -16,11 +16,13 @@ from crescando.errors import StatementError
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sequences import find_sequence
 from crescando.sql.clock import Clock
+from crescando.sql.column_input import input_of
 from crescando.sql.constant import Numeral
 from crescando.sql.parser import parse
 from crescando.sql.postgres.defaults import parse_stored
 from crescando.sql.postgres.deparse import expression_template, query_template
 from crescando.sql.postgres.deparse.tracer import Tracer
+from crescando.sql.postgres.fields import table_oid
 from crescando.sql.postgres.reader import Reader
 from crescando.sql.postgres.scope import Query, Stars, columns_of
 from crescando.sql.postgres.types import TEXT, UNKNOWN, type_of
@@ -167,6 +169,8 @@ class _Translator(Tracer):
     def _computed(self, node: Node) -> None:
         nodes = [*filter(None, map(node.args.get, ("this", "expression", "low", "high"))), *node.expressions]
         nodes = [x for x in nodes if isinstance(x, Node) and x.key not in ("star", "any", "all")]
+        if node.key in equivalents.TESTS:
+            self._normalise_constants(nodes)
         for each, pattern in zip(
             nodes, equivalents.conversions(node, list(map(self.operand, nodes))), strict=True
         ):
@@ -180,6 +184,18 @@ class _Translator(Tracer):
                 node.args["escape"] = Node("string", -1, "")
         elif pattern := equivalents.pattern(node, operands):
             _replace(node, _applied(pattern.replace("$0", f"${len(nodes) + 1}"), [*nodes, _detached(node)]))
+
+    def _normalise_constants(self, nodes: Sequence[Node]) -> None:
+        """Write the strings that are compared with a column in its normal form, as the store reads them."""
+        origins = [self.expression(each).origin for each in nodes[:2] if each.unnest().key == "column"]
+        strings = [x for x in map(Node.unnest, nodes) if x.key == "literal" and isinstance(x.value, str)]
+        if not (origins and strings):
+            return
+        oid, number = origins[0]
+        table = next((x for x in (self._owner, *self.schemas.values()) if table_oid(x) == oid), None)
+        if table and (rules := input_of(table.columns[number - 1])) and rules.form:
+            for each in strings:
+                each.value = rules.spellings(each.value)[0]
 
     def _sequence(self, name: Node) -> None:
         if not (sequence := find_sequence(self.schemas, name.value)):
