@@ -24,7 +24,7 @@ from crescando.client.binder.template import Params, ReturnedColumn, Template
 from crescando.client.data.answer import Answer
 from crescando.client.data.coercion import coerced_column
 from crescando.client.data.columns import null_column, take
-from crescando.client.data.lengths import fitted_column
+from crescando.client.data.fitting import fitted_column
 from crescando.client.execution.clauses import RowEvaluator
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle

@@ -12,7 +12,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from crescando.client.data.columns import take
-from crescando.client.data.lengths import fitted_column
+from crescando.client.data.fitting import fitted_column
 from crescando.client.data.sources import is_generated
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.defaults import (

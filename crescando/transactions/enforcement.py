@@ -13,7 +13,7 @@ from typing import Any, Protocol, TypeVar
 
 from msgspec.structs import replace
 
-from crescando.client.data.lengths import fitted_column, fitted_value
+from crescando.client.data.fitting import fitted_column, fitted_value
 from crescando.client.execution.batches import rows_of
 from crescando.client.execution.defaults import default_column, default_expression
 from crescando.client.execution.dispatcher import Catalog

@@ -13,11 +13,12 @@ from test_postgres_dialect import referee  # noqa: F401
 from crescando.transactions import keyless_locking, moves
 from tests.scale import scaled
 
+# PostgreSQL handles foreign keys in the order of their creation, whereas the store runs cascades first.
 TABLES = """
 DROP TABLE IF EXISTS item, note, tag CASCADE;
 CREATE TABLE item (id int {key}, code int UNIQUE, n int);
-CREATE TABLE note (id int {key}, code int REFERENCES item (code));
 CREATE TABLE tag (id int {key}, code int REFERENCES item (code) ON DELETE CASCADE ON UPDATE CASCADE);
+CREATE TABLE note (id int {key}, code int REFERENCES item (code));
 CREATE VIEW amounts AS SELECT n * 2 AS twice FROM item WHERE n > 10;
 CREATE VIEW noted AS SELECT note.id, twice FROM note JOIN amounts ON twice = code * 20;
 CREATE VIEW total AS SELECT sum(n) FROM item
@@ -174,6 +175,7 @@ def test_waiters_find_the_rows_that_postgresql_finds(both):
         (HOLDERS[0], WAITERS[0]),
         (HOLDERS[0], WAITERS[6]),
         (HOLDERS[6], WAITERS[4]),
+        (HOLDERS[10], WAITERS[4]),
         (HOLDERS[10], WAITERS[5]),
     ]
     cases += [(HOLDERS[9], each, "DELETE FROM item WHERE id = 1; COMMIT") for each in WAITERS[-2:]]
