@@ -37,6 +37,8 @@ class LockingOverlay(KeyedOverlay):
 
     locker: Locker
     _truncation: Request | None = None
+    _rewritten: Request | None = None
+    """The delete that only selects the rows of the current `rewrite`."""
 
     def __init__(self, layout: TableLayout, sender: Sender, locker: Locker, rounds: Rounds) -> None:
         super().__init__(layout, ReadSet(sender), locker)
@@ -266,7 +268,8 @@ class LockingOverlay(KeyedOverlay):
         return (yield from super().write(requests, skips_duplicates))
 
     def _candidates(self, request: Request) -> Steps[tuple[Term | None, LocalRows]]:
-        strength = LockStrength.UPDATE if request.shape.kind is Kind.DELETE else LockStrength.NO_KEY_UPDATE
+        is_delete = request.shape.kind is Kind.DELETE and request is not self._rewritten
+        strength = LockStrength.UPDATE if is_delete else LockStrength.NO_KEY_UPDATE
         return self._locked_rows(request, strength)
 
     def _locked_rows(self, request: Request, strength: LockStrength) -> Steps[tuple[Term | None, LocalRows]]:
@@ -357,6 +360,7 @@ class LockingOverlay(KeyedOverlay):
 
     def rewrite(self, delete: Request, transform: Callable[[Values], Values]) -> Steps[Count]:
         """See `Overlay.rewrite`."""
+        self._rewritten = delete
         return self._by_rows(delete, super().rewrite(delete, transform))
 
     def truncate(self, delete: Request) -> Steps[list[Count]]:

@@ -1,6 +1,7 @@
 """Finds the tables that a locking clause applies to, and adds the identities of their rows to the outputs.
 
-As in PostgreSQL, a clause reaches into the views and subqueries of FROM, but not into WITH queries.
+As in PostgreSQL, a clause reaches into the views and subqueries of FROM, but not into WITH queries. In the
+store's dialect it covers those too, so such a query is left to the validation of its commit.
 """
 
 from __future__ import annotations
@@ -59,7 +60,14 @@ class Identities:
         self._root = query
         self.tables: list[LockedTable] = []
         self.columns: list[ColumnDef] = []
+        self._unmatched = {name.lower() for name in query.node.value.tables}
         self.query = self._query(query, query.node.value, is_optional=False)
+        if self._unmatched:
+            name = min(self._unmatched)
+            if query.parsed.source:
+                problem = f'relation "{name}" in {query.node.value.sql} clause not found in FROM clause'
+                raise query.parsed.error(query.node, problem, "42P01")
+            raise refusal(query, f"for {name!r}", "name an item of FROM")
 
     def _query(self, query: Query, lock: RowLock, *, is_optional: bool) -> Query:
         start, fix = len(self.columns), "lock the rows in a query of their own"
@@ -97,11 +105,17 @@ class Identities:
                 joins.append(replace(join, item=item))
                 fields += further
             return Joins(first, joins), fields
-        if (lock := clause.of(source.fields[0].label or "")) is None:
+        label = source.fields[0].label or ""
+        is_named = label.lower() in map(str.lower, clause.tables)
+        if is_named:
+            self._unmatched.discard(label.lower())
+        if (lock := clause.of(label)) is None:
             return source, []
         match source:
             case Table(query=Query() as inner) | Derived(query=inner, common=None):
                 return self._through(source, inner, lock, is_optional=is_optional)
+            case Derived() if is_named or not self._root.parsed.source:
+                raise refusal(self._root, "for a WITH query", "move the clause into that query")
             case Table() if not is_system_table(source.schema):
                 self.tables.append(LockedTable(source.schema, lock, is_optional))
                 return self._table(source)

@@ -49,6 +49,8 @@ LOCKING = [
     "SELECT * FROM (SELECT n FROM item FOR {s}) i WHERE n = 20",
     "SELECT count(*) FROM (SELECT n FROM item WHERE n > 10 FOR {s}) i",
     "WITH c AS (TABLE note) SELECT n FROM item JOIN c USING (code) FOR {s}",
+    "WITH c AS (TABLE note) SELECT * FROM c FOR {s} OF c",
+    "SELECT * FROM item i FOR {s} OF item",
     "WITH unused AS (SELECT * FROM item FOR {s}) SELECT 1",
     "WITH a AS (TABLE note FOR SHARE), b AS (SELECT n FROM item JOIN a USING (code) FOR {s}) TABLE b",
     "SELECT EXISTS (SELECT * FROM item WHERE n = 30 FOR {s}), EXISTS (SELECT FROM tag WHERE false FOR {s})",
@@ -164,7 +166,7 @@ def differences(both, method, cases):
 def test_statements_lock_the_rows_that_postgresql_locks(both):
     rng, options = random.Random(1), list(product(STRENGTHS, ("READ COMMITTED", "REPEATABLE READ")))
     forms = rng.sample(LOCKING, len(LOCKING) if both[0].has_keys else scaled(10, len(LOCKING)))
-    cases = {(x.format(s=s), level) for x in forms for s, level in rng.sample(options, scaled(1, 3))}
+    cases = {(x.format(s=s), level) for x in forms for s, level in rng.sample(options, scaled(1, 5))}
     assert not (found := differences(both, Database.locks_of, sorted(cases))), found
 
 
