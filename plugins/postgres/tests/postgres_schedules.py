@@ -6,6 +6,7 @@ continues on the server alone. Either way it must not hang, and the `Ledger` mus
 """
 
 import random
+import re
 import select
 import time
 from collections import Counter
@@ -289,6 +290,7 @@ class Schedule:
         self._tables = rng.sample(NAMES, rng.randint(1, 2))
         self._ledger, self._steps, self._excuse, self._seen = Ledger(), [], None, set()
         self._write_backs, self._sequence_users, self._in_block = {}, set(), set()
+        self._child_writes = Counter()
 
     def run(self):
         """Return counts of what has happened, or raise `ScheduleError`."""
@@ -371,25 +373,45 @@ class Schedule:
 
     def _record(self, number, statement, outcome):
         is_idle = self._ours.status(number) == TransactionStatus.IDLE
-        if outcome in ("40P01", "55P03", "40001"):
+        if outcome in ("40P01", "55P03"):
             self._seen.add(outcome)
+        elif isinstance(outcome, str) and re.fullmatch(r"\w{4}\d", outcome) and not outcome.startswith("23"):
+            raise ScheduleError(f"unexpected error {outcome}")
         if outcome == "40P01" and self._ledger.has_savepoint(number):
             self._seen.add("deadlock after a savepoint")
         self._ledger.record(number, statement, outcome, is_idle)
         if is_idle:
             self._in_block.discard(number)
             self._sequence_users.discard(number)
+            del self._child_writes[number]
             return
         self._in_block.add(number)
+        if statement.startswith("UPDATE child") and outcome not in ([], "UPDATE 0"):
+            self._child_writes[number] += 1
         if statement.startswith("SELECT tag, marks") and isinstance(outcome, list) and outcome:
             tag, marks = outcome[0]
             self._write_backs[number] = {"table": statement.split()[4], "tag": tag, "marks": marks}
 
+    def _meets_recheck(self, step):
+        """Return whether only PostgreSQL has met a lock, which its repeated check of a foreign key explains."""
+        statements = step.waiting | {step.number: step.statement}
+        for number, outcome in step.ours.items():
+            statement = statements[number]
+            if outcome in _WAITS or not (step.theirs.get(number) in _WAITS or "SKIP LOCKED" in statement):
+                continue
+            if statement.startswith("UPDATE child") and self._child_writes[number]:
+                return True
+            if " parent" in statement and any(n > 1 for x, n in self._child_writes.items() if x != number):
+                return True
+        return False
+
     def excuse(self, step):
-        """Return why the servers may differ in a step: the order is unspecified, or the manual says so."""
+        """Return why the servers may differ in a step: the order is unspecified, or the cause is known."""
         victims = [n for n, outcome in (*step.ours.items(), *step.theirs.items()) if outcome == "40P01"]
         if "deadlock after a savepoint" in self._seen or any(map(self._ledger.has_savepoint, victims)):
             return "a deadlock aborts the whole transaction"
+        if self._meets_recheck(step):
+            return "PostgreSQL locks the parent when a transaction updates a child twice"
         if len(step.waiting) > 1:
             return "order of several waiters"
         is_end = step.statement in ("COMMIT", "ROLLBACK")
@@ -401,4 +423,6 @@ class Schedule:
             return "CHECK is evaluated after the wait"
         if is_unique_value and outcomes[0] == "23505" and outcomes[1] in _WAITS:
             return "a duplicate is reported without a wait"
+        if step.waiting and step.statement.endswith("NOWAIT") and outcomes == ("LOCK TABLE", "55P03"):
+            return "PostgreSQL's NOWAIT never passes the queue"
         return None
