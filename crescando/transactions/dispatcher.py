@@ -809,7 +809,7 @@ class TransactionDispatcher(Dispatcher):
     def _is_invalidated(self, overlay: Overlay, catalog: Catalog) -> bool:
         """Return whether the transaction's work on a table cannot continue under a catalog."""
         old = overlay.layout.schema
-        if not overlay.is_used or (new := catalog.get(old.name)) == old:
+        if not (overlay.is_used or overlay.log) or (new := catalog.get(old.name)) == old:
             return False
         # Concurrent statements could have reads of the old version in flight.
         can_carry_over = self.mode.locks and self.mode.is_read_committed and self._home.party is not None
@@ -823,7 +823,8 @@ class TransactionDispatcher(Dispatcher):
         """Return a table as the transaction sees it."""
         overlay = self._overlays.get(schema.name)
         if overlay is None or (overlay.layout.schema is not schema and overlay.layout.schema != schema):
-            if overlay is not None and overlay.is_used:
+            # A statement that waits after its first writes has yet to set `is_used`.
+            if overlay is not None and (overlay.is_used or overlay.log):
                 if not self._is_invalidated(overlay, {schema.name: schema}):
                     self._blind.clear()
                     carry_over(overlay, layout_of(self, schema))

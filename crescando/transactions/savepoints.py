@@ -81,6 +81,11 @@ class Savepoints:
             each.revert(savepoint.marks.get(each, EMPTY))
         if self._locker is not None:
             self._locker.revert(savepoint.locks)
+            # DDL no longer waits for the tables that have been unlocked, so it must not cause a conflict.
+            locked = {table for table, _ in self._locker.tables.copy()}
+            for each in self._overlays:
+                if not (each.layout.schema.id in locked or each.log or each.reads.completed):
+                    each.is_used = False
         if self.draft is not None:
             self.draft.revert(savepoint.definitions, savepoint.marks)
         if self.table_locks is not None:

@@ -79,7 +79,7 @@ FEATURES = {
         "UPDATE parent SET id = {other} WHERE tag = {k}",
         "UPDATE parent SET code = {fresh} WHERE id = {k}",
         "UPDATE parent SET marks = marks || ' {fresh}' WHERE tag = {k} RETURNING tag, marks",
-        "DELETE FROM parent WHERE tag = {k}",
+        "DELETE FROM parent WHERE tag = {k} RETURNING tag, 'deleted' AS marks",
     ],
     "cascades": [
         "DELETE FROM parent WHERE id = {k}",
@@ -92,7 +92,7 @@ FEATURES = {
     "no key": [
         "UPDATE loose SET n = n + 1 WHERE id = {k} RETURNING n",
         "UPDATE loose SET n = n + 1 WHERE id = {k} AND n = 0",
-        "DELETE FROM loose WHERE id = {k}",
+        "DELETE FROM loose WHERE id = {k} RETURNING tag, 'deleted' AS marks",
         "INSERT INTO loose VALUES ({fresh}, {fresh}, 0)",
     ],
     "savepoints": ["SAVEPOINT s", "ROLLBACK TO s"],
@@ -236,7 +236,10 @@ class PostgresSessions(Sessions):
 
 
 class Ledger:
-    """Derives from the server's replies alone which marks each row must have."""
+    """Derives from the server's replies alone which marks each row must have.
+
+    No row can have the mark of a delete, so one that outlasts its delete is found too.
+    """
 
     def __init__(self):
         self._committed = set()
@@ -248,7 +251,7 @@ class Ledger:
 
     def record(self, number, statement, outcome, is_idle):
         pending = self._pending[number]
-        if statement.endswith("RETURNING tag, marks") and isinstance(outcome, list):
+        if "RETURNING tag" in statement and isinstance(outcome, list):
             pending[-1] += [(int(tag), marks.split()[-1]) for tag, marks in outcome]
         elif outcome == "SAVEPOINT":
             pending.append([])
@@ -393,7 +396,7 @@ class Schedule:
             self._write_backs[number] = {"table": statement.split()[4], "tag": tag, "marks": marks}
 
     def _meets_recheck(self, step):
-        """Return whether only PostgreSQL has met a lock, which its repeated check of a foreign key explains."""
+        """Return whether only PostgreSQL has met a lock, by checking an unchanged foreign key."""
         statements = step.waiting | {step.number: step.statement}
         for number, outcome in step.ours.items():
             statement = statements[number]

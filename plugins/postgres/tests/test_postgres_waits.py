@@ -179,6 +179,22 @@ def test_a_writer_that_survives_a_grant_still_validates_its_rows(server, clients
     assert run(clients.a, "UPDATE items1 SET n = 0 WHERE id = 1; COMMIT") == "40001"
 
 
+def test_a_statement_keeps_its_writes_if_the_table_changes_while_its_cascade_waits(clients):
+    a, b = clients.a, clients.b
+    a.execute("CREATE TABLE lines (item int REFERENCES items1 ON DELETE CASCADE)")
+    a.execute(f"BEGIN; LOCK lines; {UPDATE.format(1)}")  # Its commit gives both tables new versions.
+    deleted = clients.waiting(b, "BEGIN; DELETE FROM items1 WHERE n = 20; COMMIT")
+    a.execute("COMMIT")
+    assert (deleted.result(), run(a, "SELECT id FROM items1")) == ("BEGIN", [(1,)])
+
+
+def test_ddl_does_not_abort_a_writer_that_has_returned_to_a_savepoint(clients):
+    clients.a.execute(f"BEGIN; SAVEPOINT s; {UPDATE.format(1)}; ROLLBACK TO s")
+    clients.b.execute("ALTER TABLE items1 ADD x int")
+    clients.a.execute(f"{UPDATE.format(1)}; COMMIT")
+    assert run(clients.b, "SELECT n, x FROM items1 WHERE id = 1") == [(11, None)]
+
+
 DISTURBANCES = [
     "GRANT SELECT ON items1 TO PUBLIC",
     "REVOKE SELECT ON items1 FROM PUBLIC",
