@@ -85,8 +85,8 @@ class ColumnDef(msgspec.Struct, frozen=True, array_like=True):
     identity : Identity or None
         Generates the values of rows that omit the column.
     declared : str
-        The type as SQL declared it, such as ``"varchar(20)"``, if that says more than `type`. Writes
-        are normalised to some such types, such as ``"uuid"`` and ``"jsonb"``.
+        The type as SQL declared it, such as ``"varchar(20)"``, if that says more than `type`. It is only
+        recorded, unless `is_normalised` is set.
     max_length : int
         The most characters that a string may have, or 0 for no limit. Excess spaces at the end are removed;
         any other excess raises `ValueTooLongError`.
@@ -106,6 +106,8 @@ class ColumnDef(msgspec.Struct, frozen=True, array_like=True):
         Set by ``OWNED BY``: the stored names of further sequences that are dropped with the column.
     sequence_id : int
         Assigned by the catalog, with `identity`: the entry of the sequence that `default` names, or -1.
+    is_normalised : bool
+        Whether writes are validated and converted to the normal form of `declared`, such as ``"uuid"``.
     """
 
     name: str
@@ -124,6 +126,7 @@ class ColumnDef(msgspec.Struct, frozen=True, array_like=True):
     sequence: str = ""
     owns: tuple[str, ...] = ()
     sequence_id: int = -1
+    is_normalised: bool = False
 
     @property
     def has_sequence(self) -> bool:

@@ -208,6 +208,7 @@ def _field(column: ColumnDef) -> stored.Field:
         generated=column.generated,
         sequence=column.sequence,
         owns=column.owns,
+        is_normalised=column.is_normalised,
     )
 
 
@@ -232,6 +233,7 @@ def _column(field: stored.Field) -> ColumnDef:
         generated=field.generated,
         sequence=field.sequence,
         owns=field.owns,
+        is_normalised=field.is_normalised,
     )
 
 

@@ -86,6 +86,7 @@ class Field(Struct, frozen=True, omit_defaults=True):
     generated: str = ""
     sequence: str = ""
     owns: tuple[str, ...] = ()
+    is_normalised: bool = False
 
 
 class Unique(Struct, frozen=True, omit_defaults=True, tag="unique"):

@@ -495,7 +495,8 @@ class StringInput:
         is_code = marker == "NA" and "code" in profile.facts
         if not is_code and (key in proven or (profile.families and "other" not in profile.facts)):
             return True
-        problem = f"{marker!r} was loaded as a string; if it stands for NULL, specify --null {marker!r}"
+        loaded = "JSON null" if form and form.is_json and marker == "null" else "a string"
+        problem = f"{marker!r} was loaded as {loaded}; if it stands for NULL, specify --null {marker!r}"
         self._warn(FileError(problem, profile.markers[key], profile.name))
         return False
 

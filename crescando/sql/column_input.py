@@ -1,7 +1,7 @@
 """Normalises a value through the declared type of its column, which can say more than its `DataType`.
 
 Every write and every comparison with a constant uses these rules; `client.data.fitting` applies them to whole
-columns. Only clients do so. Stored rows may predate a rule, so recovery, restores and cascades copy them.
+columns. Only clients do so. Recovery, restores and cascades copy stored rows unchanged.
 """
 
 from __future__ import annotations
@@ -14,11 +14,14 @@ from decimal import Decimal
 from functools import lru_cache, partial
 from typing import Any, NamedTuple
 
+from msgspec.structs import replace
+
 from crescando.datatypes import json, uuids, vardecimal
 from crescando.datatypes.array_literals import mapped
 from crescando.datatypes.arrays import LAYOUTS
 from crescando.datatypes.documents import Document, to_json
 from crescando.datatypes.precisions import PRECISIONS, ROUNDING, with_precision
+from crescando.datatypes.registry import DataError
 from crescando.datatypes.strings import StringType
 from crescando.engine.statement.shape import Scalar
 from crescando.errors import TypeMismatchError
@@ -95,8 +98,16 @@ class ColumnInput(NamedTuple):
 
 
 def input_of(column: ColumnDef) -> ColumnInput | None:
-    """Return the rules of a column, or None if its `DataType` implies them all."""
-    return _input(column.type, column.declared, column.max_length > 0) if column.declared else None
+    """Return the rules of a column, or None if it takes every value of its `DataType` as it is."""
+    if column.is_normalised or column.declared in PRECISIONS:
+        return _input(column.type, column.declared)
+    return None
+
+
+def with_normal_form(column: ColumnDef) -> ColumnDef:
+    """Return the column with `ColumnDef.is_normalised` set, if that gives it further rules."""
+    normalised = replace(column, is_normalised=True)
+    return normalised if input_of(normalised) and not input_of(column) else column
 
 
 def form_of(column: ColumnDef) -> StringForm | None:
@@ -118,14 +129,16 @@ def precision_of(column: ColumnDef) -> int | None:
 
 
 @lru_cache(maxsize=1024)
-def _input(kind: DataType, declared: str, is_limited: bool) -> ColumnInput | None:
+def _input(kind: DataType, declared: str) -> ColumnInput | None:
     if element := kind.descriptor.element:
-        inner = _input(element, declared.removesuffix("[]"), True)
+        declared = declared.removesuffix("[]")
+        inner, string_type = _input(element, declared), StringType.of(declared, 0)
+        if string_type.length:  # `ColumnDef.max_length` does not apply to elements.
+            inner = ColumnInput(element, partial(_with_length, string_type), inner.form if inner else None)
         return inner and ColumnInput(kind, partial(_normalise_elements, kind, inner.normalise), inner.form)
     if kind is DataType.STRING:
         form = _FORMS.get(StringType.of(declared, 0).name)
-        # Without ENFORCED, the store's dialect only records CHAR(n).
-        if form is None or (form is CHAR and not is_limited):
+        if form is None:
             return None
         return ColumnInput(kind, form.normalise, form)
     if declared in PRECISIONS and kind.value in ROUNDING:
@@ -137,6 +150,13 @@ def _input(kind: DataType, declared: str, is_limited: bool) -> ColumnInput | Non
 
 def _normalise_elements(kind: DataType, normalise: Callable[[Any], Any], stored: bytes) -> bytes:
     return LAYOUTS[kind].store(mapped(normalise, LAYOUTS[kind].load(stored)))
+
+
+def _with_length(kind: StringType, string: str) -> str:
+    unpadded = string.rstrip(" ")
+    if len(unpadded) > kind.length:
+        raise DataError("22001", f"value too long for type {kind}")
+    return unpadded if kind.name == CHAR.name else string[: kind.length]
 
 
 def _with_scale(precision: int, scale: int, stored: bytes) -> bytes:

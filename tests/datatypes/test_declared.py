@@ -54,7 +54,7 @@ def load(store, tmp_path):
 
 @pytest.mark.parametrize("declared", ["uuid", "char(40)", "jsonb"])
 def test_a_column_is_normalised_as_its_single_values_are(declared):
-    column = ColumnDef("v", DataType.STRING, declared=declared, max_length=40 if "char" in declared else 0)
+    column = ColumnDef("v", DataType.STRING, declared=declared, is_normalised=True)
     rng = random.Random(declared)
 
     def draw():
@@ -122,10 +122,37 @@ def test_a_dict_that_does_not_fit_is_rejected(store, kind, value):
         store.sql("INSERT INTO t VALUES (0, $1)", [value])
 
 
-def test_an_unenforced_char_keeps_its_spaces(store):
+@pytest.mark.parametrize("kind", ["CHAR(40)", "CHAR(40) ENFORCED", "UUID", "JSON", "JSONB"])
+def test_a_column_of_the_default_dialect_holds_any_string(store, kind):
+    values = ["a ", KEY.upper(), KEY, '{"a":1}']
     with store.subsession(dialect="crescando") as own:
-        create(own, "CHAR(4)").insert((0, "a ")).result()
-        assert stored(own) == ["a "]
+        create(own, kind).insert(list(enumerate(values))).result()
+        assert stored(own) == values
+        assert [own.table("t").count(col("v") == each) for each in values] == [1] * len(values)
+
+
+@pytest.mark.parametrize(("kind", "padded"), [("varchar(2)[]", "a "), ("char(2)[]", "a")])
+def test_the_length_of_elements_is_enforced(store, load, kind, padded):
+    table = create(store, kind)
+    with pytest.raises(TypeMismatchError, match="too long"):
+        table.insert((0, ["abc"]))
+    with pytest.raises(FileError, match="too long"):
+        load("jsonl", [["abc"]])
+    table.insert((0, ["éé", "a   ", None])).result()
+    assert stored(store) == [["éé", padded, None]]
+
+
+def test_the_warning_for_null_names_the_stored_document(store, load):
+    create(store, "jsonb")
+    assert "loaded as JSON null" in load("csv", ["null", "{}"])[0]
+
+
+def test_a_column_is_still_normalised_after_a_restart(tmp_path):
+    with crescando.open(tmp_path, dialect="postgres") as first:
+        create(first, "uuid")
+    with crescando.open(tmp_path) as second:
+        second.table("t").insert((0, KEY.upper())).result()
+        assert stored(second) == [KEY]
 
 
 def test_strings_of_a_json_file_in_a_jsonb_column(store, load):

@@ -93,7 +93,10 @@ def test_each_spelling_finds_the_key(target, case):
 @pytest.mark.parametrize("kind", NORMALISED)
 def test_computed_values_defaults_and_new_types_are_normalised(target, kind):
     case, sql = BY_TYPE[kind], target.own.sql
-    declared, plain = kind.replace(")", ") ENFORCED"), "text[]" if kind.endswith("]") else "text"
+    declared, plain = (
+        kind.replace(")", ") ENFORCED") + " NORMALIZED",
+        "text[]" if kind.endswith("]") else "text",
+    )
     spelling = quoted(case.strings[-1])
     sql("DROP TABLE IF EXISTS t")
     sql(f"CREATE TABLE t (n int PRIMARY KEY, a {plain}, b {declared}, c {declared} DEFAULT {spelling})")

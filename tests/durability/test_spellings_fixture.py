@@ -73,19 +73,31 @@ def test_rows_survive_updates_rewrites_and_backups(old, tmp_path):
 def test_rows_are_found_as_written_and_can_be_repaired(old):
     store, name = old
     table = store.table(name)
-    assert table.select("n", col("id") == KEY.upper(), order_by="n").rows() == [(1,), (2,)]
-    assert table.count("id = CAST(? AS UUID)", [KEY.upper()]) == 2
+    assert table.select("n", col("id") == KEY.upper(), order_by="n").rows() == [(2,)]
     assert table.count(col("id").cast("string") == KEY.upper()) == 1
     assert store.sql(f"UPDATE {name} SET n = 2 WHERE id = (SELECT id FROM {name} WHERE n = 2)").affected == 1
     assert store.sql(f"DELETE FROM {name} WHERE id IN (SELECT id FROM {name} WHERE n = 2)").affected == 1
     assert table.delete(col("id") == "no uuid").result().affected == 1
-    assert table.update(col("id") == OTHER, {"j": [1, 2]}).result().affected == 1
-    store.sql(f"UPDATE {name} SET id = id || '', c = c || '', j = j || ''")
+    assert table.update(col("id") == OTHER, {"j": "[1,2]"}).result().affected == 1
+    with store.subsession(dialect="postgres") as session:
+        session.sql(f"ALTER TABLE {name}_child DROP CONSTRAINT {name}_child_id_fkey")
+        session.sql(f"ALTER TABLE {name} ALTER id TYPE uuid, ALTER c TYPE char(4), ALTER j TYPE jsonb")
+        session.sql(f"ALTER TABLE {name}_child ALTER id TYPE uuid")
     assert table.select("id, n, c, j", order_by="n").rows() == [
         ROWS[0][:4],
         (OTHER.lower(), 3, "cd", "[1, 2]"),
     ]
     assert sorted(store.table(f"{name}_child").select().rows()) == [(KEY,), (OTHER.lower(),)]
+
+
+def test_views_and_checks_on_old_columns_compare_strings_as_written(old):
+    store, name = old
+    store.sql(f"CREATE VIEW v AS SELECT n FROM {name} WHERE id = '{KEY.upper()}' OR c = 'ab  '")
+    assert store.sql("SELECT n FROM v").rows() == [(2,)]
+    store.sql(f"ALTER TABLE {name} ADD CHECK (c <> 'ef  ')")
+    row = ("any string", 5, "ef", "{", ["y"])
+    store.table(name).insert(row).result()
+    assert store.table(name).select(order_by="n").rows() == [*ROWS, row]
 
 
 def test_wide_decimal_keys_keep_their_positions(old):

@@ -150,7 +150,8 @@ def _from_lists(array: Any, definition: ColumnDef, element: DataType, valid: Mas
     convert: Any = column_from_list if isinstance(flat, list) else column_from_arrow
     try:
         declared = definition.declared.removesuffix("[]")
-        items = convert(flat, ColumnDef(definition.name, element, declared=declared)).to_list()
+        item = ColumnDef(definition.name, element, declared=declared, is_normalised=definition.is_normalised)
+        items = convert(flat, item).to_list()
         stored = [
             stored_array(items[start:stop], definition.type) if valid is None or valid[row] else None
             for row, (start, stop) in enumerate(pairwise([0, *ends.tolist()]))

@@ -330,7 +330,12 @@ class QueryCompiler:
         scan, stored, columns = TableScan(schema), self._stored[key], {x.name: x for x in schema.columns}
         values = [
             CompiledField(
-                x.name, stored[x.name], x.type, (scan, x.name), declared=x.declared, max_length=x.max_length
+                x.name,
+                stored[x.name],
+                x.type,
+                (scan, x.name),
+                declared=x.declared,
+                is_normalised=x.is_normalised,
             )
             for x in map(columns.__getitem__, table.columns)
         ]

@@ -24,7 +24,7 @@ class CompiledField(NamedTuple):
     """For a float64 computed only from decimal literals, the scale at which `exact` recovers a decimal."""
     declared: str = ""
     """The `ColumnDef.declared` of the table's column that this is."""
-    max_length: int = 0
+    is_normalised: bool = False
 
     def exact(self) -> CompiledField:
         """Return a column of decimal literals as a decimal, and any other unchanged."""

@@ -300,7 +300,7 @@ class ScalarCompiler:
             expression = self._adapted(expression)
             leaves = self._leaves_of(expression)
         columns = tuple(
-            ColumnDef(name, each.type, True, n, declared=each.declared, max_length=each.max_length)
+            ColumnDef(name, each.type, True, n, declared=each.declared, is_normalised=each.is_normalised)
             for n, (name, each) in enumerate(leaves.items())
         )
         binder = Binder(TableSchema("query", columns, ""), self._context.values)

@@ -199,6 +199,7 @@ def _with_type(draft: Draft, column: ColumnDef, action: Node, parsed: Parsed) ->
         (column.is_serial and SERIALS.get(kind)) or new.declared,
     )
     fields = {"type": kind, "default": default, "declared": declared, "max_length": new.max_length}
+    fields["is_normalised"] = new.is_normalised
     if column.generated and "generated" in action.args:
         fields["generated"] = action.args["generated"].value
     table = with_column_changed(draft.table, column.name, enum=new.enum, domain=new.domain, **fields)

@@ -75,6 +75,8 @@ def _column(column: ColumnDef) -> str:
     if column.max_length:
         declared = f"{column.string_type} enforced".upper()
     text = f"{quote_name(column.name)} {declared or type_name(column.type)}"
+    if column.is_normalised:
+        text += " NORMALIZED"
     if own := column.domain or column.enum:
         text += f" /* {own.name.replace('*/', '* /')} */"
     text += " NOT NULL" * (not column.nullable)

@@ -180,7 +180,7 @@ class JoinTemplate:
                         True,
                         column_id(number, x.id),
                         declared=x.declared,
-                        max_length=x.max_length,
+                        is_normalised=x.is_normalised,
                     )
                     for x in source.columns
                 )

@@ -192,7 +192,9 @@ class Elements(Stored):
             raise self.unsupported("this array type", "write one pair of empty brackets, as in INTEGER[]")
         length = ColumnDef("", kind, declared=declared).string_type.length
         max_length = length if length and self.accept("enforced") else 0
-        return Node("column type", start, ColumnDef("", kind, declared=declared, max_length=max_length))
+        is_normalised = bool(self.accept("normalized"))
+        column = ColumnDef("", kind, declared=declared, max_length=max_length, is_normalised=is_normalised)
+        return Node("column type", start, column)
 
     def identity(self) -> Node:
         """Read what follows GENERATED."""

@@ -166,6 +166,9 @@ def _bind_copy(node: Node, binder: Binder) -> None:
     used = list(filter(None, binder.used.values()))
     tables = [*used, *map(binder.schemas.__getitem__, sources_of(binder.schemas, used))]
     unenforced = {type_of(x) for table in tables if not table.view for x in table.columns if not x.max_length}
+    unchecked = {
+        type_of(x) for table in tables if not table.view for x in table.columns if not x.is_normalised
+    }
     columns = []
     for each in renamed(outputs, [each.name for each in node.expressions]):
         columns.append(Node("add column", this=identifier(each.name)))
@@ -178,6 +181,8 @@ def _bind_copy(node: Node, binder: Binder) -> None:
             columns[-1].args["to"] = kind = column_type_of(each.type)
             if each.type in unenforced:
                 kind.value = replace(kind.value, max_length=0)
+            if each.type in unchecked:  # The source may hold values that the type rejects.
+                kind.value = replace(kind.value, is_normalised=False)
     node.args.update(expression=query, expressions=columns)
 
 

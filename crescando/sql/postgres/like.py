@@ -54,6 +54,7 @@ def _column(table: TableSchema, old: ColumnDef, included: Set[str]) -> ColumnDef
         identity=old.identity if "identity" in included and not default else None,
         declared="" if old.is_serial else old.declared,
         max_length=old.max_length,
+        is_normalised=old.is_normalised,
         enum=old.enum,
         domain=old.domain,
         generated=old.generated if "generated" in included else "",

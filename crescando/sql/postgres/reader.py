@@ -10,6 +10,7 @@ from crescando.datatypes.strings import StringType
 from crescando.errors import PostgresError
 from crescando.names import SCHEMA
 from crescando.schema import ColumnDef
+from crescando.sql.column_input import with_normal_form
 from crescando.sql.dialects import POSTGRES, SYSTEM_SCHEMAS
 from crescando.sql.lexer import Scanner
 from crescando.sql.parser.comments import CommentParser
@@ -106,11 +107,8 @@ def column_type_of(kind: Type) -> Node:
             raise unsupported(f"a column of type numeric({kind.length},{kind.scale})", "Omit the precision.")
         kind = kind._replace(length=min(kind.length, PRECISION_MAX), is_vardecimal=not kind.length)
     limit = kind.length if kind.is_stored_as_string else 0
-    return Node(
-        "column type",
-        -1,
-        ColumnDef("", kind.data_type, declared=declared_of(kind), max_length=limit, enum=kind.enum),
-    )
+    column = ColumnDef("", kind.data_type, declared=declared_of(kind), max_length=limit, enum=kind.enum)
+    return Node("column type", -1, with_normal_form(column))
 
 
 def declared_of(kind: Type) -> str:
