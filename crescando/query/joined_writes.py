@@ -327,8 +327,9 @@ class JoinedWrite(WritePlan):
             return self._execute(run, params, has_own_transaction=False)
 
         def attempt(dispatcher: TransactionDispatcher) -> WriteResult:
-            catalog, run.dispatcher = dispatcher.catalog(), dispatcher
+            catalog = dispatcher.catalog()
             plan = self if catalog.get(self.schema.name) == self.schema else self.replanned(catalog)
+            run.dispatcher = dispatcher
             try:
                 with dispatcher.writing():
                     result = plan._execute(run, params, has_own_transaction=True)
