@@ -15,7 +15,6 @@ from concurrent.futures import Future
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
-from html import escape
 from itertools import count
 from typing import Any, NoReturn
 
@@ -23,8 +22,6 @@ import msgspec
 
 from crescando.client.binder.normalize import KEY_LENGTH_MAX
 from crescando.client.binder.template import Params
-from crescando.client.data.answer import Answer
-from crescando.client.data.columns import string_column
 from crescando.client.execution.current_values import CurrentValues
 from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
@@ -44,15 +41,16 @@ from crescando.errors import (
     TableChangedError,
 )
 from crescando.protocol.requests import ReadInterruptedError
-from crescando.protocol.result_block import ResultPage
+from crescando.query.cut import CutPlan, plan_select
 from crescando.query.ddl.statements import Definition, plan_ddl
 from crescando.query.ddl.waiting import running_ddl
 from crescando.query.describe import ParameterTypes, describe, given_types, parameter_keys
 from crescando.query.description import Description
+from crescando.query.explain import Explain
 from crescando.query.inference import infer
 from crescando.query.insert import InsertPlan
 from crescando.query.joined_writes import JoinedWrite, plan_update_or_delete
-from crescando.query.joins import JoinScheduler, SharedJoin, plan_select
+from crescando.query.joins import JoinScheduler, SharedJoin
 from crescando.query.literals import lift
 from crescando.query.locking import LockingQuery, plan_locking
 from crescando.query.one_position import run_at_one_position
@@ -68,7 +66,7 @@ from crescando.query.running import (
 from crescando.query.set_constraints import set_constraints
 from crescando.query.translate import UNKNOWN_SCHEMA
 from crescando.query.writes import WritePlan
-from crescando.schema import DataType, TableSchema
+from crescando.schema import TableSchema
 from crescando.sql.bound import Bound, Source, parsed_from
 from crescando.sql.clock import carried
 from crescando.sql.parser.control import Control, parse_control
@@ -77,7 +75,6 @@ from crescando.sql.tree import DEFINITIONS, Parsed
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.mode import Mode
 from crescando.transactions.retry import finish, retrying
-from crescando.types import Position
 
 CACHED_LENGTH_MAX = 1 << 15
 """Characters above which a statement is neither cached nor parsed by the caller of ``sql_nowait``."""
@@ -91,7 +88,6 @@ class QueryWorkers:
 
     def __init__(self) -> None:
         self.readers = WorkerPool(READERS, "crescando-sql-read", is_daemon=True)
-        self.joins = JoinScheduler()
 
 
 def plan_statement(context: PlanContext) -> SqlPlan:
@@ -125,29 +121,6 @@ def _take_snapshot(run: StatementRun) -> None:
     """Let a transaction's first statement take its snapshot, even if it reads no stored table."""
     if (begun := run.dispatcher.begin_query()) is not None:
         wait(begun.outcome_steps(), run.left_s, what="the statement", flush=run.dispatcher.backend.flush)
-
-
-class _PlanLines(Answer, frozen=True, eq=False, gc=False):
-    """The result of EXPLAIN, which prints without truncation."""
-
-    def __repr__(self) -> str:
-        return "\n".join(line for (line,) in self)
-
-    def _repr_html_(self) -> str:
-        return f"<pre>{escape(repr(self))}</pre>"
-
-
-class _Explain(SqlPlan):
-    def __init__(self, context: PlanContext) -> None:
-        super().__init__(context)
-        self._parsed = context.parsed
-
-    def run(self, run: StatementRun, params: Params) -> Answer:
-        lines = plan_statement(PlanContext(run.dispatcher.home, self._parsed, run.catalog())).explain(
-            run, params
-        )
-        page = ResultPage.of((), ("plan",), (string_column(DataType.STRING, lines, None),))
-        return _PlanLines(Position(0), Position(0), page)
 
 
 @dataclass(slots=True)
@@ -240,7 +213,7 @@ class Executor:
         self._queue = WorkerPool(1, "crescando-sql", is_daemon=dispatcher.home is not dispatcher)
         shared = dispatcher.root.shared
         workers: QueryWorkers = shared.get("sql") or shared.setdefault("sql", QueryWorkers())
-        self._readers, self._joins = workers.readers, workers.joins
+        self._readers, self._joins = workers.readers, JoinScheduler.of(dispatcher)
         self._is_closed = False
 
     @property
@@ -580,7 +553,9 @@ class Executor:
                 ).guard_names()
                 inner = shared.query if isinstance(shared, LockingQuery) else shared
                 is_join = isinstance(shared, SharedJoin) and not shared.query.has_output_subquery
-                if is_join or (isinstance(inner, RequestPlan) and inner.is_immediate):
+                # Only a translation knows which literals are safe to lift from any clause.
+                is_cut = isinstance(shared, CutPlan) and isinstance(text, Bound)
+                if is_join or is_cut or (isinstance(inner, RequestPlan) and inner.is_immediate):
                     entry.plan = shared
             entry.is_planned = True
         if entry.plan is None:
@@ -598,7 +573,11 @@ class Executor:
     def _plan(self, parsed: Parsed, catalog: Catalog, is_exact: bool) -> SqlPlan:
         context = PlanContext(self._dispatcher.home, parsed, catalog, is_exact)
         try:
-            plan = _Explain(context) if parsed.is_explain else plan_statement(context).guard_names()
+            plan = (
+                Explain(context, plan_statement)
+                if parsed.is_explain
+                else plan_statement(context).guard_names()
+            )
         except RecursionError:
             raise parsed.error(None, "the statement is nested too deeply; simplify it", "54001") from None
         # A long statement without parameters is bulk data and is unlikely to run again.

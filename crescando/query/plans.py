@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Sequence, Sized
 from dataclasses import dataclass
 from typing import Any, Self
 
@@ -17,7 +17,7 @@ from crescando.client.expressions.expression import Expr, Literal, Placeholder
 from crescando.client.expressions.parameters import bindings
 from crescando.client.prepared import shared_plan
 from crescando.engine.statement.shape import Column
-from crescando.errors import StatementError, TableChangedError
+from crescando.errors import StatementError, TableChangedError, counted
 from crescando.protocol.requests import Explanations, ReadOutcome, Request
 from crescando.query.running import StatementRun
 from crescando.schema import DataType, TableSchema
@@ -213,6 +213,11 @@ def constant(expression: Expr, values: ParamValues, clause: str, bound: BoundTer
 def access_paths(run: StatementRun, request: Request) -> list[str]:
     """Return each storage process's plan for a request, as indented lines."""
     return indented(str(Explanations(run.wait(run.dispatcher.backend.explain(request)))).splitlines())
+
+
+def measured(result: Sized, seconds: float) -> str:
+    """Return the figures of one part in EXPLAIN ANALYZE."""
+    return f"{counted(len(result), 'row')} in {seconds * 1e3:,.1f} ms"
 
 
 def indented(lines: Sequence[str]) -> list[str]:

@@ -2,7 +2,7 @@
 
 Storage processes filter, project, group and aggregate. HAVING, expressions over aggregates and the final
 order are evaluated in the client, where the groups are complete, as is a SELECT without FROM. `merging`
-decides which plans are one read. The others are planned for DuckDB (`analytic`), unless `joins` takes them.
+decides which plans are one read. The others are planned for DuckDB (`analytic`), unless `cut` takes them.
 """
 
 from __future__ import annotations
@@ -59,6 +59,7 @@ from crescando.query.plans import (
     access_paths,
     constant,
 )
+from crescando.query.rewrite.normalize import normalize
 from crescando.query.running import StatementHandle, StatementRun
 from crescando.query.sequence_functions import has_sequence_call
 from crescando.query.sequence_outputs import SequenceOutputs, can_postpone
@@ -72,9 +73,17 @@ from crescando.types import Position
 _LIMIT = Placeholder("\0limit")
 
 
+def normalized(context: PlanContext, node: Node) -> Query:
+    """Bind a query and, unless the session has chosen DuckDB, apply the rules of `normalize`."""
+    query = bind(context.parsed, context.catalog, node)
+    if context.dispatcher.execution == "auto":
+        normalize(query)
+    return query
+
+
 def plan_query(context: PlanContext, node: Node) -> SqlPlan:
     """Plan a query as one read if its logical plan matches that, or else for DuckDB."""
-    query = bind(context.parsed, context.catalog, node)
+    query = normalized(context, node)
     if context.dispatcher.execution == "auto":
         with suppress(UnmergeableError):
             select = Select(query)
@@ -270,7 +279,7 @@ class TableQuery(RequestPlan):
 
     def __init__(self, context: PlanContext, node: Node, select: Select | None = None) -> None:
         super().__init__(context, node)
-        select = select or Select(bind(context.parsed, context.catalog, node))
+        select = select or Select(normalized(context, node))
         self.schema, self._bounds = select.schema, select.bounds
         self._groups = groups = GroupClauses(select) if select.is_grouped or select.is_distinct else None
         is_fixed = all(isinstance(term, Literal) for term in select.bounds)
@@ -311,7 +320,7 @@ class TableQuery(RequestPlan):
             return partial(count_row_answer, self._groups.names)
         return partial(self._groups.finish, values, offset, limit)
 
-    def bind(self, params: Params) -> tuple[Request, Finish[Answer]]:
+    def bind(self, params: Params | ParamValues) -> tuple[Request, Finish[Answer]]:
         """Return the request, and the function that builds its result."""
         if self._finish is not None:
             return self._binding.request(params), self._finish
@@ -351,7 +360,7 @@ class TableQuery(RequestPlan):
                 return new.bind(inputs)
         raise TableChangedError
 
-    def explain(self, run: StatementRun, params: Params) -> list[str]:
+    def explain(self, run: StatementRun, params: Params | ParamValues) -> list[str]:
         what = "Read" if self._groups is None else "Aggregate"
         return [f"{what} {self.schema.name} (native, shared scan)", *access_paths(run, self.bind(params)[0])]
 

@@ -22,9 +22,9 @@ from crescando.namespaces import located
 from crescando.originals import Original
 from crescando.query.analytic.compiler import QueryCompiler
 from crescando.query.analytic.database import database
+from crescando.query.cut import plan_select
 from crescando.query.describe import describe
 from crescando.query.expansion import opened
-from crescando.query.joins import plan_select
 from crescando.query.logical.binder import bind
 from crescando.query.plans import PlanContext
 from crescando.query.running import StatementRun, verified

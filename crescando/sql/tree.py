@@ -351,6 +351,8 @@ class Parsed:
     """Whether it has a `RowLock` at any depth."""
     source: Any = None
     """The `Bound` statement that has built the tree, if `text` is not in the store's dialect."""
+    is_analyze: bool = False
+    """Whether its EXPLAIN also executes it."""
 
     def error(self, node: Node | None, message: str, sqlstate: str = "42601") -> SqlError:
         """Return an error with a caret at `node`."""

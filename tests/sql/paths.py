@@ -4,19 +4,39 @@ from contextlib import contextmanager
 from unittest.mock import Mock, patch
 
 from crescando.query.analytic import AnalyticQuery
+from crescando.query.cut import plan as cut
 
 
 @contextmanager
 def duckdb_runs():
     """Yield a mock that counts the queries that reach DuckDB."""
-    run = Mock(side_effect=AnalyticQuery.run)
-    with patch.object(AnalyticQuery, "run", lambda *args, **options: run(*args, **options)):
+    run = Mock()
+    with _counting(AnalyticQuery, "run", run), _counting(cut, "_remainder", run):
         yield run
+
+
+def _counting(owner, name, counter):
+    function = getattr(owner, name)
+
+    def counted(*args, **options):
+        counter()
+        return function(*args, **options)
+
+    return patch.object(owner, name, counted)
+
+
+def with_cut(session, sql, params=None):
+    """Return the result of a query that must run as fragments and a remainder."""
+    uncut, remainder = Mock(), Mock()
+    with _counting(AnalyticQuery, "run", uncut), _counting(cut, "_remainder", remainder):
+        answer = session.sql(sql, params)
+    assert (remainder.called, uncut.called) == (True, False), f"not cut: {sql}"
+    return answer
 
 
 def in_duckdb(session, sql, params=None):
     """Return the result of a query that DuckDB computes from the rows of its tables."""
-    with session.subsession(execution="duckdb") as forced, duckdb_runs() as run:
+    with session.subsession(execution="duckdb") as forced, _counting(AnalyticQuery, "run", run := Mock()):
         answer = forced.sql(sql, params)
     assert run.called, f"DuckDB did not run {sql}"
     return answer

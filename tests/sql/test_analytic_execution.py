@@ -14,6 +14,7 @@ import pytest
 import crescando
 from crescando.errors import DeadlineError, ReadCancelledError, StatementError
 from crescando.query.analytic import database, extracts
+from tests.sql.paths import in_duckdb
 
 ENDLESS = "SELECT count(*) FROM generate_series(1, 1000000000000000) n WHERE n % 7 = 3"
 JOIN = "SELECT sum(a.n + b.n) FROM a FULL JOIN b USING (id)"
@@ -90,7 +91,7 @@ def test_the_keys_of_a_filtered_table_filter_its_partner(store, monkeypatch):
     monkeypatch.setattr(extracts, "read_pinned", counted)
 
     query = "SELECT a.n, rank() OVER () FROM a JOIN b USING (id) WHERE b.n = 20"
-    assert (store.sql(query).rows(), sum(rows)) == ([(20, 1)], 2)
+    assert (in_duckdb(store, query).rows(), sum(rows)) == ([(20, 1)], 2)
 
 
 def test_a_dispatcher_can_fetch_with_ordinary_reads(store, monkeypatch):

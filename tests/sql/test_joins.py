@@ -139,7 +139,7 @@ def test_statements_with_literals_form_one_batch_of_one_shape(store, duckdb, mon
         return await asyncio.gather(*(store.sql_nowait(sql.format(n)) for n in numbers))
 
     asyncio.run(gather([-1, -2]))
-    while store._dispatcher.shared["sql"].joins._lanes:
+    while scheduler.JoinScheduler.of(store._dispatcher)._lanes:
         time.sleep(0.01)
     monkeypatch.setattr(executor, "parsed_from", parse := Mock(wraps=executor.parsed_from))
     monkeypatch.setattr(backend, "submit_batch", submit := Mock(wraps=backend.submit_batch))

@@ -170,7 +170,7 @@ def test_a_join_beyond_the_memory_limit_is_refused_with_its_cause(monkeypatch):
 
 
 def test_statements_in_duckdb_share_their_extracts(pair, monkeypatch):
-    store, peer = pair
+    store, peer = pair[0].subsession(execution="duckdb"), pair[1]
     query = "SELECT sum(r) FROM (SELECT rank() OVER (ORDER BY amount) AS r FROM sales WHERE amount > {}) w"
     fetch, n_fetches = extracts.ExtractFetch.at_one_position, []
     monkeypatch.setattr(extracts.ExtractFetch, "at_one_position", lambda *x: n_fetches.append(1) or fetch(*x))

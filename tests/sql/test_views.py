@@ -188,7 +188,8 @@ def test_nested_with_queries_do_not_expand_without_limit(store):
 
 
 def test_filters_reach_the_table_of_a_view_in_duckdb(shared):
-    lines = repr(shared.sql("EXPLAIN SELECT rank() OVER (ORDER BY id) FROM large WHERE user_id = 2"))
+    with shared.subsession(execution="duckdb") as forced:
+        lines = repr(forced.sql("EXPLAIN SELECT rank() OVER (ORDER BY id) FROM large WHERE user_id = 2"))
     scan = next(line for line in lines.splitlines() if "scan orders" in line)
     assert "col('cents') > 100" in scan
     assert "col('user_id') == 2" in scan

@@ -53,15 +53,23 @@ class Program(NamedTuple):
     """The source of the extracts that are a server's relations."""
     extracts: list[TableExtract]
     inputs: list[list[str]]
-    """The generated names of each extract's columns."""
+    """The generated names of the columns of each fragment and extract."""
     names: list[str]
     """The user's name for each generated column, for error messages."""
 
 
 class QueryCompiler:
-    """Compiles one plan for one set of parameter values. If its views count as tables, it must not be run."""
+    """Compiles one plan for one set of parameter values. If its views count as tables, it must not be run.
 
-    def __init__(self, values: Mapping[int | str, Value], cancellation: Cancellation | None = None) -> None:
+    `fragments` has the columns of the queries that storage runs. Their results are the first inputs.
+    """
+
+    def __init__(
+        self,
+        values: Mapping[int | str, Value],
+        cancellation: Cancellation | None = None,
+        fragments: Mapping[plan.Query, Sequence[CompiledField]] | None = None,
+    ) -> None:
         self._cancellation = cancellation or Cancellation()
         self._context = CompileContext(values, Pushdown(values), self._query)
         self._relations = (f"r{n}" for n in count())
@@ -73,6 +81,10 @@ class QueryCompiler:
         """The WITH queries; `sql` is their generated name."""
         self._positional: list[tuple[TableScan, Sequence[str]]] = []
         """The columns that aliases name by their position."""
+        self._fragments = {
+            query: Query(f"SELECT * FROM t{n}", [x._replace(sql=self._column(x.name)) for x in columns])
+            for n, (query, columns) in enumerate((fragments or {}).items())
+        }
 
     def program(self, query: plan.Query) -> Program:
         """Compile a query, or raise `StatementError`."""
@@ -82,7 +94,8 @@ class QueryCompiler:
             raise too_deep(query.parsed, query.node) from None
         bindings, extracts = self._context.bindings, self._context.pushdown.extracts()
         parameters = {name: bindings.values[name] for name in re.findall(r"\$(p\d+)", sql)}
-        inputs = [
+        inputs = [[field.sql for field in each.fields] for each in self._fragments.values()]
+        inputs += [
             [self._stored[each.schema.id, each.schema.name][name] for name in each.columns]
             for each in extracts
         ]
@@ -114,6 +127,8 @@ class QueryCompiler:
     # Queries.
     def _query(self, query: plan.Query) -> Query:
         self._cancellation.check()
+        if query in self._fragments:
+            return self._fragments[query]
         common = ", ".join(map(self._common_table, query.common))
         common = common and f"WITH {'RECURSIVE ' * query.may_recurse}{common} "
         match query:
@@ -340,12 +355,14 @@ class QueryCompiler:
             for x in map(columns.__getitem__, table.columns)
         ]
         self._positional.append((scan, table.columns[: table.n_aliases]))
-        source = self._aliased(f"t{self._context.pushdown.add(scan)}", values, table.fields)
+        source = self._aliased(
+            f"t{len(self._fragments) + self._context.pushdown.add(scan)}", values, table.fields
+        )
         return source._replace(scans=(scan,))
 
     def _view(self, view: plan.Table, query: plan.Query) -> FromItem:
         with naming_errors(view.schema):
-            if isinstance(query, plan.Select) and _only_filters(query):
+            if isinstance(query, plan.Select) and query not in self._fragments and _only_filters(query):
                 inner = self._select(query, is_transparent=True)
             else:
                 inner = self._query(query)

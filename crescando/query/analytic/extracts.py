@@ -98,6 +98,14 @@ class TableExtract:
                 tests.append(ColumnName(column).isin(keys - {None}))
         return connect("and", *tests) if tests else None
 
+    def request(self, home: Dispatcher) -> Request:
+        """Return its read, which any schema change makes stale."""
+        binding = Binding(
+            home, read_template(self.columns, self.where, self.schema.column_names), self.schema
+        )
+        binding.is_for_one_version = True
+        return binding.request(())
+
     def check(self, schema: TableSchema) -> None:
         """Raise `SchemaChanged` unless the table was read with the schema that the query assumes."""
         if schema != self.schema:
@@ -132,13 +140,7 @@ class ExtractFetch:
 
     def requests(self, home: Dispatcher) -> list[Request]:
         """Return the read of each extract."""
-        bindings = [
-            Binding(home, read_template(x.columns, x.where, x.schema.column_names), x.schema)
-            for x in self.extracts
-        ]
-        for each in bindings:
-            each.is_for_one_version = True
-        return [each.request(()) for each in bindings]
+        return [each.request(home) for each in self.extracts]
 
     @staticmethod
     def pages(outcomes: Sequence[ReadOutcome]) -> list[Pages]:

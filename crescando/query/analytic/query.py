@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import Future, wait
 from contextlib import suppress
+from functools import partial
 from typing import Any, TypeVar
 
 from crescando.client.binder.template import Params
@@ -95,6 +96,35 @@ def _given_rows(query: Query, program: Program, position: Position) -> dict[Tabl
     }
 
 
+def run_interruptibly(
+    compute: Callable[[Cancellation], Answer], seconds: float, cancellation: Cancellation
+) -> Answer:
+    """Call `compute` in a thread. A timeout, `cancellation` or `KeyboardInterrupt` cancels its argument."""
+    end_s, worker, woken = time.monotonic() + seconds, Cancellation(), threading.Event()
+    late = f"the query did not complete within {seconds:g} s and was cancelled"
+    # DuckDB has no timeout, and would report a signal during a Python function as a failed query.
+    try:
+        outcome = _threads.start(partial(compute, worker), worker)
+        outcome.add_done_callback(lambda _: woken.set())
+        with cancellation.calling(woken.set):
+            if not woken.wait(seconds):
+                raise DeadlineError(late)
+        cancellation.check()
+        return outcome.result()
+    except SnapshotExpiredError:
+        # An extract gives up on its storage processes at the same deadline.
+        if time.monotonic() >= end_s:
+            raise DeadlineError(late) from None
+        raise
+    except ReadFailedError as error:
+        # DuckDB's own exit handler interrupts the queries that are still running.
+        if type(error.__cause__).__name__ == "InterruptException":
+            raise ReadCancelledError("the query was cancelled") from None
+        raise
+    finally:
+        worker.cancel()
+
+
 class AnalyticQuery:
     """A query for DuckDB, given its plan for `catalog`.
 
@@ -115,11 +145,8 @@ class AnalyticQuery:
         """Return the result. A timeout, `cancellation` or `KeyboardInterrupt` stops the query."""
         dispatcher.check_usable()
         seconds = checked_timeout(timeout_s, dispatcher.timeout_s)
-        end_s = time.monotonic() + seconds
-        cancellation = cancellation or Cancellation()
-        worker, woken = Cancellation(), threading.Event()
 
-        def execute(program: Program) -> Answer:
+        def execute(worker: Cancellation, end_s: float, program: Program) -> Answer:
             duck = database()
             stored = [each for each in program.extracts if not is_system_table(each.schema)]
             fetch, fetched = ExtractFetch(stored, end_s, worker), []
@@ -149,30 +176,11 @@ class AnalyticQuery:
             names = tuple(field.name for field in program.fields)
             return Answer.of(position, names, duck.run(program, pages, worker))
 
-        late = f"the query did not complete within {seconds:g} s and was cancelled"
-        # DuckDB has no timeout, and would report a signal during a Python function as a failed query.
-        try:
-            outcome = _threads.start(
-                lambda: self._compiled(dispatcher, params, worker, seconds, execute, planned_for), worker
-            )
-            outcome.add_done_callback(lambda _: woken.set())
-            with cancellation.calling(woken.set):
-                if not woken.wait(seconds):
-                    raise DeadlineError(late)
-            cancellation.check()
-            return outcome.result()
-        except SnapshotExpiredError:
-            # An extract gives up on its storage processes at the same deadline.
-            if time.monotonic() >= end_s:
-                raise DeadlineError(late) from None
-            raise
-        except ReadFailedError as error:
-            # DuckDB's own exit handler interrupts the queries that are still running.
-            if type(error.__cause__).__name__ == "InterruptException":
-                raise ReadCancelledError("the query was cancelled") from None
-            raise
-        finally:
-            worker.cancel()
+        def compute(worker: Cancellation) -> Answer:
+            use = partial(execute, worker, time.monotonic() + seconds)
+            return self._compiled(dispatcher, params, worker, seconds, use, planned_for)
+
+        return run_interruptibly(compute, seconds, cancellation or Cancellation())
 
     def explain(self, dispatcher: Dispatcher, params: Params) -> list[str]:
         """Describe the extracts and the query that DuckDB would run."""

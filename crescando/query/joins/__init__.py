@@ -5,7 +5,7 @@
 storage processes lack. A statement that does not fit, or that fails, runs in DuckDB instead (`plan`).
 """
 
-from crescando.query.joins.plan import SharedJoin, plan_select
+from crescando.query.joins.plan import SharedJoin
 from crescando.query.joins.scheduler import JoinScheduler
 
-__all__ = ["JoinScheduler", "SharedJoin", "plan_select"]
+__all__ = ["JoinScheduler", "SharedJoin"]

@@ -30,6 +30,10 @@ from crescando.schema import ColumnDef, DataType, TableSchema
 _LIMIT = Placeholder("\0limit")
 
 
+ASSUMED_ROWS = 1 << 20
+"""The size of every table, for decisions that precede the statistics."""
+
+
 class _JoinBinder(Binder):
     """Binds the value of a scalar subquery as if it were a column."""
 
@@ -129,6 +133,26 @@ class JoinTemplate:
             len(query.conditions),
             *(x for x, _ in query.items),
         )
+
+    def _outline_tree(self, magnitudes: Mapping[int, int]) -> Branch:
+        return TreeBuilder(magnitudes, lambda _: True).branch(self.query.tables, self.query.conditions)
+
+    def is_connected(self) -> bool:
+        """Return whether equalities connect its tables, whatever their types."""
+        with suppress(UnshareableError):
+            self._outline_tree(dict.fromkeys(self.schemas, ASSUMED_ROWS))
+            return True
+        return False
+
+    def may_multiply_rows(self) -> bool:
+        """Return whether it can have more rows than any of its tables."""
+        for driver in self.schemas:
+            with suppress(UnshareableError):
+                if not self._outline_tree(
+                    dict.fromkeys(self.schemas, ASSUMED_ROWS) | {driver: 2 * ASSUMED_ROWS}
+                ).expands:
+                    return False
+        return True
 
     def _add_sort_keys(self) -> None:
         known = list(map(identity_of, self._outputs))

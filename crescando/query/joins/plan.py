@@ -1,4 +1,4 @@
-"""Recognizes the queries that can be shared joins, and runs them in another way if storage cannot."""
+"""The plan of a shared join, which runs in another way if storage cannot execute it."""
 
 from __future__ import annotations
 
@@ -29,10 +29,9 @@ from crescando.query.joins.reader import Reader
 from crescando.query.joins.rounds import Statistics
 from crescando.query.joins.tree import Branch
 from crescando.query.logical.binder import bind
-from crescando.query.merging import UnmergeableError
 from crescando.query.plans import ParamValues, PlanContext, SqlPlan, indented
 from crescando.query.running import StatementRun
-from crescando.query.select import AnalyticPlan, plan_query
+from crescando.query.select import AnalyticPlan
 from crescando.sql.bound import Source, parsed_from
 from crescando.sql.clock import current_time
 
@@ -47,15 +46,6 @@ FALLBACK_ERRORS = (
     SnapshotExpiredError,
 )
 """Errors after which DuckDB runs the query. It reports them in the user's terms, or skips the row."""
-
-
-def plan_select(context: PlanContext) -> SqlPlan:
-    """Plan a statement that is a query: as a single read, as a shared join, or else for DuckDB."""
-    plan = plan_query(context, context.parsed.tree)
-    if isinstance(plan, AnalyticPlan) and context.dispatcher.execution == "auto":
-        with suppress(UnshareableError, UnmergeableError, StatementError):
-            return SharedJoin(context, JoinTemplate(JoinQuery(plan.logical)), plan)
-    return plan
 
 
 class SharedJoin(SqlPlan):
@@ -98,37 +88,38 @@ class SharedJoin(SqlPlan):
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the tree that the current table sizes select."""
         lines = self._as_written().explain(run, params)
-        counting = Statistics().sizes(Reader(run.dispatcher.home.unordered), self.template.schemas.values())
-        try:
-            bound = self.template.bind(self.values(params), wait(counting, run.left_s, what="EXPLAIN"))[0]
-        except FALLBACK_ERRORS:
-            return lines
-        steps = self._describe("Aggregate" if bound.plan.shape.is_grouped else "Read", bound.tree, [])
-        return [
-            "Shared join at one log position (native, shared scan)",
-            *indented(list(steps)),
-            "Fallback:",
-            *indented(lines),
-        ]
+        with suppress(*FALLBACK_ERRORS):
+            return [*join_lines(run, self.template, self.values(params)), "Fallback:", *indented(lines)]
+        return lines
 
-    def _describe(self, verb: str, branch: Branch, on: list[Expr]) -> Iterator[str]:
-        source = branch.table.source
-        clauses = {"on": on, "where": branch.filters}
-        shown = "".join(f" {word} {self._shown(terms)}" for word, terms in clauses.items() if terms)
-        yield f"{verb} {'subquery' if isinstance(source, Body) else source.name}{shown}"
-        below = [] if branch.inner is None else list(self._describe("Aggregate", branch.inner, []))
-        for link in branch.links:
-            keys = [probe == key for probe, key in link.keys]
-            below += self._describe(f"{link.kind.capitalize()} join", link.branch, keys + link.conditions)
-        yield from indented(below + [f"Filter {self._shown([each])}" for each in branch.conditions])
 
-    def _shown(self, conditions: list[Expr]) -> str:
-        def named(column: ColumnName) -> Expr:
-            number, name = split_name(column.name)
-            source = self.query.all_tables[number].source
-            return ColumnName(f"{'subquery' if isinstance(source, Body) else source.name}.{name}")
+def join_lines(run: StatementRun, template: JoinTemplate, values: ParamValues) -> list[str]:
+    """Return the lines of EXPLAIN for a join, or raise one of `FALLBACK_ERRORS`."""
+    counting = Statistics().sizes(Reader(run.dispatcher.home.unordered), template.schemas.values())
+    bound = template.bind(values, wait(counting, run.left_s, what="EXPLAIN"))[0]
+    steps = _describe(template.query, "Aggregate" if bound.plan.shape.is_grouped else "Read", bound.tree, [])
+    return ["Shared join at one log position (native, shared scan)", *indented(list(steps))]
 
-        return repr(with_columns(connect("and", *conditions), named))
+
+def _describe(query: JoinQuery, verb: str, branch: Branch, on: list[Expr]) -> Iterator[str]:
+    source = branch.table.source
+    clauses = {"on": on, "where": branch.filters}
+    shown = "".join(f" {word} {_shown(query, terms)}" for word, terms in clauses.items() if terms)
+    yield f"{verb} {'subquery' if isinstance(source, Body) else source.name}{shown}"
+    below = [] if branch.inner is None else list(_describe(query, "Aggregate", branch.inner, []))
+    for link in branch.links:
+        keys = [probe == key for probe, key in link.keys]
+        below += _describe(query, f"{link.kind.capitalize()} join", link.branch, keys + link.conditions)
+    yield from indented(below + [f"Filter {_shown(query, [each])}" for each in branch.conditions])
+
+
+def _shown(query: JoinQuery, conditions: list[Expr]) -> str:
+    def named(column: ColumnName) -> Expr:
+        number, name = split_name(column.name)
+        source = query.all_tables[number].source
+        return ColumnName(f"{'subquery' if isinstance(source, Body) else source.name}.{name}")
+
+    return repr(with_columns(connect("and", *conditions), named))
 
 
 def has_duckdb() -> bool:

@@ -19,21 +19,26 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from crescando.client.binder.sizes import checked_size
 from crescando.client.binder.template import Params
 from crescando.client.bulk.queries import PinnedDispatcher
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import _Handle
+from crescando.client.execution.merge import Finish
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps, block, wait
 from crescando.client.futures.workers import WorkerPool
 from crescando.errors import ClosedError, CrescandoError, ReadCancelledError
+from crescando.protocol.requests import Request
 from crescando.query.joins.plan import FALLBACK_ERRORS, SharedJoin
+from crescando.query.joins.query import UnshareableError
 from crescando.query.joins.reader import Reader
 from crescando.query.joins.rounds import JoinRound, JoinStatement, Statistics
 from crescando.query.joins.transactions import run_in_transaction
 from crescando.query.running import StatementHandle, StatementRun
 from crescando.transactions.dispatcher import TransactionDispatcher
+from crescando.types import FULL_RING
 
 ROUND_MAX = 256
 """Statements in one round."""
@@ -151,22 +156,44 @@ class JoinScheduler:
         self._handles: dict[JoinStatement, JoinHandle] = {}
         """The statements whose rounds have not published them."""
 
+    @staticmethod
+    def of(session: Dispatcher) -> JoinScheduler:
+        """Return the instance that a session uses."""
+        shared = session.root.shared
+        found: JoinScheduler = shared.get(JoinScheduler) or shared.setdefault(JoinScheduler, JoinScheduler())
+        return found
+
     def run(self, plan: SharedJoin, run: StatementRun, params: Params) -> Any:
         """Execute a join, and block until it has a result."""
-        run.check(is_change=False)
-        dispatcher, answer = run.dispatcher, None
+        answer = None
         with suppress(*FALLBACK_ERRORS):
-            statement = JoinStatement(plan.template, plan.values(params))
-            if dispatcher.home is dispatcher:
-                answer = self._run_shared(run, statement)
-            elif isinstance(dispatcher, PinnedDispatcher):
-                answer = self._run_alone(
-                    run, statement, Reader(dispatcher.home.unordered, dispatcher.snapshot)
-                )
-            elif isinstance(dispatcher, TransactionDispatcher):
-                execute = partial(self._run_alone, run, statement)
-                answer = run_in_transaction(dispatcher, run, plan.template, statement.values, execute)
+            answer = self.answer(run.dispatcher, run, JoinStatement(plan.template, plan.values(params)))
         return plan.run(run, params) if answer is None else answer
+
+    def answer(self, dispatcher: Dispatcher, run: StatementRun, statement: JoinStatement) -> Answer | None:
+        """Execute a join in storage. If that fails, return None or raise one of `FALLBACK_ERRORS`."""
+        run.check(is_change=False)
+        if dispatcher.home is dispatcher:
+            return self._run_shared(run, statement)
+        if isinstance(dispatcher, PinnedDispatcher):
+            return self._run_alone(run, statement, Reader(dispatcher.home.unordered, dispatcher.snapshot))
+        if isinstance(dispatcher, TransactionDispatcher):
+            execute = partial(self._run_alone, run, statement)
+            return run_in_transaction(dispatcher, run, statement.template, statement.values, execute)
+        return None
+
+    def request(self, run: StatementRun, statement: JoinStatement) -> tuple[Request, Finish[Answer]]:
+        """Return a join's read, for the caller to send. Raises `UnshareableError` if it needs copies."""
+        template, reader = statement.template, Reader(run.dispatcher.home.unordered)
+        sizes = wait(
+            self._statistics.sizes(reader, template.schemas.values()), run.left_s, what="the statement"
+        )
+        bound, parameters, finish = template.bind(statement.values, sizes)
+        if self._statistics.remote_tables(bound):
+            raise UnshareableError
+        shape = bound.plan.shape
+        request = Request(shape, parameters, (FULL_RING,), schema=template.schemas[shape.table])
+        return checked_size(request, reader.backend.request_bytes_max), finish
 
     def _run_shared(self, run: StatementRun, statement: JoinStatement) -> Answer | None:
         """Add a statement to its lane. If that is empty, execute the round in the caller's thread."""

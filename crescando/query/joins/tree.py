@@ -50,6 +50,12 @@ class Branch:
         joined = (each.branch.numbers for each in self.links if each.kind in ("inner", "left"))
         return {self.table.number}.union(*joined)
 
+    @property
+    def expands(self) -> bool:
+        """Whether a row of its table can have several partners."""
+        joined = (each for each in self.links if each.kind in ("inner", "left"))
+        return any(each.branch.expands or not _is_unique(each.branch.table, each.keys) for each in joined)
+
 
 class TreeBuilder:
     """Builds trees, given the magnitude of each table by id, and a test of whether a `Key` is a lookup."""

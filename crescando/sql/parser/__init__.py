@@ -58,6 +58,7 @@ def parse(text: str) -> Parsed:
     if cursor.peek().kind == "end":
         raise SqlError("the statement is empty")
     is_explain = bool(cursor.accept("explain query plan", "explain"))
+    is_analyze = is_explain and bool(cursor.accept("analyze"))
     option = cursor.peek(cursor.peek().text == "(")
     if is_explain and option.is_word("verbose", "format", *_DDL):
         raise cursor.unsupported(f"EXPLAIN {option.text.upper()}")
@@ -74,7 +75,7 @@ def parse(text: str) -> Parsed:
         raise cursor.error()
     if "." in cursor.keys:
         _drop_schemas(tree)
-    return Parsed(text, tree.linked(), keys, is_explain, cursor.locks)
+    return Parsed(text, tree.linked(), keys, is_explain, cursor.locks, is_analyze=is_analyze)
 
 
 def _drop_schemas(tree: Node) -> None:

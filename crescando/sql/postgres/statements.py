@@ -153,6 +153,8 @@ class Statement:
         As in `Translated`.
     """
 
+    _is_analyze = False
+
     def __init__(self, text: str) -> None:
         self.text, self._body = text, Node("empty")
         verb = _first_word(text)
@@ -199,8 +201,9 @@ class Statement:
     def _read_data_statement(self) -> None:
         reader = self.reader
         if is_explain := reader.accept("explain"):
-            hint = "use EXPLAIN without options"
-            if reader.key() in ("analyze", "analyse", "verbose"):
+            hint = "use EXPLAIN or EXPLAIN ANALYZE without options"
+            self._is_analyze = bool(reader.accept("analyze", "analyse", "( analyze )"))
+            if reader.key() == "verbose":
                 raise reader.unsupported(f"EXPLAIN {reader.key().upper()}", hint)
             if reader.key() == "(" and not reader.is_query():
                 raise reader.unsupported("EXPLAIN with options", hint)
@@ -227,9 +230,13 @@ class Statement:
         except RecursionError:
             raise _too_deep() from None
         is_explain, is_locking = self.kind == "explain", self.reader.locks
-        template = Template(self.text, tree, binder, is_explain=is_explain, is_locking=is_locking)
+        template = Template(
+            self.text, tree, binder, is_explain=is_explain, is_analyze=self._is_analyze, is_locking=is_locking
+        )
         if SESSION_KEY in template.keys and not system:
             raise needs_server("a type such as regclass")
+        if binder.has_effects and self._is_analyze:
+            raise unsupported("a function with a side effect in EXPLAIN ANALYZE", "Omit ANALYZE.")
         if binder.has_effects and self.kind not in ("query", "explain"):
             raise unsupported("a function with a side effect in a write", "Call it in a query of its own.")
         absent = tuple(x for x, y in binder.used.items() if y is None and x.startswith(SCHEMA_ENTRY))

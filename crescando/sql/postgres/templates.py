@@ -31,9 +31,17 @@ class Template:
     """
 
     def __init__(
-        self, text: str, tree: Node, binder: Expressions, *, is_explain: bool, is_locking: bool
+        self,
+        text: str,
+        tree: Node,
+        binder: Expressions,
+        *,
+        is_explain: bool,
+        is_locking: bool,
+        is_analyze: bool = False,
     ) -> None:
         self._text, self._tree, self._is_explain, self._is_locking = text, tree, is_explain, is_locking
+        self._is_analyze = is_analyze
         inputs, keys = binder.inputs, set[int]()
         self._n_parameters, self.patterns = inputs.n_parameters, list[int]()
         slots, fixed = dict[Node, None](), {-1, *inputs.pinned}
@@ -50,6 +58,8 @@ class Template:
             elif key == "placeholder":
                 keys.add(node.value)
             elif key != "column":
+                if key == "exists" and (limit := node.this.args.get("limit")):
+                    fixed.update(each.start for each in limit.walk())  # The planner drops it by its value.
                 if self._has_pattern(node):
                     self.patterns.append(node.expression.value)
                 for name, value in node.args.items():
@@ -85,4 +95,6 @@ class Template:
         for node in () if has_escapes else filter(self._has_pattern, tree.walk()):
             del node.args["escape"]
         keys = self.keys or tuple(range(len(lifted)))
-        return Parsed(self._text, tree, keys, self._is_explain, locks=self._is_locking)
+        return Parsed(
+            self._text, tree, keys, self._is_explain, locks=self._is_locking, is_analyze=self._is_analyze
+        )

@@ -1,0 +1,63 @@
+"""A fragment is a part of a query that storage runs as one read or one shared join."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import NamedTuple
+
+from crescando.query.analytic.fields import CompiledField
+from crescando.query.joins.binding import ASSUMED_ROWS, JoinTemplate
+from crescando.query.joins.query import JoinQuery
+from crescando.query.logical import plan
+from crescando.query.merging import Select, UnmergeableError
+from crescando.query.plans import ParamValues, PlanContext
+from crescando.query.select import TableQuery
+from crescando.schema import TableSchema
+
+Read = TableQuery | JoinTemplate
+
+
+class KeyList(NamedTuple):
+    """A parameter whose value is the list of values in a column of an earlier fragment."""
+
+    parameter: str
+    query: plan.Query
+    column: int
+
+
+@dataclass(frozen=True, eq=False)
+class Fragment:
+    """A read, and the columns that the remainder expects of it."""
+
+    read: Read
+    columns: Sequence[CompiledField]
+    key_lists: Sequence[KeyList] = ()
+
+    @property
+    def schemas(self) -> list[TableSchema]:
+        """The tables that it reads."""
+        return [self.read.schema] if isinstance(self.read, TableQuery) else list(self.read.schemas.values())
+
+
+def read_of(context: PlanContext, query: plan.Query, values: ParamValues) -> tuple[Read, Select]:
+    """Return the read of a query with its merged clauses, or raise one of the errors of `JoinQuery`."""
+    with suppress(UnmergeableError):
+        select = Select(query)
+        if select.names:
+            single = TableQuery(replace(context, is_exact=True), query.node, select)
+            single.bind(ParamValues(values))
+            return single, select
+    template = JoinTemplate(JoinQuery(query))
+    template.bind(ParamValues(values), dict.fromkeys(template.schemas, ASSUMED_ROWS))
+    return template, template.query
+
+
+def reduces(read: Read, clauses: Select) -> bool:
+    """Return whether a read is better than copies of its tables, which a session can keep."""
+    if clauses.is_grouped or clauses.is_distinct or clauses.has_limit:
+        return True
+    if isinstance(read, JoinTemplate):
+        return not read.may_multiply_rows()
+    return clauses.where is not None or any(term.children() for _, term in clauses.items)

@@ -1,0 +1,204 @@
+"""Plans a statement that is a query, and runs one that has a remainder."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Hashable
+from contextlib import suppress
+from decimal import Decimal
+from typing import NamedTuple
+
+from crescando.client.binder.template import PLANS_MAX, Params
+from crescando.client.data.answer import Answer
+from crescando.client.expressions.draws import DRAWS
+from crescando.client.expressions.expression import CLOCKS, Literal, identity_of
+from crescando.client.expressions.parameters import NOW, placeholders
+from crescando.errors import ReadFailedError, StatementError, counted
+from crescando.query.analytic import Cancellation
+from crescando.query.analytic.compiler import Program, QueryCompiler
+from crescando.query.analytic.database import database
+from crescando.query.analytic.query import run_interruptibly
+from crescando.query.cut.cutter import Cutter
+from crescando.query.cut.fragments import Fragment
+from crescando.query.cut.reading import Part, Reading
+from crescando.query.joins.binding import JoinTemplate
+from crescando.query.joins.plan import FALLBACK_ERRORS, SharedJoin, has_duckdb, join_lines
+from crescando.query.joins.query import JoinQuery, UnshareableError
+from crescando.query.logical import plan, walk
+from crescando.query.merging import UnmergeableError
+from crescando.query.plans import ParamValues, PlanContext, SqlPlan, indented, measured
+from crescando.query.running import StatementRun
+from crescando.query.select import AnalyticPlan, normalized, plan_query
+from crescando.sql.clock import CLOCK, current_time
+from crescando.sql.constant import Numeral
+from crescando.sql.information_schema import is_system_table
+
+_OUT_OF_MEMORY = "53200"
+
+_REPEATABLE = {*CLOCKS, *DRAWS, "unnest"}
+"""The invocations that have no effect, so that a query can start again after its cut has failed."""
+
+
+def plan_select(context: PlanContext) -> SqlPlan:
+    """Plan a query as one read, as a shared join, or else with a remainder."""
+    whole = plan_query(context, context.parsed.tree)
+    if not isinstance(whole, AnalyticPlan) or context.dispatcher.execution != "auto":
+        return whole
+    with suppress(UnshareableError, UnmergeableError, StatementError):
+        template = JoinTemplate(JoinQuery(whole.logical))
+        if template.is_connected() or not has_duckdb():
+            return SharedJoin(context, template, whole)
+    return CutPlan(context, whole) if _can_cut(whole.logical) else whole
+
+
+def _can_cut(root: plan.Query) -> bool:
+    queries = walk.queries(root)
+    tables = [x for each in queries for x in walk.items(walk.source_of(each)) if isinstance(x, plan.Table)]
+    if not tables or any(each.relation or is_system_table(each.schema) for each in tables):
+        return False
+    operands = walk.operands(term for each in queries for term in walk.terms(each))
+    return all(each.name in _REPEATABLE for each in operands if isinstance(each, plan.Invocation))
+
+
+def _type_key(value: object) -> tuple[type, object]:
+    """Return what the type of a parameter depends on."""
+    number = value.exact if isinstance(value, Numeral) else value
+    return type(value), number.as_tuple().exponent if isinstance(number, Decimal) else None
+
+
+class _Cut:
+    """The fragments and the remainder of a query, with the remainder's latest program."""
+
+    def __init__(self, context: PlanContext, values: ParamValues) -> None:
+        self._root, cutter = normalized(context, context.parsed.tree), Cutter(context, values)
+        cutter.cut(self._root)
+        self.fragments = cutter.fragments
+        terms = [term for each in cutter.remainder for term in walk.terms(each)]
+        operands = walk.operands(terms)
+        self._parameters = placeholders([*terms, *(x for each in operands for x in walk.arguments(each))])
+        # A program contains the time, and the seed of its random values.
+        self._is_reusable = all(x.name == "unnest" for x in operands if isinstance(x, plan.Invocation))
+        self._latest: tuple[Hashable, Program] | None = None
+
+    def program(self, values: ParamValues) -> Program:
+        """Return the remainder's program, which does not depend on the constants of the fragments."""
+        key, latest = tuple(identity_of(Literal(values[each])) for each in self._parameters), self._latest
+        if latest is None or latest[0] != key or not self._is_reusable:
+            inputs = {query: fragment.columns for query, fragment in self.fragments.items()}
+            latest = self._latest = key, QueryCompiler(values, fragments=inputs).program(self._root)
+        return latest[1]
+
+
+class _Execution(NamedTuple):
+    fragments: dict[plan.Query, Fragment]
+    program: Program
+    values: ParamValues
+
+    @property
+    def parts(self) -> list[Part]:
+        """The inputs of the program, in its order."""
+        return [*self.fragments.values(), *self.program.extracts]
+
+
+class CutPlan(SqlPlan):
+    """A query with a remainder.
+
+    A fragment can fail where the query does not: on a row that the remainder would discard, or at a size
+    limit. The query then runs `uncut`, which also reports its errors in the user's terms.
+    """
+
+    needs_duckdb = True
+
+    def __init__(self, context: PlanContext, uncut: AnalyticPlan) -> None:
+        super().__init__(context)
+        self._context, self.uncut = context, uncut
+        self._cuts: dict[Hashable, _Cut] = {}
+
+    def run(self, run: StatementRun, params: Params) -> Answer:
+        """See `SqlPlan.run`."""
+        clock = CLOCK.get()
+        if not clock.start_s:  # All parts must read the same time.
+            return clock.started().run(self.run, run, params)
+        reading = None
+        try:
+            execution = self._prepare(run, params)
+            reading = _read(run, execution, is_timed=False)
+            return _remainder(run, execution, reading)
+        except (*FALLBACK_ERRORS, RecursionError) as error:
+            if reading and isinstance(error, ReadFailedError) and error.sqlstate == _OUT_OF_MEMORY:
+                raise  # Whole tables would need more.
+        return self.uncut.run(run, params)
+
+    def _prepare(self, run: StatementRun, params: Params) -> _Execution:
+        values = ParamValues({**self.values(params), NOW.key: current_time()})
+        key = tuple(map(_type_key, values.values()))
+        if (cut := self._cuts.get(key)) is None:
+            cut = _Cut(self._context, values)
+            self._cuts = {**self._cuts, key: cut} if len(self._cuts) < PLANS_MAX else {key: cut}
+        if not cut.fragments:
+            raise UnshareableError
+        # No read would reveal that a view without tables has been replaced.
+        run.catalog()
+        if (catalog := run.dispatcher.catalog()) is not self.catalog and catalog != self.catalog:
+            raise UnshareableError
+        return _Execution(cut.fragments, cut.program(values), values)
+
+    def explain(self, run: StatementRun, params: Params) -> list[str]:
+        """Describe the fragments, the extracts and the remainder."""
+        with suppress(*FALLBACK_ERRORS, RecursionError):
+            return _described(run, self._prepare(run, params), {})
+        return self.uncut.explain(run, params)
+
+    def analyze(self, run: StatementRun, params: Params) -> list[str]:
+        """Like `explain`, with the rows and time of each part."""
+        began = time.perf_counter()
+        with suppress(*FALLBACK_ERRORS, RecursionError):
+            execution = self._prepare(run, params)
+            reading, read_at = _read(run, execution, is_timed=True), time.perf_counter()
+            answer, ended = _remainder(run, execution, reading), time.perf_counter()
+            notes = {x: measured(reading.answers[x], reading.seconds[x]) for x in execution.parts}
+            return [
+                *_described(run, execution, notes),
+                f"Remainder: {measured(answer, ended - read_at)}",
+                f"Total: {measured(answer, ended - began)}",
+            ]
+        answer = self.uncut.run(run, params)
+        return [*self.uncut.explain(run, params), f"Total: {measured(answer, time.perf_counter() - began)}"]
+
+
+def _read(run: StatementRun, execution: _Execution, *, is_timed: bool) -> Reading:
+    reading = Reading(run, execution.fragments, execution.program.extracts, execution.values)
+    reading.read(is_timed=is_timed)
+    for fragment in execution.fragments.values():
+        if list(reading.answers[fragment].types) != [each.type for each in fragment.columns]:
+            raise UnshareableError
+    return reading
+
+
+def _remainder(run: StatementRun, execution: _Execution, reading: Reading) -> Answer:
+    program, answers = execution.program, [reading.answers[each] for each in execution.parts]
+
+    def compute(worker: Cancellation) -> Answer:
+        columns = database().run(program, [[each] for each in answers], worker)
+        return Answer.of(answers[0].position, tuple(each.name for each in program.fields), columns)
+
+    return run_interruptibly(compute, run.left_s, run.track(Cancellation()))
+
+
+def _described(run: StatementRun, execution: _Execution, notes: dict[Part, str]) -> list[str]:
+    lines = []
+    for number, part in enumerate(execution.parts):
+        first, *details = (
+            _fragment_lines(run, part, execution.values) if isinstance(part, Fragment) else [str(part)]
+        )
+        note = f": {notes[part]}" if notes else ""
+        lines += [f"t{number}: {first}{note}", *details]
+    heading = f"DuckDB over {counted(len(execution.fragments), 'fragment')} at one log position"
+    return [heading, *indented([*lines, f"query: {execution.program.sql}"])]
+
+
+def _fragment_lines(run: StatementRun, fragment: Fragment, values: ParamValues) -> list[str]:
+    values = ParamValues(values | {each.parameter: () for each in fragment.key_lists})
+    if isinstance(fragment.read, JoinTemplate):
+        return join_lines(run, fragment.read, values)
+    return fragment.read.explain(run, values)

@@ -1,0 +1,58 @@
+"""EXPLAIN and EXPLAIN ANALYZE."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from html import escape
+
+from crescando.client.binder.template import Params
+from crescando.client.data.answer import Answer
+from crescando.client.data.columns import string_column
+from crescando.protocol.result_block import ResultPage
+from crescando.query.cut import CutPlan
+from crescando.query.joins import JoinScheduler, SharedJoin
+from crescando.query.plans import PlanContext, SqlPlan, measured
+from crescando.query.running import StatementRun
+from crescando.schema import DataType
+from crescando.sql.tree import WRITES
+from crescando.types import Position
+
+
+class _PlanLines(Answer, frozen=True, eq=False, gc=False):
+    """The result of EXPLAIN, which prints without truncation."""
+
+    def __repr__(self) -> str:
+        return "\n".join(line for (line,) in self)
+
+    def _repr_html_(self) -> str:
+        return f"<pre>{escape(repr(self))}</pre>"
+
+
+class Explain(SqlPlan):
+    """Describes the plan that `planner` makes for the current catalog."""
+
+    def __init__(self, context: PlanContext, planner: Callable[[PlanContext], SqlPlan]) -> None:
+        super().__init__(context)
+        self._parsed, self._planner = context.parsed, planner
+        parsed = context.parsed
+        if parsed.is_analyze and (parsed.locks or parsed.tree.key in WRITES):
+            problem = "EXPLAIN ANALYZE is not supported for writes and locking queries; omit ANALYZE"
+            raise parsed.unsupported(parsed.tree, problem)
+
+    def run(self, run: StatementRun, params: Params) -> Answer:
+        plan = self._planner(PlanContext(run.dispatcher.home, self._parsed, run.catalog()))
+        lines = _analyzed(plan, run, params) if self._parsed.is_analyze else plan.explain(run, params)
+        page = ResultPage.of((), ("plan",), (string_column(DataType.STRING, lines, None),))
+        return _PlanLines(Position(0), Position(0), page)
+
+
+def _analyzed(plan: SqlPlan, run: StatementRun, params: Params) -> list[str]:
+    if isinstance(plan, CutPlan):
+        return plan.analyze(run, params)
+    lines, began = plan.explain(run, params), time.perf_counter()
+    if isinstance(plan, SharedJoin):
+        answer = JoinScheduler.of(run.dispatcher).run(plan, run, params)
+    else:
+        answer = plan.run(run, params)
+    return [*lines, f"Total: {measured(answer, time.perf_counter() - began)}"]
