@@ -109,6 +109,11 @@ def _ad_hoc_template(rng: Random) -> str:
     )
 
 
+def for_peers(statement: Statement) -> Statement:
+    """Remove a join condition that is never true, for which both peers would compare all pairs of rows."""
+    return statement._replace(sql=re.sub(r" or \S+ is null and \S+ is null", "", statement.sql))
+
+
 def decks(shop: Shop, seed: int) -> Iterator[list[Statement]]:
     """Yield decks with new constants. Each template takes the periods in turn, so runs do similar work."""
     rng = Random(seed)

@@ -13,7 +13,7 @@ import duckdb
 
 from benchmarks.dashboards import answers, duck
 from benchmarks.dashboards.clients import Run, duckdb_client, run, server_client
-from benchmarks.dashboards.load import DECK, Statement, decks
+from benchmarks.dashboards.load import DECK, Statement, decks, for_peers
 from benchmarks.dashboards.shop import INDEXES, Shop, copy_tables
 from benchmarks.dashboards.writes import writing
 from benchmarks.follow.systems import TIMEOUT_S, Served, Source, running_source, serving
@@ -58,7 +58,7 @@ class Systems:
         """Run one deck on all systems and compare the answers. This warms them, and rates the peers."""
         progress("comparing the answers")
         deck, idle = next(decks(self.shop, next(self.seeds))), self._memory()
-        expected = [_on_server(self.source.url, deck, n) for n in (1, _FEW_CLIENTS)]
+        expected = [_on_server(self.source.url, map(for_peers, deck), n) for n in (1, _FEW_CLIENTS)]
         peer = {n: self._in_duckdb(deck, n) for n in (1, 2, 4, 8)}
         self.duckdb_connections = max(peer, key=lambda n: peer[n].rate)
         answers.compare("DuckDB", peer[1], expected[0])
