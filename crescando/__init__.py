@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from crescando import errors
 from crescando._moved import old_names
+from crescando.catalog.constraints import Check, ForeignKey, Identity, Unique
 from crescando.client import agg
 from crescando.client.binder.arguments import expr
 from crescando.client.bulk.load import Load, StagedPart
@@ -31,7 +32,6 @@ from crescando.client.feeds.feed import Feed
 from crescando.client.feeds.subscription import ChangeBatch
 from crescando.client.table import Table
 from crescando.client.write_batch import Transaction, WriteBatch
-from crescando.constraints import Check, ForeignKey, Identity, Unique
 from crescando.datatypes.intervals import Interval
 from crescando.protocol.pins import PinnedPart, PinTicket
 from crescando.query.description import Description

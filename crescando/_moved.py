@@ -23,6 +23,17 @@ def _package(old: str, new: str, modules: str) -> dict[str, tuple[str, ...]]:
 
 
 MOVED: dict[str, tuple[str, ...]] = {
+    "access": ("catalog.access",),
+    "constraints": ("catalog.constraints",),
+    "hidden": ("catalog.hidden",),
+    "load_rules": ("catalog.load_rules",),
+    "names": ("catalog.names",),
+    "namespaces": ("catalog.namespaces",),
+    "originals": ("catalog.originals",),
+    "references": ("catalog.references",),
+    "remarks": ("catalog.remarks",),
+    "sequences": ("catalog.sequences",),
+    "user_types": ("catalog.user_types",),
     **_package(
         "client.serializable",
         "transactions",

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
 
-from crescando.constraints import (
+from crescando.catalog.constraints import (
     ACTIONS,
     Check,
     Constraint,
@@ -28,16 +28,16 @@ from crescando.constraints import (
     renamed_in,
     with_columns_renamed,
 )
+from crescando.catalog.names import ENTRY_KINDS, FOLLOWED, MIRROR_ENTRY, PUBLIC, Kind, Namespace, marker_of
+from crescando.catalog.originals import Original, after_column_rename
+from crescando.catalog.user_types import DOMAIN_CHECK, TYPE_ENTRY, VALUE, Domain, EnumType, enums_in
 from crescando.datatypes import TYPES
 from crescando.datatypes import DataType as DataType
 from crescando.datatypes.registry import DIGITS_MAX as DIGITS_MAX
 from crescando.datatypes.strings import StringType as StringType
 from crescando.errors import PluginError, SpecError, UnknownColumnError
-from crescando.names import ENTRY_KINDS, FOLLOWED, MIRROR_ENTRY, PUBLIC, Kind, Namespace, marker_of
-from crescando.originals import Original, after_column_rename
 from crescando.registry import Choice, Plugin, select
 from crescando.types import HIDDEN, ProcessId
-from crescando.user_types import DOMAIN_CHECK, TYPE_ENTRY, VALUE, Domain, EnumType, enums_in
 
 if TYPE_CHECKING:
     from numpy.typing import ArrayLike, NDArray

@@ -90,6 +90,8 @@ def test_package_is_named_by_its_folder() -> None:
 
 PLANTED_IMPORTS = [
     ("roles/limits", "crescando.session.store"),
+    ("catalog/names", "crescando.schema"),
+    ("query/logical/__init__", "crescando.query.cut"),
     ("nodes/clusterfile", "crescando.nodes.launch.launcher"),
     ("engine/columns/dtypes", "crescando.engine.statement.shape"),
     ("engine/scan/match/index", "crescando.engine.scan.write.writer"),

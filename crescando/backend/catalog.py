@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any
 
 from crescando.backend.config import ConfigRequests, PollCheck
+from crescando.catalog.hidden import without_hidden_columns
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.futures.promise import fail, resolve
 from crescando.errors import (
@@ -23,7 +24,6 @@ from crescando.errors import (
     UnknownColumnError,
     UnknownTableError,
 )
-from crescando.hidden import without_hidden_columns
 from crescando.roles.client.core import Client
 from crescando.roles.client.tracking.records import Completion
 from crescando.routing.catalog import EMPTY_CATALOG

@@ -13,9 +13,9 @@ from typing import cast
 from msgspec.structs import replace
 
 from crescando.backend.catalog import CatalogRequests
+from crescando.catalog.load_rules import LOAD_OUTDATED
 from crescando.client.futures.promise import fail, resolve
 from crescando.errors import LOAD_GONE, LoadGoneError, RefusedError
-from crescando.load_rules import LOAD_OUTDATED
 from crescando.protocol.requests import LoadBegin
 from crescando.roles.client.tracking.records import Completion
 from crescando.routing.control import AbortLoad, BeginLoad, CloseLoad, RenewLoad

@@ -23,9 +23,10 @@ from functools import partial
 from typing import Any, cast
 
 from crescando.backend.catalog import CatalogRequests
+from crescando.catalog.constraints import Identity
+from crescando.catalog.sequences import Sequence, bounds_of
 from crescando.client.execution.claims import Claim
 from crescando.client.futures.promise import Promise, fail, resolve, then
-from crescando.constraints import Identity
 from crescando.errors import ClosedError, CrescandoError, RefusedError, StatementError
 from crescando.protocol.requests import SchemaChanged
 from crescando.roles.client.core import Client
@@ -34,7 +35,6 @@ from crescando.routing.sequences import SEVERAL, Counter, find
 from crescando.routing.store import StoreConfig
 from crescando.runtime.loop import LoopThread
 from crescando.schema import ColumnDef, TableSchema
-from crescando.sequences import Sequence, bounds_of
 from crescando.sql.constant import INTEGER_RANGE
 from crescando.transport.base import Transport
 

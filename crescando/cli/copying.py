@@ -7,10 +7,10 @@ from collections.abc import Callable
 from decimal import Decimal
 
 from crescando import DataType, Session, TableSchema
+from crescando.catalog.constraints import quoted
+from crescando.catalog.names import DATABASE, SCHEMA, Namespace
 from crescando.client.expressions.expression import ColumnName, Identifier
-from crescando.constraints import quoted
 from crescando.errors import NotSupportedError, PostgresError, StatementError
-from crescando.names import DATABASE, SCHEMA, Namespace
 from crescando.query.ddl.changes import base_table, find_column
 from crescando.schema import ColumnDef
 from crescando.sql.dialects import CRESCANDO

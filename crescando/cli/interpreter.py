@@ -10,6 +10,9 @@ from graphlib import TopologicalSorter
 from typing import Any
 
 from crescando import Answer, DataType, Session, TableSchema
+from crescando.catalog.constraints import quoted
+from crescando.catalog.names import PUBLIC, resolve_name
+from crescando.catalog.namespaces import namespaces_of
 from crescando.cli import copying
 from crescando.cli.output import count_rows, print_data, print_table, printable
 from crescando.cli.pg_dumps import ON_SEQUENCE, SKIPPED, depends_on_dialect, is_pg_dump
@@ -17,10 +20,7 @@ from crescando.cli.scripts import keyword, read_script, script_name, split_comma
 from crescando.cli.sequences import ScriptSequences
 from crescando.cli.sqlite_dumps import SqliteDump
 from crescando.client.data.columns import string_column
-from crescando.constraints import quoted
 from crescando.errors import CrescandoError, PostgresError, StatementError, UnknownTableError
-from crescando.names import PUBLIC, resolve_name
-from crescando.namespaces import namespaces_of
 from crescando.query.ddl import create_table_statement
 from crescando.query.dialects import NATIVE, POSTGRES
 from crescando.query.views import create_view_statement

@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 
 from crescando import Session
-from crescando.constraints import Identity
-from crescando.names import SCHEMA, Namespace
-from crescando.sequences import Sequence, sequences_of
+from crescando.catalog.constraints import Identity
+from crescando.catalog.names import SCHEMA, Namespace
+from crescando.catalog.sequences import Sequence, sequences_of
 from crescando.sql.dialects import CRESCANDO
 from crescando.sql.lexicon import STRING
 from crescando.sql.parser import SCHEMAS, Parser, quote_name

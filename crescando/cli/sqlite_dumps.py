@@ -6,8 +6,8 @@ import re
 from collections.abc import Callable
 
 from crescando import Session, TableSchema
+from crescando.catalog.constraints import ForeignKey
 from crescando.cli.scripts import keyword
-from crescando.constraints import ForeignKey
 from crescando.errors import CrescandoError, StatementError
 from crescando.sql.dialects import CRESCANDO
 from crescando.sql.lexicon import OPAQUE, STRING

@@ -18,6 +18,7 @@ from typing import Any, Literal, get_args
 import msgspec
 
 from crescando._arguments import former_arguments
+from crescando.catalog.constraints import Constraint
 from crescando.client.alteration.changes import alter_table
 from crescando.client.alteration.definitions import without_constraint
 from crescando.client.binder.arguments import (
@@ -61,7 +62,6 @@ from crescando.client.prepared import (
     copied,
     submit_once,
 )
-from crescando.constraints import Constraint
 from crescando.engine.statement.shape import Kind
 from crescando.errors import CrescandoError, RefusedError, SpecError, StatementError
 from crescando.protocol.requests import Explanation, Isolation, ReadInterruptedError, Request

@@ -25,10 +25,12 @@ import msgspec
 import numpy as np
 from msgspec.structs import replace
 
+from crescando.catalog.constraints import Constraint, ForeignKey
+from crescando.catalog.names import ENTRY_KINDS, marker_of
+from crescando.catalog.sequences import counter_key, sequences_of
 from crescando.client.alteration import alter_table
 from crescando.client.bulk.pin import Pinned, pin_all
 from crescando.client.execution.handles import ControlHandle
-from crescando.constraints import Constraint, ForeignKey
 from crescando.durability.catalog import schemas_of, settled, table_of
 from crescando.durability.checkpoint import CheckpointWriter, portable_table, read_chunks, read_manifest
 from crescando.durability.directory import MARKER, locked, read_marker
@@ -38,10 +40,8 @@ from crescando.durability.recovery import generation_path
 from crescando.engine.base import TransferChunk
 from crescando.engine.statement.shape import Column
 from crescando.errors import CrescandoError, DiskError, LoadGoneError, MemoryFullError, SpecError
-from crescando.names import ENTRY_KINDS, marker_of
 from crescando.protocol.loads import RESTORE_JOB
 from crescando.schema import TableSchema
-from crescando.sequences import counter_key, sequences_of
 from crescando.session.store import Session
 from crescando.types import FULL_RING
 

@@ -10,11 +10,13 @@ from urllib.parse import quote
 
 from msgspec.structs import asdict, replace
 
-from crescando.constraints import Check, Constraint, ForeignKey, Identity, Index, Unique, ViewSource
+from crescando.catalog.constraints import Check, Constraint, ForeignKey, Identity, Index, Unique, ViewSource
+from crescando.catalog.namespaces import placed
+from crescando.catalog.references import linked
+from crescando.catalog.sequences import SERIALS, with_sequence_rules
+from crescando.catalog.user_types import Domain, EnumType
 from crescando.durability import format as stored
 from crescando.errors import PluginError
-from crescando.namespaces import placed
-from crescando.references import linked
 from crescando.registry import Plugin
 from crescando.routing.catalog import Catalog
 from crescando.routing.loads import Loads
@@ -31,9 +33,7 @@ from crescando.schema import (
     RangePartition,
     TableSchema,
 )
-from crescando.sequences import SERIALS, with_sequence_rules
 from crescando.types import HIDDEN, KeyRange, ProcessId, Scope
-from crescando.user_types import Domain, EnumType
 
 
 def directory_of(process: ProcessId) -> str:

@@ -26,16 +26,16 @@ from typing import IO, Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from crescando.catalog.constraints import quoted
+from crescando.catalog.names import DATABASE, resolve_name
 from crescando.client.data.answer import Answer
 from crescando.client.data.arrow_results import result_array
 from crescando.client.data.arrow_strings import concat, is_parsed, json_string, json_values, spell
 from crescando.client.table import Table
-from crescando.constraints import quoted
 from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.errors import FileError
 from crescando.files.base import FORMULA, MARKERS, NULL, SPACES, TOTAL, plain_name, unique_names
 from crescando.files.source import format_of, local_path
-from crescando.names import DATABASE, resolve_name
 from crescando.query.dialects import NATIVE
 from crescando.schema import DataType, TableSchema
 from crescando.session.store import Session

@@ -25,6 +25,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from msgspec.structs import replace
 
+from crescando.catalog.names import PUBLIC, namespace_of, resolve_name
 from crescando.client.bulk.chunks import CHUNK_BYTES_MAX
 from crescando.client.bulk.load import Load, StagedPart
 from crescando.client.bulk.tickets import LoadOutcome, LoadRuleName
@@ -55,7 +56,6 @@ from crescando.files.dataset import Dataset
 from crescando.files.documents import ORIENTS
 from crescando.files.inputs import open_input
 from crescando.files.source import FORMATS, local_path
-from crescando.names import PUBLIC, namespace_of, resolve_name
 from crescando.schema import ColumnDef, DataType, TableSchema, check_table_name
 from crescando.session.store import Session
 from crescando.sql.lexer import Scanner

@@ -14,7 +14,9 @@ from typing import Any, Self
 
 from msgspec.structs import replace
 
-from crescando.access import with_initial_access
+from crescando.catalog.access import with_initial_access
+from crescando.catalog.names import FOLLOWED
+from crescando.catalog.namespaces import located
 from crescando.client.binder.sizes import bytes_of_all
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import table_of
@@ -24,8 +26,6 @@ from crescando.mirror.copies import HiddenCopy
 from crescando.mirror.link import Link
 from crescando.mirror.state import State, StateRow
 from crescando.mirror.writes import Convert, Writes, size_of
-from crescando.names import FOLLOWED
-from crescando.namespaces import located
 from crescando.protocol.requests import Request
 from crescando.schema import ColumnDef, TableSchema
 from crescando.session.store import Session

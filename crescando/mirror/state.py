@@ -11,12 +11,12 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from crescando.catalog.names import FOLLOWED, MIRROR_ENTRY
 from crescando.client.execution.dispatcher import Catalog
 from crescando.engine.statement.shape import Kind, Row
 from crescando.errors import OUTDATED, ConflictError, CrescandoError, Refused, RefusedError
 from crescando.mirror.copies import HiddenCopy
 from crescando.mirror.link import Link
-from crescando.names import FOLLOWED, MIRROR_ENTRY
 from crescando.protocol.requests import Request
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.session.store import Session

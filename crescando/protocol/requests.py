@@ -13,7 +13,7 @@ from typing import Any, Literal, overload
 
 import msgspec
 
-from crescando.constraints import Key
+from crescando.catalog.constraints import Key
 from crescando.engine.base import Explained
 from crescando.engine.statement.shape import Shape
 from crescando.engine.write_results import Count

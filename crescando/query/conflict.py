@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
+from crescando.catalog.constraints import Key, Unique
 from crescando.client.binder.bind import Binder
 from crescando.client.binder.template import Template
 from crescando.client.data.intake import TypedRows
@@ -29,7 +30,6 @@ from crescando.client.expressions.parameters import placeholders
 from crescando.client.expressions.parser import parse_where
 from crescando.client.expressions.translate import name_of
 from crescando.client.integrity.keys import ComputedKey
-from crescando.constraints import Key, Unique
 from crescando.engine.expressions.python_values import python_value, python_values
 from crescando.engine.statement.shape import STEPS_MAX, Row
 from crescando.errors import NotSupportedError, StatementError

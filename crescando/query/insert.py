@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 import numpy as np
 
+from crescando.catalog.constraints import Unique
 from crescando.client.binder.generated import generated_error
 from crescando.client.binder.sizes import are_short, bytes_of_all, checked_size
 from crescando.client.binder.template import Params, Template
@@ -42,7 +43,6 @@ from crescando.client.execution.outcome import WriteResult
 from crescando.client.expressions.expression import ColumnName, Placeholder
 from crescando.client.expressions.parameters import NOW
 from crescando.client.write_batch import BATCH_ROWS_MAX
-from crescando.constraints import Unique
 from crescando.engine.statement.shape import Kind, Row
 from crescando.engine.validate import with_name_check
 from crescando.errors import (

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from time import monotonic
 from typing import Any, TypeVar
 
-from crescando import sequences
+from crescando.catalog import sequences
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.locks import interruptibly
 from crescando.client.execution.sequences import current_sequence, next_values, set_value, state_of

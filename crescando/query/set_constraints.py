@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from crescando.catalog.constraints import Check
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.futures.waiting import Steps, wait
-from crescando.constraints import Check
 from crescando.errors import StatementError
 from crescando.query.running import StatementRun
 from crescando.sql.clock import CLOCK

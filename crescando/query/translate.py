@@ -7,6 +7,8 @@ from collections.abc import Sequence
 from functools import cached_property
 from typing import cast
 
+from crescando.catalog.names import DATABASE, PUBLIC, SCHEMA, Namespace
+from crescando.catalog.namespaces import namespaces_of
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.expression import (
     ColumnName,
@@ -21,8 +23,6 @@ from crescando.client.expressions.translate import (
     name_of,
 )
 from crescando.errors import NotSupportedError, UnknownTableError
-from crescando.names import DATABASE, PUBLIC, SCHEMA, Namespace
-from crescando.namespaces import namespaces_of
 from crescando.query.expansion import visible_names
 from crescando.query.logical.plan import Field
 from crescando.query.logical.scope import Names, NameScope, find_field

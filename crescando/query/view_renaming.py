@@ -13,11 +13,11 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from crescando.catalog.constraints import ViewSource
+from crescando.catalog.originals import after_rename
 from crescando.client.execution.dispatcher import Catalog
-from crescando.constraints import ViewSource
 from crescando.engine.expressions.case import lower
 from crescando.errors import RefusedError, StatementError
-from crescando.originals import after_rename
 from crescando.query.analytic.compiler import Program, QueryCompiler
 from crescando.query.expansion import ViewCatalog, opened, visible_names
 from crescando.query.logical.binder import QueryBinder, bind

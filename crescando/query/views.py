@@ -10,7 +10,10 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from crescando.access import with_initial_access
+from crescando.catalog.access import with_initial_access
+from crescando.catalog.namespaces import located
+from crescando.catalog.originals import Original
+from crescando.catalog.user_types import EnumType
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.views import following_views
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
@@ -18,8 +21,6 @@ from crescando.client.execution.locks import require_unlocked
 from crescando.client.expressions.expression import ColumnName, resolve
 from crescando.datatypes import STORED_AS
 from crescando.errors import OUTDATED, RefusedError, StatementError, UnknownTableError, counted
-from crescando.namespaces import located
-from crescando.originals import Original
 from crescando.query.analytic.compiler import QueryCompiler
 from crescando.query.analytic.database import database
 from crescando.query.cut import plan_select
@@ -33,7 +34,6 @@ from crescando.sql.clock import CLOCK
 from crescando.sql.parser import parse, quote_name
 from crescando.sql.printer import quoted
 from crescando.sql.tree import Parsed
-from crescando.user_types import EnumType
 
 
 class ViewColumn(NamedTuple):

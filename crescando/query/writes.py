@@ -12,7 +12,7 @@ from typing import Any, Self
 
 import msgspec
 
-from crescando import sequences
+from crescando.catalog import sequences
 from crescando.client.binder.bind import Binder
 from crescando.client.binder.generated import generated_error
 from crescando.client.binder.template import Params, ReturnedColumn, Template

@@ -23,7 +23,14 @@ from itertools import count, pairwise
 import msgspec
 from msgspec.structs import replace
 
-from crescando.constraints import ForeignKey
+from crescando.catalog.constraints import ForeignKey
+from crescando.catalog.hidden import intended_name, without_hidden_columns
+from crescando.catalog.names import SEQUENCE_ENTRY, namespace_of
+from crescando.catalog.namespaces import placed
+from crescando.catalog.references import linked, retargeted, with_names
+from crescando.catalog.remarks import without_dropped
+from crescando.catalog.sequences import sequences_of, used_sequences, with_sequence_rules
+from crescando.catalog.user_types import TYPE_ENTRY
 from crescando.errors import (
     DROPPED,
     OUTDATED,
@@ -32,11 +39,6 @@ from crescando.errors import (
     RefusedError,
     UnknownTableError,
 )
-from crescando.hidden import intended_name, without_hidden_columns
-from crescando.names import SEQUENCE_ENTRY, namespace_of
-from crescando.namespaces import placed
-from crescando.references import linked, retargeted, with_names
-from crescando.remarks import without_dropped
 from crescando.routing.base import Refusal
 from crescando.routing.control import (
     AddColumn,
@@ -59,9 +61,7 @@ from crescando.routing.named_locks import NamedLock, after_set_lock
 from crescando.routing.sequences import Counter, after_set, surviving
 from crescando.routing.views import check_views
 from crescando.schema import ColumnDef, TableSchema
-from crescando.sequences import sequences_of, used_sequences, with_sequence_rules
 from crescando.types import HIDDEN, ProcessId
-from crescando.user_types import TYPE_ENTRY
 
 
 class Catalog(msgspec.Struct, frozen=True, array_like=True):

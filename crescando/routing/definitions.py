@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from crescando.catalog.hidden import intended_name, without_hidden_columns
+from crescando.catalog.references import has_same_layout
 from crescando.errors import LOCKED, CrescandoError, Refused
-from crescando.hidden import intended_name, without_hidden_columns
-from crescando.references import has_same_layout
 from crescando.routing.base import Refusal
 from crescando.schema import RangePartition, TableSchema
 from crescando.types import HIDDEN

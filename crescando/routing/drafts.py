@@ -17,9 +17,9 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from crescando.constraints import ViewSource
+from crescando.catalog.constraints import ViewSource
+from crescando.catalog.hidden import hidden_columns, intended_name, without_hidden_columns
 from crescando.errors import OUTDATED, Refused
-from crescando.hidden import hidden_columns, intended_name, without_hidden_columns
 from crescando.routing.base import Refusal
 from crescando.routing.control import Publish, Stage
 from crescando.routing.definitions import canonical, check_layout, checked, locked, reserved

@@ -32,8 +32,8 @@ from typing import Any, Literal
 
 import msgspec
 
+from crescando.catalog.load_rules import LOAD_LOCKED, LOAD_OUTDATED, LoadRules, load_rules
 from crescando.errors import LOAD_GONE, LOAD_PARTLY, Refused
-from crescando.load_rules import LOAD_LOCKED, LOAD_OUTDATED, LoadRules, load_rules
 from crescando.routing.base import Refusal
 from crescando.routing.control import (
     AbortLoad,

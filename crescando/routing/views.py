@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from crescando.constraints import ViewSource
+from crescando.catalog.constraints import ViewSource
 from crescando.errors import Refused
 from crescando.routing.base import Refusal
 from crescando.routing.definitions import declared

@@ -21,6 +21,8 @@ from typing import Any, Generic, Self, TypeVar
 
 import msgspec
 
+from crescando.catalog.constraints import Constraint, ForeignKey
+from crescando.catalog.names import resolve_name
 from crescando.client.alteration import alter_table, prepared_schema
 from crescando.client.binder.arguments import Columns, Where
 from crescando.client.binder.template import Params
@@ -47,9 +49,7 @@ from crescando.client.futures.workers import in_thread
 from crescando.client.prepared import BoundOperation, submit_many
 from crescando.client.table import Table
 from crescando.client.write_batch import WriteBatch
-from crescando.constraints import Constraint, ForeignKey
 from crescando.errors import ClosedError, SpecError, StatementError, UnknownTableError
-from crescando.names import resolve_name
 from crescando.protocol.pins import PinnedPart, PinTicket
 from crescando.query.description import Description
 from crescando.query.dialects import NATIVE, POSTGRES, VisibleSchemas, checked_dialect

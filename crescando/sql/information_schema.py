@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
-from crescando.constraints import Check, ForeignKey, Unique
+from crescando.catalog.constraints import Check, ForeignKey, Unique
+from crescando.catalog.names import PUBLIC, Namespace, local_name_of, namespace_of
 from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.names import PUBLIC, Namespace, local_name_of, namespace_of
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.sql.postgres.types import WITH_PRECISION, type_of
 

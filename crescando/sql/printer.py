@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from crescando.constraints import quoted as quoted_name
+from crescando.catalog.constraints import quoted as quoted_name
 from crescando.errors import PostgresError
 from crescando.schema import DataType
 from crescando.sql.constant import Numeral

@@ -11,9 +11,16 @@ from typing import NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
-from crescando.constraints import quoted
+from crescando.catalog.constraints import quoted
+from crescando.catalog.names import (
+    BUILT_IN_DATABASES,
+    DATABASE,
+    DATABASE_ENTRY,
+    SCHEMA,
+    TEMPORARY_NUMBERS,
+    Namespace,
+)
 from crescando.errors import PostgresError
-from crescando.names import BUILT_IN_DATABASES, DATABASE, DATABASE_ENTRY, SCHEMA, TEMPORARY_NUMBERS, Namespace
 from crescando.schema import TableSchema
 from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.tree import Node, start_of

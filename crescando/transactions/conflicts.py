@@ -11,6 +11,7 @@ from collections.abc import Sequence
 import numpy as np
 from msgspec.structs import replace
 
+from crescando.catalog.constraints import Key
 from crescando.client.data.columns import take
 from crescando.client.data.fitting import fitted_column
 from crescando.client.data.sources import is_generated
@@ -24,7 +25,6 @@ from crescando.client.execution.defaults import (
 )
 from crescando.client.execution.generated import formulas_of
 from crescando.client.futures.waiting import Steps
-from crescando.constraints import Key
 from crescando.engine.statement.shape import Kind, Row, column_of
 from crescando.engine.write_results import Count
 from crescando.protocol.requests import Request

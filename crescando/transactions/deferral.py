@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from crescando.constraints import ForeignKey, Unique
+from crescando.catalog.constraints import ForeignKey, Unique
 from crescando.schema import TableSchema
 from crescando.transactions.layout import Values
 

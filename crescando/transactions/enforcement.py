@@ -13,6 +13,7 @@ from typing import Any, Protocol, TypeVar
 
 from msgspec.structs import replace
 
+from crescando.catalog.constraints import ForeignKey, Key, Unique
 from crescando.client.data.fitting import fitted_column, fitted_value
 from crescando.client.execution.batches import rows_of
 from crescando.client.execution.defaults import default_column, default_expression
@@ -20,7 +21,6 @@ from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.generated import formulas_of
 from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.violations import dangling, duplicate, failed, orphaned, violation
-from crescando.constraints import ForeignKey, Key, Unique
 from crescando.engine.scalar.terms import cast_for_column, smallest_cause
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Kind

@@ -15,6 +15,7 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
+from crescando.catalog.constraints import Check, Key, Unique
 from crescando.client.binder.key_ranges import RangeResolver
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.inserts import place_rows
@@ -22,7 +23,6 @@ from crescando.client.execution.local_rows import hashable
 from crescando.client.expressions.parameters import literal_type
 from crescando.client.integrity.checks import BoundCheck, row_condition
 from crescando.client.integrity.keys import ComputedKey
-from crescando.constraints import Check, Key, Unique
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.row_hash import hash_each, hash_rows
 from crescando.engine.statement.partition import carries_positions, position_of, with_positions

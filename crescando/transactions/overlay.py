@@ -16,12 +16,12 @@ from typing import TYPE_CHECKING, Any
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
+from crescando.catalog.constraints import Key
 from crescando.client.execution.batches import rows_of
 from crescando.client.execution.claims import furthest_keys
 from crescando.client.execution.local_rows import columns_of, outcome_of, outputs_of, physical_rows
 from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.futures.waiting import Steps
-from crescando.constraints import Key
 from crescando.engine.scalar.terms import cast_for_column, compile_term, smallest_cause
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import read_failed, rows_rejected

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
+from crescando.catalog.constraints import Key
 from crescando.client.execution.local_rows import hashable, physical_rows
 from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.keys import ComputedKey
-from crescando.constraints import Key
 from crescando.engine.statement.ranges import key_ranges
 from crescando.engine.statement.shape import Kind, Projection
 from crescando.errors import ConflictError

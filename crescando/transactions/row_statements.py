@@ -13,13 +13,13 @@ from collections.abc import Callable
 from operator import itemgetter
 from typing import Any, NamedTuple
 
+from crescando.catalog.constraints import ForeignKey, Key, Unique
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.current_values import CurrentValues
 from crescando.client.execution.generated import with_generated
 from crescando.client.execution.generation import with_value
 from crescando.client.execution.local_rows import hashable, outcome_of, outputs_of
 from crescando.client.futures.waiting import Steps
-from crescando.constraints import ForeignKey, Key, Unique
 from crescando.engine.scalar.terms import prepare_assignment, prepare_term
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Kind, Row, Shape, column_of

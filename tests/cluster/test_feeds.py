@@ -12,8 +12,8 @@ from msgspec.structs import replace
 
 import crescando
 from crescando import errors
+from crescando.catalog.constraints import Index
 from crescando.client.feeds import subscription
-from crescando.constraints import Index
 from crescando.engine.scan.write import capture
 from crescando.spec import ClusterSpec, StorageLimits
 from tests.scale import full_only, scaled

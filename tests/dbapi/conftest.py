@@ -1,7 +1,7 @@
 import pytest
 
 import crescando
-from crescando.constraints import quoted
+from crescando.catalog.constraints import quoted
 
 collect_ignore = ["suite"]
 

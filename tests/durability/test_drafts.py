@@ -6,11 +6,11 @@ from contextlib import nullcontext
 import pytest
 
 import crescando
+from crescando.catalog.names import DATABASE_ENTRY, Namespace
+from crescando.catalog.namespaces import new_entry
 from crescando.durability.backup import backup, restore
 from crescando.durability.journal import DiskJournal
 from crescando.errors import ConflictError, RefusedError
-from crescando.names import DATABASE_ENTRY, Namespace
-from crescando.namespaces import new_entry
 from crescando.roles.storage.scheduler.budget import CycleBudget
 from crescando.routing.ecast.limits import RouterLimits
 from crescando.spec import ClusterSpec

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 import crescando
+from crescando.catalog.names import Namespace
+from crescando.catalog.namespaces import database_entry
 from crescando.errors import ConstraintError
-from crescando.names import Namespace
-from crescando.namespaces import database_entry
 from crescando.schema import ColumnDef, DataType, TableSchema
 from tests.durability import sample
 

@@ -10,11 +10,11 @@ import pytest
 from msgspec.structs import replace
 
 import crescando
+from crescando.catalog.namespaces import namespaces_of
 from crescando.durability.backup import backup, restore
 from crescando.errors import ClosedError, CrescandoError, DeadlineError, MemoryFullError, RefusedError
 from crescando.mirror import DivergedError, Mirror, SupersededError, end_mirror, is_copying, mirrors
 from crescando.mirror.link import Link
-from crescando.namespaces import namespaces_of
 from crescando.roles.limits import StorageLimits
 from crescando.schema import ColumnDef
 from crescando.spec import ClusterSpec

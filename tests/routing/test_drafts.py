@@ -4,9 +4,9 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from crescando.constraints import ForeignKey, ViewSource
+from crescando.catalog.constraints import ForeignKey, ViewSource
+from crescando.catalog.references import linked
 from crescando.errors import LOCKED, OUTDATED
-from crescando.references import linked
 from crescando.routing import Refusal
 from crescando.routing.catalog import Catalog, decode_catalog
 from crescando.routing.control import CreateTable, DropTable, Publish, Redefine, Stage

@@ -8,9 +8,9 @@ import pytest
 import sqlalchemy as sa
 
 import crescando
+from crescando.catalog.names import PUBLIC
 from crescando.cli.main import main
 from crescando.errors import CrescandoError, NotSupportedError, PostgresError
-from crescando.names import PUBLIC
 
 SALES = """CREATE SCHEMA sales; CREATE SCHEMA empty; CREATE TYPE sales.state AS ENUM ('open');
 CREATE TABLE orders (id int PRIMARY KEY); INSERT INTO orders VALUES (7);

@@ -11,9 +11,9 @@ from msgspec.structs import replace
 import crescando
 from crescando import errors
 from crescando.backend import sequences as reserves
+from crescando.catalog.sequences import sequences_of
 from crescando.durability import catalog
 from crescando.durability.format import State
-from crescando.sequences import sequences_of
 from tests.sql.test_defaults import stranger
 
 TABLES = """CREATE SEQUENCE s START 10;

@@ -8,6 +8,8 @@ from dataclasses import replace as with_fields
 import numpy as np
 from msgspec.structs import replace
 
+from crescando.catalog.constraints import ForeignKey
+from crescando.catalog.references import with_names
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.copies import create_copy, fill, on_copy, with_identities
 from crescando.client.alteration.definitions import Alteration, Requirements, prepared_schema, requirements
@@ -17,10 +19,8 @@ from crescando.client.alteration.views import following_views, renamed_columns, 
 from crescando.client.binder.arguments import ExpressionLike
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.locks import Locked, require_unlocked, table_of
-from crescando.constraints import ForeignKey
 from crescando.engine.statement.shape import Column
 from crescando.errors import OUTDATED, RefusedError, StatementError
-from crescando.references import with_names
 from crescando.schema import DataType, TableSchema, sources_of
 
 

@@ -8,6 +8,7 @@ from itertools import chain
 import numpy as np
 from msgspec.structs import replace
 
+from crescando.catalog.constraints import Identity
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.definitions import Alteration, has_new_rules
 from crescando.client.alteration.validation import DUPLICATED, verify_not_null
@@ -21,7 +22,6 @@ from crescando.client.execution.locks import result_steps
 from crescando.client.expressions.expression import Expr, col
 from crescando.client.futures.waiting import wait
 from crescando.client.integrity.generated import with_generated_page
-from crescando.constraints import Identity
 from crescando.engine.statement.shape import Column
 from crescando.errors import ConstraintError, LoadConflictError, ReadFailedError, ValueTooLongError
 from crescando.schema import ColumnDef, DataType, TableSchema

@@ -7,9 +7,7 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from crescando.client.binder.arguments import ExpressionLike
-from crescando.client.execution.dispatcher import Catalog
-from crescando.constraints import (
+from crescando.catalog.constraints import (
     Check,
     Constraint,
     ForeignKey,
@@ -18,9 +16,11 @@ from crescando.constraints import (
     expressions_of,
     with_columns_renamed,
 )
+from crescando.catalog.references import has_same_layout, linked, retargeted
+from crescando.client.binder.arguments import ExpressionLike
+from crescando.client.execution.dispatcher import Catalog
 from crescando.engine.statement.partitioner import with_fingerprint
 from crescando.errors import Refused, RefusedError, SpecError, StatementError
-from crescando.references import has_same_layout, linked, retargeted
 from crescando.schema import LENGTH_CHECK, ColumnDef, HashPartition, TableSchema
 from crescando.sql.column_input import input_of
 

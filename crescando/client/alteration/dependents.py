@@ -7,13 +7,13 @@ from dataclasses import replace as with_fields
 
 from msgspec.structs import replace
 
+from crescando.catalog.constraints import Constraint, ForeignKey
+from crescando.catalog.references import is_unique_key
+from crescando.catalog.sequences import owned_by, used_sequences, without_defaults
 from crescando.client.alteration.definitions import Alteration
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
-from crescando.constraints import Constraint, ForeignKey
 from crescando.errors import RefusedError
-from crescando.references import is_unique_key
 from crescando.schema import TableSchema, dependent_views
-from crescando.sequences import owned_by, used_sequences, without_defaults
 
 
 def dependents(

@@ -21,6 +21,7 @@ from types import TracebackType
 from typing import Literal, Self
 
 from crescando._arguments import former_arguments
+from crescando.catalog.load_rules import LOAD_LOCKED
 from crescando.client.bulk.chunks import ChunkBuffer, LoadChunk
 from crescando.client.bulk.counters import LoadCounters
 from crescando.client.bulk.defaults import completed_rows, supplied_by
@@ -57,7 +58,6 @@ from crescando.errors import (
     RowsRejectedError,
     StatementError,
 )
-from crescando.load_rules import LOAD_LOCKED
 from crescando.protocol.requests import (
     LOAD_REPEAT,
     LoadEnd,

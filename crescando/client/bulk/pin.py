@@ -17,6 +17,7 @@ from typing import Any, Self, TypeVar
 import numpy as np
 
 from crescando._arguments import former_arguments
+from crescando.catalog.names import resolve_name
 from crescando.client.binder.arguments import Columns, Where, read_template
 from crescando.client.binder.template import Params, Prepared
 from crescando.client.data.answer import Answer
@@ -39,7 +40,6 @@ from crescando.errors import (
     StatementError,
     UnknownTableError,
 )
-from crescando.names import resolve_name
 from crescando.protocol.pins import (
     LEASE_S_MAX,
     FetchPinned,

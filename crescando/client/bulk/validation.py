@@ -12,6 +12,8 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 import msgspec
 import numpy as np
 
+from crescando.catalog.constraints import ForeignKey, Reference, Unique
+from crescando.catalog.load_rules import load_rules
 from crescando.client.bulk.rows import Rows, stored_rows
 from crescando.client.data.columns import null_column
 from crescando.client.execution.dispatcher import Dispatcher
@@ -20,10 +22,8 @@ from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.checks import BoundCheck, row_condition
 from crescando.client.integrity.keys import ComputedKey
 from crescando.client.integrity.violations import dangling, duplicate, orphaned
-from crescando.constraints import ForeignKey, Reference, Unique
 from crescando.engine.statement.shape import Column, Kind, Shape, decode_parameters, encode_parameters
 from crescando.errors import ConflictError, ConstraintError, StatementError
-from crescando.load_rules import load_rules
 from crescando.schema import ColumnDef, DataType, TableSchema
 
 EVIDENCE_BYTES_MAX = 2 << 30

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
+from crescando.catalog.sequences import Sequence, sequence_name, sequences_of
 from crescando.client.futures.waiting import Steps
 from crescando.schema import ColumnDef, TableSchema
-from crescando.sequences import Sequence, sequence_name, sequences_of
 
 
 def _key(schema: TableSchema, column: ColumnDef) -> tuple[int, int]:

@@ -10,6 +10,13 @@ from functools import lru_cache
 import numpy as np
 from msgspec.structs import replace
 
+from crescando.catalog.sequences import (
+    check_options,
+    check_within,
+    counter_key,
+    sequences_in,
+    with_calls_as_columns,
+)
 from crescando.client.binder.generated import generated_error
 from crescando.client.data.coercion import coerced, coerced_column
 from crescando.client.data.columns import check_nullable, column_from_list, concatenate, null_column, take
@@ -49,7 +56,6 @@ from crescando.errors import (
     TypeMismatchError,
 )
 from crescando.schema import ColumnDef, DataType, TableSchema
-from crescando.sequences import check_options, check_within, counter_key, sequences_in, with_calls_as_columns
 from crescando.sql.clock import CLOCK, current_time
 from crescando.sql.constant import INTEGER_RANGE
 

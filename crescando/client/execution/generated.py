@@ -12,12 +12,12 @@ from typing import Any
 import numpy as np
 from msgspec.structs import replace
 
+from crescando.catalog.constraints import columns_in
 from crescando.client.binder.bind import Binder
 from crescando.client.data.column_rows import ColumnRows
 from crescando.client.data.columns import null_column
 from crescando.client.data.intake import TypedRows
 from crescando.client.expressions.parser import parse_where
-from crescando.constraints import columns_in
 from crescando.engine.expressions.values import to_column
 from crescando.engine.scalar.terms import prepare_assignment
 from crescando.engine.statement.functions import Cause

@@ -6,13 +6,13 @@ from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 
+from crescando.catalog.sequences import Sequence, find_sequence
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.current_values import CurrentValues
 from crescando.client.futures.promise import resolve
 from crescando.client.futures.waiting import Steps
 from crescando.errors import RefusedError, StatementError
 from crescando.protocol.requests import SchemaChanged
-from crescando.sequences import Sequence, find_sequence
 
 _POLL_S = 0.02
 

@@ -6,10 +6,10 @@ from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 
+from crescando.catalog.names import Namespace
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.errors import ClosedError, RefusedError, is_contention
-from crescando.names import Namespace
 
 _RETRY_S = 1.0
 

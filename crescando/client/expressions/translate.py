@@ -10,7 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from crescando import sequences
+from crescando.catalog import sequences
 from crescando.client.expressions import functions as f
 from crescando.client.expressions.draws import DRAWS
 from crescando.client.expressions.exact import fold

@@ -8,6 +8,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from crescando.catalog.constraints import Check, Constraint, ForeignKey, Unique, columns_in, quoted
 from crescando.client.binder.bind import Binder
 from crescando.client.data.column_rows import ColumnRows
 from crescando.client.expressions.expression import (
@@ -19,7 +20,6 @@ from crescando.client.expressions.expression import (
 from crescando.client.expressions.parameters import NOW, placeholders
 from crescando.client.expressions.parser import ExpressionLexer, parse_where
 from crescando.client.integrity.violations import unsatisfied
-from crescando.constraints import Check, Constraint, ForeignKey, Unique, columns_in, quoted
 from crescando.engine.expressions.evaluate import matches
 from crescando.engine.scalar.terms import compile_term
 from crescando.engine.statement.shape import Apply, Column, Term

@@ -7,13 +7,13 @@ from typing import Any
 
 import numpy as np
 
+from crescando.catalog.constraints import Unique
 from crescando.client.binder.bind import Binder
 from crescando.client.data.column_rows import ColumnRows
 from crescando.client.data.columns import take
 from crescando.client.execution.local_rows import hashable
 from crescando.client.expressions.parameters import literal_type
 from crescando.client.expressions.parser import parse_where
-from crescando.constraints import Unique
 from crescando.engine.expressions.evaluate import matches
 from crescando.engine.expressions.row_hash import hash_each
 from crescando.engine.expressions.values import to_column

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from crescando.catalog.constraints import Check, Constraint, ForeignKey, Unique
 from crescando.client.integrity.keys import ComputedKey, with_nulls
-from crescando.constraints import Check, Constraint, ForeignKey, Unique
 from crescando.engine.expressions.python_values import python_value
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import sqlstate_of

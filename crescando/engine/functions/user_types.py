@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from crescando.catalog.user_types import enum_of
 from crescando.engine.functions.registry import define
 from crescando.engine.statement.functions import Cause
-from crescando.user_types import enum_of
 
 
 def _mapped(value: Any, find: Callable[[Any], Any]) -> Any:

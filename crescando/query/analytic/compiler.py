@@ -12,9 +12,9 @@ from functools import partial
 from itertools import count
 from typing import Any, NamedTuple, cast
 
+from crescando.catalog.constraints import ViewSource
 from crescando.client.expressions.expression import Expr
 from crescando.client.expressions.parameters import Value
-from crescando.constraints import ViewSource
 from crescando.errors import TypeMismatchError
 from crescando.query.analytic.cancellation import Cancellation
 from crescando.query.analytic.common_types import shared_field, shared_type

@@ -12,6 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
+from crescando.catalog.names import DATABASE
 from crescando.client.binder.arguments import read_template
 from crescando.client.bulk.pin import pin, read_pinned
 from crescando.client.data.answer import Answer
@@ -22,7 +23,6 @@ from crescando.client.execution.merge import rows_answer
 from crescando.client.expressions.expression import ColumnName, Expr, connect
 from crescando.engine.statement.shape import Column
 from crescando.errors import CrescandoError, ReadFailedError, ReadLostError
-from crescando.names import DATABASE
 from crescando.protocol.requests import ReadOutcome, Request, SchemaChanged
 from crescando.query.analytic.cancellation import Cancellation
 from crescando.query.analytic.system_tables import session_columns

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from crescando.catalog.namespaces import new_entry
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.execution.dispatcher import Catalog
-from crescando.namespaces import new_entry
 from crescando.query.ddl.schemas import create_entry
 from crescando.query.ddl.user_types import commit_catalog
 from crescando.query.running import StatementRun

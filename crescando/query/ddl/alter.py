@@ -9,12 +9,15 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from crescando.access import with_new_sequences
+from crescando.catalog.access import with_new_sequences
+from crescando.catalog.constraints import Identity
+from crescando.catalog.references import with_names
+from crescando.catalog.remarks import with_originals, without_dropped, without_originals_on
+from crescando.catalog.sequences import SERIALS, sequences_in, sequences_of, unlinked, with_links
 from crescando.client.alteration import apply_alteration
 from crescando.client.alteration.definitions import Alteration, without_constraint
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.translate import Translator
-from crescando.constraints import Identity
 from crescando.errors import CrescandoError, Refused, RefusedError
 from crescando.query.ddl import changes
 from crescando.query.ddl.changes import is_among, name_of, resolved, with_column_changed
@@ -24,10 +27,7 @@ from crescando.query.ddl.passes import Draft
 from crescando.query.ddl.sequences import change_sequence, detach_sequence
 from crescando.query.running import StatementRun, verified
 from crescando.query.translate import find_table
-from crescando.references import with_names
-from crescando.remarks import with_originals, without_dropped, without_originals_on
 from crescando.schema import ColumnDef, TableSchema
-from crescando.sequences import SERIALS, sequences_in, sequences_of, unlinked, with_links
 from crescando.sql.parser.alterations import PASSES, is_rename
 from crescando.sql.tree import Node, Parsed
 

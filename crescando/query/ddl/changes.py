@@ -8,14 +8,14 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from crescando.catalog.constraints import Constraint, ForeignKey, Identity, Unique
+from crescando.catalog.remarks import with_comments_moved
 from crescando.client.alteration import alter_table, definitions
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.expression import ColumnName, Identifier, resolve
-from crescando.constraints import Constraint, ForeignKey, Identity, Unique
 from crescando.errors import NotSupportedError, RefusedError, SpecError
 from crescando.query.running import StatementRun
 from crescando.query.translate import find_table
-from crescando.remarks import with_comments_moved
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, TableSchema
 from crescando.sql.tree import Node
 

@@ -8,16 +8,17 @@ from typing import Any
 
 from msgspec import structs
 
-from crescando.access import with_initial_access
+from crescando.catalog.access import with_initial_access
+from crescando.catalog.constraints import Constraint, ForeignKey, Unique
+from crescando.catalog.names import marker_of
+from crescando.catalog.namespaces import ON_COMMIT, located
+from crescando.catalog.remarks import with_originals
 from crescando.client.alteration import prepared_schema
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import await_unlocked
 from crescando.client.expressions.expression import Identifier, resolve
-from crescando.constraints import Constraint, ForeignKey, Unique
 from crescando.errors import CrescandoError, Refused, RefusedError, RowsRejectedError, StatementError
-from crescando.names import marker_of
-from crescando.namespaces import ON_COMMIT, located
 from crescando.query.ddl import changes
 from crescando.query.ddl.elements import with_column, with_constraints
 from crescando.query.describe import describe
@@ -25,7 +26,6 @@ from crescando.query.insert import InsertPlan
 from crescando.query.locking import plan_locking
 from crescando.query.plans import ParamValues, PlanContext
 from crescando.query.running import StatementRun, verified
-from crescando.remarks import with_originals
 from crescando.schema import (
     COLUMNS_MAX,
     ColumnDef,

@@ -6,19 +6,19 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
-from crescando.access import OWN, with_acl
+from crescando.catalog.access import OWN, with_acl
+from crescando.catalog.names import DATABASE_ENTRY, Namespace, has_database
+from crescando.catalog.namespaces import INCOMPLETE, database_entry, require_database, require_room
+from crescando.catalog.sequences import sequences_of, unlinked, with_sequences_renamed
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.copies import fill, on_copy, with_identities
 from crescando.client.alteration.definitions import Alteration
 from crescando.client.execution.dispatcher import Catalog
 from crescando.errors import CrescandoError, PostgresError
-from crescando.names import DATABASE_ENTRY, Namespace, has_database
-from crescando.namespaces import INCOMPLETE, database_entry, require_database, require_room
 from crescando.query.ddl.schemas import create_entry, moved, require_free_prefix
 from crescando.query.ddl.user_types import commit_catalog, unused_oid, with_type_replaced, without_objects
 from crescando.query.running import StatementRun
 from crescando.schema import ColumnDef, TableSchema
-from crescando.sequences import sequences_of, unlinked, with_sequences_renamed
 from crescando.sql.clock import CLOCK
 from crescando.sql.tree import Parsed
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from crescando.catalog.sequences import sequences_of, used_sequences
 from crescando.client.alteration import drop_tables
 from crescando.errors import Refused, RefusedError, UnknownTableError
 from crescando.query.ddl.changes import base_table, is_among, name_of
@@ -9,7 +10,6 @@ from crescando.query.ddl.sequences import change_sequence
 from crescando.query.ddl.truncation import truncate_tables, truncated
 from crescando.query.running import StatementRun
 from crescando.query.views import drop_views
-from crescando.sequences import sequences_of, used_sequences
 from crescando.sql.tree import Node, Parsed
 
 

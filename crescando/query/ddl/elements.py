@@ -6,15 +6,15 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
+from crescando.catalog.constraints import Check, ForeignKey, Identity, Index, Unique, quoted
+from crescando.catalog.sequences import find_sequence
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.integrity.checks import canonical_check
-from crescando.constraints import Check, ForeignKey, Identity, Index, Unique, quoted
 from crescando.errors import SpecError, StatementError
 from crescando.query.ddl import changes
 from crescando.query.ddl.changes import column_names, is_among, name_of, resolved
 from crescando.query.ddl.expressions import with_default, with_names_quoted
 from crescando.schema import ColumnDef, TableSchema
-from crescando.sequences import find_sequence
 from crescando.sql.tree import Node
 
 

@@ -9,14 +9,14 @@ import datetime as dt
 import re
 from decimal import Decimal
 
+from crescando.catalog.constraints import Identity
+from crescando.catalog.sequences import SERIALS, find_sequence, nextval_sql
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.expression import ColumnName, Identifier, resolve
-from crescando.constraints import Identity
 from crescando.engine.expressions.python_values import python_values
 from crescando.errors import CrescandoError
 from crescando.query.ddl.changes import with_column_changed, with_identity
 from crescando.schema import ColumnDef, DataType, TableSchema
-from crescando.sequences import SERIALS, find_sequence, nextval_sql
 from crescando.sql.lexer import Scanner
 from crescando.sql.lexicon import STRING
 from crescando.sql.printer import quoted, quoted_name

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from msgspec.structs import asdict, replace
 
+from crescando.catalog.constraints import Index, Unique, columns_in, quoted
+from crescando.catalog.references import linked
+from crescando.catalog.remarks import with_originals
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.dependents import dependents
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import require_unlocked
-from crescando.constraints import Index, Unique, columns_in, quoted
 from crescando.errors import RefusedError
 from crescando.query.ddl import changes
 from crescando.query.ddl.changes import name_of, resolved
 from crescando.query.ddl.expressions import with_names_quoted
 from crescando.query.running import StatementRun
-from crescando.references import linked
-from crescando.remarks import with_originals
 from crescando.schema import TableSchema
 from crescando.sql.tree import Node, Parsed
 

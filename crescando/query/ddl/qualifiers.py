@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from crescando.names import SCHEMA
-from crescando.namespaces import namespaces_of
+from crescando.catalog.names import SCHEMA
+from crescando.catalog.namespaces import namespaces_of
 from crescando.query.ddl.changes import resolved
 from crescando.query.running import StatementRun
 from crescando.query.translate import named_schema

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any
 
-from crescando.constraints import Check, Constraint, ForeignKey, Identity, Index, Unique
+from crescando.catalog.constraints import Check, Constraint, ForeignKey, Identity, Index, Unique
 from crescando.engine.expressions.python_values import python_value
 from crescando.schema import ColumnDef, CustomPartition, DataType, RangePartition, TableSchema
 from crescando.sql.lexicon import STRING

@@ -7,14 +7,14 @@ from typing import cast
 
 from msgspec.structs import replace
 
-from crescando.access import with_initial_access
+from crescando.catalog.access import with_initial_access
+from crescando.catalog.constraints import ForeignKey
+from crescando.catalog.names import PUBLIC, SCHEMA, TOMBSTONE_ENTRY, Namespace, marker_of
+from crescando.catalog.namespaces import new_entry, require_room
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.views import following_views
 from crescando.client.execution.dispatcher import Catalog
-from crescando.constraints import ForeignKey
 from crescando.errors import OUTDATED, PostgresError, RefusedError
-from crescando.names import PUBLIC, SCHEMA, TOMBSTONE_ENTRY, Namespace, marker_of
-from crescando.namespaces import new_entry, require_room
 from crescando.query.ddl.user_types import commit_catalog, with_type_replaced, without_objects
 from crescando.query.running import StatementRun
 from crescando.schema import TableSchema

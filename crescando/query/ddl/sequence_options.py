@@ -7,10 +7,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from crescando.constraints import Identity
+from crescando.catalog.constraints import Identity
+from crescando.catalog.sequences import SERIALS, bounds_of, check_options, range_of
 from crescando.errors import SpecError
 from crescando.schema import ColumnDef
-from crescando.sequences import SERIALS, bounds_of, check_options, range_of
 
 
 def with_options(column: ColumnDef, options: Mapping[str, Any]) -> ColumnDef:

@@ -9,7 +9,18 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from crescando.access import OWN, acl_of, with_acl, with_initial_access
+from crescando.catalog.access import OWN, acl_of, with_acl, with_initial_access
+from crescando.catalog.names import SEQUENCE_ENTRY, TEMPORARY_NUMBERS, Namespace, namespace_of
+from crescando.catalog.namespaces import new_entry
+from crescando.catalog.sequences import (
+    SERIALS,
+    Sequence,
+    check_within,
+    find_sequence,
+    nextval_sql,
+    used_sequences,
+)
+from crescando.catalog.user_types import VALUE
 from crescando.client.alteration import apply_alteration
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.definitions import Alteration
@@ -18,16 +29,12 @@ from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import require_unlocked
 from crescando.client.execution.sequences import missing_sequence, state_of
 from crescando.errors import OUTDATED, CrescandoError, PostgresError, Refused, RefusedError
-from crescando.names import SEQUENCE_ENTRY, TEMPORARY_NUMBERS, Namespace, namespace_of
-from crescando.namespaces import new_entry
 from crescando.query.ddl.changes import with_column_changed
 from crescando.query.ddl.sequence_options import with_options
 from crescando.query.running import StatementRun
 from crescando.schema import ColumnDef, DataType, TableSchema
-from crescando.sequences import SERIALS, Sequence, check_within, find_sequence, nextval_sql, used_sequences
 from crescando.sql.clock import CLOCK
 from crescando.sql.tree import Parsed
-from crescando.user_types import VALUE
 
 _Options = Mapping[str, Any]
 _COLUMN = ColumnDef(VALUE, DataType.INT64, nullable=False)

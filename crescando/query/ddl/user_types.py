@@ -14,6 +14,12 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from crescando.catalog.constraints import Check, ForeignKey, columns_in, expressions_of, with_expressions
+from crescando.catalog.names import namespace_of
+from crescando.catalog.namespaces import new_entry
+from crescando.catalog.originals import after_respelling
+from crescando.catalog.remarks import with_originals, with_type_changed
+from crescando.catalog.user_types import OIDS, TYPE_ENTRY, VALUE, Domain, EnumType, enums_in
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.changes import prepared_rows
 from crescando.client.alteration.definitions import Alteration, prepared_schema, requirements
@@ -21,19 +27,13 @@ from crescando.client.alteration.dependents import dependents
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import require_unlocked
 from crescando.client.expressions.parser import parse_where
-from crescando.constraints import Check, ForeignKey, columns_in, expressions_of, with_expressions
 from crescando.errors import PostgresError, RefusedError
-from crescando.names import namespace_of
-from crescando.namespaces import new_entry
-from crescando.originals import after_respelling
 from crescando.query.ddl.alter import without_column
 from crescando.query.running import StatementRun, verified
-from crescando.remarks import with_originals, with_type_changed
 from crescando.schema import ColumnDef, TableSchema, dependent_views, sources_of
 from crescando.sql.clock import CLOCK
 from crescando.sql.printer import quoted, quoted_name
 from crescando.sql.tree import Parsed, identifier
-from crescando.user_types import OIDS, TYPE_ENTRY, VALUE, Domain, EnumType, enums_in
 
 
 def create_type(run: StatementRun, parsed: Parsed) -> None:

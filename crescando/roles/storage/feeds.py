@@ -16,10 +16,10 @@ from typing import Any, cast
 import msgspec
 import numpy as np
 
+from crescando.catalog.hidden import without_hidden_columns
 from crescando.engine.base import CapabilityError, Engine, Failed, Results, Rows, TransferChunk
 from crescando.engine.changes import ChangeCapture, Events
 from crescando.engine.statement.shape import Column
-from crescando.hidden import without_hidden_columns
 from crescando.protocol.feeds import FeedCut, row_layout
 from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.change_log import ChangeLog, Floors

@@ -6,7 +6,7 @@ It descends recursively, in layers: `cursor`, `expressions`, `calls`, `queries` 
 
 from __future__ import annotations
 
-from crescando.constraints import quoted
+from crescando.catalog.constraints import quoted
 from crescando.errors import SqlError
 from crescando.sql.dialects import CRESCANDO
 from crescando.sql.lexer import Scanner

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from crescando.constraints import ACTIONS, Identity
+from crescando.catalog.constraints import ACTIONS, Identity
 from crescando.errors import StatementError
 from crescando.schema import ColumnDef, DataType
 from crescando.sql.dialects import Level

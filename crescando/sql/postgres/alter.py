@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from crescando.constraints import Check, ForeignKey
+from crescando.catalog.constraints import Check, ForeignKey
+from crescando.catalog.originals import template_for
 from crescando.errors import PostgresError
-from crescando.originals import template_for
 from crescando.schema import TableSchema, dependent_views
 from crescando.sql.parser.alterations import PASSES, is_rename
 from crescando.sql.postgres import literals

@@ -8,8 +8,8 @@ from typing import Any
 
 from msgspec import Struct
 
+from crescando.catalog.originals import Original
 from crescando.errors import PostgresError
-from crescando.originals import Original
 from crescando.sql.postgres.types import (
     Type,
 )

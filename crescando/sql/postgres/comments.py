@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+from crescando.catalog.names import DATABASE_ENTRY, Namespace, has_database
+from crescando.catalog.namespaces import new_entry
+from crescando.catalog.remarks import parts_of
+from crescando.catalog.sequences import find_sequence
 from crescando.errors import PostgresError
-from crescando.names import DATABASE_ENTRY, Namespace, has_database
-from crescando.namespaces import new_entry
-from crescando.remarks import parts_of
 from crescando.schema import TableSchema
-from crescando.sequences import find_sequence
 from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.resolver import Resolver

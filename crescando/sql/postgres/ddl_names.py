@@ -5,9 +5,9 @@
 
 from __future__ import annotations
 
+from crescando.catalog.names import Namespace, marker_of, namespace_of
+from crescando.catalog.namespaces import ON_COMMIT
 from crescando.errors import PostgresError
-from crescando.names import Namespace, marker_of, namespace_of
-from crescando.namespaces import ON_COMMIT
 from crescando.schema import TableSchema
 from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.postgres.literals import unsupported

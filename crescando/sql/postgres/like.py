@@ -6,10 +6,10 @@ from collections.abc import Set
 
 from msgspec.structs import replace
 
-from crescando.constraints import Check, Unique
+from crescando.catalog.constraints import Check, Unique
+from crescando.catalog.sequences import Sequence, nextval_sql
 from crescando.errors import PostgresError
 from crescando.schema import ColumnDef, TableSchema
-from crescando.sequences import Sequence, nextval_sql
 from crescando.sql.postgres.resolver import Resolver
 from crescando.sql.search_path import Name
 from crescando.sql.tree import Node, identifier

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from crescando import user_types
+from crescando.catalog import user_types
 from crescando.datatypes import POSTGRES
 from crescando.datatypes.registry import PostgresType
 

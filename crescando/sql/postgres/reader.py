@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from crescando.catalog.names import SCHEMA
 from crescando.datatypes import STORED_AS
 from crescando.datatypes.registry import PRECISION_MAX
 from crescando.datatypes.strings import StringType
 from crescando.errors import PostgresError
-from crescando.names import SCHEMA
 from crescando.schema import ColumnDef
 from crescando.sql.column_input import with_normal_form
 from crescando.sql.dialects import POSTGRES, SYSTEM_SCHEMAS

@@ -1,12 +1,11 @@
-"""Resolves the names of a session to stored names; see `crescando.names`."""
+"""Resolves the names of a session to stored names; see `crescando.catalog.names`."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 
-from crescando.constraints import Unique
-from crescando.errors import PostgresError
-from crescando.names import (
+from crescando.catalog.constraints import Unique
+from crescando.catalog.names import (
     DATABASE_ENTRY,
     SCHEMA,
     SEQUENCE_ENTRY,
@@ -15,13 +14,14 @@ from crescando.names import (
     marker_of,
     namespace_of,
 )
-from crescando.namespaces import new_entry
+from crescando.catalog.namespaces import new_entry
+from crescando.catalog.sequences import sequences_of
+from crescando.catalog.user_types import TYPE_ENTRY
+from crescando.errors import PostgresError
 from crescando.schema import TableSchema
-from crescando.sequences import sequences_of
 from crescando.sql.clock import CLOCK
 from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.search_path import TEMPORARY, Name, SearchPath
-from crescando.user_types import TYPE_ENTRY
 
 
 class NoTemporarySchemaError(PostgresError):

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from crescando.catalog.names import SEQUENCE_ENTRY
+from crescando.catalog.sequences import FUNCTIONS, find_sequence, owned_by
 from crescando.engine.functions.formatting import quote_ident
 from crescando.errors import PostgresError
-from crescando.names import SEQUENCE_ENTRY
-from crescando.sequences import FUNCTIONS, find_sequence, owned_by
 from crescando.sql.postgres import functions
 from crescando.sql.postgres.expressions import Expressions
 from crescando.sql.postgres.literals import unsupported

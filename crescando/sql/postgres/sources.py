@@ -8,8 +8,8 @@ from itertools import groupby
 
 from msgspec.structs import replace
 
+from crescando.catalog.names import SCHEMA
 from crescando.errors import PostgresError
-from crescando.names import SCHEMA
 from crescando.schema import TableSchema
 from crescando.sql import information_schema
 from crescando.sql.dialects import SYSTEM_SCHEMAS

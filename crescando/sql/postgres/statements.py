@@ -8,8 +8,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from crescando.catalog.names import SCHEMA_ENTRY
 from crescando.errors import PostgresError
-from crescando.names import SCHEMA_ENTRY
 from crescando.schema import TableSchema
 from crescando.sql.bound import Bound, Source
 from crescando.sql.dialects import POSTGRES

@@ -6,9 +6,10 @@ from itertools import count
 
 from msgspec.structs import replace
 
-from crescando.constraints import Check
+from crescando.catalog.constraints import Check
+from crescando.catalog.names import local_name_of
+from crescando.catalog.user_types import LABEL_BYTES_MAX, LABELS_MAX, TYPE_ENTRY, VALUE, Domain, EnumType
 from crescando.errors import PostgresError
-from crescando.names import local_name_of
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.sql.postgres.elements import bind_element, bound_default
 from crescando.sql.postgres.literals import unsupported
@@ -16,7 +17,6 @@ from crescando.sql.postgres.types import SPELLINGS, type_of
 from crescando.sql.postgres.values import Value
 from crescando.sql.postgres.writes import Binder
 from crescando.sql.tree import Node
-from crescando.user_types import LABEL_BYTES_MAX, LABELS_MAX, TYPE_ENTRY, VALUE, Domain, EnumType
 
 
 def bind_type_definition(node: Node, binder: Binder) -> None:

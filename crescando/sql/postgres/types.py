@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from crescando.catalog.user_types import EnumType
 from crescando.datatypes import POSTGRES, STORED_AS, TYPES
 from crescando.datatypes.arrays import array_type
 from crescando.datatypes.registry import PRECISION_MAX, PostgresType
@@ -11,7 +12,6 @@ from crescando.schema import DIGITS_MAX, ColumnDef, DataType
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.fields import Field
 from crescando.sql.postgres.inputs import DESCRIBED
-from crescando.user_types import EnumType
 
 _OTHERS = {x.name: x for x in oids.TYPES.values() if x.category and x.name not in POSTGRES}
 _OIDS = [name for name, x in _OTHERS.items() if x.category == "number"]

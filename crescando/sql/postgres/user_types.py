@@ -7,6 +7,7 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
+from crescando.catalog.user_types import OIDS, Domain
 from crescando.errors import PostgresError
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.postgres.defaults import parse_stored
@@ -16,7 +17,6 @@ from crescando.sql.postgres.types import Type, type_of
 from crescando.sql.postgres.values import NULL, Value, explicitly, scalar
 from crescando.sql.search_path import Name
 from crescando.sql.tree import Node, connected, function, literal
-from crescando.user_types import OIDS, Domain
 
 
 class Lookup(Protocol):

@@ -9,7 +9,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from crescando.constraints import Unique
+from crescando.catalog.constraints import Unique
 from crescando.errors import PostgresError
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.lexer import number

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from crescando.hidden import hidden_columns
+from crescando.catalog.hidden import hidden_columns
 from crescando.routing.catalog import Catalog
 from crescando.schema import TableSchema
 

@@ -11,8 +11,8 @@ from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
-from crescando.constraints import ForeignKey, Identity, Unique
-from crescando.hidden import intended_name
+from crescando.catalog.constraints import ForeignKey, Identity, Unique
+from crescando.catalog.hidden import intended_name
 from crescando.routing.base import Config
 from crescando.routing.batch import Message
 from crescando.routing.control import (

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from crescando.constraints import Check, ForeignKey, Identity, Unique
+from crescando.catalog.constraints import Check, ForeignKey, Identity, Unique
 from crescando.routing.catalog import Catalog
 from crescando.schema import ColumnDef, DataType, TableSchema
 

@@ -16,7 +16,7 @@ from importlib import import_module
 from itertools import count
 from typing import Any
 
-from crescando.constraints import ForeignKey, Unique
+from crescando.catalog.constraints import ForeignKey, Unique
 from crescando.errors import ConstraintError, DeadlockError, OperationError
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.session.store import Session

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from crescando.catalog.constraints import ForeignKey, Key, Unique
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.local_rows import hashable
-from crescando.constraints import ForeignKey, Key, Unique
 from crescando.engine.statement.ranges import key_ranges
 from crescando.engine.statement.shape import Kind, Row
 from crescando.errors import ConstraintError

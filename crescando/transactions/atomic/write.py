@@ -18,6 +18,7 @@ from typing import cast
 
 from msgspec.structs import replace
 
+from crescando.catalog.constraints import Check, Unique
 from crescando.client.binder.sizes import checked_size
 from crescando.client.execution.batches import (
     BatchSource,
@@ -32,7 +33,6 @@ from crescando.client.execution.generation import Generation
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
-from crescando.constraints import Check, Unique
 from crescando.engine.statement.shape import Kind
 from crescando.errors import (
     ConflictError,

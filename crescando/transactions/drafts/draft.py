@@ -19,13 +19,13 @@ from weakref import WeakSet
 
 from msgspec.structs import replace
 
+from crescando.catalog.constraints import ForeignKey
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.copies import create_copy, fill, on_copy
 from crescando.client.alteration.definitions import Alteration
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import Locked, interruptibly, result_steps, table_of
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, wait
-from crescando.constraints import ForeignKey
 from crescando.errors import (
     OUTDATED,
     ClosedError,

@@ -8,7 +8,7 @@ from hashlib import blake2b
 from typing import Any, NamedTuple, TypeVar
 
 import crescando
-from crescando.names import DATABASE
+from crescando.catalog.names import DATABASE
 from crescando_postgres.errors import PgError
 
 T = TypeVar("T")

@@ -8,11 +8,11 @@ from collections.abc import Container, Iterator
 from contextlib import contextmanager
 
 from crescando import errors
+from crescando.catalog.names import PUBLIC, SCHEMA, Namespace, namespace_of
+from crescando.catalog.user_types import DOMAIN_CHECK
 from crescando.engine.functions import Cause
-from crescando.names import PUBLIC, SCHEMA, Namespace, namespace_of
 from crescando.schema import DataType, TableSchema
 from crescando.sql.search_path import SearchPath
-from crescando.user_types import DOMAIN_CHECK
 
 _log = logging.getLogger(__name__)
 

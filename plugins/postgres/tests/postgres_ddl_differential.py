@@ -22,9 +22,9 @@ from postgres_ddl_generator import Generator, Table
 import crescando
 from benchmarks.peers.databases import postgres_server
 from benchmarks.peers.processes import HOST, free_ports
+from crescando.catalog.constraints import Check, ForeignKey
 from crescando.certificates import Authority
 from crescando.client.execution.defaults import default_column, needs_sequence
-from crescando.constraints import Check, ForeignKey
 from crescando.engine.expressions.python_values import python_values
 from crescando.schema import DataType
 from crescando.sql.postgres.types import type_of

@@ -19,7 +19,7 @@ from psycopg.types import TypeInfo
 
 import crescando
 from benchmarks.peers.databases import postgres_server
-from crescando.constraints import quoted
+from crescando.catalog.constraints import quoted
 from tests.scale import full_only
 
 SCHEMA = (

@@ -12,7 +12,7 @@ from test_postgres_dialect import referee  # noqa: F401
 from test_postgres_two_servers import servers  # noqa: F401
 
 import crescando
-from crescando import names
+from crescando.catalog import names
 from crescando.sql.postgres import resolver
 
 

@@ -9,7 +9,7 @@ from collections import Counter
 import msgspec
 import pytest
 
-from crescando.constraints import Unique
+from crescando.catalog.constraints import Unique
 from crescando.engine.columns import dictionary
 from crescando.engine.columns.descriptor import DescribedColumns
 from crescando.engine.expressions.row_hash import hash_each, hash_row

@@ -8,7 +8,7 @@ from operator import attrgetter
 
 import numpy as np
 
-from crescando.constraints import Check
+from crescando.catalog.constraints import Check
 from crescando.engine.base import Partials, Rows
 from crescando.engine.expressions.aggregate import integer_sum
 from crescando.engine.expressions.row_hash import hash_each

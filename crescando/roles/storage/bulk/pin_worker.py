@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Any, cast
 
+from crescando.catalog.hidden import without_hidden_columns
 from crescando.engine.base import (
     Cancelled,
     CapabilityError,
@@ -29,7 +30,6 @@ from crescando.engine.base import (
 from crescando.engine.statement.operations import DataEntry, Entry, last_position
 from crescando.engine.statement.shape import Shape
 from crescando.errors import StatementError
-from crescando.hidden import without_hidden_columns
 from crescando.protocol.pins import FetchPinned, PinFault, PinHolding, PinId, PinnedRows, PinResponse
 from crescando.roles.storage.bulk.migration_worker import TimeBudget
 from crescando.types import ProcessId, Scope

@@ -1,4 +1,4 @@
-"""Turns the expressions and queries of DDL into the templates of `crescando.originals`.
+"""Turns the expressions and queries of DDL into the templates of `crescando.catalog.originals`.
 
 `tracer` binds a tree again to learn its names and types. `expressions` and `queries` then print it in the
 style of PostgreSQL's ``pg_get_expr`` and ``pg_get_viewdef``.

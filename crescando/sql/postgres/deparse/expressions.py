@@ -11,9 +11,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
+from crescando.catalog.originals import Mention
 from crescando.engine.functions import OVERLOADS
 from crescando.engine.functions.formatting import quote_ident
-from crescando.originals import Mention
 from crescando.sql.postgres.deparse.constants import constant, number, type_name
 from crescando.sql.postgres.deparse.tracer import Tracer
 from crescando.sql.postgres.operators import ignores_spaces

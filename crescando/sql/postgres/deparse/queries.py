@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from itertools import count
 
+from crescando.catalog.originals import Mention
 from crescando.engine.functions.formatting import quote_ident
-from crescando.originals import Mention
 from crescando.schema import DIGITS_MAX, sources_of
 from crescando.sql.postgres.deparse.constants import type_name
 from crescando.sql.postgres.deparse.expressions import Expressions, Sql

@@ -7,12 +7,12 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from crescando.catalog.user_types import EnumType
 from crescando.errors import PostgresError
 from crescando.sql.postgres import rules
 from crescando.sql.postgres.types import INT4, TEXT, UNKNOWN, Type
 from crescando.sql.postgres.values import NULL, Value, converted, invoked, keyed, unified
 from crescando.sql.tree import Node, literal
-from crescando.user_types import EnumType
 
 
 def _call(operator: str, enum: EnumType, *arguments: Value, result: Type) -> Value:

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 
-from crescando.names import Namespace, namespace_of
+from crescando.catalog.names import Namespace, namespace_of
+from crescando.catalog.sequences import Sequence, calls_in, find_sequence, sequence_name
+from crescando.catalog.user_types import TYPE_ENTRY
 from crescando.schema import TableSchema, sources_of
-from crescando.sequences import Sequence, calls_in, find_sequence, sequence_name
 from crescando.sql.bound import Bound, parsed_from
 from crescando.sql.parser.locks import MODES
 from crescando.sql.postgres.statements import Translated
 from crescando.sql.tree import WRITES, Node, RowLock
-from crescando.user_types import TYPE_ENTRY
 from crescando_postgres.access.privileges import (
     Rights,
     Securable,

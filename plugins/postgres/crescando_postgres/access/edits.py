@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from crescando.access import EVERYONE
+from crescando.catalog.access import EVERYONE
 from crescando.schema import TableSchema
 from crescando.sql.parser.cursor import Cursor
 from crescando_postgres.access.privileges import Rights

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from functools import partial
 from typing import NamedTuple
 
-from crescando.access import OWNER, PRIVILEGES, Acl, acl_of, defaults_key, merged, with_acl
-from crescando.namespaces import require_database
-from crescando.sequences import find_sequence
+from crescando.catalog.access import OWNER, PRIVILEGES, Acl, acl_of, defaults_key, merged, with_acl
+from crescando.catalog.namespaces import require_database
+from crescando.catalog.sequences import find_sequence
 from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.parser.cursor import Cursor
 from crescando.sql.postgres.resolver import Resolver

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 import crescando
-from crescando.constraints import ForeignKey
+from crescando.catalog.constraints import ForeignKey
+from crescando.catalog.names import local_name_of
+from crescando.catalog.sequences import counter_key, find_sequence, sequences_of
 from crescando.errors import TableChangedError
-from crescando.names import local_name_of
 from crescando.schema import ColumnDef, TableSchema
-from crescando.sequences import counter_key, find_sequence, sequences_of
 from crescando.sql.parser.copy import Copy
 from crescando.sql.postgres.statements import Translated
 from crescando_postgres.access.checks import SEQUENCE_CALLS, Check

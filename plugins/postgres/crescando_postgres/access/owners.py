@@ -7,9 +7,9 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from crescando.access import OWN, OWNER, merged
-from crescando.names import SCHEMA, SEQUENCE_ENTRY
-from crescando.namespaces import require_database
+from crescando.catalog.access import OWN, OWNER, merged
+from crescando.catalog.names import SCHEMA, SEQUENCE_ENTRY
+from crescando.catalog.namespaces import require_database
 from crescando.schema import TableSchema
 from crescando.sql.clock import Clock
 from crescando.sql.parser.cursor import Cursor

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from crescando.access import EVERYONE, OWN, OWNER, PRIVILEGES, Acl, Key, acl_of
-from crescando.names import SCHEMA, Namespace
-from crescando.namespaces import database_entry, new_entry
+from crescando.catalog.access import EVERYONE, OWN, OWNER, PRIVILEGES, Acl, Key, acl_of
+from crescando.catalog.names import SCHEMA, Namespace
+from crescando.catalog.namespaces import database_entry, new_entry
+from crescando.catalog.sequences import Sequence, sequences_of
 from crescando.schema import TableSchema
-from crescando.sequences import Sequence, sequences_of
 from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando_postgres.access.roles import MAIN, READ_DATA, READ_ONLY, WRITE_DATA, Catalog, roles_of
 from crescando_postgres.errors import PgError

@@ -8,8 +8,8 @@ from functools import lru_cache
 import msgspec
 from msgspec.structs import replace
 
-from crescando.names import PUBLIC, ROLES_ENTRY
-from crescando.namespaces import new_entry
+from crescando.catalog.names import PUBLIC, ROLES_ENTRY
+from crescando.catalog.namespaces import new_entry
 from crescando.schema import TableSchema
 from crescando_postgres.auth import READ_ONLY_USER, USER
 from crescando_postgres.errors import PgError

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from time import time
 from typing import TYPE_CHECKING
 
-from crescando.names import BUILT_IN_DATABASES, DATABASE_ENTRY, has_database
+from crescando.catalog.names import BUILT_IN_DATABASES, DATABASE_ENTRY, has_database
 
 if TYPE_CHECKING:
     import crescando

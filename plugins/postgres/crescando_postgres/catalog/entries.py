@@ -6,9 +6,9 @@ from collections.abc import Container, Iterator
 from typing import Any, Literal, NamedTuple
 from zlib import crc32
 
-from crescando.constraints import Index, Unique, expressions_of, with_columns_renamed
+from crescando.catalog.constraints import Index, Unique, expressions_of, with_columns_renamed
+from crescando.catalog.sequences import sequences_of
 from crescando.schema import TableSchema
-from crescando.sequences import sequences_of
 from crescando_postgres.catalog.relations import Relation, Row
 from crescando_postgres.types import table_oid
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 from functools import partial
 
-from crescando.constraints import Check
+from crescando.catalog.constraints import Check
+from crescando.catalog.sequences import owned_by
 from crescando.engine.functions.formatting import quote_ident
-from crescando.sequences import owned_by
 from crescando.sql.postgres import oids
 from crescando_postgres.access.privileges import of_sequence
 from crescando_postgres.catalog import builtin

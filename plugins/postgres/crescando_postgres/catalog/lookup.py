@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from crescando import user_types
+from crescando.catalog import user_types
 from crescando.engine.functions.formatting import quote_ident
 from crescando.schema import TableSchema
 from crescando.sql.dialects import POSTGRES

@@ -7,9 +7,9 @@ from functools import cache
 from itertools import permutations
 from typing import NamedTuple
 
+from crescando.catalog.sequences import FUNCTIONS as SEQUENCE_FUNCTIONS
 from crescando.engine.functions.registry import IMPLICIT, OVERLOADS
 from crescando.errors import PostgresError
-from crescando.sequences import FUNCTIONS as SEQUENCE_FUNCTIONS
 from crescando.sql.aggregates import SIGNATURES
 from crescando.sql.postgres import functions, oids, rules, values
 from crescando.sql.postgres.overloads import is_implicit

@@ -6,9 +6,9 @@ import re
 from collections.abc import Callable
 from functools import partial
 
-from crescando.access import EVERYONE, OWNER, PRIVILEGES, Acl, acl_of
-from crescando.constraints import quoted
-from crescando.names import SCHEMA, Namespace
+from crescando.catalog.access import EVERYONE, OWNER, PRIVILEGES, Acl, acl_of
+from crescando.catalog.constraints import quoted
+from crescando.catalog.names import SCHEMA, Namespace
 from crescando.schema import TableSchema
 from crescando_postgres.access.privileges import (
     LETTERS,

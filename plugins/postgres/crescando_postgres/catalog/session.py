@@ -8,8 +8,8 @@ from functools import cache, cached_property
 from typing import TYPE_CHECKING, Any
 
 import crescando
+from crescando.catalog.names import Namespace
 from crescando.errors import DeadlineError
-from crescando.names import Namespace
 from crescando.schema import TableSchema
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.inputs import parser

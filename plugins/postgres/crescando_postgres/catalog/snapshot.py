@@ -7,8 +7,8 @@ from collections import deque
 from collections.abc import Mapping
 from functools import cached_property
 
-from crescando.names import BUILT_IN_DATABASES, DATABASE_ENTRY, SCHEMA, Namespace
-from crescando.namespaces import databases_of, namespaces_of
+from crescando.catalog.names import BUILT_IN_DATABASES, DATABASE_ENTRY, SCHEMA, Namespace
+from crescando.catalog.namespaces import databases_of, namespaces_of
 from crescando.schema import TableSchema
 from crescando_postgres.catalog import builtin
 from crescando_postgres.catalog.entries import Entry, Part

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from crescando.names import Namespace
+from crescando.catalog.names import Namespace
 from crescando_postgres.access.privileges import Rights, of_entry, of_schema, relations_of
 from crescando_postgres.catalog.relations import Row
 from crescando_postgres.catalog.snapshot import Snapshot

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from crescando import ColumnDef, Session, TableSchema
-from crescando.constraints import quoted
+from crescando.catalog.constraints import quoted
 from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.parser.copy import Copy
 from crescando.sql.postgres.resolver import Resolver

@@ -8,15 +8,15 @@ from collections.abc import Iterable, Set
 from msgspec.structs import replace
 
 from crescando import ColumnDef, DataType, Session, TableSchema
-from crescando.constraints import quoted
+from crescando.catalog.constraints import quoted
+from crescando.catalog.names import Namespace
+from crescando.catalog.user_types import LABELS_MAX, TYPE_ENTRY, EnumType
 from crescando.datatypes import POSTGRES
 from crescando.datatypes.registry import PRECISION_MAX
-from crescando.names import Namespace
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.reader import column_type_of
 from crescando.sql.postgres.types import WITH_PRECISION, Type
 from crescando.sql.printer import quoted as literal
-from crescando.user_types import LABELS_MAX, TYPE_ENTRY, EnumType
 from crescando_postgres.follow.problems import FollowError
 from crescando_postgres.follow.publication import Base, Column, Enum, Table
 

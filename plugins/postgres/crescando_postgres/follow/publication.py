@@ -9,8 +9,8 @@ from __future__ import annotations
 import msgspec
 from msgspec import Struct
 
-from crescando.constraints import quoted
-from crescando.names import Namespace
+from crescando.catalog.constraints import quoted
+from crescando.catalog.names import Namespace
 from crescando.sql.printer import quoted as literal
 from crescando_postgres.follow.driver import Link
 from crescando_postgres.follow.problems import FollowError

@@ -14,7 +14,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 import pyarrow as pa
 
 import crescando
-from crescando.constraints import quoted
+from crescando.catalog.constraints import quoted
 from crescando.errors import CrescandoError, PostgresError
 from crescando.mirror import HiddenCopy
 from crescando.sql.printer import quoted as literal

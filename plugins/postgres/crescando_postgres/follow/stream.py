@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from time import time
 
-from crescando.constraints import quoted
+from crescando.catalog.constraints import quoted
 from crescando.sql.printer import quoted as literal
 from crescando_postgres.follow import pgoutput
 from crescando_postgres.follow.driver import Link

@@ -13,8 +13,8 @@ from time import monotonic
 from typing import Any
 
 import crescando
-from crescando.names import BUILT_IN_DATABASES, DATABASE_ENTRY, has_database
-from crescando.namespaces import database_entry, require_database
+from crescando.catalog.names import BUILT_IN_DATABASES, DATABASE_ENTRY, has_database
+from crescando.catalog.namespaces import database_entry, require_database
 from crescando.sql.bound import Bound
 from crescando.sql.tree import Node, Parsed
 from crescando_postgres.access.edits import Edit

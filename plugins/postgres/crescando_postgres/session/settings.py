@@ -8,7 +8,7 @@ from math import inf
 from typing import NamedTuple
 
 import crescando
-from crescando.names import DATABASE
+from crescando.catalog.names import DATABASE
 from crescando.sql.clock import Clock
 from crescando.sql.parser.control import LEVELS
 from crescando.sql.postgres import zones

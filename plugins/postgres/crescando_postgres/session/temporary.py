@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import crescando
-from crescando.constraints import quoted
-from crescando.namespaces import ON_COMMIT
+from crescando.catalog.constraints import quoted
+from crescando.catalog.namespaces import ON_COMMIT
 from crescando.sql.search_path import SearchPath
 
 

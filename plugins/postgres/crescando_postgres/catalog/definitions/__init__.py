@@ -7,14 +7,14 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import cached_property
 from itertools import accumulate
 
-from crescando.constraints import Check, Constraint, ForeignKey, Index, Unique
+from crescando.catalog.constraints import Check, Constraint, ForeignKey, Index, Unique
+from crescando.catalog.names import SEQUENCE_ENTRY
+from crescando.catalog.namespaces import new_entry
+from crescando.catalog.originals import Mention, filled, mentions_in, template_for
+from crescando.catalog.sequences import Sequence, sequences_of
 from crescando.datatypes.array_literals import join_array
 from crescando.engine.functions.formatting import quote_ident
-from crescando.names import SEQUENCE_ENTRY
-from crescando.namespaces import new_entry
-from crescando.originals import Mention, filled, mentions_in, template_for
 from crescando.schema import ColumnDef, TableSchema
-from crescando.sequences import Sequence, sequences_of
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.postgres.deparse.constants import type_name

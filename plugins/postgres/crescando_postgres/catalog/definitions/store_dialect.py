@@ -11,10 +11,10 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from msgspec.structs import replace
 
+from crescando.catalog.sequences import find_sequence
 from crescando.engine.functions.formatting import quote_ident
 from crescando.errors import StatementError
 from crescando.schema import ColumnDef, TableSchema
-from crescando.sequences import find_sequence
 from crescando.sql.clock import Clock
 from crescando.sql.column_input import input_of
 from crescando.sql.constant import Numeral

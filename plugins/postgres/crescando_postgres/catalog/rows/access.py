@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from zlib import crc32
 
-from crescando.access import EVERYONE, OWNER
-from crescando.namespaces import INCOMPLETE, database_entry
+from crescando.catalog.access import EVERYONE, OWNER
+from crescando.catalog.namespaces import INCOMPLETE, database_entry
 from crescando.sql.information_schema import named, yes
 from crescando_postgres.access.owners import is_defaults
 from crescando_postgres.access.privileges import NAMES, denied, relations_of

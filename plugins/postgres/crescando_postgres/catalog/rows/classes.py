@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from crescando.constraints import Check, ForeignKey
+from crescando.catalog.constraints import Check, ForeignKey
 from crescando.schema import TableSchema
 from crescando_postgres.access.privileges import of_entry, of_sequence
 from crescando_postgres.catalog import builtin

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from crescando.constraints import Check, ForeignKey, Unique
+from crescando.catalog.constraints import Check, ForeignKey, Unique
 from crescando_postgres.catalog.entries import Entry
 from crescando_postgres.catalog.introspection import expression_reference
 from crescando_postgres.catalog.relations import Row, rows_of

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from crescando.names import DATABASE_ENTRY, Namespace
+from crescando.catalog.names import DATABASE_ENTRY, Namespace
 from crescando_postgres.access.privileges import of_database, of_schema
 from crescando_postgres.catalog import builtin
 from crescando_postgres.catalog.builtin import OWNER_OID

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from crescando.constraints import Check, ForeignKey, Index, Unique, columns_in, expressions_of
-from crescando.originals import mentions_in, template_for
+from crescando.catalog.constraints import Check, ForeignKey, Index, Unique, columns_in, expressions_of
+from crescando.catalog.originals import mentions_in, template_for
+from crescando.catalog.sequences import Sequence, sequences_in
+from crescando.catalog.user_types import enums_in
 from crescando.schema import ColumnDef
-from crescando.sequences import Sequence, sequences_in
-from crescando.user_types import enums_in
 from crescando_postgres.catalog.entries import Entry, index_of
 from crescando_postgres.catalog.grouping import grouped_by_key
 from crescando_postgres.catalog.relations import RELATIONS, Row, rows_of

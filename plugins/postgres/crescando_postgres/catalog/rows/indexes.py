@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 
-from crescando.constraints import Index, Unique
+from crescando.catalog.constraints import Index, Unique
 from crescando.errors import CrescandoError
 from crescando.sql.clock import Clock
 from crescando.sql.postgres.translator import Translator

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 
-from crescando.sequences import Sequence
+from crescando.catalog.sequences import Sequence
 from crescando_postgres.access.privileges import of_sequence
 from crescando_postgres.catalog.builtin import TYPES
 from crescando_postgres.catalog.entries import Entry

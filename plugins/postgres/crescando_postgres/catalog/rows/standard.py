@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 
-from crescando.constraints import Check, ForeignKey
-from crescando.names import Namespace
+from crescando.catalog.constraints import Check, ForeignKey
+from crescando.catalog.names import Namespace
+from crescando.catalog.sequences import Sequence
 from crescando.schema import ColumnDef, TableSchema
-from crescando.sequences import Sequence
 from crescando.sql.information_schema import named, table_rows, yes
 from crescando_postgres.access.privileges import of_schema
 from crescando_postgres.access.roles import roles_of

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from crescando.names import DATABASE_ENTRY
+from crescando.catalog.names import DATABASE_ENTRY
 from crescando.schema import TableSchema
 
 Acl = tuple[tuple[int, str], ...]

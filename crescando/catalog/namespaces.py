@@ -6,12 +6,12 @@ from collections.abc import Container, Mapping, Sequence
 
 from msgspec.structs import replace
 
-from crescando import names
+from crescando.catalog import names
+from crescando.catalog.names import Namespace, namespace_of
+from crescando.catalog.user_types import VALUE
 from crescando.errors import OUTDATED, PostgresError, RefusedError
-from crescando.names import Namespace, namespace_of
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import ProcessId
-from crescando.user_types import VALUE
 
 ON_COMMIT = "on commit"
 """Among the `options` of a temporary table, with the value ``drop`` or ``delete rows``."""

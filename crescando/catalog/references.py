@@ -11,7 +11,7 @@ from itertools import count
 
 from msgspec.structs import replace
 
-from crescando.constraints import Check, Constraint, ForeignKey, Reference, Unique
+from crescando.catalog.constraints import Check, Constraint, ForeignKey, Reference, Unique
 from crescando.errors import Refused, RefusedError
 from crescando.schema import DIGITS_MAX, DataType, TableSchema
 

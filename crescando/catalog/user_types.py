@@ -13,7 +13,7 @@ from functools import lru_cache
 import msgspec
 from msgspec import Struct
 
-from crescando.constraints import Check
+from crescando.catalog.constraints import Check
 
 TYPE_ENTRY = "crescando$type$"
 """Precedes a type's name in that of its catalog entry."""

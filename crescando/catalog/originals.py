@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
-from crescando.constraints import renamed_in
+from crescando.catalog.constraints import renamed_in
 
 Original = tuple[str, str, str]
 """The column that a default or generation expression belongs to, the stored SQL, and its template.

@@ -6,10 +6,10 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from crescando.constraints import Check, Unique
-from crescando.originals import Mention, Original, after_type_change, mentions_in
+from crescando.catalog.constraints import Check, Unique
+from crescando.catalog.originals import Mention, Original, after_type_change, mentions_in
+from crescando.catalog.user_types import Domain, EnumType
 from crescando.schema import TableSchema
-from crescando.user_types import Domain, EnumType
 
 
 def parts_of(entry: TableSchema) -> set[tuple[str, str]]:

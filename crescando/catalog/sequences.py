@@ -15,10 +15,10 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from crescando.constraints import Identity
+from crescando.catalog.constraints import Identity
+from crescando.catalog.names import SEQUENCE_ENTRY
+from crescando.catalog.originals import after_respelling, after_sequence_rename
 from crescando.errors import Refused, RefusedError, SpecError
-from crescando.names import SEQUENCE_ENTRY
-from crescando.originals import after_respelling, after_sequence_rename
 from crescando.schema import ColumnDef, DataType, TableSchema
 
 SERIALS = {DataType.INT16: "smallserial", DataType.INT32: "serial", DataType.INT64: "bigserial"}

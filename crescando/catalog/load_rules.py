@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import dataclass
 
-from crescando.constraints import Constraint, ForeignKey, Reference
+from crescando.catalog.constraints import Constraint, ForeignKey, Reference
 from crescando.schema import TableSchema
 
 LOAD_LOCKED = "the commit does not hold the lock"

@@ -14,9 +14,9 @@ from typing import Literal
 
 from msgspec import Struct
 
-from crescando.constraints import quoted
+from crescando.catalog.constraints import quoted
+from crescando.catalog.user_types import TYPE_ENTRY
 from crescando.errors import StatementError
-from crescando.user_types import TYPE_ENTRY
 
 DATABASE, SCHEMA = "crescando", "public"
 
