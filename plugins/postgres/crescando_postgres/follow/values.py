@@ -10,10 +10,12 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from crescando import ColumnDef, TableSchema
+from crescando.datatypes.json import DEPTH_MAX
 from crescando.errors import StatementError
 from crescando.sql.parser.copy import Copy
 from crescando_postgres.copy.conversion import Converter
 from crescando_postgres.copy.splitting import Block
+from crescando_postgres.types.vectors import content
 
 TEXT_FORMAT = Copy(is_in=True)
 
@@ -31,10 +33,18 @@ def _converter(column: ColumnDef) -> Converter:
     return Converter(TEXT_FORMAT, TableSchema("", (column,), ""), [column])
 
 
+def _are_normal_documents(array: pa.Array) -> bool:
+    """The source's ``jsonb`` fits as it is, unless it is too deep or another encoding has sorted its keys."""
+    brackets = pc.add(pc.count_substring(array, "["), pc.count_substring(array, "{"))
+    return not pc.greater(brackets, DEPTH_MAX).true_count and content(array).isascii()
+
+
 def convert(column: ColumnDef, fields: Sequence[Any] | pa.Array) -> pa.Array:
     """Return the values of one column, given as bytes or None."""
     array = fields if isinstance(fields, pa.Array) else pa.array(fields, pa.large_binary())
     if column.declared == "uuid":  # The source sends the normal form.
+        return array.cast(pa.large_string())
+    if column.declared == "jsonb" and _are_normal_documents(array):
         return array.cast(pa.large_string())
     if column.type.descriptor.element and pc.starts_with(array, "[").true_count:
         raise UnfitValueError(column, "the subscripts of an array must start at 1")
