@@ -580,8 +580,9 @@ class Executor:
             )
         except RecursionError:
             raise parsed.error(None, "the statement is nested too deeply; simplify it", "54001") from None
-        # A long statement without parameters is bulk data and is unlikely to run again.
-        if len(parsed.text) <= (CACHED_LENGTH_MAX if parsed.keys else KEY_LENGTH_MAX):
+        is_report = isinstance(plan, CutPlan | SharedJoin)
+        # Any other long statement without parameters is bulk data and is unlikely to run again.
+        if len(parsed.text) <= (CACHED_LENGTH_MAX if parsed.keys or is_report else KEY_LENGTH_MAX):
             self._dispatcher.cache(_key(parsed.source or parsed.text, is_exact), plan)
         return plan
 

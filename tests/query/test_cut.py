@@ -49,6 +49,16 @@ REDUCED = {
         "UNION ALL SELECT kind, price FROM refunds) u WHERE kind > 'a' GROUP BY 1",
         4,
     ),
+    "a join below a union": (
+        "SELECT region, count(*) FROM shops, (SELECT shop FROM sales UNION ALL SELECT shop FROM refunds) u "
+        "WHERE shop = id GROUP BY 1",
+        6,
+    ),
+    "the key of a scalar subquery": (
+        "SELECT kind, count(*) FROM sales WHERE shop = (SELECT id FROM shops WHERE region = 'south') "
+        "GROUP BY 1",
+        5,
+    ),
     "groups below a join": (
         "SELECT sum(n), avg(n), count(n) FILTER (WHERE n > 1), sum(price) FROM sales "
         "LEFT JOIN generate_series(1, 3) n ON shop < n",

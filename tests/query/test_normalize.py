@@ -37,7 +37,7 @@ CASES = {
 }
 
 
-@pytest.mark.parametrize("rule", normalize.RULES)
+@pytest.mark.parametrize("rule", CASES)
 def test_a_rule_moves_its_queries_into_storage(store, rule, monkeypatch):
     for query in CASES[rule]:
         assert Counter(in_storage(store, query)) == Counter(in_duckdb(store, query)), query
@@ -45,6 +45,23 @@ def test_a_rule_moves_its_queries_into_storage(store, rule, monkeypatch):
     monkeypatch.setattr(normalize, "RULES", [each for each in normalize.RULES if each is not rule])
     for query in CASES[rule]:
         assert store.sql(f"EXPLAIN {query}").rows()[0][0].startswith("DuckDB"), query
+
+
+@pytest.mark.parametrize(
+    ("clauses", "planned"),
+    [
+        ("LEFT JOIN shops s ON s.id = a.shop WHERE region = 'north'", "Inner join shops"),
+        ("LEFT JOIN shops s ON s.id = a.shop JOIN refunds r ON r.shop = s.id", "Inner join shops"),
+        ("LEFT JOIN shops s ON s.id = a.shop WHERE coalesce(region, '') < 'a'", "Left join shops"),
+        ("JOIN shops s ON s.id = a.shop WHERE s.id = 3", "sales where col('sales.shop') == 3"),
+        ("LEFT JOIN shops s ON s.id = a.shop WHERE a.shop = 4", "Left join shops"),
+    ],
+)
+def test_conditions_simplify_joins(store, clauses, planned):
+    query = f"SELECT count(*) FROM sales a {clauses}"
+
+    assert planned in repr(store.sql(f"EXPLAIN {query}"))
+    assert in_storage(store, query).rows() == in_duckdb(store, query).rows()
 
 
 def test_a_limit_of_exists_is_dropped_only_by_its_value(store):

@@ -161,7 +161,8 @@ def test_pushdown_does_not_change_random_joins(store, sqlite):
     ],
 )
 def test_explain_shows_what_is_pushed_down(store, query, scans):
-    lines = [row[-1] for row in store.sql(f"EXPLAIN SELECT 1 FROM {query}")]
+    with store.subsession(execution="duckdb") as forced:
+        lines = [row[-1] for row in forced.sql(f"EXPLAIN SELECT 1 FROM {query}")]
 
     assert [line.split(": scan ")[1] for line in lines if ": scan " in line] == scans
 

@@ -45,6 +45,7 @@ class Cutter:
         self._context, self._values = context, ParamValues(values)
         self.fragments: dict[plan.Query, Fragment] = {}
         self.remainder: set[plan.Query] = set()
+        self._typed: dict[plan.Query, Sequence[CompiledField]] = {}
 
     def cut(self, root: plan.Query) -> None:
         """Fill `fragments` and `remainder`."""
@@ -71,11 +72,18 @@ class Cutter:
         for child in (*walk.children(query), *(each.query for each in query.common if not each.is_used)):
             self._visit(child)
 
-    def _columns(
-        self, query: plan.Query, known: dict[plan.Query, Fragment] | None = None
-    ) -> Sequence[CompiledField]:
-        inputs = {each: fragment.columns for each, fragment in (known or {}).items()}
-        return QueryCompiler(self._values, fragments=inputs).program(query).fields
+    def _columns(self, query: plan.Query) -> Sequence[CompiledField]:
+        """Return the typed outputs of a query, which rewrites preserve. Its parts are typed only once."""
+        if query not in self._typed:
+            # Only a SELECT is certain to list its uses of outer columns.
+            selects = (each for each in walk.queries(query)[1:] if isinstance(each, plan.Select))
+            parts = (each for each in selects if not (each.outer or _is_recursive(each)))
+            compiler = QueryCompiler(self._values, fragments={each: self._columns(each) for each in parts})
+            self._typed[query] = compiler.program(query).fields
+        return self._typed[query]
+
+    def _types(self, query: plan.Query) -> list[DataType]:
+        return [each.type for each in self._columns(query)]
 
     def _type_of(self, query: plan.Select, term: Expr) -> DataType:
         outputs = [plan.Output("", term, query.node)]
@@ -121,13 +129,9 @@ class Cutter:
                 self._values[parameter] = ()
                 test = InList(probe, Placeholder(parameter))
                 split.lower.where = walk.conjunction([*walk.conditions(split.lower.where), test])
-        if operands := splits.below_union(split):
-            inputs = [_types(self._columns(walk.children(each)[0])) for each in (split.lower, *operands)]
-            if len(set(inputs)) > 1:
-                raise splits.UnsplittableError
-        for lower in operands or [split.lower]:
+        for lower in splits.below_union(split, self._types) or [split.lower]:
             added[lower] = self._fragment(lower, key_lists)
-        if _types(self._columns(split.upper, added)) != _types(self._columns(query)):
+        if self._types(split.upper) != self._types(query):
             raise splits.UnsplittableError
         walk.overwrite(query, split.upper)
         self.fragments |= added
@@ -135,8 +139,12 @@ class Cutter:
     def _limited_keys(
         self, query: plan.Select, division: Division
     ) -> Iterator[tuple[Expr, plan.Select, int]]:
-        """Yield each lower column that must equal a column of a small top N, with that query and column."""
-        columns: dict[plan.Field | None, tuple[plan.Select, int]] = {}
+        """Yield each lower column that must equal a column of a query with few rows, with that column."""
+        columns: dict[plan.Operand, tuple[plan.Select, int]] = {}
+        for operand in walk.operands(division.upper_conditions):
+            match operand:
+                case plan.Subquery("VALUE", plan.Select() as inner) if inner not in self.remainder:
+                    columns[operand] = inner, 0
         for join in division.upper_joins:
             match join.item:
                 case plan.Derived(fields, plan.Select(limit=Literal() | Placeholder() as limit) as inner):
@@ -147,14 +155,14 @@ class Cutter:
             if not (isinstance(condition, Call) and condition.op == "="):
                 continue
             for probe, key in (condition.args, condition.args[::-1]):
-                if walk.as_field(probe) in division.fields and walk.as_field(key) in columns:
+                if (
+                    walk.as_field(probe) in division.fields
+                    and isinstance(key, plan.Reference)
+                    and key.target in columns
+                ):
                     kind = self._type_of(query, probe)
                     if kind is self._type_of(query, key) and (kind.is_integer or kind is DataType.STRING):
-                        yield probe, *columns[walk.as_field(key)]
-
-
-def _types(columns: Sequence[CompiledField]) -> tuple[DataType, ...]:
-    return tuple(each.type for each in columns)
+                        yield probe, *columns[key.target]
 
 
 def _is_recursive(query: plan.Query) -> bool:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from crescando.query.analytic.fields import CompiledField
 from crescando.query.joins.binding import ASSUMED_ROWS, JoinTemplate
-from crescando.query.joins.query import JoinQuery
+from crescando.query.joins.query import JoinQuery, tables_of
 from crescando.query.logical import plan
 from crescando.query.merging import Select, UnmergeableError
 from crescando.query.plans import ParamValues, PlanContext
@@ -59,5 +59,6 @@ def reduces(read: Read, clauses: Select) -> bool:
     if clauses.is_grouped or clauses.is_distinct or clauses.has_limit:
         return True
     if isinstance(read, JoinTemplate):
-        return not read.may_multiply_rows()
+        has_filter = any(len(tables_of(each)) == 1 for each in read.query.conditions)
+        return has_filter or not read.may_multiply_rows()
     return clauses.where is not None or any(term.children() for _, term in clauses.items)

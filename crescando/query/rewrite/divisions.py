@@ -40,7 +40,8 @@ def _with_conditions(
 ) -> Division:
     known, lower, upper = Division(source, ()).fields, [], []
     for each in conditions:
-        if walk.is_scalar(each) and walk.fields([each]) <= known:
+        is_correlated = any(isinstance(x, plan.Subquery) and x.query.outer for x in walk.operands([each]))
+        if (walk.is_scalar(each) or is_correlated) and walk.fields([each]) <= known:
             lower.append(each)
         else:
             upper.append(each)

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from crescando.client.expressions.expression import Call, Expr, Literal, call, connect
 from crescando.query.logical import plan, walk
+from crescando.query.rewrite.join_conditions import copy_constants_across_joins, make_joins_inner
 from crescando.sql.aggregates import AGGREGATES
 
 _EXTREMES = {"bool_and": "min", "every": "min", "bool_or": "max"}
@@ -170,4 +171,6 @@ RULES: tuple[Callable[[plan.Select], None], ...] = (
     drop_order_below_groups,
     flatten_joins,
     drop_null_matches,
+    make_joins_inner,
+    copy_constants_across_joins,
 )

@@ -237,22 +237,34 @@ class PartialGroupsBelow(RowsBelow):
         return self._call("sum", weight, filter=walk.optional(self._above, target.filter))
 
 
-def below_union(split: Split) -> list[plan.Select]:
-    """Apply the lower query to each operand of the UNION ALL that it reads, and return these copies.
+def below_union(split: Split, types_of: Callable[[plan.Query], object]) -> list[plan.Select]:
+    """Apply the lower query to each operand of a UNION ALL that it reads, and return these copies."""
+    lower = split.lower
+    if not isinstance(split, RowsBelow) or lower.source is None:
+        return []
+    chain = lower.source if isinstance(lower.source, plan.Joins) else plan.Joins(lower.source, ())
+    if any(each.side in ("RIGHT", "FULL") for each in chain.joins):
+        return []
+    for item in (chain.first, *(each.item for each in chain.joins if each.side != "LEFT")):
+        if not isinstance(item, plan.Derived | plan.Table) or not isinstance(item.query, plan.SetOperation):
+            continue
+        union, operands = item.query, list(map(unwrapped, item.query.operands))
+        has_other_columns = isinstance(item, plan.Table) and tuple(item.columns) != item.schema.column_names
+        if set(union.operators) != {"UNION ALL"} or has_other_columns:
+            continue
+        are_reduced = all(isinstance(each, plan.Select) and walk.is_grouped(each) for each in operands)
+        if are_reduced or any(types_of(each) != types_of(union) for each in operands):
+            continue
+        copies = [
+            replace(lower, source=_with_item(chain, item, plan.Derived(item.fields, each)))
+            for each in operands
+        ]
+        split.item.query = replace(union, operands=copies, names=lower.names)
+        return copies
+    return []
 
-    The caller must check that the operands have the union's types.
-    """
-    item, lower = split.lower.source, split.lower
-    if not isinstance(split, RowsBelow) or not isinstance(item, plan.Derived | plan.Table):
-        return []
-    union = item.query
-    if not isinstance(union, plan.SetOperation) or set(union.operators) != {"UNION ALL"}:
-        return []
-    if isinstance(item, plan.Table) and tuple(item.columns) != item.schema.column_names:
-        return []
-    operands = list(map(unwrapped, union.operands))
-    if all(isinstance(each, plan.Select) and walk.is_grouped(each) for each in operands):
-        return []
-    copies = [replace(lower, source=plan.Derived(item.fields, each)) for each in operands]
-    split.item.query = replace(union, operands=copies, names=lower.names)
-    return copies
+
+def _with_item(chain: plan.Joins, old: plan.Source, new: plan.Source) -> plan.Source:
+    joins = [replace(each, item=new) if each.item is old else each for each in chain.joins]
+    first = new if chain.first is old else chain.first
+    return plan.Joins(first, joins) if joins else first
