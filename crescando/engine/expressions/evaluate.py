@@ -14,7 +14,7 @@ A failure such as division by zero is a per-row value, so results do not depend 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
@@ -303,12 +303,19 @@ def _mapped(values: list[Value], found: Value) -> Value:
     return result
 
 
+def _wide_strings(values: Sequence[Value]) -> Value:
+    found = wide.applied("cast", DataType.STRING, list(values))
+    return found or map_distinct(lambda x: format_value(x, values[0].type), values, DataType.STRING)
+
+
 def _cast(term: Apply, values: list[Value]) -> Value:
     value, target = values[0], term.type
     if value.type is target:
         return value
     if value.type is DataType.STRING:
         return _by_value(term, values, lambda x: parse_string(x, target))
+    if target is DataType.STRING and value.type.is_wide_decimal and not value.type.scale:
+        return _mapped(values, cached(term.op, _wide_strings, values, target))
     if target is DataType.STRING:
         return _by_value(term, values, lambda x: format_value(x, value.type))
     if value.type.is_wide_decimal or target.is_wide_decimal:

@@ -74,7 +74,21 @@ def _rounded(x: Unpacked, scale: int, rounding: str) -> Limbs:
     return limbs.negated(limbs.shifted(tenths, -1), flips)
 
 
+def _integer_strings(kind: DataType, x: Unpacked) -> Value:
+    """Print numbers of scale 0, from a matrix with a column for the sign and one for each digit."""
+    sizes, is_negative = limbs.absolute(x.units)
+    powers = POWERS[: limbs.DIGITS][::-1]
+    digits = [(each[:, None] // powers % 10).astype(np.uint8) for each in reversed(limbs.spread(sizes))]
+    characters = np.hstack([np.full((x.n_rows, 1), ord("-"), np.uint8), np.hstack(digits) + ord("0")])
+    is_shown = np.logical_or.accumulate(characters > ord("0"), axis=1)
+    is_shown[:, 0], is_shown[:, -1] = is_negative, True
+    dictionary, codes = interned(StringArray(characters[is_shown], offsets_of(is_shown.sum(axis=1))), kind)
+    return Value(kind, codes, dictionary=dictionary)
+
+
 def _cast(kind: DataType, x: Unpacked) -> Value | None:
+    if kind is DataType.STRING:
+        return None if x.scale else _integer_strings(kind, x)
     if kind is VARDECIMAL:
         return Unpacked(kind, x.units, x.scale, x.scales)
     if kind.is_float:
@@ -152,6 +166,16 @@ def _round(rounding: str, kind: DataType, x: Unpacked, places: Unpacked | None =
     return Unpacked(kind, limbs.shifted(_rounded(x, n, rounding), max(-n, 0)), max(n, 0))
 
 
+def _fit(kind: DataType, x: Unpacked, precision: Unpacked, scale: Unpacked) -> Value | None:
+    n_digits, places = _constant(precision), _constant(scale)
+    if n_digits is None or places is None or not 0 <= places <= min(n_digits - 1, PLACES_MAX):
+        return None
+    units = _rounded(x, places, ROUND_HALF_UP)
+    return (
+        None if limbs.exceeds(units, min(n_digits, 2 * PLACES_MAX)).any() else Unpacked(kind, units, places)
+    )
+
+
 def _canonical(kind: DataType, x: Unpacked) -> Value:
     return Unpacked(kind, x.units, x.scale, x.scale - limbs.trailing_zeros(x.units, x.scale))
 
@@ -202,6 +226,7 @@ OPERATORS: dict[str, Callable[..., Value | None]] = {
     "numeric_floor": partial(_round, ROUND_FLOOR),
     "numeric_ceil": partial(_round, ROUND_CEILING),
     "numeric_compare": lambda kind, x, y: Value(kind, limbs.sign(limbs.add(*_aligned(x, y), np.subtract))),
+    "numeric_fit": _fit,
     "numeric_key": _key,
     "numeric_parts": _parts,
 }

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 from typing import Any
 
 import numpy as np
@@ -11,6 +12,27 @@ from crescando.engine.expressions.arithmetic import Checked
 from crescando.engine.expressions.values import Value
 from crescando.engine.functions.registry import define
 from crescando.engine.statement.functions import Cause
+
+_HEXADECIMAL, _BINARY = "[xX][0-9a-fA-F]*", "[bB]?[01]*"
+_UNSIGNED_SQL = (
+    f"CASE WHEN regexp_full_match(s, '{_HEXADECIMAL}') THEN '0x' || rpad(substr(s, 2), 16, '0') "
+    f"WHEN regexp_full_match(s, '{_BINARY}') THEN '0b' || rpad(ltrim(s, 'bB'), 64, '0') "
+    f"WHEN s IS NOT NULL THEN error('{Cause.INVALID_BITS.message}') END"
+)
+# DuckDB reads these digits only as unsigned. Flipping the first bit and subtracting it gives it a sign.
+_SIGNED_SQL = f"CAST(xor(CAST({_UNSIGNED_SQL} AS UBIGINT), {1 << 63}::HUGEINT) - {1 << 63} AS BIGINT)"
+
+
+@define("mathematics", "leading_bits", "_: text -> int8", duckdb=f"invoke(lambda s: {_SIGNED_SQL}, {{}})")
+def _leading_bits(string: str) -> int | Cause:
+    """The first 64 bits of a bit string such as `x1f` or `b101`, padded with zeros, in two's complement."""
+    if re.fullmatch(_HEXADECIMAL, string):
+        bits = int(string[1:17].ljust(16, "0"), 16)
+    elif re.fullmatch(_BINARY, string):
+        bits = int(string.lstrip("bB")[:64].ljust(64, "0"), 2)
+    else:
+        return Cause.INVALID_BITS
+    return int.from_bytes(bits.to_bytes(8), signed=True)
 
 
 def _define_shifts(kind: str, bits: int) -> None:

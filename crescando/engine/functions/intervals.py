@@ -29,6 +29,7 @@ from crescando.engine.expressions.values import Value
 from crescando.engine.functions import time_vectors as vectors
 from crescando.engine.functions.registry import define
 from crescando.engine.functions.vectors import Computed
+from crescando.engine.statement.functions import Cause
 
 _define = partial(define, "times")
 _DAY_S = DAY // SECOND
@@ -133,6 +134,27 @@ def _divide(span: Span, divisor: float) -> Span:
     if not divisor:
         raise DataError("22012", "division by zero")
     return _scaled(operator.truediv, span, divisor)
+
+
+@_define("interpolate_intervals", "_: interval interval float8 int8 -> interval", accepts_null=True)
+def _interpolate(
+    low: Span | None, high: Span | None, fraction: float | None, count: int | None
+) -> Span | None:
+    """The continuous percentile of `count` intervals, given the two that it lies between."""
+    if fraction is not None and not 0 <= fraction <= 1:
+        raise DataError("22003", Cause.OUTSIDE_DOMAIN.message)
+    if low is None or high is None or fraction is None or count is None:
+        return None
+    return _add(low, _multiply(_subtract(high, low), fraction * (count - 1) % 1))
+
+
+@_define("frame_offset", "_: interval -> interval", accepts_null=True)
+def _frame_offset(span: Span | None) -> Span | Cause:
+    """Checks that the offset of a window frame is neither NULL nor negative."""
+    if span is None:
+        return Cause.NULL_ARGUMENT
+    months, days, micros = span
+    return Cause.NEGATIVE_OFFSET if (months * MONTH_DAYS + days) * DAY + micros < 0 else span
 
 
 @_define("justify_hours", "justify_hours: interval -> interval")

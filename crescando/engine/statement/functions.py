@@ -65,6 +65,8 @@ class Cause(IntEnum):
     OUTSIDE_DOMAIN = 39
     INTERNAL = 40
     NAN_NUMERIC = 41
+    NEGATIVE_OFFSET = 42
+    INVALID_BITS = 43
 
     @property
     def message(self) -> str:
@@ -130,6 +132,8 @@ _CAUSES = {
     Cause.OUTSIDE_DOMAIN: ("22003", "input is out of range for the function"),
     Cause.INTERNAL: ("XX000", "internal error in a function"),
     Cause.NAN_NUMERIC: ("0A000", "NaN is supported only in a numeric without a precision"),
+    Cause.NEGATIVE_OFFSET: ("22013", "invalid preceding or following size in window function"),
+    Cause.INVALID_BITS: ("22P02", "a bit string must have binary digits, or x and hexadecimal digits"),
 }
 _BY_SQLSTATE = {cause.sqlstate: cause for cause in reversed(Cause) if cause is not Cause.NAN_KEY}
 BY_MESSAGE = {cause.message: cause for cause in Cause}
