@@ -19,6 +19,7 @@ OBJECTS = """
     CREATE DOMAIN "S".code AS varchar(4) NOT NULL DEFAULT 'x' CHECK (VALUE <> '');
     CREATE SEQUENCE "S".free AS smallint START 5 INCREMENT -1 MAXVALUE 9 CYCLE;
     CREATE SEQUENCE "S".owned;
+    CREATE TABLE "S".lists (words varchar(3)[], n int, prices numeric(4, 1)[], times timestamptz[]);
     CREATE TABLE "S".book (id serial PRIMARY KEY, m "S".mood DEFAULT 'ok', ms "S".mood[], c "S".code,
         n int DEFAULT nextval('"S".owned'), twice int GENERATED ALWAYS AS (n * 2) STORED, j jsonb, at time(2),
         t varchar(9) CHECK (t > 'a'), UNIQUE NULLS NOT DISTINCT (n, t) DEFERRABLE);
@@ -51,9 +52,10 @@ NAMED = """WITH o (class, id, name) AS (SELECT tableoid, oid, oid::regclass::tex
     UNION ALL SELECT tableoid, oid, ev_class::regclass::text FROM pg_rewrite)"""
 STANDARD = {
     "table_schema": "key_column_usage constraint_column_usage constraint_table_usage view_table_usage "
-    "view_column_usage table_privileges",
+    "view_column_usage table_privileges column_udt_usage column_domain_usage role_column_grants",
+    "object_schema": "element_types data_type_privileges",
     "constraint_schema": "referential_constraints domain_constraints",
-    "domain_schema": "domains",
+    "domain_schema": "domains domain_udt_usage",
     "sequence_schema": "sequences",
     "schema_name": "schemata",
 }
@@ -168,6 +170,32 @@ def test_every_function_is_listed():
     assert {
         x for x in known - procedure_oids().keys() if x.isidentifier() and not x.startswith(hidden)
     } == set()
+
+
+def test_the_standard_views_have_the_same_columns(both):
+    abridged = ("routines", "parameters")
+    for name, relation in RELATIONS.items():
+        if relation.namespace == "information_schema" and name not in abridged:
+            results = [each.execute(f"TABLE information_schema.{name} LIMIT 1") for each in both]
+            ours, theirs = ([column.name for column in each.description] for each in results)
+            assert ours == theirs
+
+
+def test_the_standard_views_show_a_role_only_its_own_rows(both):
+    queries = [
+        "enabled_roles",
+        "applicable_roles",
+        "column_udt_usage",
+        "element_types WHERE object_schema = 'S'",
+    ]
+    results = []
+    for db in both:
+        with db.transaction(force_rollback=True):
+            db.execute("CREATE ROLE staff; CREATE ROLE clerk; GRANT staff TO clerk")
+            db.execute('GRANT SELECT ON "S".lists TO staff; SET LOCAL ROLE clerk')
+            results.append([outcome(db, f"SELECT * FROM information_schema.{each}") for each in queries])
+    assert results[0] == results[1]
+    assert list(map(len, results[0])) == [2, 1, 0, 3]
 
 
 def test_declared_signatures_are_the_binders():

@@ -13,9 +13,11 @@ from crescando.catalog.names import BUILT_IN_DATABASES, DATABASE_ENTRY, has_data
 
 if TYPE_CHECKING:
     import crescando
+    from crescando_postgres.advisory import AdvisoryLocks
     from crescando_postgres.errors import PgError
     from crescando_postgres.output import Output
-    from crescando_postgres.session.executor import Executor
+    from crescando_postgres.session.settings import Settings
+    from crescando_postgres.session.transactions import Transaction
 
 STATES = ACTIVE, IDLE, IN_TRANSACTION, ABORTED = (
     "active",
@@ -36,7 +38,9 @@ class Backend:
     database: str
     address: tuple[str | None, int | None]
     store: crescando.Session
-    executor: Executor
+    settings: Settings
+    transaction: Transaction
+    locks: AdvisoryLocks
     output: Output
     awaits_client: Callable[[], bool]
     cancel: Callable[[], None]
@@ -45,7 +49,7 @@ class Backend:
     @property
     def state(self) -> str:
         """One of `STATES`. An implicit transaction is active until its Sync."""
-        transaction = self.executor.transaction
+        transaction = self.transaction
         if transaction.activity.step:
             return ACTIVE
         if transaction.is_explicit:
@@ -106,5 +110,5 @@ class Backends:
 
 
 def _add(totals: Totals, backend: Backend) -> None:
-    for name, value in backend.executor.transaction.activity.totals().items():
+    for name, value in backend.transaction.activity.totals().items():
         totals[name] += value

@@ -10,26 +10,26 @@ from crescando_postgres import messages
 from crescando_postgres.access.roles import roles_of
 from crescando_postgres.activity.backends import Backend
 from crescando_postgres.catalog.overloads import FUNCTIONS
-from crescando_postgres.catalog.session import Session
 from crescando_postgres.errors import PgError
+from crescando_postgres.session.state import SessionState
 
 _POLL_S = 0.005
 
 
 @FUNCTIONS.define("pg_cancel_backend", "int4 -> bool", is_volatile=True, is_destructive=True)
-def _cancel(session: Session, pid: int) -> bool:
+def _cancel(session: SessionState, pid: int) -> bool:
     return session.locks.call(_signal(session, pid, False, 0))
 
 
 @FUNCTIONS.define("pg_terminate_backend", "int4 int8? -> bool", is_volatile=True, is_destructive=True)
-def _terminate(session: Session, pid: int, timeout_ms: int = 0) -> bool:
+def _terminate(session: SessionState, pid: int, timeout_ms: int = 0) -> bool:
     if timeout_ms < 0:
         raise PgError("22003", '"timeout" must not be negative')
     return session.locks.call(_signal(session, pid, True, timeout_ms))
 
 
-async def _signal(session: Session, pid: int, terminates: bool, timeout_ms: int) -> bool:
-    backends, interrupts = session.executor.backends, session.executor.interrupts
+async def _signal(session: SessionState, pid: int, terminates: bool, timeout_ms: int) -> bool:
+    backends, interrupts = session.backends, session.interrupts
     interrupts.check()
     if (target := backends.get(pid)) is None:
         _warn(session, f"PID {pid} is not a PostgreSQL backend process")
@@ -61,6 +61,6 @@ async def _send(target: Backend, terminates: bool) -> None:
         target.cancel()
 
 
-def _warn(session: Session, message: str) -> None:
-    if own := session.executor.backends.get(session.pid):
+def _warn(session: SessionState, message: str) -> None:
+    if own := session.backends.get(session.pid):
         own.output.write(messages.notice_response(PgError("01000", message, severity="WARNING")))

@@ -13,8 +13,8 @@ from crescando_postgres.activity.backends import ABORTED, ACTIVE, IDLE, Backend
 from crescando_postgres.auth import USER, without_password
 from crescando_postgres.catalog.overloads import FUNCTIONS
 from crescando_postgres.catalog.relations import RELATIONS, Row, rows_of
-from crescando_postgres.catalog.session import Session
 from crescando_postgres.follow.status import statuses
+from crescando_postgres.session.state import SessionState
 from crescando_postgres.types import table_oid
 
 SHOWN_LENGTH_MAX = 1023
@@ -32,7 +32,7 @@ _COUNTERS = {
     **{f"sessions_{each}": each for each in ("abandoned", "fatal", "killed")},
 }
 
-_listings = WeakKeyDictionary[Session, dict[int, Holder]]()
+_listings = WeakKeyDictionary[SessionState, dict[int, Holder]]()
 """The locks as each running statement first saw them, so that its self-joins are consistent."""
 
 
@@ -46,15 +46,15 @@ def wait_event(backend: Backend) -> tuple[str, str] | tuple[None, None]:
         return "Client", "ClientWrite"
     if backend.awaits_client():
         return "Client", "ClientRead"
-    if kind := "advisory" if backend.executor.locks.awaited else awaited_kind(backend.store._dispatcher):
+    if kind := "advisory" if backend.locks.awaited else awaited_kind(backend.store._dispatcher):
         return "Lock", kind
-    return ("Timeout", "PgSleep") if backend.executor.activity.is_sleeping else (None, None)
+    return ("Timeout", "PgSleep") if backend.transaction.activity.is_sleeping else (None, None)
 
 
 @rows_of("pg_stat_activity", "session")
-def _sessions(session: Session) -> Iterator[Row]:
+def _sessions(session: SessionState) -> Iterator[Row]:
     roles, nulls = roles_of(session.store.schemas()), dict.fromkeys(RELATIONS["pg_stat_activity"].columns)
-    for each in session.executor.backends.all():
+    for each in session.backends.all():
         role = roles.by_name.get(each.user)
         yield {
             **nulls,
@@ -63,13 +63,13 @@ def _sessions(session: Session) -> Iterator[Row]:
             "pid": each.pid,
             "usesysid": role and role.oid,
             "usename": each.user,
-            "application_name": each.executor.settings.get("application_name"),
+            "application_name": each.settings.get("application_name"),
             **(_details(each) if roles.may_see(session.path.user, each.user) else {"query": _HIDDEN}),
         }
 
 
 def _details(backend: Backend) -> Row:
-    activity, state, (kind, event) = backend.executor.activity, backend.state, wait_event(backend)
+    activity, state, (kind, event) = backend.transaction.activity, backend.state, wait_event(backend)
     # A transaction that AND CHAIN has begun has no statement yet.
     transaction_s = 0.0 if state in (IDLE, ABORTED) else activity.transaction_s or activity.began_s
     return {
@@ -87,27 +87,27 @@ def _details(backend: Backend) -> Row:
     }
 
 
-def _listing(session: Session) -> dict[int, Holder]:
+def _listing(session: SessionState) -> dict[int, Holder]:
     if session not in _listings:
-        dispatchers = {each.pid: each.store._dispatcher for each in session.executor.backends.all()}
+        dispatchers = {each.pid: each.store._dispatcher for each in session.backends.all()}
         _listings[session] = list_locks(session.store._dispatcher, dispatchers)
     return _listings[session]
 
 
 @FUNCTIONS.define("pg_blocking_pids", "int4 -> _int4", reads_schemas=True)
-def _blocking_pids(session: Session, pid: int) -> list[int]:
+def _blocking_pids(session: SessionState, pid: int) -> list[int]:
     return sorted(_listing(session).get(pid, Holder()).blockers)
 
 
 @rows_of("pg_locks", "session")
-def _locks(session: Session) -> Iterator[Row]:
-    backends, nulls = session.executor.backends, dict.fromkeys(RELATIONS["pg_locks"].columns)
+def _locks(session: SessionState) -> Iterator[Row]:
+    backends, nulls = session.backends, dict.fromkeys(RELATIONS["pg_locks"].columns)
     tables = {
         x.id: table_oid(x) for store in (backends.store, session.store) for x in store.schemas().values()
     }
     for pid, holder in _listing(session).items():
         if backend := backends.get(pid):
-            activity = backend.executor.activity
+            activity = backend.transaction.activity
             common = {
                 "database": session.snapshot.databases.get(backend.database),
                 "virtualtransaction": f"{pid}/{activity.n_commits + activity.counts['rollback']}",
@@ -128,7 +128,7 @@ def _data_locks(holder: Holder, tables: dict[int, int]) -> Iterator[Row]:
 
 
 def _advisory_locks(backend: Backend) -> Iterator[Row]:
-    locks = backend.executor.locks
+    locks = backend.locks
     granted = {awaited[:2]: False} if (awaited := locks.awaited) else {}
     granted |= {each[:2]: True for each in locks.lasting + locks.transactional}
     for (key, is_shared), is_granted in granted.items():
@@ -144,8 +144,8 @@ def _advisory_locks(backend: Backend) -> Iterator[Row]:
 
 
 @rows_of("pg_stat_database", "session")
-def _databases(session: Session) -> Iterator[Row]:
-    backends = session.executor.backends
+def _databases(session: SessionState) -> Iterator[Row]:
+    backends = session.backends
     totals = backends.totals()
     for name, oid in session.snapshot.databases.items():
         yield {
@@ -159,10 +159,10 @@ def _databases(session: Session) -> Iterator[Row]:
 
 
 @rows_of("crescando_followers", "session")
-def _followers(session: Session) -> Iterator[Row]:
+def _followers(session: SessionState) -> Iterator[Row]:
     # A problem can quote the source's address or a row.
     is_trusted = roles_of(session.store.schemas()).may_see(session.path.user, USER)
-    for each in statuses(session.executor.backends.store):
+    for each in statuses(session.backends.store):
         yield asdict(each) | {
             "lag_seconds": each.lag_s,
             "position": "{:X}/{:X}".format(*divmod(each.position, 1 << 32)),
@@ -170,7 +170,5 @@ def _followers(session: Session) -> Iterator[Row]:
         }
 
 
-FUNCTIONS.add(
-    "pg_postmaster_start_time", "-> timestamptz", lambda x: _timestamp(x.executor.backends.started_s)
-)
+FUNCTIONS.add("pg_postmaster_start_time", "-> timestamptz", lambda x: _timestamp(x.backends.started_s))
 FUNCTIONS.add("pg_stat_clear_snapshot", "-> text", lambda _: "")  # Each statement reads the views anew.

@@ -194,6 +194,13 @@ VIEWS = {
 }
 """The views of ``pg_catalog``."""
 
+_DATA_TYPE = """data_type character_maximum_length:int4 character_octet_length:int4 character_set_*
+    collation_* numeric_precision:int4 numeric_precision_radix:int4 numeric_scale:int4
+    datetime_precision:int4 interval_type interval_precision:int4"""
+_DESCRIPTOR = "scope_* maximum_cardinality:int4 dtd_identifier"
+_WRAPPER = "foreign_data_wrapper_catalog foreign_data_wrapper_name"
+_SERVER = "foreign_server_catalog foreign_server_name"
+
 STANDARD = {
     "schemata": "catalog_name schema_name schema_owner default_character_set_* sql_path",
     "tables": """table_* table_type self_referencing_column_name reference_generation user_defined_type_*
@@ -204,10 +211,7 @@ STANDARD = {
         interval_precision:int4 character_set_* collation_* domain_* udt_* scope_* maximum_cardinality:int4
         dtd_identifier is_self_referencing is_identity identity_generation identity_start identity_increment
         identity_maximum identity_minimum identity_cycle is_generated generation_expression is_updatable""",
-    "domains": """domain_* data_type character_maximum_length:int4 character_octet_length:int4 character_set_*
-        collation_* numeric_precision:int4 numeric_precision_radix:int4 numeric_scale:int4
-        datetime_precision:int4 interval_type interval_precision:int4 domain_default udt_* scope_*
-        maximum_cardinality:int4 dtd_identifier""",
+    "domains": f"domain_* {_DATA_TYPE} domain_default udt_* {_DESCRIPTOR}",
     "domain_constraints": "constraint_* domain_* is_deferrable initially_deferred",
     "views": """table_* view_definition check_option is_updatable is_insertable_into is_trigger_updatable
         is_trigger_deletable is_trigger_insertable_into""",
@@ -237,5 +241,45 @@ STANDARD = {
     "column_privileges": "grantor grantee table_* column_name privilege_type is_grantable",
     "parameters": """specific_* ordinal_position:int4 parameter_mode parameter_name data_type udt_*
         parameter_default""",
+    "element_types": f"""object_* object_type collection_type_identifier {_DATA_TYPE} domain_default udt_*
+        {_DESCRIPTOR}""",
+    "data_type_privileges": "object_* object_type dtd_identifier",
+    "column_udt_usage": "udt_* table_* column_name",
+    "column_domain_usage": "domain_* table_* column_name",
+    "domain_udt_usage": "udt_* domain_*",
+    "collation_character_set_applicability": "collation_* character_set_*",
+    "role_column_grants": "grantor grantee table_* column_name privilege_type is_grantable",
+    "enabled_roles": "role_name",
+    "applicable_roles": "grantee role_name is_grantable",
+    "administrable_role_authorizations": "grantee role_name is_grantable",
+    "attributes": f"""udt_* attribute_name ordinal_position:int4 attribute_default is_nullable {_DATA_TYPE}
+        attribute_udt_* {_DESCRIPTOR} is_derived_reference_attribute""",
+    "user_defined_types": f"""user_defined_type_* user_defined_type_category is_instantiable is_final
+        ordering_form ordering_category ordering_routine_* reference_type {_DATA_TYPE} source_dtd_identifier
+        ref_dtd_identifier""",
+    "udt_privileges": "grantor grantee udt_* privilege_type is_grantable",
+    "role_udt_grants": "grantor grantee udt_* privilege_type is_grantable",
+    "transforms": "udt_* specific_* group_name transform_type",
+    "triggered_update_columns": """trigger_* event_object_catalog event_object_schema event_object_table
+        event_object_column""",
+    "routine_privileges": "grantor grantee specific_* routine_* privilege_type is_grantable",
+    "role_routine_grants": "grantor grantee specific_* routine_* privilege_type is_grantable",
+    "routine_column_usage": "specific_* routine_* table_* column_name",
+    "routine_routine_usage": "specific_* routine_*",
+    "routine_sequence_usage": "specific_* routine_* sequence_*",
+    "routine_table_usage": "specific_* routine_* table_*",
+    "check_constraint_routine_usage": "constraint_* specific_*",
+    "view_routine_usage": "table_* specific_*",
+    "column_options": "table_* column_name option_name option_value",
+    "foreign_data_wrappers": f"""{_WRAPPER} authorization_identifier library_name
+        foreign_data_wrapper_language""",
+    "foreign_data_wrapper_options": f"{_WRAPPER} option_name option_value",
+    "foreign_servers": f"""{_SERVER} {_WRAPPER} foreign_server_type foreign_server_version
+        authorization_identifier""",
+    "foreign_server_options": f"{_SERVER} option_name option_value",
+    "foreign_tables": f"foreign_table_* {_SERVER}",
+    "foreign_table_options": "foreign_table_* option_name option_value",
+    "user_mappings": f"authorization_identifier {_SERVER}",
+    "user_mapping_options": f"authorization_identifier {_SERVER} option_name option_value",
 }
 """The views of ``information_schema``. ``x_*`` stands for ``x_catalog x_schema x_name``."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cache, cached_property
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import crescando
 from crescando.catalog.names import Namespace
@@ -15,8 +15,9 @@ from crescando.sql.postgres import oids
 from crescando.sql.postgres.inputs import parser
 from crescando.sql.routines import SystemSession
 from crescando.sql.search_path import SearchPath
+from crescando_postgres.access.guard import Guard
 from crescando_postgres.access.privileges import Rights
-from crescando_postgres.activity.tracking import LOGGED_LENGTH_MAX, MONITORING
+from crescando_postgres.activity.tracking import LOGGED_LENGTH_MAX, MONITORING, Activity
 from crescando_postgres.advisory import AdvisoryLocks
 from crescando_postgres.catalog.definitions import Definitions
 from crescando_postgres.catalog.lookup import Lookup
@@ -24,9 +25,6 @@ from crescando_postgres.catalog.relations import RELATIONS, Relation, Row
 from crescando_postgres.catalog.sizes import Sizes
 from crescando_postgres.catalog.snapshot import Snapshot
 from crescando_postgres.catalog.visibility import visible
-
-if TYPE_CHECKING:
-    from crescando_postgres.session.executor import Executor
 
 
 @dataclass(eq=False)
@@ -39,8 +37,9 @@ class Session(SystemSession):
     take_snapshot: Callable[[], Snapshot]
     locks: AdvisoryLocks
     store: crescando.Session
-    executor: Executor
-    """Waits for the statement, so a worker thread may read its state."""
+    guard: Guard
+    activity: Activity
+    current_path: Callable[[], SearchPath]
     assignments: list[tuple[str, str | None, bool]] = field(default_factory=list)
     """The name of each setting to change, its value (None to reset it) and whether the change is local."""
     sleep_s: float = 0.0
@@ -50,11 +49,11 @@ class Session(SystemSession):
     @property
     def is_urgent(self) -> bool:
         """See `SystemSession.is_urgent`."""
-        return bool(MONITORING.search(self.executor.activity.query, 0, LOGGED_LENGTH_MAX))
+        return bool(MONITORING.search(self.activity.query, 0, LOGGED_LENGTH_MAX))
 
     @property
     def path(self) -> SearchPath:
-        return self.executor.settings.clock.path
+        return self.current_path()
 
     @cached_property
     def snapshot(self) -> Snapshot:
@@ -90,7 +89,7 @@ class Session(SystemSession):
 
     @cached_property
     def rights(self) -> Rights:
-        return Rights(self.snapshot.schemas, self.executor.guard.role)
+        return Rights(self.snapshot.schemas, self.guard.role)
 
     @property
     def roles(self) -> dict[str, int]:
@@ -121,8 +120,8 @@ class Session(SystemSession):
         if relation.namespace == "information_schema" and self.path.role:
             rows = visible(relation.name, rows, self.rights, self.snapshot)
         if relation.namespace == "information_schema" and self.foreign_schemas:
-            column = next((each for each in relation.columns if each.endswith("_schema")), "")
-            return [row for row in rows if row.get(column) not in self.foreign_schemas]
+            columns = [each for each in relation.columns if each.endswith("_schema")]
+            return [row for row in rows if self.foreign_schemas.keys().isdisjoint(map(row.get, columns))]
         return rows
 
     def oid_of(self, name: str, kind: str) -> int:

@@ -98,6 +98,7 @@ _SIGNATURES = """
     bit_and bit_or bit_xor: I -> I
     array_agg: anynonarray -> anyarray
     percentile_cont: float8 float8 -> float8
+    percentile_cont: float8 interval -> interval
     percentile_disc: float8 anyelement -> anyelement
     mode first_value last_value: anyelement -> anyelement
     lag lead: anyelement int4? -> anyelement, anycompatible int4 anycompatible -> anycompatible

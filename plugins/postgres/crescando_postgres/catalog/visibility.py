@@ -12,7 +12,7 @@ _RULES = {
     **dict.fromkeys(("columns", "key_column_usage"), "arwx"),
     **dict.fromkeys(("table_constraints", "referential_constraints"), "awdDxt"),
     **dict.fromkeys(("constraint_column_usage", "constraint_table_usage", "check_constraints"), ""),
-    **dict.fromkeys(("view_table_usage", "view_column_usage"), ""),
+    **dict.fromkeys(("view_table_usage", "view_column_usage", "column_udt_usage", "column_domain_usage"), ""),
     "sequences": "rwU",
 }
 """The privileges, besides ownership, that reveal the rows of each view."""
@@ -23,6 +23,10 @@ def visible(view: str, rows: list[Row], rights: Rights, snapshot: Snapshot) -> l
     if view == "schemata":
         schemas = (of_schema(snapshot.schemas, Namespace(snapshot.database, x["schema_name"])) for x in rows)
         return [row for row, x in zip(rows, schemas, strict=True) if rights.owns(x) or rights.has(x, "UC")]
+    if view in ("element_types", "data_type_privileges"):
+        of_domains = [row for row in rows if row["object_type"] == "DOMAIN"]
+        of_tables = [row for row in rows if row["object_type"] == "TABLE"]
+        return of_domains + visible("columns", of_tables, rights, snapshot)
     if view not in _RULES:
         return rows
     prefix = "sequence" if view == "sequences" else "table"

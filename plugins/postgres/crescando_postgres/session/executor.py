@@ -36,6 +36,7 @@ from crescando_postgres.session.guarded import Guarded
 from crescando_postgres.session.interrupts import Interrupts
 from crescando_postgres.session.planner import Planner, Shared, diagnosis
 from crescando_postgres.session.settings import ROLE_SETTINGS, Settings, display_name
+from crescando_postgres.session.state import SessionState
 from crescando_postgres.session.statements import (
     Fields,
     Plan,
@@ -90,14 +91,20 @@ class Executor:
         """Return what one execution can read of the server, if it needs that."""
         if not (plan.translated.reads_session or plan.translated.derived):
             return None
-        return catalog.Session(
+        return SessionState(
             self.settings.session_user,
             self._all_settings(),
             self._output.process_id,
             lambda: self._shared.snapshots.of(self._store.schemas(), self.settings.clock.path.database),
             self.locks,
             self._store,
-            self,
+            self.guard,
+            self.activity,
+            lambda: self.settings.clock.path,
+            backends=self.backends,
+            interrupts=self.interrupts,
+            statements=self.statements,
+            portals=self.portals,
         )
 
     # Transactions
@@ -138,6 +145,8 @@ class Executor:
         translated = plan.translated
         if translated.kind == "query":
             return self.transaction.reads_snapshot or translated.is_locking
+        if translated.kind == "explain":
+            return self.transaction.reads_snapshot
         return translated.is_write or translated.tag == "EXECUTE" or type(plan.command) is AccessCommand
 
     # Statements

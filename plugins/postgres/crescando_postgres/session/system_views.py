@@ -7,23 +7,23 @@ from datetime import UTC, datetime
 
 from crescando.sql.postgres.zones import catalog_rows
 from crescando_postgres.catalog.relations import RELATIONS, Row, rows_of
-from crescando_postgres.catalog.session import Session
 from crescando_postgres.session.settings import display_name
+from crescando_postgres.session.state import SessionState
 
 
 @rows_of("pg_settings", "session")
-def _settings(session: Session) -> Iterator[Row]:
+def _settings(session: SessionState) -> Iterator[Row]:
     return ({"name": display_name(x), "setting": y} for x, y in sorted(session.settings.items()))
 
 
 @rows_of("pg_timezone_names", "session")
-def _zones(_: Session) -> Iterator[Row]:
+def _zones(_: SessionState) -> Iterator[Row]:
     return (dict(zip(RELATIONS["pg_timezone_names"].columns, each, strict=True)) for each in catalog_rows())
 
 
 @rows_of("pg_prepared_statements", "session")
-def _statements(session: Session) -> Iterator[Row]:
-    registry = session.executor.statements
+def _statements(session: SessionState) -> Iterator[Row]:
+    registry = session.statements
     for name, (created_s, command) in registry.origins.copy().items():
         if plan := registry.items.get(name):
             yield {
@@ -36,8 +36,8 @@ def _statements(session: Session) -> Iterator[Row]:
 
 
 @rows_of("pg_cursors", "session")
-def _cursors(session: Session) -> Iterator[Row]:
-    registry = session.executor.portals
+def _cursors(session: SessionState) -> Iterator[Row]:
+    registry = session.portals
     for name, (created_s, command) in registry.origins.copy().items():
         if portal := registry.items.get(name):
             yield {

@@ -39,7 +39,7 @@ def _roles(snapshot: Snapshot) -> Iterator[Row]:
 @rows_of("pg_authid", "session")
 def _roles_with_verifiers(session: Session) -> Iterator[Row]:
     # Unlike the snapshot of a transaction, the guard sees that SUPERUSER was revoked.
-    if not session.executor.guard.rights.is_superuser:
+    if not session.guard.rights.is_superuser:
         raise denied("for table pg_authid")
     for row in _roles(session.snapshot):
         yield row | {"rolpassword": session.rights.roles.by_oid[row["oid"]].verifier or None}
@@ -113,8 +113,24 @@ rows_of("table_privileges", "session")(lambda session: _grants(session, has_publ
 rows_of("role_table_grants", "session")(lambda session: _grants(session, has_public=False))
 
 
-@rows_of("column_privileges", "session")
-def _column_privileges(session: Session) -> Iterator[Row]:
-    return (
-        row | {"column_name": name} for row in _grants(session, has_public=True) for name in row["columns"]
-    )
+def _column_grants(session: Session, *, has_public: bool) -> Iterator[Row]:
+    for row in _grants(session, has_public=has_public):
+        yield from (row | {"column_name": name} for name in row["columns"])
+
+
+rows_of("column_privileges", "session")(lambda session: _column_grants(session, has_public=True))
+rows_of("role_column_grants", "session")(lambda session: _column_grants(session, has_public=False))
+
+
+@rows_of("enabled_roles", "session")
+def _enabled_roles(session: Session) -> Iterator[Row]:
+    rights = session.rights
+    return ({"role_name": name} for name, oid in session.roles.items() if rights.roles.has(rights.oid, oid))
+
+
+@rows_of("applicable_roles", "session")
+def _applicable_roles(session: Session) -> Iterator[Row]:
+    roles = session.rights.roles
+    for row in _enabled_roles(session):
+        for group in roles.by_name[row["role_name"]].member_of:
+            yield {"grantee": row["role_name"], "role_name": roles.name_of(group), "is_grantable": "NO"}

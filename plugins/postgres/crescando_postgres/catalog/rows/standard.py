@@ -69,6 +69,11 @@ def _collations(snapshot: Snapshot) -> Iterator[Row]:
     return (_system("collation", name, snapshot) | {"pad_attribute": "NO PAD"} for name in ("default", "C"))
 
 
+@rows_of("collation_character_set_applicability", "snapshot")
+def _collated_character_sets(snapshot: Snapshot) -> Iterator[Row]:
+    return (row | {"character_set_name": "UTF8"} for row in _collations(snapshot))
+
+
 def _default(table: TableSchema, column: ColumnDef, session: Session) -> str | None:
     return session.definitions.default(table, column) or None
 
@@ -83,7 +88,7 @@ def _described(entry: Entry, snapshot: Snapshot) -> Iterator[tuple[ColumnDef, Ro
         yield column, row | {"dtd_identifier": str(row["ordinal_position"])}
 
 
-@rows_of("columns", "typed entry")
+@rows_of("columns column_udt_usage", "typed entry")
 def _columns(entry: Entry, snapshot: Snapshot) -> Iterator[Row]:
     for column, row in _described(entry, snapshot) if entry.table.is_listed else ():
         is_nullable = column.nullable or entry.kind == "view"
@@ -102,11 +107,38 @@ def _columns(entry: Entry, snapshot: Snapshot) -> Iterator[Row]:
         yield row
 
 
-@rows_of("domains", "typed entry")
+@rows_of("domains domain_udt_usage", "typed entry")
 def _domains(entry: Entry, snapshot: Snapshot) -> Iterator[Row]:
     for column, row in _described(entry, snapshot) if entry.kind == "type" else ():
         if column.domain:
             yield row | {"domain_default": partial(_default, entry.table, column)}
+
+
+@rows_of("column_domain_usage", "typed entry")
+def _domain_columns(entry: Entry, snapshot: Snapshot) -> Iterator[Row]:
+    return (row for row in _columns(entry, snapshot) if row["domain_name"])
+
+
+@rows_of("data_type_privileges", "typed entry")
+def _type_descriptors(entry: Entry, snapshot: Snapshot) -> Iterator[Row]:
+    for kind, rows in (("TABLE", _columns(entry, snapshot)), ("DOMAIN", _domains(entry, snapshot))):
+        yield from (row | _named("object", entry) | {"object_type": kind} for row in rows)
+
+
+@rows_of("element_types", "typed entry")
+def _element_types(entry: Entry, snapshot: Snapshot) -> Iterator[Row]:
+    for row in _type_descriptors(entry, snapshot):
+        # The elements of a column of a domain are listed under that domain.
+        if row["data_type"] != "ARRAY" or (row["object_type"] == "TABLE" and row["domain_name"]):
+            continue
+        name, is_built_in = row["udt_name"].removeprefix("_"), row["udt_schema"] == "pg_catalog"
+        yield row | {
+            "collection_type_identifier": row["dtd_identifier"],
+            "data_type": builtin.format_type(TYPES[name].oid) if is_built_in else "USER-DEFINED",
+            "domain_default": None,
+            "udt_name": name,
+            "dtd_identifier": f"a{row['dtd_identifier']}",
+        }
 
 
 @rows_of("domain_constraints", "entry")

@@ -1,0 +1,20 @@
+"""What the system views of sessions read, in addition to the catalog."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from crescando_postgres import catalog
+from crescando_postgres.activity.backends import Backends
+from crescando_postgres.session.interrupts import Interrupts
+from crescando_postgres.session.statements import Plan, Portal, Registry
+
+
+@dataclass(eq=False, kw_only=True)
+class SessionState(catalog.Session):
+    """The server's state for one statement. The session waits meanwhile, so a worker thread may read it."""
+
+    backends: Backends
+    interrupts: Interrupts
+    statements: Registry[Plan]
+    portals: Registry[Portal]
