@@ -17,7 +17,7 @@ _HEXADECIMAL, _BINARY = "[xX][0-9a-fA-F]*", "[bB]?[01]*"
 _UNSIGNED_SQL = (
     f"CASE WHEN regexp_full_match(s, '{_HEXADECIMAL}') THEN '0x' || rpad(substr(s, 2), 16, '0') "
     f"WHEN regexp_full_match(s, '{_BINARY}') THEN '0b' || rpad(ltrim(s, 'bB'), 64, '0') "
-    f"WHEN s IS NOT NULL THEN error('{Cause.INVALID_BITS.message}') END"
+    "ELSE 'invalid bit string: ' || s END"  # The cast then fails with 22P02.
 )
 # DuckDB reads these digits only as unsigned. Flipping the first bit and subtracting it gives it a sign.
 _SIGNED_SQL = f"CAST(xor(CAST({_UNSIGNED_SQL} AS UBIGINT), {1 << 63}::HUGEINT) - {1 << 63} AS BIGINT)"
