@@ -19,6 +19,7 @@ from crescando.engine.functions import FUNCTIONS
 from crescando.errors import StatementError
 from crescando.query.analytic.compiler import QueryCompiler
 from crescando.query.analytic.fields import CompiledField, Query
+from crescando.query.analytic.row_order import Need
 from crescando.query.analytic.scalars import ScalarCompiler
 from crescando.query.logical import plan
 from crescando.query.logical.binder import QueryBinder
@@ -201,8 +202,8 @@ class _Compiler(QueryCompiler):
             if node is not None and node.key == "placeholder":
                 self._inference.assign(node.value, kind)
 
-    def _values(self, values: plan.Values) -> Query:
-        query = super()._values(values)
+    def _values(self, values: plan.Values, need: Need) -> Query:
+        query = super()._values(values, need)
         for row in values.node.expressions:
             self._expect(row.expressions, _types_of(query))
         return query

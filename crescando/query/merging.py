@@ -26,7 +26,7 @@ from crescando.client.expressions.expression import (
 from crescando.errors import StatementError
 from crescando.query.describe import columns_of
 from crescando.query.expansion import NESTING_MAX, naming_errors
-from crescando.query.logical import plan
+from crescando.query.logical import plan, walk
 from crescando.query.translate import AGGREGATES
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.sql.constant import Numeral
@@ -77,6 +77,7 @@ class Select:
         if not is_inlined or self._depth > NESTING_MAX or (outer and not query.source):
             raise UnmergeableError
         self._terms: dict[plan.Operand, Expr] = dict(outer._terms) if outer and query.outer else {}
+        self._input_order: list[Ordering] = []
         if query.source:
             self._sources(query.source)
         self.is_distinct = query.distinct is not None
@@ -93,13 +94,13 @@ class Select:
             self.group_by = [] if query.group is None else self._group_by(query.group)
             self.having = self._clause(query.having)
         self.order_by = [Ordering(self.term(x.term), x.is_descending, x.are_nulls_first) for x in query.order]
+        self.order_by = self.order_by or self._input_order
         self.bounds = self._row_count(query.offset), self._row_count(query.limit)
         self.has_limit, self.has_offset = query.limit is not None, query.offset is not None
         self._refuse_negative_positions()
         self.is_grouped: bool = bool(self.group_by) or self.having is not None or query.has_aggregates
         if view is not None:
             self.is_grouped |= view.is_grouped
-            self.order_by = self.order_by or (view.order_by if _keeps_rows(query) else [])
             if view.has_limit or view.has_offset:
                 self.bounds, self.has_limit, self.has_offset = view.bounds, view.has_limit, view.has_offset
 
@@ -148,6 +149,8 @@ class Select:
         ):
             raise UnmergeableError
         self._define(item, [term for _, term in inner.items])
+        if _keeps_rows(query) and walk.items(query.source)[0] is item:
+            self._input_order = inner.order_by
         if is_alone:
             self.view = inner
 

@@ -42,6 +42,11 @@ _VARIANCES = {
 
 def corrected(name: str, args: Sequence[str], kind: DataType, is_native: bool, call: Aggregate) -> str:
     """Return the SQL of an aggregate whose first argument has the type `kind`."""
+    if name in ("value_below", "value_above"):
+        value, fraction = args
+        rounding = "floor" if name == "value_below" else "ceil"
+        index = f"TRY_CAST({rounding}({fraction} * ({call('count', value)} - 1)) AS BIGINT)"
+        return f"({call('list', value)})[{index} + 1]"
     if name == "total":
         return f"coalesce({corrected('sum', args, kind, is_native, call)}, 0)"
     if name in _VARIANCES:
@@ -66,7 +71,7 @@ def wide_sum(
     name: str, x: str, kind: DataType, is_distinct: bool, call: Aggregate, bindings: Bindings
 ) -> str:
     """Return the SQL of ``sum`` or ``avg`` of wide decimals. With DISTINCT, `x` still has its spelling."""
-    result, counted = aggregate_type("sum", kind), bindings.canonical(x, kind) if is_distinct else x
+    result, counted = aggregate_type("sum", kind), bindings.key(x, kind) if is_distinct else x
     if result is not VARDECIMAL:
         total = f"CAST({call('sum', x)} AS {result.descriptor.duckdb})"
     elif not is_distinct and x in bindings.splits and (split := bindings.splits[x]()):

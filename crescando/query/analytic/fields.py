@@ -47,6 +47,23 @@ class CompiledField(NamedTuple):
         return self
 
 
+class SortKey(NamedTuple):
+    """A compiled item of ORDER BY."""
+
+    sql: str
+    is_descending: bool = False
+    are_nulls_first: bool = False
+
+    def __str__(self) -> str:
+        direction = " DESC" if self.is_descending else ""
+        return f"{self.sql}{direction} NULLS {'FIRST' if self.are_nulls_first else 'LAST'}"
+
+
+def order_by(keys: Sequence[SortKey]) -> str:
+    """Return an ORDER BY clause, if there are keys."""
+    return f" ORDER BY {', '.join(map(str, keys))}" if keys else ""
+
+
 class Query(NamedTuple):
     """A compiled query. The `sql` of each field is the name of its output column."""
 
@@ -54,6 +71,8 @@ class Query(NamedTuple):
     fields: Sequence[CompiledField]
     scans: tuple[TableScan, ...] = ()
     """For a view that only joins, filters and projects, the scans that the caller's conditions may filter."""
+    order: Sequence[SortKey] = ()
+    """The hidden columns after the fields, if the reader has asked for `Need.KEYS`."""
 
 
 class FromItem(NamedTuple):
@@ -62,8 +81,10 @@ class FromItem(NamedTuple):
     sql: str = ""
     tables: tuple[Sequence[CompiledField], ...] = ()
     scans: tuple[TableScan, ...] = ()
+    order: Sequence[SortKey] = ()
 
     def joined(self, word: str, other: FromItem) -> FromItem:
         """Return both items, connected by a comma or a JOIN keyword."""
         sql = f"{self.sql}{word} {other.sql}" if self.sql else other.sql
-        return FromItem(sql, self.tables + other.tables, self.scans + other.scans)
+        order = [*self.order, *other.order] if self.order or not self.sql else []
+        return FromItem(sql, self.tables + other.tables, self.scans + other.scans, order)

@@ -29,6 +29,7 @@ from crescando.errors import (
     ReadCancelledError,
     ReadFailedError,
     SnapshotExpiredError,
+    StatementError,
     TableChangedError,
 )
 from crescando.protocol.requests import SchemaChanged
@@ -47,6 +48,9 @@ from crescando.sql.routines import is_urgent
 from crescando.types import Position
 
 T = TypeVar("T")
+
+_ROW_ERRORS = "21", "22"
+"""The SQLSTATE classes of errors that depend on a row."""
 
 _URGENT_S = 1.0
 """How long an urgent query waits for the current catalog before it uses the cached one."""
@@ -123,6 +127,18 @@ def run_interruptibly(
         raise
     finally:
         worker.cancel()
+
+
+def _guarded_on_error(use: Callable[[Program], T], program: Program, guarded: Callable[[], Program]) -> T:
+    """Use a program. If a row fails, which a guard might have excluded, use the one with guards."""
+    try:
+        return use(program)
+    except ReadFailedError as error:
+        if program.is_repeatable and (error.sqlstate or "").startswith(_ROW_ERRORS):
+            with suppress(StatementError):  # DuckDB does not accept every guard inside a subquery.
+                if (second := guarded()).sql != program.sql:
+                    return use(second)
+        raise
 
 
 class AnalyticQuery:
@@ -213,6 +229,9 @@ class AnalyticQuery:
                 refreshing.result(seconds)
             return verified(dispatcher.catalog(), planned_for)
 
+        def guarded(query: Query) -> Program:
+            return QueryCompiler(values, cancellation, uses_guards=True).program(query)
+
         # Reading would not reveal an added column, which can change what a name or ``*`` means.
         catalog = current()
         while True:
@@ -222,7 +241,7 @@ class AnalyticQuery:
                 self._bound = query, catalog
             program = QueryCompiler(values, cancellation).program(query)
             try:
-                return use(program)
+                return _guarded_on_error(use, program, partial(guarded, query))
             except (*SCHEMA_ERRORS, SchemaChanged, TableChangedError) as error:
                 known, catalog = catalog, current()
                 if catalog == known and not isinstance(error, SchemaChanged | TableChangedError):

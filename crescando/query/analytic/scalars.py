@@ -42,9 +42,11 @@ from crescando.query.analytic.common_types import (
     typed_constant,
 )
 from crescando.query.analytic.draws import Draws, is_random
-from crescando.query.analytic.fields import CompiledField, Query
+from crescando.query.analytic.fields import CompiledField, Query, SortKey, order_by
+from crescando.query.analytic.guards import subquery_guards
 from crescando.query.analytic.pushdown import Pushdown, TableScan
 from crescando.query.analytic.routines import may_discard_rows
+from crescando.query.analytic.row_order import Need
 from crescando.query.analytic.terms import Bindings, Callback, TermWriter, bounded, can_fail, sql_type
 from crescando.query.logical import plan
 from crescando.query.sequence_functions import (
@@ -77,7 +79,7 @@ class CompileContext:
 
     values: Mapping[int | str, Value]
     pushdown: Pushdown
-    query: Callable[[plan.Query], Query]
+    query: Callable[[plan.Query, Need], Query]
     bindings: Bindings = field(default_factory=Bindings)
     draws: Draws = field(default_factory=Draws)
     now: datetime = field(default_factory=current_time)
@@ -85,6 +87,9 @@ class CompileContext:
     """Receives each expression before it is typed, with its columns and the type that is expected of it."""
     fields: dict[plan.Field | plan.Output, CompiledField] = field(default_factory=dict)
     """The columns and outputs that have been compiled."""
+    uses_guards: bool = False
+    guards: dict[plan.Query, str] = field(default_factory=dict)
+    """For each guarded subquery that is being compiled, the condition on the outer row."""
 
     def session(self, node: Node) -> Any:
         """Return the `SystemSession` of a routine or relation, if it has one."""
@@ -97,12 +102,10 @@ class CompileContext:
         return value._replace(sql=sql) if sql else value
 
     def canonical(self, rows: str, fields: Sequence[CompiledField], kinds: Sequence[DataType]) -> str:
-        """Return a query in parentheses with the canonical form of each column."""
+        """Return a query in parentheses with the comparison key of each column."""
         if not any(kind.descriptor.canonical for kind in kinds):
             return rows
-        items = (
-            f"{self.bindings.canonical(x.sql, y)} AS {x.sql}" for x, y in zip(fields, kinds, strict=True)
-        )
+        items = (f"{self.bindings.key(x.sql, y)} AS {x.sql}" for x, y in zip(fields, kinds, strict=True))
         return f"(SELECT {', '.join(items)} FROM {rows})"
 
     def coerced(self, value: CompiledField, kind: DataType) -> str:
@@ -146,6 +149,12 @@ class ScalarCompiler:
         self._context, self.parsed = context, parsed
         self._leaves: dict[str, CompiledField] = {}
         self.outputs: list[CompiledField] = []
+        self.input_order: dict[plan.Aggregate, Sequence[SortKey]] = {}
+        """The sort keys of the calls that rely on the order of their input."""
+        self.unnested: dict[str, str] = {}
+        """The SQL of each unnested list, and what stands for it in expressions."""
+        self.names_lists = False
+        """Whether the caller computes the `unnested` lists in a FROM clause."""
 
     def select(self, outputs: Sequence[plan.Output]) -> list[CompiledField]:
         """Compile a SELECT or RETURNING list as the new `outputs`."""
@@ -164,7 +173,7 @@ class ScalarCompiler:
     def key(self, term: Expr) -> str:
         """Compile an expression by which rows are sorted or partitioned."""
         value = self.value(term)
-        return self._context.bindings.canonical(value.sql, value.type)
+        return self._context.bindings.key(value.sql, value.type)
 
     def condition(self, term: Expr, scans: Sequence[TableScan] = ()) -> str:
         """Compile a predicate that the rows of `scans` must satisfy, and offer it for pushdown."""
@@ -182,22 +191,51 @@ class ScalarCompiler:
 
     def order(self, keys: Sequence[Ordering], key: Callable[[Expr], str] | None = None) -> str:
         """Compile an ORDER BY clause, if it has keys."""
-        items = []
-        for each in keys:
-            sql, nulls = (key or self.key)(each.term), "FIRST" if each.are_nulls_first else "LAST"
-            items.append(f"{sql}{' DESC' * each.is_descending} NULLS {nulls}")
-        return f" ORDER BY {', '.join(items)}" if items else ""
+        return order_by(self.sort_keys(keys, key))
 
-    def _over_leaves(self, term: Expr) -> Expr:
+    def sort_keys(self, keys: Sequence[Ordering], key: Callable[[Expr], str] | None = None) -> list[SortKey]:
+        """Compile the items of an ORDER BY clause."""
+        return [SortKey((key or self.key)(x.term), x.is_descending, x.are_nulls_first) for x in keys]
+
+    def element_order(self) -> list[SortKey]:
+        """Return the position in the unnested lists, unless evaluating them again could change them."""
+        lengths = ", ".join(f"len({each})" for each in self.unnested.values())
+        if not lengths or is_random(lengths):
+            return []
+        return [SortKey(f"unnest(range(greatest({lengths})))")]
+
+    def _over_leaves(self, term: Expr, row_filter: Expr | None = None) -> Expr:
         """Compile the operands of an expression, and replace them with temporary columns."""
         known: dict[plan.Reference, Expr] = {}
+        guards = subquery_guards(term, row_filter) if self._context.uses_guards else {}
 
         def once(reference: plan.Reference) -> Expr:
             if reference not in known:
-                known[reference] = self._operand(reference)
+                conditions = [plan.substituted(each, once) for each in guards.get(reference, ())]
+                known[reference] = self._guarded_operand(reference, conditions)
             return known[reference]
 
         return plan.substituted(term, once)
+
+    def _guarded_operand(self, reference: plan.Reference, conditions: Sequence[Expr]) -> Expr:
+        """Compile an operand. Unless all conditions hold, a subquery sees an outer row of NULLs."""
+        context, guard = self._context, ""
+        for condition in reversed(conditions):
+            sql = self._bound(condition, is_predicate=True)[0].sql
+            if not is_random(sql):
+                guard = f"CASE WHEN {sql} THEN {guard} END" if guard else sql
+        if not guard:
+            return self._operand(reference)
+        query = cast(plan.Subquery, reference.target).query
+        outer = {x.target: context.fields[x.target] for x in query.outer if isinstance(x.target, plan.Field)}
+        for column, value in outer.items():
+            masked = f"CASE WHEN {guard} THEN {context.grouped(value.use()).sql} END"
+            context.fields[column] = value._replace(sql=bounded(masked), origin=None)
+        context.guards[query] = guard
+        operand = self._operand(reference)
+        del context.guards[query]
+        context.fields.update(outer.items())
+        return operand
 
     def _operand(self, reference: plan.Reference) -> Expr:
         context = self._context
@@ -224,6 +262,7 @@ class ScalarCompiler:
         if (element := array.type.descriptor.element) is None:
             raise TypeMismatchError(f"unnest() takes an array, not {array.type.value}")
         listed = self._context.bindings.call(Callback(lists.TO_LIST, (array.type,), element), [array.sql])
+        listed = self.unnested.setdefault(listed, f"list{len(self.unnested)}" if self.names_lists else listed)
         return CompiledField("unnest()", f"unnest({listed})", element)
 
     def _array(self, op: str, listed: str, element: DataType) -> CompiledField:
@@ -326,18 +365,21 @@ class ScalarCompiler:
         return bounded(" AND ".join(sql for _, sql in sorted(parts, key=lambda pair: pair[0])))
 
     def _subquery(self, subquery: plan.Subquery) -> CompiledField:
-        sql, (first, *_), _ = self._context.query(subquery.query)
+        query = self._context.query(subquery.query, Need.SORTED if subquery.form == "ARRAY" else Need.NOTHING)
+        sql, first = query.sql, query.fields[0]
         if subquery.form == "EXISTS":
             return CompiledField("EXISTS", f"(EXISTS ({sql}))", _BOOL)
         if subquery.form == "ARRAY":
             return self._array(lists.FROM_LIST, f"ARRAY({sql})", first.type)
+        if guard := self._context.guards.get(subquery.query):
+            sql = f"SELECT * FROM ({sql}) WHERE {guard}"
         return first.seen_as("subquery", f"({sql})")._replace(literal_scale=None)
 
     def _quantified(self, subquery: plan.Subquery) -> CompiledField:
         """Compile IN, ANY or ALL."""
         operator, operands = subquery.form, subquery.tested
         values = list(map(self.value, operands))
-        query = self._context.query(subquery.query)
+        query = self._context.query(subquery.query, Need.NOTHING)
         for operand, other in zip(operands, query.fields, strict=True):
             self.expect(operand, None if other.constant is None else other.type)
         left, kinds = [], []
@@ -345,7 +387,7 @@ class ScalarCompiler:
             # DuckDB compares exact numbers in a wider type than any of ours.
             kind = None if all(each.type.is_exact for each in pair) else shared_type(pair, operator)
             own = kind or pair[0].type
-            left.append(self._context.bindings.canonical(self._context.coerced(pair[0], own), own))
+            left.append(self._context.bindings.key(self._context.coerced(pair[0], own), own))
             kinds.append(kind or pair[1].type)
         rows = self._context.canonical(self._context.projected(query, kinds), query.fields, kinds)
         sql = f"(({', '.join(left)}) {operator} {rows})"
@@ -361,24 +403,27 @@ class ScalarCompiler:
         name, is_distinct, within, guard = aggregate.name, aggregate.is_distinct, aggregate.within, ""
         if aggregate.filter is not None:
             guard = self._bound(self._over_leaves(aggregate.filter), is_predicate=True)[0].sql
-        args, kinds, result = self._arguments(name, aggregate.arguments, guard)
-        canonical = self._context.bindings.canonical
+        args, kinds, result = self._arguments(aggregate, guard)
+        canonical = self._context.bindings.key
         is_wide_sum = name in ("sum", "avg") and kinds[0].is_wide_decimal
-        if name == "grouping" or (
-            is_distinct and not is_wide_sum and name not in ("min", "max", "array_agg")
-        ):
+        if name == "grouping" or (is_distinct and name == "count"):
+            args = list(map(canonical, args, kinds))
+        elif is_distinct and not is_wide_sum and name not in ("min", "max", "array_agg"):
+            canonical = self._context.bindings.canonical  # The result can be one of the arguments.
             args = list(map(canonical, args, kinds))
 
         def sort_key(key: Expr) -> str:
             value = self._guarded(self._over_leaves(key), guard)
             return canonical(value.sql, value.type)
 
-        tail = self.order(aggregate.order, sort_key) + " IGNORE NULLS" * aggregate.ignores_nulls + ")"
+        implied = order_by(self.input_order.get(aggregate, ()))
+        tail = self.order(aggregate.order, sort_key) or ("" if aggregate.window else implied)
+        tail += " IGNORE NULLS" * aggregate.ignores_nulls + ")"
         if within:
             tail += f" WITHIN GROUP ({self.order(within, lambda _: args[0])})"
         tail += guard and f" FILTER (WHERE {guard})"
         if aggregate.window:
-            tail += f" OVER ({self._window(aggregate.window)})"
+            tail += f" OVER ({self._window(aggregate.window, implied)})"
         if name == "array_agg":
             # DuckDB refuses DISTINCT with other sort keys; the callback then removes the duplicates.
             keys = [sort_key(each.term) for each in aggregate.order] or args
@@ -412,20 +457,20 @@ class ScalarCompiler:
     def _guarded(self, expression: Expr, guard: str) -> CompiledField:
         """Compile an aggregate's argument, which DuckDB evaluates even on rows that FILTER rejects."""
         value, term = self._bound(expression)
-        if not guard or not isinstance(term, Apply):
+        # A cast without effect leaves a column, which DISTINCT must recognize in its sort key.
+        is_column = any(value.sql == each.sql for each in self._leaves_of(expression).values())
+        if not guard or is_column or not isinstance(term, Apply):
             return value
         return value._replace(sql=f"CASE WHEN {guard} THEN {value.sql} END")
 
-    def _arguments(
-        self, name: str, terms: Sequence[Expr], guard: str
-    ) -> tuple[list[str], list[DataType], DataType]:
+    def _arguments(self, aggregate: plan.Aggregate, guard: str) -> tuple[list[str], list[DataType], DataType]:
         """Return the SQL and the types of a call's arguments, and the type of its result."""
-        entry = SIGNATURES[name]
+        name, entry = aggregate.name, SIGNATURES[aggregate.name]
         wanted, result = entry.arguments, entry.result
         values: list[CompiledField] = []
         kinds = []
-        for term, kind in zip(terms, wanted, strict=False):
-            expression = self._over_leaves(term)
+        for term, kind in zip(aggregate.arguments, wanted, strict=False):
+            expression = self._over_leaves(term, aggregate.filter)
             is_constant = values and entry.has_constant
             value = self._guarded(
                 expression.cast(kind) if kind is _STRING else expression, "" if is_constant else guard
@@ -440,13 +485,13 @@ class ScalarCompiler:
             result = aggregate_type(name, kinds[0])
         return list(map(self._context.coerced, values, kinds)), kinds, result or kinds[0]
 
-    def _window(self, window: plan.Window) -> str:
+    def _window(self, window: plan.Window, implied_order: str) -> str:
         keys, order, frame = ", ".join(map(self.key, window.partition)), window.order, window.frame
         key = self._decimal_range_key(order, frame) if frame else None
         sql = (keys and f"PARTITION BY {keys}") + self.order(
             order, (lambda _: _widened(key)) if key else None
         )
-        return sql + (self._frame(frame, key is not None) if frame else "")
+        return sql + implied_order + (self._frame(frame, key is not None) if frame else "")
 
     def _decimal_range_key(self, order: Sequence[Ordering], frame: plan.Frame) -> CompiledField | None:
         """Return the sort key of a RANGE frame whose bounds need decimal arithmetic."""
@@ -473,6 +518,9 @@ class ScalarCompiler:
         parts = []
         for unit, amount in parts_of(expression):
             op, factor = UNITS[unit]
+            if isinstance(amount, Call) and (computed := self._bound(amount * factor)[0]).type.is_integer:
+                parts.append(f"{_INTERVALS[op]}({computed.sql})")
+                continue
             steps = steps_of(factor, unit, cast(Constant, self._constant(amount)))
             parts.append(f"{_INTERVALS[op]}({self._context.bindings.constant(_INT, steps)})")
         return f"({' + '.join(parts) or self._bound(expression)[0].sql})"

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeGuard
 
 from crescando.datatypes.vardecimal import VARDECIMAL, scale_of, unpack
 from crescando.engine.expressions.python_values import python_value
@@ -31,7 +31,7 @@ SQL_MAX = 4 << 20
 FLOAT_DIGITS = 15
 """A float64 distinguishes all decimals of this many digits."""
 
-_LIST_MAX = 32
+LIST_MAX = 32
 """A longer IN list is one parameter."""
 
 _EQUIVALENTS = {
@@ -41,6 +41,9 @@ _EQUIVALENTS = {
     "is_true": "({} IS TRUE)",
     "is_false": "({} IS FALSE)",
 }
+
+_KEY_ENDS = {VARDECIMAL: -3, DataType("interval"): 10}
+"""The last byte of a stored form that determines its value. The others hold only its spelling."""
 
 _INFALLIBLE = {*_EQUIVALENTS, *COMPARISON_SYMBOLS, "and", "or", "in", "nullif"}
 
@@ -98,6 +101,10 @@ def _holds(kind: DataType, other: DataType) -> bool:
     return kind.scale >= other.scale and kind.precision - kind.scale >= other.precision - other.scale
 
 
+def _is_canonical(term: Term) -> TypeGuard[Apply]:
+    return isinstance(term, Apply) and term.op == "canonical"
+
+
 def _is_constant(term: Term) -> bool:
     return all(map(_is_constant, term.args)) if isinstance(term, Apply) else isinstance(term, Parameter)
 
@@ -110,7 +117,7 @@ class Bindings:
         self.callbacks: set[Callback] = set()
         self.routines: dict[Routine, RoutineCall] = {}
         self.grouped: dict[str, str] = {}
-        """What replaces an expression outside aggregates, if rows are grouped by its canonical form."""
+        """What replaces each group key outside aggregates, if any of them has several spellings."""
         self.splits: dict[str, Callable[[], Split | None]] = {}
         """For the SQL of a vardecimal, what may compute it without callbacks."""
         self._names: dict[tuple[DataType, str], str] = {}
@@ -149,8 +156,14 @@ class Bindings:
         self.callbacks.add(callback)
         return f'"{callback.name}"({", ".join(arguments)})'
 
+    def key(self, sql: str, kind: DataType) -> str:
+        """Return what values are compared by, which need not be a value of their type."""
+        if kind in _KEY_ENDS:
+            return f"array_slice({sql}, 1, {_KEY_ENDS[kind]})"
+        return self.canonical(sql, kind)
+
     def canonical(self, sql: str, kind: DataType) -> str:
-        """Return what values are compared by."""
+        """Return the one spelling of all equal values."""
         return self.call(Callback("canonical", (kind,), kind), [sql]) if kind.descriptor.canonical else sql
 
     @contextmanager
@@ -196,12 +209,22 @@ class TermWriter:
             sql = self._columns[term.column]
         elif isinstance(term, Parameter):
             sql = self._bindings.constant(term.type, self._stored[term.index])
+        elif key := self._group_key(term):
+            sql = key
         else:
             sql = bounded(self._equivalent(term) or self._callback(term))
             if term.type is VARDECIMAL and term.op in ("case", "coalesce"):
                 self._bindings.splits[sql] = partial(self._split, term)
         sql = self._bindings.grouped.get(sql, sql)
         return self._bindings.converted(sql, term.type, target or term.type)
+
+    def _group_key(self, term: Apply) -> str | None:
+        """Return the SQL of a term that is a group key as a whole, whose operands must not be replaced."""
+        if not self._bindings.grouped:
+            return None
+        with self._bindings.grouping({}):
+            sql = self.write(term)
+        return sql if sql in self._bindings.grouped else None
 
     def _split(self, term: Term) -> Split | None:
         """Split a choice among sized decimals and constants, which is the usual argument of a sum."""
@@ -253,7 +276,7 @@ class TermWriter:
         if op in ("+", "-", "*", "%", "div"):
             return self._arithmetic(term)
         if op in ("and", "or"):
-            return self._junction(term)
+            return self._null_safe_equality(term) or self._junction(term)
         if op == "in":
             return self._membership(term)
         if op in ("greatest", "least", "neg") and kind.descriptor.canonical:
@@ -295,6 +318,9 @@ class TermWriter:
 
     def _comparison(self, term: Apply) -> str:
         kinds = [arg.type for arg in term.args]
+        if kinds[0] is kinds[1] and kinds[0] in _KEY_ENDS and any(map(_is_canonical, term.args)):
+            left, right = map(self._key, term.args)
+            return f"({left} {term.op} {right})"
         target = DataType.FLOAT64 if any(kind.is_float for kind in kinds) else None
         left, right = (self.write(arg, target) for arg in term.args)
         plain = f"({left} {term.op} {right})"
@@ -306,9 +332,22 @@ class TermWriter:
             return f"({plain} AND {exact})"
         return f"CASE WHEN {left} = {right} THEN {exact} ELSE {plain} END"
 
+    def _key(self, term: Term) -> str:
+        spelled = term.args[0] if _is_canonical(term) else term
+        return self._bindings.key(self.write(spelled), term.type)
+
     def _may_round(self, args: Sequence[Term]) -> bool:
         constants = [self._stored[arg.index] or 0 for arg in args if isinstance(arg, Parameter)]
         return any(arg.type is DataType.INT64 for arg in args) and all(abs(x) >= 1 << 53 for x in constants)
+
+    def _null_safe_equality(self, term: Apply) -> str | None:
+        """Restore IS NOT DISTINCT FROM, which DuckDB can use as the key of a hash join."""
+        match term:
+            case Apply("or", (Apply("is_true", (Apply("=", (a, b)),)), Apply("and", tests))):
+                nulls = tuple(Apply("is_null", (each,), DataType.BOOL) for each in (a, b))
+                if a.type is b.type and tuple(tests) == nulls:
+                    return f"({self.write(a)} IS NOT DISTINCT FROM {self.write(b)})"
+        return None
 
     def _junction(self, term: Apply) -> str:
         """Write AND or OR so that a guard protects its neighbours, as in ``a / b > 1 AND b <> 0``."""
@@ -324,6 +363,6 @@ class TermWriter:
         tested, listed = term.args
         assert isinstance(listed, Parameter)
         sql, values = self.write(tested, listed.type), self._stored[listed.index]
-        if not 0 < len(values) <= _LIST_MAX:
+        if not 0 < len(values) <= LIST_MAX:
             return f"({sql} IN (SELECT unnest({self._bindings.constant(listed.type, values)})))"
         return f"({sql} IN ({', '.join(self._bindings.constant(listed.type, each) for each in values)}))"

@@ -1,0 +1,118 @@
+"""Decides where a program must sort, to keep an order of rows that the query only implies.
+
+PostgreSQL passes on the rows of an array, a series, VALUES or a sorted subquery in their order. DuckDB runs
+subqueries as joins, which lose it. There, `compiler` adds hidden sort keys to the source.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+
+from crescando.client.expressions.draws import DRAWS
+from crescando.client.expressions.expression import CLOCKS, Expr, InList, Placeholder
+from crescando.query.analytic.terms import LIST_MAX
+from crescando.query.logical import plan, walk
+
+_COLLECTING = {"array_agg", "string_agg", "group_concat"}
+_POSITIONAL = {"row_number", "lag", "lead", "ntile"}
+_WITHOUT_EFFECT = {*CLOCKS, *DRAWS, "unnest"}
+
+
+class Need(Enum):
+    """What the reader of a query needs of the order of its rows."""
+
+    NOTHING = auto()
+    SORTED = auto()
+    KEYS = auto()
+    """Hidden columns, by which the reader sorts."""
+
+
+def is_ordered(query: plan.Query) -> bool:
+    """Return whether the rows of a query have a defined order."""
+    if query.order or isinstance(query, plan.Values):
+        return True
+    if isinstance(query, plan.Select):
+        return _has_ordered_input(query) and passes_order(query)
+    return isinstance(query, plan.Enclosed) and is_ordered(query.source.query)
+
+
+def _has_ordered_input(query: plan.Select) -> bool:
+    if query.source is None:
+        return "unnest" in invocations(query)
+    first, *others = walk.items(query.source)
+    is_nested_loop = all(map(_is_lateral, others))
+    if isinstance(first, plan.Series):
+        return is_nested_loop
+    if first.query is None or (isinstance(first, plan.Derived) and _is_recursive(first)):
+        return False
+    return bool(first.query.order) or (is_nested_loop and is_ordered(first.query))
+
+
+def _is_recursive(item: plan.Derived) -> bool:
+    return item.common is not None and item.common.is_recursive
+
+
+def _is_lateral(item: walk.Item) -> bool:
+    if isinstance(item, plan.Series):
+        return bool(walk.fields(item.bounds))
+    return item.query is not None and bool(item.query.outer)
+
+
+def invocations(query: plan.Select) -> set[str]:
+    """Return the names of the invocations in a query's own clauses."""
+    return {each.name for each in walk.operands(walk.terms(query)) if isinstance(each, plan.Invocation)}
+
+
+def passes_order(query: plan.Select) -> bool:
+    """Return whether a query returns its rows in the order of its input."""
+    if query.order or query.distinct is not None or walk.is_grouped(query):
+        return False
+    # An aggregate in a subquery can belong to this query, and then groups it.
+    for subquery in walk.subqueries(query):
+        if subquery.query.outer and any(map(_has_outer_aggregate, walk.queries(subquery.query))):
+            return False
+    return not any(x.window and (x.window.partition or x.window.order) for x in walk.aggregates(query))
+
+
+def _has_outer_aggregate(query: plan.Query) -> bool:
+    return any(_belongs_outside(each, query) for each in walk.aggregates(query))
+
+
+def _belongs_outside(call: plan.Aggregate, query: plan.Query) -> bool:
+    fields = walk.fields(walk.arguments(call))
+    return bool(fields) and fields <= walk.fields(query.outer)
+
+
+def sensitive_calls(query: plan.Select) -> list[plan.Aggregate]:
+    """Return the aggregates and window functions whose result depends on the order of the input."""
+    calls = walk.aggregates(query)
+    if not walk.is_grouped(query):
+        return [x for x in calls if x.name in _POSITIONAL and x.window and not x.window.order]
+    collecting = (x for x in calls if x.name in _COLLECTING and not (x.window or x.order or x.is_distinct))
+    return [each for each in collecting if not _belongs_outside(each, query)]
+
+
+def input_need(query: plan.Select, need: Need) -> Need:
+    """Return what a query needs of its input, given what its reader needs."""
+    if not _has_ordered_input(query):
+        return Need.NOTHING
+    is_observed = (need is not Need.NOTHING or query.has_tail) and passes_order(query)
+    if not (is_observed or sensitive_calls(query)):
+        return Need.NOTHING
+    if query.limit is not None and not invocations(query) <= _WITHOUT_EFFECT:
+        return Need.SORTED  # A sort would also make these calls for the rows beyond the limit.
+    return Need.KEYS if _runs_as_join(query) else Need.SORTED
+
+
+def _runs_as_join(query: plan.Select) -> bool:
+    if query.outer or isinstance(query.source, plan.Joins):
+        return True
+    if query.source is None:
+        return False
+    return bool(walk.subqueries(query)) or any(map(_may_have_long_list, walk.terms(query)))
+
+
+def _may_have_long_list(term: Expr) -> bool:
+    if isinstance(term, InList) and (isinstance(term.values, Placeholder) or len(term.values) > LIST_MAX):
+        return True
+    return any(map(_may_have_long_list, term.children()))
