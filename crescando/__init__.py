@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from crescando.durability.backup import backup, restore
     from crescando.files import export_file, load_file
 
-__version__ = "0.3.0"
+__version__ = "0.4.0"
 
 __all__ = [
     "AdvisoryLocks",

@@ -11,7 +11,7 @@ from typing import Any
 
 from msgspec import Struct
 
-VERSION = 4
+VERSION = 5
 
 MARKER = "store.json"
 
