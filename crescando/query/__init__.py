@@ -1,7 +1,8 @@
 """Plans and executes SQL statements.
 
 `executor.Executor`, behind ``Session.sql``, parses a statement and caches the plan that
-`select`, `writes`, `insert` or `ddl` makes of it. `logical` binds a query to the plan on which `merging`
-(one scan), `joins` and `analytic` match. `views` defines views, and `describe` derives the columns of a
+`select`, `writes`, `insert` or `ddl` makes of it. A query passes four stages: `logical` binds it, `rewrite`
+simplifies it, and `cut` divides it into parts, which `select` (one scan), `joins` and `analytic` (DuckDB)
+execute. `views` defines views, and `describe` derives the columns of a
 result. The expression syntax is in `crescando.client.expressions`.
 """

@@ -542,9 +542,11 @@ class Executor:
         key = "lifted", _key(lifted[0], is_exact)
         entry: _SharedEntry | None = self._dispatcher.statements.get(key)
         if entry is None or (entry.catalog is not catalog and entry.catalog != catalog):
+            self._dispatcher.cache(key, entry := _SharedEntry(catalog))
             # The first statement runs as written, so one whose constants never change is parsed only once.
-            self._dispatcher.cache(key, _SharedEntry(catalog))
-            return None
+            # A translation is lifted only from the second.
+            if not isinstance(text, Bound):
+                return None
         entry.catalog = catalog
         if not entry.is_planned:
             with suppress(StatementError, RecursionError):
