@@ -58,6 +58,8 @@ def merge_subquery(query: plan.Select) -> bool:
         walk.is_scalar(x) and walk.fields([x]) and walk.is_self_typed(x) for x in definitions.values()
     ):
         return False
+    if _has_grouping_sets(query) and _keys_share_a_column(query, definitions):
+        return False  # Two keys could become one expression, although a set makes only one of them NULL.
 
     def merged(term: Expr) -> Expr:
         return _inlined(walk.without_aliases(term), definitions)
@@ -75,6 +77,16 @@ def merge_subquery(query: plan.Select) -> bool:
     query.group = query.group and walk.with_group_keys(query.group, merged)
     query.having = walk.optional(merged, query.having)
     return True
+
+
+def _has_grouping_sets(query: plan.Select) -> bool:
+    return any(isinstance(each, plan.GroupingSet) for each in query.group or ())
+
+
+def _keys_share_a_column(query: plan.Select, definitions: dict[plan.Field, Expr]) -> bool:
+    keys = walk.fields(walk.group_keys(query.group))
+    columns = [column for key in keys & definitions.keys() for column in walk.fields([definitions[key]])]
+    return len(set(columns)) < len(columns)
 
 
 def push_filters(query: plan.Select, fixed: Container[plan.Query]) -> None:
@@ -105,7 +117,7 @@ def _can_filter_by(query: plan.Select, output: Expr) -> bool:
     field = walk.as_field(output)
     if field is None or query.limit is not None or query.offset is not None:
         return False
-    if any(isinstance(each, plan.GroupingSet) for each in query.group or ()):
+    if _has_grouping_sets(query):
         return False
     partitions = [each.window.partition for each in walk.aggregates(query) if each.window]
     if query.distinct:

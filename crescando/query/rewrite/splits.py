@@ -183,15 +183,29 @@ class PartialGroupsBelow(RowsBelow):
             raise UnsplittableError
         upper = super()._divide()
         keys = [each.term for each in self._outputs if walk.is_scalar(each.term)]
-        # A group keeps only one spelling of equal values, such as 1.5 and 1.50.
-        further = (each for each in keys if _signature(each) not in self._upper_keys)
-        if self._identifies_rows(keys) or any(self._type_of(each).descriptor.canonical for each in further):
+        if self._identifies_rows(keys) or self._needs_spellings(upper, keys):
             raise UnsplittableError
         if keys:
             self.lower.group = keys
         else:
             self.lower.having = self._call("count") > 0  # No rows must give no group.
         return upper
+
+    def _needs_spellings(self, upper: plan.Select, keys: Sequence[Expr]) -> bool:
+        """A group keeps only one of equal values, such as 1.5 and 1.50, or 0 and -0.
+
+        Return whether the upper query computes with such a key before it groups the rows.
+        """
+        terms = [each for each in walk.group_keys(upper.group) if walk.as_field(each) is None]
+        terms += walk.conditions(upper.where)
+        if isinstance(upper.source, plan.Joins):
+            terms += (each.on for each in upper.source.joins if each.on is not None)
+        for each in walk.aggregates(upper):
+            if each.window is None and each.name != "grouping":
+                terms += walk.arguments(each)
+        used = walk.fields(terms)
+        kinds = (self._type_of(each) for each in keys if self._exported[_signature(each)] in used)
+        return any(kind.is_float or kind.descriptor.canonical for kind in kinds)
 
     def _identifies_rows(self, keys: Sequence[Expr]) -> bool:
         table, fields = self._division.source, set(map(walk.as_field, keys))
