@@ -211,3 +211,18 @@ def test_files_servers_and_variables_are_out_of_reach(store, tmp_path):
 def test_a_query_that_expands_exponentially_is_refused(store):
     with pytest.raises(StatementError, match="too complex"):
         store.sql(f"SELECT {'nullif(' * 25}a.n{', 1)' * 25} FROM a, b")
+
+
+def test_repeated_strings_are_passed_as_a_dictionary(store):
+    words = ["", None, "a string of more than twelve bytes", "é", "z"] * 2000
+    store.sql("CREATE TABLE words (id INT PRIMARY KEY, word TEXT, nothing TEXT)")
+    store.table("words").insert(pa.table({"id": range(len(words)), "word": words})).result()
+    passed = database._table_of(["word"], [store.sql("SELECT word FROM words")])
+    assert pa.types.is_dictionary(passed["word"].type)
+
+    for query in (
+        "SELECT word, upper(word), nothing FROM words ORDER BY id",
+        "SELECT word, count(*) FROM (SELECT word FROM words) w WHERE word IS NULL OR word > 'b' GROUP BY 1 "
+        "ORDER BY 1",
+    ):
+        assert in_duckdb(store, query).rows() == store.sql(query).rows()

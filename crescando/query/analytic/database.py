@@ -16,8 +16,10 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+import numpy as np
+
 from crescando.client.data.answer import Answer
-from crescando.client.data.arrow import arrow_table, column_from_arrow
+from crescando.client.data.arrow import column_from_arrow, stored_arrow
 from crescando.client.data.column_rows import ColumnRows
 from crescando.client.data.columns import null_column
 from crescando.client.futures.promise import fork_safe_lock
@@ -26,8 +28,9 @@ from crescando.engine.expressions.values import to_column
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import read_failed
 from crescando.engine.statement.shape import Apply, Column, ColumnRef
-from crescando.errors import CrescandoError, ReadFailedError, StatementError
+from crescando.errors import ConfigError, CrescandoError, ReadCancelledError, ReadFailedError, StatementError
 from crescando.query.analytic import lists, routines
+from crescando.query.analytic.admission import OUT_OF_MEMORY, Admission
 from crescando.query.analytic.aggregates import QUOTIENT, quotient
 from crescando.query.analytic.cancellation import Cancellation
 from crescando.query.analytic.compiler import Program
@@ -48,6 +51,14 @@ _CONFIG: dict[str, Any] = {
     "arrow_large_buffer_size": True,
 }
 
+MEMORY_VARIABLE = "CRESCANDO_QUERY_MEMORY"
+_SIZE = re.compile(r"(?ai)[1-9]\d{0,5}(\.\d+)? ?[MGT]i?B")
+
+_BATCH_ROWS = 1 << 14
+
+_DICTIONARY_ROWS_MIN, _DICTIONARY_USES_MIN = 4096, 8
+"""Strings are passed as a dictionary from this many rows, and this many rows per distinct string."""
+
 _COLUMN = re.compile(r'\b(?:r\d+"?\."?)?c(\d+)\b')
 
 _INTERRUPT_S = 0.005
@@ -64,11 +75,6 @@ _MESSAGES = (
         r"[\w ]+ Error: More than one row returned",
         "21000",
         "a subquery used as a value returned more than one row",
-    ),
-    (
-        r"Out of Memory",
-        "53200",
-        "the query needs more memory than the client has; select fewer rows or columns",
     ),
     (
         r"Invalid Input Error: ((?:missing|invalid|unexpected|bad|no argument|trailing) .*)",
@@ -102,6 +108,13 @@ def database() -> Database:
         return _instances[os.getpid()]
 
 
+def _memory_config() -> dict[str, str]:
+    size = os.environ.get(MEMORY_VARIABLE)
+    if size and not _SIZE.fullmatch(size):
+        raise ConfigError(f"{MEMORY_VARIABLE} is {size!r}; set it to a size such as 512MiB or 4GB")
+    return {"memory_limit": size} if size else {}
+
+
 class Database:
     """An empty in-memory database. Each query has its own connection, which holds its extracts."""
 
@@ -116,7 +129,11 @@ class Database:
             raise StatementError(f"{needed}, not {duckdb.__version__}; {fix}", sqlstate="0A000")
         self._duckdb = duckdb
         self._callbacks: set[Callback] = set()
-        self.root: Any = duckdb.connect(config=_CONFIG)
+        self.root: Any = duckdb.connect(config=_CONFIG | _memory_config())
+        self._admission = Admission()
+        self._limit, self._limit_bytes = self.root.execute(
+            "SELECT current_setting('memory_limit') AS size, parse_formatted_bytes(size)"
+        ).fetchall()[0]
         *arguments, result = map(self.root.sqltype, ("VARCHAR", "VARCHAR", "BIGINT", "DOUBLE"))
         self.root.create_function(QUOTIENT, quotient, arguments, result, type="arrow")  # type: ignore[call-overload]
         *arguments, result = map(self.root.sqltype, ("BIGINT", "VARCHAR[]", "VARCHAR"))
@@ -127,6 +144,15 @@ class Database:
 
     def run(self, program: Program, tables: list[Pages], cancellation: Cancellation) -> list[Column]:
         """Run a query over the pages of its extracts and return the result columns."""
+        result = self._admission.run(
+            partial(self._execute, program, tables, cancellation),
+            cancellation,
+            is_repeatable=program.is_repeatable,
+            is_exempt=bool(program.bindings.routines or program.session),
+        )
+        return list(map(_from_arrow, result.columns, (field.type for field in program.fields)))
+
+    def _execute(self, program: Program, tables: list[Pages], cancellation: Cancellation) -> Any:
         with _lock:
             for callback in program.bindings.callbacks - self._callbacks:
                 self._register(callback)
@@ -140,13 +166,33 @@ class Database:
                     cancellation.check()
                     connection.register(f"t{n}", _table_of(names, pages))
                 cancellation.check()
-                result = connection.sql(program.sql, params=program.parameters or None).to_arrow_table()
-            except self._duckdb.Error as error:
+                return self._fetch(connection.sql(program.sql, params=program.parameters or None))
+            except (self._duckdb.Error, OSError) as error:  # Arrow's reader raises the latter.
                 cancellation.check()
                 raise self._translated(error, program) from error
             finally:
                 ended.set()
-        return list(map(_from_arrow, result.columns, (field.type for field in program.fields)))
+
+    def _fetch(self, relation: Any) -> Any:
+        """Return a result as an Arrow table, whose size DuckDB's own limit does not cover."""
+        import pyarrow as pa
+
+        batches, size = [], 0
+        with relation.to_arrow_reader(_BATCH_ROWS) as reader:
+            for batch in reader:
+                batches.append(batch)
+                size += batch.get_total_buffer_size()
+                if size > self._limit_bytes:
+                    batches.clear()  # The traceback would keep them.
+                    raise self._out_of_memory()
+            return pa.Table.from_batches(batches, reader.schema)
+
+    def _out_of_memory(self) -> ReadFailedError:
+        return ReadFailedError(
+            f"the query needs more memory than the client's limit of {self._limit}; "
+            f"select fewer rows or columns, or raise {MEMORY_VARIABLE}",
+            sqlstate=OUT_OF_MEMORY,
+        )
 
     def check(self, program: Program) -> None:
         """Raise the errors that DuckDB finds before it evaluates any row."""
@@ -181,6 +227,11 @@ class Database:
 
     def _translated(self, error: Exception, program: Program) -> CrescandoError:
         duckdb, line = self._duckdb, str(error).partition("\n")[0]
+        if line.startswith("Out of Memory"):
+            return self._out_of_memory()
+        # DuckDB's own exit handler interrupts the queries that are still running.
+        if isinstance(error, duckdb.InterruptException) or line.startswith("INTERRUPT"):
+            return ReadCancelledError("the query was cancelled")
         for call in program.bindings.routines.values():
             if call.failure and f"routine {id(call)} failed" in line:
                 return call.failure
@@ -192,7 +243,7 @@ class Database:
         if isinstance(error, (duckdb.BinderException, duckdb.ParserException, duckdb.NotSupportedError)):
             message = _COLUMN.sub(lambda found: program.names[int(found[1])], message)
             return StatementError(message, sqlstate=sqlstate)
-        if isinstance(error, (duckdb.FatalException, duckdb.InternalException)):
+        if line.startswith(("FATAL", "INTERNAL")):
             _instances.pop(os.getpid(), None)  # DuckDB may have invalidated the instance.
         return ReadFailedError(message, sqlstate=sqlstate)
 
@@ -214,19 +265,38 @@ def _table_of(names: Sequence[str], pages: Pages) -> Any:
 
     known = pages.arrow if isinstance(pages, KeptPages) else []
     if not known:
-        parts = [_to_arrow(names, page._columns) for page in pages]
+        columns = zip(*(page._columns for page in pages), strict=True)
+        converters = [_to_dictionary if _is_repetitive(each) else _to_array for each in columns]
+        parts = []
+        for page in pages:
+            arrays = [convert(each) for convert, each in zip(converters, page._columns, strict=True)]
+            parts.append(pa.Table.from_arrays(arrays, list(names)))
         known[:] = [pa.concat_tables(parts, promote_options="permissive")]
     return known[0].rename_columns(list(names))
 
 
-def _to_arrow(names: Sequence[str], columns: Sequence[Column]) -> Any:
+def _is_repetitive(pages: Sequence[Column]) -> bool:
+    n_rows = sum(map(len, pages))
+    if n_rows < _DICTIONARY_ROWS_MIN or not pages[0].type.is_textual or pages[0].type.precision:
+        return False
+    sizes = [len(each.strings) for each in pages]
+    return all(sizes) and n_rows >= _DICTIONARY_USES_MIN * sum(sizes)
+
+
+def _to_dictionary(column: Column) -> Any:
     import pyarrow as pa
 
-    table = arrow_table(names, [Column(_passed_as(c.type), c.values, c.valid, c.dictionary) for c in columns])
-    for n, each in enumerate(columns):
-        if each.type.precision > DIGITS_MAX:
-            table = table.set_column(n, names[n], to_decimal128(pa, each))
-    return table
+    strings = Column(column.type, np.arange(len(column.strings), dtype=np.int32), None, column.strings)
+    codes = pa.array(column.values, pa.int32(), mask=None if column.valid is None else ~column.valid)
+    return pa.DictionaryArray.from_arrays(codes, _to_array(strings))
+
+
+def _to_array(column: Column) -> Any:
+    import pyarrow as pa
+
+    if column.type.precision > DIGITS_MAX:
+        return to_decimal128(pa, column)
+    return stored_arrow(pa, Column(_passed_as(column.type), column.values, column.valid, column.dictionary))
 
 
 def _passed_as(kind: DataType) -> DataType:
@@ -257,4 +327,4 @@ def _evaluate(callback: Callback, arrays: Sequence[Any]) -> Any:
     value = ColumnRows(list(map(_from_arrow, arrays, kinds)), len(arrays[0])).evaluated(term)
     if value.error is not None and value.error.any():
         raise ReadFailedError(f"{Cause(int(value.error[value.error > 0].min())).message} in {op}")
-    return _to_arrow(["result"], [to_column(value)])
+    return _to_array(to_column(value))

@@ -120,11 +120,6 @@ def run_interruptibly(
         if time.monotonic() >= end_s:
             raise DeadlineError(late) from None
         raise
-    except ReadFailedError as error:
-        # DuckDB's own exit handler interrupts the queries that are still running.
-        if type(error.__cause__).__name__ == "InterruptException":
-            raise ReadCancelledError("the query was cancelled") from None
-        raise
     finally:
         worker.cancel()
 
