@@ -55,6 +55,8 @@ SIGNATURES = {
     **_each("total median", _FLOAT, returns=_FLOAT, in_postgres=False),
     **_each("quantile_cont", _FLOAT, _FLOAT, returns=_FLOAT, has_constant=True, in_postgres=False),
     **_each("quantile_disc", None, _FLOAT, returns=None, has_constant=True, in_postgres=False),
+    # The neighbors of a continuous percentile, given an ORDER BY that puts NULL last.
+    **_each("value_below value_above", None, _FLOAT, returns=None, has_constant=True, in_postgres=False),
     **_each("array_agg first_mode", None, returns=None, in_postgres=False),
 }
 SIGNATURES["group_concat"] = SIGNATURES["string_agg"]._replace(in_postgres=False)

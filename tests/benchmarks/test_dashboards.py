@@ -42,8 +42,8 @@ def test_the_mix_runs_on_a_written_follower_with_the_answers_of_its_source(monke
         with pytest.raises(AssertionError, match="different answers"):
             systems.check()
 
-    assert list(check["errors"]) == ["Looker: a sum across a one-to-many join (symmetric aggregate)"]
-    assert check["compared"] == len(DECK) - 1
+    assert not check["errors"]
+    assert check["compared"] == len(DECK)
     assert min(run["rate"], run["duckdb"], run["writes"], run["lag_p99_s"]) > 0
     assert "| Written | 4 |" in report.mixes({"written": [run]})
     assert "| Lookup: one order |" in report.alone("written", run)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC
 
-from crescando.sql.dialects import Level
+from crescando.sql.dialects import SYSTEM_SCHEMAS, Level
 from crescando.sql.parser.expressions import Expressions
 from crescando.sql.tree import Node
 
@@ -19,7 +19,7 @@ class Calls(Expressions, ABC):
     def call(self) -> Node:
         """See `Expressions.call`."""
         if self.is_postgres:
-            self.accept("pg_catalog .", "information_schema .")
+            self.accept_schema(*SYSTEM_SCHEMAS)
         name = self.identifier(is_label=self.key() in ("left", "right"))
         node = Node("function", name.start, this=name.this if self.is_postgres else name.this.lower())
         if self.is_postgres and self.accept("."):  # Other schemas have no functions, as the binder reports.
@@ -60,9 +60,10 @@ class Calls(Expressions, ABC):
 
     def _argument(self) -> Node:
         if self.is_postgres and self.accept("variadic"):
-            if (array := self.expression()).key != "array" or not array.expressions or self.key() != ")":
-                raise self.unsupported("VARIADIC, except before a final ARRAY[...],", "list the arguments")
-            return Node("variadic", expressions=array.expressions)
+            array = self.expression()
+            if self.key() != ")":
+                raise self.error()
+            return Node("variadic", this=array)
         if self.is_postgres and (self.key(1) in ("=>", ":=") or (self.key(1), self.key(2)) == (":", "=")):
             name = self.identifier()
             self.at += 1 + (self.key() == ":")
@@ -80,7 +81,12 @@ class Calls(Expressions, ABC):
         else:
             args["expressions"] = arguments = self.listed(self._argument)
             if arguments[-1].key == "variadic":
-                arguments += arguments.pop().expressions
+                array = arguments.pop().this
+                if array.key == "array" and array.expressions:
+                    arguments += array.expressions
+                else:
+                    arguments.append(array)
+                    args["is_variadic"] = True
             if node.this in ("substring", "substr") and self.key() in ("from", "for"):
                 one = Node("number", -1, "1") if self.is_postgres else Node("literal", -1, 1)
                 arguments.append(self.expression() if self.accept("from") else one)

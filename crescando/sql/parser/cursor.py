@@ -122,6 +122,14 @@ class Cursor(TokenCursor):
         """Consume a name, which may be a reserved word."""
         return self.value_of("word", "quoted")
 
+    def accept_schema(self, *schemas: str) -> bool:
+        """Consume one of these schema names, quoted or not, and its dot."""
+        name = self.content(self.peek()) if self.peek().kind == "quoted" else self.key()
+        if name not in schemas or self.key(1) != ".":
+            return False
+        self.at += 2
+        return True
+
     def finish(self) -> None:
         """Raise a syntax error unless only semicolons remain."""
         while self.accept(";"):

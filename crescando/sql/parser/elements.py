@@ -116,7 +116,8 @@ class Elements(Stored):
         """Consume COLLATE, which must name the order of code points."""
         start = self.at
         if self.tolerate("collate"):
-            self.accept("=", "pg_catalog .")
+            self.accept("=")
+            self.accept_schema("pg_catalog")
             name = self.content(self.peek())
             if name.lower() not in _BINARY_COLLATIONS and not name.lower().endswith("_bin"):
                 raise self.unsupported(f"COLLATE {name[:80]}", "strings compare by code point")

@@ -168,7 +168,7 @@ class Expressions(Cursor, ABC):
             self.collation()
             return left
         if self.accept("operator ("):
-            self.accept("pg_catalog .")
+            self.accept_schema("pg_catalog")
             if not (key := self.key()) or key[0] not in _OPERATOR_CHARACTERS:
                 raise self.error()
             self.at += 1
@@ -205,7 +205,7 @@ class Expressions(Cursor, ABC):
     def collation(self) -> None:
         """Consume COLLATE with a name, which must sort by code point."""
         self.expect("collate")
-        is_qualified = bool(self.accept("pg_catalog ."))
+        is_qualified = self.accept_schema("pg_catalog")
         if self.is_name() and self.peek().value not in ("C", "POSIX", "default", "ucs_basic"):
             raise self.unsupported(f'the collation "{self.peek().value}"', 'strings always sort as in "C"')
         self.identifier(is_label=is_qualified)

@@ -11,9 +11,10 @@ from msgspec.structs import replace
 
 from crescando.errors import PostgresError
 from crescando.sql.aggregates import SIGNATURES
-from crescando.sql.postgres import arrays, functions, overloads, rules, sequences, values
+from crescando.sql.postgres import arrays, functions, overloads, rules, sequences, values, variadic
 from crescando.sql.postgres.expressions import Expressions, without_text_cast
 from crescando.sql.postgres.families.datetimes import statement_time
+from crescando.sql.postgres.families.intervals import interpolated
 from crescando.sql.postgres.json_groups import equality_key
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.sets import as_value, unnested
@@ -21,6 +22,7 @@ from crescando.sql.postgres.system import Function, needs_server
 from crescando.sql.postgres.types import (
     FLOAT8,
     INT8,
+    INTERVAL,
     RECORD,
     TEXT,
     UNKNOWN,
@@ -44,6 +46,10 @@ class Calls(Expressions, ABC):
         name = node.this
         if any(each.key == "named" for each in node.expressions):
             node = node.copy(expressions=_positional(node))
+        if node.args.get("is_variadic"):
+            _check_plain(node.copy(is_variadic=False))
+            value = variadic.called(name, self.listed(node.expressions))
+            return replace(value, name=name, is_name_weak=False)
         if name == "statement_timestamp" and not node.expressions:
             return replace(statement_time(self.inputs), name=name)
         if name in sequences.NAMES or (name == sequences.SERIAL_SEQUENCE and not self.system):
@@ -191,7 +197,9 @@ class Calls(Expressions, ABC):
             order = Node("order", expressions=[self.sort_key(value, key)])
             kind = value.type if value.type.name == "bpchar" else value.type.base
             return Value(function("first_mode", value.node, order=order, **clauses), kind, name)
-        value = required(value, FLOAT8, name) if name == "percentile_cont" else value
+        is_duration = name == "percentile_cont" and value.type.category in ("interval", "clock")
+        if name == "percentile_cont":
+            value = converted(value, INTERVAL) if is_duration else required(value, FLOAT8, name)
         within = Node("order", expressions=[self.sort_key(value, key, has_nulls=False)])
         if within.expressions[0].this is not value.node and value.type.category != "enum":
             raise unsupported(f"{name} of type {value.type}")
@@ -200,6 +208,9 @@ class Calls(Expressions, ABC):
             if fraction.is_null:
                 return converted(values.NULL, value.type.base)
             given = fraction.bare or converted(fraction, FLOAT8).bare or converted(fraction, FLOAT8).node
+            if is_duration:
+                node = interpolated(value.node, given, clauses, is_descending=key.args["desc"])
+                return Value(node, INTERVAL, name)
             call = function(name, given, within=within, **clauses)
             if enum := value.type.enum:
                 call = function("enum_label", call, literal(enum.argument))
@@ -249,10 +260,14 @@ class Calls(Expressions, ABC):
     def _frame_bound(self, node: Node, window: Node) -> Node:
         if node.this is None:
             return node
+        n_references = self.scope.n_references
         offset, order = self.expression(node.this), window.args["order"]
+        has_columns = self.scope.n_references > n_references
         if window.args["frame"].value == "range" and order:
             key = self.expression(order.expressions[0].this)
             is_temporal = key.type.category in ("time", "clock", "interval")
+            if is_temporal and has_columns:
+                raise PostgresError("42P10", "argument of RANGE must not contain variables")
             if is_temporal and (found := overloads.bound("frame offset", [key, offset])):
                 return Node("bound", -1, node.value, this=found.node)
         offset = converted(offset, INT8) if offset.type == UNKNOWN else scalar(offset)

@@ -11,7 +11,6 @@ from crescando.engine.functions import OVERLOADS
 from crescando.errors import PostgresError
 from crescando.sql.aggregates import SIGNATURES
 from crescando.sql.postgres import families, numerics, operators, overloads, rules  # noqa: F401
-from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.rules import Call
 from crescando.sql.postgres.types import (
     FLOAT4,
@@ -31,6 +30,7 @@ from crescando.sql.postgres.values import (
     cast,
     common_type,
     converted,
+    keyed,
     scalar,
     unified,
 )
@@ -178,18 +178,24 @@ def _count(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
 def _row_key(row: Value) -> Value:
     """Encode a row as a string that is never NULL, and equal only for rows that are not distinct."""
     parts = []
-    for each in map(scalar, row.items):
-        if each.type.is_float or each.type.category in ("bytea", "json"):
-            hint = "Count the rows of a subquery with SELECT DISTINCT."
-            raise unsupported("counting rows that contain a float, bytea or JSON value", hint)
-        key = (
-            Value(function("canonical", each.node), each.type)
-            if each.type.data_type.descriptor.canonical
-            else each
-        )
-        escaped = function("replace", converted(key, TEXT).node, literal(","), literal(",,"))
+    for each in row.items:
+        key = _row_key(each) if each.type == RECORD else _field_key(scalar(each))
+        escaped = function("replace", key.node, literal(","), literal(",,"))
         parts.append(function("coalesce", _joined(escaped, literal(",+")), literal(",-")))
     return Value(_joined(*parts), TEXT)
+
+
+def _field_key(value: Value) -> Value:
+    """Encode a value as a string that all equal values share."""
+    if value.type.name != "json":
+        value = keyed(value, is_ordered=False)
+    if value.type.category == "bytea":
+        return called("encode", [value, Value(literal("hex"), TEXT)], overloads.plain_call)
+    if value.type.is_float:  # Adding zero turns -0 into 0.
+        value = Value(binary(value.node, "+", literal(0)), FLOAT8)
+    if value.type.data_type.descriptor.canonical:
+        value = Value(function("canonical", value.node), value.type)
+    return converted(value, TEXT)
 
 
 def _grouping(name: str, arguments: Sequence[Value], call: Call) -> Value | None:

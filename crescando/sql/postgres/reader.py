@@ -52,12 +52,17 @@ class Reader(LockParser, CommentParser, SchemaParser, SequenceParser, TypeParser
 
     def type_name(self) -> Node:
         """Read the name of a type, and resolve it."""
+        is_cast = self.at > 0 and self.key(-1) in ("::", "as")
         qualifiers: list[str] = []
         while self.key(1) == "." and len(qualifiers) < 2:
             qualifiers.append(self.label())
             self.take()
         node = super().type_name()
         word, (database, schema) = node.this, ["", "", *qualifiers][-2:]
+        is_bit_string = word == "bit" and schema in ("", *SYSTEM_SCHEMAS) and not node.args["is_array"]
+        if is_cast and is_bit_string and len(node.value) == 1:
+            node.value = Type(word, node.value[0])
+            return node
         name = word if node.quoted and word == "char" else SPELLINGS.get(word)
         if name is None or (node.quoted and name != word) or schema not in ("", SCHEMA, *SYSTEM_SCHEMAS):
             if word in _UNSUPPORTED and schema in ("", *SYSTEM_SCHEMAS):

@@ -22,6 +22,7 @@ _FACTS = {
     **POSTGRES,
     **_OTHERS,
     "anyenum": PostgresType("anyenum", 3500, 0, 4, "enum", "anyenum"),
+    "bit": PostgresType("bit", 1560, 1561, -1, "bit", "bit"),
     "record": PostgresType("record", 2249, 2287, -1, "record", "record"),
     "unknown": PostgresType("unknown", 0, 0, -1, "unknown", "unknown"),
 }
@@ -128,13 +129,13 @@ BPCHAR = Type("bpchar")
 INTERVAL, RECORD, UNKNOWN = Type("interval"), Type("record"), Type("unknown")
 
 BY_OID = {
-    **{facts.array_oid: Type(name, is_array=True) for name, facts in _FACTS.items()},
-    **{facts.oid: Type(name) for name, facts in _FACTS.items() if name != "anyenum"},
+    **{facts.array_oid: Type(name, is_array=True) for name, facts in _FACTS.items() if name != "bit"},
+    **{facts.oid: Type(name) for name, facts in _FACTS.items() if name not in ("anyenum", "bit")},
     705: UNKNOWN,
     19: TEXT,
 }
 SPELLINGS = {
-    **{name: name for name in _FACTS if name not in ("anyenum", "record", "unknown")},
+    **{name: name for name in _FACTS if name not in ("anyenum", "bit", "record", "unknown")},
     **dict.fromkeys(("sql_identifier", "character_data", "yes_or_no"), "text"),
     "cardinal_number": "int4",
     "xid": "oid",

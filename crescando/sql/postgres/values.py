@@ -138,7 +138,7 @@ def scalar(value: Value) -> Value:
     if value.is_listed or (value.type.is_array and value.parameter):
         array: Value = rules.CASTS.apply("array", value, value.type)
         return replace(array, name=value.name)
-    if value.type.category == "record":
+    if value.type.category in ("record", "bit"):
         raise unsupported(f"a value of type {value.type} in this place")
     return replace(converted(value, TEXT), name=value.name) if value.type == UNKNOWN else value
 

@@ -22,6 +22,8 @@ def type_name(kind: Type) -> str:
         return f"{Mention('type', str(kind.enum.oid))}{'[]' * kind.is_array}"
     if kind.name == "bpchar" and not kind.length:  # The word character would mean one character.
         return "bpchar" + "[]" * kind.is_array
+    if kind.name == "bit":
+        return f"bit({kind.length})"
     if kind.name in WITH_PRECISION and kind.length:
         return re.sub(r"^\w+", rf"\g<0>({kind.length - 1})", str(kind))
     return oids.type_name(kind.oid, kind.field("", (0, 0)).typmod)

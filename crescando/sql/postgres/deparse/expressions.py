@@ -293,6 +293,8 @@ class Expressions(ABC):
                 (not at and name in _OF_SEQUENCE and self._sequence(each))
                 or self.expression(each, TEXT if takes_text and self._type(each).name == "varchar" else None)
             )
+        if node.args.get("is_variadic"):
+            arguments[-1] = f"VARIADIC {arguments[-1]}"
         inner, outer = self.clauses(node)
         listed = "DISTINCT " * ("distinct" in node.args) + ", ".join(arguments)
         return f"{quote_ident(name)}({listed}{inner}){outer}"

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import reduce
+from typing import Any
 
 from crescando.datatypes.temporal.interval_strings import parse_interval
 from crescando.datatypes.temporal.units import DAY, MONTH_DAYS
@@ -176,16 +177,29 @@ def _extreme(name: str, arguments: Sequence[Value], call: rules.Call) -> Value |
     return Value(function("elapsed", call(name, [Value(node.expressions[0], INT8)])), INTERVAL)
 
 
+def interpolated(interval: Node, fraction: Node, clauses: dict[str, Any], *, is_descending: bool) -> Node:
+    """Return ``percentile_cont`` of intervals. `clauses` has the FILTER of the call."""
+    is_elapsed = _is_call(interval, "elapsed")
+    key = interval.expressions[0] if is_elapsed else interval
+    order = Node("order", expressions=[Node("ordered", this=key, desc=is_descending, nulls_first=False)])
+    ends = [function(name, key, fraction, order=order, **clauses) for name in ("value_below", "value_above")]
+    if is_elapsed:
+        ends = [function("elapsed", each) for each in ends]
+    return function("interpolate_intervals", *ends, fraction, function("count", key, **clauses))
+
+
 @rules.CALLS.on("frame offset")
 def _frame_offset(_name: str, arguments: Sequence[Value], _call: rules.Call) -> Value:
     """Bind the offset of a RANGE frame, given its sort key."""
     key, offset = arguments
     if offset.type.category not in ("interval", "unknown") or key.type.category != "time":
         raise unsupported(f"RANGE with an offset of type {offset.type} for a column of type {key.type}")
-    found = parts(converted(offset, INTERVAL).node, merges_days=True)
+    amount = converted(offset, INTERVAL).node
+    found = parts(amount, merges_days=True)
     if found is None or any(x and x.key != "literal" for x in found):
-        raise unsupported("an interval offset of RANGE that is not a literal")
-    if sum(x.value * size for x, size in zip(found, _SIZES, strict=True) if x) < 0:
+        checked = function("frame_offset", amount)
+        found = [function(each, checked) for each in ("months_of", "days_of", "micros_of")]
+    elif sum(x.value * size for x, size in zip(found, _SIZES, strict=True) if x) < 0:
         raise PostgresError("22013", "invalid preceding or following size in window function")
     units = ("MONTH", "DAY", "MICROSECOND")
     amounts = [function("interval", x, literal(unit)) for x, unit in zip(found, units, strict=True) if x]

@@ -235,7 +235,12 @@ def _composite(name: str, arguments: Sequence[Value], _call: rules.Call) -> Valu
 @rules.CALLS.on(*_both("build_array"))
 def _build_array(name: str, arguments: Sequence[Value], _call: rules.Call) -> Value:
     elements = Value.of(JSON.array, items=list(map(_json, arguments)))
-    return converted(_json(elements, _constant(", ")), _type_of(name))
+    return converted(built_array(elements), _type_of(name))
+
+
+def built_array(elements: Value) -> Value:
+    """Convert an array to ``json``, spaced as by ``json_build_array``."""
+    return _json(elements, _constant(", "))
 
 
 @rules.CALLS.on(*_both("build_object"))

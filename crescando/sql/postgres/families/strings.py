@@ -9,7 +9,7 @@ from crescando.errors import PostgresError
 from crescando.sql.postgres import rules
 from crescando.sql.postgres.overloads import overloaded
 from crescando.sql.postgres.types import BOOL, TEXT, Type
-from crescando.sql.postgres.values import Value, converted, padded
+from crescando.sql.postgres.values import Value, converted, padded, scalar
 from crescando.sql.tree import Node, function, literal
 
 
@@ -95,3 +95,14 @@ def _joined(name: str, arguments: Sequence[Value], call: rules.Call) -> Value | 
 @rules.CALLS.on("concat")
 def _concatenated(_name: str, arguments: Sequence[Value], call: rules.Call) -> Value | None:
     return _joined("concat_ws", [Value(literal(""), TEXT), *arguments], call)
+
+
+@rules.CALLS.on("string_agg")
+def _aggregated(name: str, arguments: Sequence[Value], call: rules.Call) -> Value | None:
+    """Treat a NULL separator as empty. In the store's dialect, it makes the result NULL."""
+    are_strings = all(each.type.category in ("string", "unknown") for each in arguments)
+    if len(arguments) != 2 or not are_strings or arguments[1].literal:
+        return None
+    value, separator = map(scalar, arguments)
+    separator = Value(function("coalesce", separator.node, literal("")), TEXT)
+    return Value(call(name, [value, separator]), TEXT)
