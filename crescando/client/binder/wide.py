@@ -87,9 +87,13 @@ def is_constant(term: Term) -> bool:
 
 
 def has_one_scale(term: Term) -> bool:
-    """Check for a rounded number, whose equal values are stored alike."""
-    if not isinstance(term, Apply) or term.op == "numeric_abs":
+    """Check for a number with the same scale in all rows, so that equal values are stored alike."""
+    if term.type is not VARDECIMAL:
+        return term.type.is_exact
+    if not isinstance(term, Apply):
         return False
+    if term.op in ("+", "-", "*", "%", "neg", "numeric_abs", "widen", "cast"):
+        return all(is_constant(each) or has_one_scale(each) for each in term.args)
     return term.op in FUNCTIONS.values() and all(map(is_constant, term.args[1:]))
 
 

@@ -8,6 +8,7 @@ values cost one NumPy operation. Limbs of length 1 are broadcast.
 from __future__ import annotations
 
 from itertools import zip_longest
+from math import isqrt
 from typing import Any
 
 import numpy as np
@@ -83,8 +84,11 @@ def multiply(x: Limbs, y: Limbs) -> Limbs:
     return carried(sums)
 
 
-def divide(x: Limbs, divisor: I64) -> Limbs:
-    """Divide non-negative numbers by positive ones of up to 18 digits, and round down."""
+def divide(x: Limbs, y: Limbs) -> Limbs:
+    """Divide non-negative numbers, and round down. A divisor of zero counts as one."""
+    if len(y) > 1 or _largest(y[0]) > UNITS_MAX:
+        return _from_integers(integers(x) // np.maximum(integers(y), 1))
+    divisor = np.maximum(y[0], 1)
     if len(x) == 1:
         return [x[0] // divisor]
     digits, rest, is_small = [], _ZERO, _largest(divisor) < 9 * BASE
@@ -94,6 +98,11 @@ def divide(x: Limbs, divisor: I64) -> Limbs:
         more, rest = np.divmod(rest * BASE + limb - (0 if is_small else estimate * divisor), divisor)
         digits.append(estimate + more)
     return _trimmed(digits[::-1])
+
+
+def square_root(x: Limbs) -> Limbs:
+    """Return the square roots of non-negative numbers, rounded down."""
+    return _from_integers(np.frompyfunc(isqrt, 1, 1)(integers(x)))
 
 
 def negated(x: Limbs, where: Mask) -> Limbs:
@@ -188,3 +197,13 @@ def integers(x: Limbs) -> NDArray[Any]:
     for limb in reversed(x[:-1]):
         total = total * BASE + limb.astype(object)
     return total
+
+
+def _from_integers(numbers: NDArray[Any]) -> Limbs:
+    """Invert `integers` for non-negative numbers."""
+    x: Limbs = []
+    while numbers.max(initial=0) > UNITS_MAX:
+        high, low = _divmod((numbers % BASE**2).astype(np.int64), BASE)
+        x += [low, high]
+        numbers = numbers // BASE**2
+    return carried([*x, numbers.astype(np.int64)])

@@ -30,7 +30,14 @@ from crescando.engine.expressions import wide, wide_sums
 from crescando.engine.expressions.decimals import format_decimal
 from crescando.engine.expressions.distinct import equality_keys, extreme_rows, factorise
 from crescando.engine.expressions.unpacked import PLACES_MAX, Unpacked, unpacked
-from crescando.engine.expressions.values import Value, concatenate, from_column, normalise_zero, to_column
+from crescando.engine.expressions.values import (
+    Value,
+    concatenate,
+    distinct_codes,
+    from_column,
+    normalise_zero,
+    to_column,
+)
 from crescando.engine.kernels.reducing import FLOAT_LIMBS, float_digits, float_totals
 from crescando.engine.statement.functions import SUMS, aggregate_type
 from crescando.engine.statement.shape import Aggregate, Column
@@ -59,6 +66,9 @@ _ROWS_EXACT = 1 << 20
 
 _FEW_GROUPS = 32
 """Up to this many sums are finished faster with Python's integers."""
+
+_TABLE_ENTRIES_MIN = 1_024
+"""Fewer entries are merged faster by sorting."""
 
 _PENDING_MIN = 1 << 16
 
@@ -415,6 +425,8 @@ def _sum_digits(groups: I64, limbs: Limbs, digits: I64) -> tuple[I64, Limbs, I64
     """Sum the digits that share a group and limb; return the nonzero entries in that order."""
     cells = (groups << np.int64(8)) | limbs
     if not (cells[1:] > cells[:-1]).all():
+        if len(cells) >= _TABLE_ENTRIES_MIN and (found := _sum_in_table(groups, limbs, digits)):
+            return found
         order = np.argsort(cells, kind="stable")
         cells, digits = cells[order], digits[order]
         starts = np.append(True, cells[1:] != cells[:-1]).nonzero()[0]
@@ -425,6 +437,22 @@ def _sum_digits(groups: I64, limbs: Limbs, digits: I64) -> tuple[I64, Limbs, I64
     if len(kept) < len(digits):
         cells, digits = cells[kept], digits[kept]
     return cells >> np.int64(8), (cells & np.int64(255)).astype(np.uint8), digits.copy()
+
+
+def _sum_in_table(groups: I64, limbs: Limbs, digits: I64) -> tuple[I64, Limbs, I64] | None:
+    """Like `_sum_digits` without sorting; return None if a table of groups by limbs would be sparse."""
+    used, columns = distinct_codes(limbs.astype(np.int64), 256)
+    n_cells = (int(groups.max()) + 1) * len(used)
+    if n_cells > 4 * len(groups):
+        return None
+    cells, table = groups * len(used) + columns, np.zeros(n_cells, np.int64)
+    np.add.at(table, cells, digits)
+    scales = (limbs == _SCALE).nonzero()[0]
+    table[cells[scales]] = 0
+    np.maximum.at(table, cells[scales], digits[scales])
+    kept = (table != 0).nonzero()[0]
+    owners = kept // len(used)
+    return owners, used.astype(np.uint8)[kept - owners * len(used)], table[kept]
 
 
 def count_states(counts: I64) -> States:

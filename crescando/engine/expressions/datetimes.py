@@ -98,7 +98,7 @@ def _first_day(n_months: int, days: I64) -> I64:
 
 
 def _monday(days: I64) -> I64:
-    return days - (days + 3) % 7
+    return (days + 3) // 7 * 7 - 3
 
 
 def _day_of_year(days: I64) -> I64:
@@ -124,12 +124,16 @@ def extract(part: str, kind: DataType, data: Array) -> I64:
     """Return a field of dates or timestamps. ``dow`` counts from Sunday = 0; ``epoch`` is in microseconds."""
     if part in _DATE_FIELDS:
         return _by_day(_DATE_FIELDS[part], _days(kind, data))
+    wide: I64 = data.astype(np.int64, copy=False)
     if part == "epoch":
-        return _days(kind, data) * DAY_US + _time_of_day(kind, data)
-    seconds: I64 = data.astype(np.int64, copy=False) % DAY_US // 1_000_000
-    if part == "hour":
-        return seconds // 3_600
-    return seconds // 60 % 60 if part == "minute" else seconds % 60
+        return (
+            np.clip(wide, TIMESTAMP_MIN, TIMESTAMP_MAX) if kind.is_timestamp else _days(kind, data) * DAY_US
+        )
+    return _modulo(wide // _UNIT_US[part], 24 if part == "hour" else 60)
+
+
+def _modulo(numbers: I64, divisor: int) -> I64:
+    return numbers - numbers // divisor * divisor  # Unlike %, division by a scalar uses SIMD.
 
 
 def add_days(dates: Array, days: Array) -> Checked:
@@ -141,7 +145,7 @@ def add_days(dates: Array, days: Array) -> Checked:
 
 
 def _time_of_day(kind: DataType, data: Array) -> I64:
-    return data.astype(np.int64, copy=False) % DAY_US if kind.is_timestamp else np.zeros(1, np.int64)
+    return _modulo(data.astype(np.int64, copy=False), DAY_US) if kind.is_timestamp else np.zeros(1, np.int64)
 
 
 def add_months(kind: DataType, data: Array, months: Array) -> Checked:

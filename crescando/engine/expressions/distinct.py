@@ -69,6 +69,7 @@ def _densify(ids: I64, span: int) -> tuple[I64, I64]:
 
 def extreme_rows(groups: I64, n_groups: int, keys: I64, *, greatest: bool) -> I64:
     """Return the first row with the least or greatest key of each group. Empty groups are omitted."""
+    keys = keys.astype(np.int64, copy=False)  # `ufunc.at` is many times slower if it has to cast.
     best = np.full(n_groups, KEY_MIN if greatest else KEY_MAX, np.int64)
     (np.maximum if greatest else np.minimum).at(best, groups, keys)
     at = (keys == best[groups]).nonzero()[0]

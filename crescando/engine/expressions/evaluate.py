@@ -21,6 +21,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.engine.columns.dictionary import Dictionary, unify_equality, unify_order
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, Mask, equal_to, less_than
@@ -274,7 +275,21 @@ def _negate(term: Apply, values: list[Value]) -> Value:
 def _wide(term: Apply, values: list[Value]) -> Value | None:
     if (found := wide.applied(term.op, term.type, values)) is not None:
         masks = _result(term.type, values, np.zeros(0), found.error)
-        found.valid, found.error = masks.valid, masks.error
+        found.valid, found.error = both_valid(masks.valid, found.valid), masks.error
+    return found
+
+
+def _rounding(term: Apply, frame: Frame) -> Value:
+    """Round a number. A quotient, as in the bucket ``floor(x / n) * n``, skips the digits to be dropped."""
+    number, places = term.args[0], [evaluate(each, frame) for each in term.args[1:]]
+    if not (isinstance(number, Apply) and number.op in ("div", "truediv") and number.type is VARDECIMAL):
+        return _function(term, [evaluate(number, frame), *places])
+    operands = [evaluate(each, frame) for each in number.args]
+    found = wide.rounded_quotient(term.op, [*operands, *places])
+    if found is None:
+        return _function(term, [_binary(number, operands), *places])
+    quotient = _result(number.type, operands, np.zeros(0), found.error)
+    found.valid, found.error = _merge_masks([quotient, *places])
     return found
 
 
@@ -471,6 +486,7 @@ _SPECIAL: dict[str, Callable[[Apply, Frame], Value]] = {
     "coalesce": _coalesce,
     "greatest": _extreme,
     "least": _extreme,
+    **dict.fromkeys(wide.ROUNDINGS, _rounding),
 }
 
 _STRICT: dict[str, Callable[[Apply, list[Value]], Value]] = {

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from decimal import Decimal
+from math import gcd
 from typing import Any
 from weakref import WeakKeyDictionary
 
@@ -17,7 +18,7 @@ from crescando.datatypes.vardecimal import POSITIVE, UNROUNDED, VARDECIMAL, ZERO
 from crescando.engine.columns import limbs
 from crescando.engine.columns.dictionary import Dictionary, Lineage
 from crescando.engine.columns.limbs import BASE, Limbs
-from crescando.engine.columns.scaled import I64, POWERS, Mask
+from crescando.engine.columns.scaled import I64, POWERS, UNITS_MAX, Mask
 from crescando.engine.columns.string_heap import StringArray, offsets_of
 from crescando.engine.expressions.values import Errors, Value, broadcast_array, distinct_codes, interned
 from crescando.schema import DIGITS_MAX, DataType
@@ -32,6 +33,7 @@ _SHORT_BYTES = 12
 """The size of a stored value with one group of digits."""
 
 _CACHED_ROWS_MIN = 1_024
+_SAMPLE_ROWS = 64
 
 _DECODED: WeakKeyDictionary[Lineage, Unpacked] = WeakKeyDictionary()
 """The first entries of each dictionary, with NULL for the irregular ones. A race decodes some twice."""
@@ -187,12 +189,23 @@ def _distinct(value: Unpacked) -> tuple[Unpacked, I64 | None]:
     """Return the distinct values and each row's index among them, if their range is as small as a key's."""
     if value.n_rows <= _FEW_ROWS:
         return value, None
-    codes, n_codes = np.zeros(1, np.int64), 1
+    codes, n_codes = np.zeros(value.n_rows, np.int64), 1
     for each in (*value.units, value.row_scales):
-        size = int(each.max()) - (low := int(each.min())) + 1
-        if (n_codes := n_codes * size) > 4 * value.n_rows:
+        low = int(each.min())
+        span = int(each.max()) - low
+        if span == 0:
+            continue
+        # Buckets such as ``floor(x / n) * n`` are few but far apart. A sample suggests their distance.
+        sample = each[:: len(each) // _SAMPLE_ROWS + 1].tolist()
+        step = gcd(span, *(x - low for x in sample)) if n_codes * span > value.n_rows else 1
+        size = span // step + 1
+        if span > UNITS_MAX or (n_codes := n_codes * size) > 4 * value.n_rows:
             return value, None
-        codes = codes * size + (each - low)
+        offsets = each - low
+        digits = offsets // step
+        if step > 1 and (digits * step != offsets).any():
+            return value, None
+        codes = codes * size + digits
     used, index = distinct_codes(codes, n_codes)
     rows = np.zeros(len(used), np.int64)
     rows[index] = np.arange(value.n_rows)

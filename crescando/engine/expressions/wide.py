@@ -25,8 +25,18 @@ from crescando.engine.expressions.wide_scalars import KEY_MAX, KEY_SCALE, PART_B
 from crescando.engine.statement.functions import Cause
 from crescando.schema import DIGITS_MAX, DataType
 
+ROUNDINGS = {
+    "numeric_round": ROUND_HALF_UP,
+    "numeric_trunc": ROUND_DOWN,
+    "numeric_floor": ROUND_FLOOR,
+    "numeric_ceil": ROUND_CEILING,
+}
+
 _ALL: Mask = np.ones(1, np.bool_)
 _ZERO: Limbs = [np.zeros(1, np.int64)]
+
+_FEW_VARIANCES = 32
+"""Up to this many are computed one by one, since the vectorised form takes hundreds of NumPy calls."""
 
 _EXACT_POWER_MAX = 22
 _FLOAT_POWERS = np.array([float(f"1e{n}") for n in range(-_EXACT_POWER_MAX, _EXACT_POWER_MAX + 1)])
@@ -120,7 +130,7 @@ def _add(operation: np.ufunc, kind: DataType, x: Unpacked, y: Unpacked) -> Unpac
     return _at_common_scale(kind, limbs.add(*_aligned(x, y), operation), x, y)
 
 
-def _multiply(kind: DataType, x: Unpacked, y: Unpacked) -> Value | None:
+def _multiply(kind: DataType, x: Unpacked, y: Unpacked) -> Unpacked | None:
     if min(len(x.units), len(y.units)) > limbs.FACTOR_LIMBS_MAX:
         return None
     scales = None if x.scales is None and y.scales is None else x.row_scales + y.row_scales
@@ -142,16 +152,71 @@ def _leading(units: Limbs, scale: int) -> tuple[I64, I64]:
     return exponents >> 2, head // POWERS[17 - (exponents & 3)]
 
 
-def _divide(kind: DataType, x: Unpacked, y: Unpacked) -> Value | None:
+def _divide(kind: DataType, x: Unpacked, y: Unpacked) -> Unpacked:
     (a, a_sign), (b, b_sign) = limbs.absolute(x.units), limbs.absolute(limbs.carried(y.units))
-    if len(b) > 1 or limbs.exceeds(b, DIGITS_MAX).any():
-        return None
     (m, p), (n, q) = _leading(a, x.scale), _leading(b, y.scale)
     scales = np.maximum(QUOTIENT_DIGITS - 4 * (m - n - (p <= q)), np.maximum(x.row_scales, y.row_scales))
     scale = int(scales.max(initial=0)) + 1
-    truncated = limbs.divide(limbs.shifted(a, scale - x.scale + y.scale), np.maximum(b[0], 1))
+    truncated = limbs.divide(limbs.shifted(a, scale - x.scale + y.scale), b)
     units = limbs.negated(limbs.rounded_rows(truncated, scale - scales), a_sign != b_sign)
-    return Unpacked(kind, units, scale, scales, None, errors_where(b[0] == 0, Cause.DIVISION_BY_ZERO))
+    return Unpacked(
+        kind, units, scale, scales, None, errors_where(limbs.sign(b) == 0, Cause.DIVISION_BY_ZERO)
+    )
+
+
+def rounded_quotient(op: str, values: list[Value]) -> Value | None:
+    """Apply one of `ROUNDINGS` to a quotient by integer division, given dividend, divisor and any places.
+
+    A quotient is itself rounded, by less than ``10**-QUOTIENT_DIGITS / 2`` of its value. For integers a and
+    b, a / b is a multiple of one half or at least 1 / 2b away from one. So that first rounding cannot change
+    the result while a has at most `QUOTIENT_DIGITS` digits.
+    """
+    operands = [found for each in values if (found := unpacked(each))]
+    if len(operands) < len(values):
+        return None
+    x, y, *places = operands
+    scale = _constant(places[0]) if places else 0
+    if scale is None or not 0 <= scale <= QUOTIENT_DIGITS:
+        return None
+    shift = scale + y.scale - x.scale
+    dividend, divisor = limbs.shifted(x.units, max(shift, 0)), limbs.shifted(y.units, max(-shift, 0))
+    if any(len(each) > 1 or limbs.exceeds(each, QUOTIENT_DIGITS).any() for each in (dividend, divisor)):
+        return None
+    a, b, rounding = dividend[0], np.where(divisor[0], divisor[0], 1), ROUNDINGS[op]
+    if rounding == ROUND_FLOOR:
+        units = a // b
+    elif rounding == ROUND_CEILING:
+        units = -(-a // b)
+    else:
+        half = np.abs(b) // 2 if rounding == ROUND_HALF_UP else 0
+        units = (np.abs(a) + half) // np.abs(b) * np.sign(a) * np.sign(b)
+    return Unpacked(VARDECIMAL, [units], scale, error=errors_where(divisor[0] == 0, Cause.DIVISION_BY_ZERO))
+
+
+def _variance(
+    kind: DataType,
+    count: Unpacked,
+    total: Unpacked,
+    squares: Unpacked,
+    is_sample: Unpacked,
+    is_root: Unpacked,
+) -> Value | None:
+    if total.n_rows <= _FEW_VARIANCES:
+        return None
+    minuend, subtrahend = _multiply(kind, squares, count), _multiply(kind, total, total)
+    takes_root = _constant(is_root)
+    if minuend is None or subtrahend is None or takes_root is None:
+        return None
+    spread = _add(np.subtract, kind, minuend, subtrahend)
+    degrees = limbs.add(count.units, is_sample.units, np.subtract)
+    variance = _divide(kind, spread, Unpacked(kind, limbs.multiply(count.units, degrees), 0))
+    is_positive = limbs.sign(spread.units) > 0
+    units, scale = limbs.chosen(is_positive, variance.units, _ZERO), variance.scale
+    if takes_root:
+        # The common scale of quotients has a digit to spare, which decides the rounding.
+        roots = limbs.square_root(limbs.shifted(units, scale))
+        units = limbs.rounded_rows(roots, scale - variance.row_scales)
+    return Unpacked(kind, units, scale, variance.row_scales * is_positive, limbs.sign(degrees) > 0)
 
 
 def _constant(x: Unpacked) -> int | None:
@@ -177,7 +242,8 @@ def _fit(kind: DataType, x: Unpacked, precision: Unpacked, scale: Unpacked) -> V
 
 
 def _canonical(kind: DataType, x: Unpacked) -> Value:
-    return Unpacked(kind, x.units, x.scale, x.scale - limbs.trailing_zeros(x.units, x.scale))
+    scales = x.scale - limbs.trailing_zeros(x.units, x.scale) if x.scale else None
+    return Unpacked(kind, x.units, x.scale, scales)
 
 
 def _key(kind: DataType, x: Unpacked) -> Value:
@@ -221,10 +287,8 @@ OPERATORS: dict[str, Callable[..., Value | None]] = {
     "canonical": _canonical,
     "numeric_abs": lambda kind, x: Unpacked(kind, limbs.absolute(x.units)[0], x.scale, x.scales),
     "numeric_sign": lambda kind, x: Unpacked(kind, [limbs.sign(x.units)], 0),
-    "numeric_round": partial(_round, ROUND_HALF_UP),
-    "numeric_trunc": partial(_round, ROUND_DOWN),
-    "numeric_floor": partial(_round, ROUND_FLOOR),
-    "numeric_ceil": partial(_round, ROUND_CEILING),
+    **{op: partial(_round, rounding) for op, rounding in ROUNDINGS.items()},
+    "numeric_variance": _variance,
     "numeric_compare": lambda kind, x, y: Value(kind, limbs.sign(limbs.add(*_aligned(x, y), np.subtract))),
     "numeric_fit": _fit,
     "numeric_key": _key,

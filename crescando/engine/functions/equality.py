@@ -8,8 +8,10 @@ from crescando.datatypes import TYPES
 from crescando.engine.expressions import wide
 from crescando.engine.expressions.values import Value
 from crescando.engine.functions.registry import Function, Signature, register
+from crescando.engine.functions.time_vectors import canonical_intervals
 from crescando.engine.functions.vectors import map_distinct
 from crescando.engine.statement.functions import Types
+from crescando.schema import DataType
 
 _FEW = 64
 
@@ -19,16 +21,18 @@ def _canonical(types: Types, value: Any) -> Any:
     return own.unpack(own.canonical(own.pack(value))) if own.canonical else value
 
 
+def _vectorised(value: Value) -> Value | None:
+    if value.type.is_wide_decimal:
+        return wide.applied("canonical", value.type, [value])
+    return canonical_intervals(value) if value.type is DataType("interval") else None
+
+
 def canonical_values(value: Value) -> Value:
     """Return the canonical form of each value."""
     kind = value.type
     if not (canonical := kind.descriptor.canonical):
         return value
-    if (
-        kind.is_wide_decimal
-        and len(value.data) > _FEW
-        and (found := wide.applied("canonical", kind, [value]))
-    ):
+    if len(value.data) > _FEW and (found := _vectorised(value)):
         found.valid = value.valid
         return found
     return map_distinct(canonical, [value], kind)

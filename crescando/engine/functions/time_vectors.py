@@ -31,6 +31,7 @@ _INTERVAL, _TIMESTAMP = DataType("interval"), DataType.TIMESTAMP
 _LAYOUT = np.dtype([("high", ">u2"), ("low", ">i8"), ("months", ">u4"), ("days", ">u4")])
 """The stored form of `datatypes.intervals`."""
 
+_MEAN_MONTH = 146_097 * DAY // (400 * 12)
 _HALF_32 = 1 << 31
 _LENGTH_MAX = 1 << 60
 """More microseconds than the calendar has, and few enough that sums of parts do not overflow."""
@@ -80,7 +81,7 @@ def _are_moderate(*parts: Any) -> bool:
     return all((np.abs(each.astype(np.float64)) < _LENGTH_MAX // size).all() for each, size in pairs)
 
 
-def intervals(*parts: Any) -> Computed | None:
+def intervals(*parts: Any) -> Value | None:
     """Pack months, days and microseconds, unless the lengths need more than 64 bits."""
     if not _are_moderate(*parts):
         return None
@@ -90,13 +91,36 @@ def intervals(*parts: Any) -> Computed | None:
     records["high"], records["low"] = 0x8000 - (length < 0), length
     records["months"], records["days"] = months + _HALF_32, days + _HALF_32
     strings = StringArray(records.view(np.uint8), offsets_of(np.full(len(length), _LAYOUT.itemsize)), True)
-    return dictionary.intern_array(strings), None, dictionary
+    return Value(_INTERVAL, dictionary.intern_array(strings), dictionary=dictionary)
 
 
-def elapsed(micros: Value) -> Computed | None:
+def elapsed(micros: Value) -> Value | None:
     """Split microseconds into days and a remainder."""
     rest = np.fmod(wide := micros.data.astype(np.int64), DAY)
     return intervals(np.zeros(1), (wide - rest) // DAY, rest)
+
+
+def canonical_intervals(value: Value) -> Value | None:
+    """Express intervals in whole days and a remainder."""
+    used, index = distinct_codes(value.data, len(value.get_dictionary()))
+    months, days, micros = spans(Value(_INTERVAL, used, dictionary=value.dictionary))
+    if not _are_moderate(months, days, micros):
+        return None
+    found = elapsed(Value(DataType.INT64, (months * MONTH_DAYS + days) * DAY + micros))
+    return None if found is None else found.take(index)
+
+
+def age(a: Value, b: Value) -> Computed | None:
+    """Subtract timestamps field by field. A borrowed month has the length of the earlier one's month."""
+    early, late = np.minimum(a.data, b.data), np.maximum(a.data, b.data)
+    early_month, late_month = (datetimes.truncate("month", _TIMESTAMP, each) for each in (early, late))
+    # No run of months differs from the same number of mean months by as much as half a month.
+    months = (late_month - early_month + _MEAN_MONTH // 2) // _MEAN_MONTH
+    rest = (late - late_month) - (early - early_month)
+    borrows = rest < 0
+    rest += borrows * (datetimes.truncate("month", _TIMESTAMP, early_month + 31 * DAY) - early_month)
+    days, sign = rest // DAY, np.where(a.data < b.data, -1, 1)
+    return intervals(sign * (months - borrows), sign * days, sign * (rest - days * DAY))
 
 
 def combined(operate: Callable[..., I64], *values: Value) -> Computed | None:

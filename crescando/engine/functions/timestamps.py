@@ -105,7 +105,7 @@ def _shifted(stored: int, span: Span, zone: str = "UTC") -> int:
     return _checked(stored + micros)
 
 
-@_define("age", "age: timestamp timestamp -> interval")
+@_define("age", "age: timestamp timestamp -> interval", vector=vectors.age)
 def _age(a: int, b: int) -> Span:
     """The difference in years, months, days and time. With one argument, it is from today's midnight."""
     early, late = sorted((a, b))

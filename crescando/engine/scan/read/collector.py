@@ -296,7 +296,7 @@ class Collector:
             sink.drop(oversized)
 
     def _frame(self, source: RowSource, rows: I64, operations: I64) -> Frame:
-        is_shared = len(rows) >= PAIRS_MIN and self._has_shared_outputs
+        is_shared = len(self.members) == 1 or (len(rows) >= PAIRS_MIN and self._has_shared_outputs)
         return Frame(source, self._group.constants, rows, 0 if is_shared else operations, self._evaluator)
 
     def _group_rows(self, grouping: Grouping, operations: I64, values: list[Value | None]) -> None:
