@@ -23,6 +23,7 @@ from crescando.client.expressions.expression import ColumnName, Expr, Ordering
 from crescando.client.expressions.parameters import NOW, Rebind, Slot, fill
 from crescando.engine.expressions.evaluate import matches
 from crescando.engine.expressions.python_values import python_value
+from crescando.engine.expressions.unpacked import decoded
 from crescando.engine.expressions.values import Value, from_column, sort_keys, to_column
 from crescando.engine.scalar.terms import compile_term
 from crescando.engine.statement.functions import Cause
@@ -83,10 +84,15 @@ def _order_of_many(keys: Sequence[tuple[Column, bool]], stop: int | None) -> np.
 
 
 def _comparable(column: Column, rows: np.ndarray) -> Value:
-    """Return some rows of a column, with the strings of a small dictionary replaced by their ranks."""
-    if len(column.dictionary) > RANKED_MAX:
-        return from_column(take(column, rows))
+    """Return some rows of a column, as integers in the same order where those are cheap to compute."""
     values, valid = column.values[rows], None if column.valid is None else column.valid[rows]
+    if len(column.dictionary) > RANKED_MAX:
+        if column.type.is_wide_decimal and len(column.dictionary) <= 2 * len(rows):
+            strings = column.strings
+            numbers = decoded(strings.heap, strings.starts, strings.lengths)
+            if len(numbers.units) == 1 and numbers.valid is None and numbers.scales is None:
+                return Value(DataType.INT64, numbers.units[0].take(values, mode="clip"), valid)
+        return from_column(take(column, rows))
     if not column.type.is_textual:
         return Value(column.type, values, valid)
     return Value(DataType.INT64, _ranks(tuple(column.strings.to_list())).take(values, mode="clip"), valid)

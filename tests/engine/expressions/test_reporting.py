@@ -12,6 +12,7 @@ import pytest
 import crescando
 from crescando.client.data.column_rows import ColumnRows
 from crescando.client.data.columns import column_from_list
+from crescando.client.execution.clauses import sort_and_slice
 from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.engine.expressions import aggregate, wide
 from crescando.engine.expressions.values import to_column
@@ -19,6 +20,7 @@ from crescando.engine.expressions.work import WORK
 from crescando.engine.scalar.terms import compile_term
 from crescando.engine.statement.functions import Cause, result_type
 from crescando.engine.statement.shape import Apply, ColumnRef
+from crescando.errors import CrescandoError
 from crescando.schema import ColumnDef, DataType
 from tests.engine.expressions.test_wide import numbers
 from tests.scale import scaled
@@ -130,6 +132,29 @@ def test_a_table_merges_digits_as_sorting_does():
     assert len(limbs) < aggregate._TABLE_ENTRIES_MIN
     for pair in zip(aggregate._sum_in_table(*entries), aggregate._sum_digits(*entries), strict=True):
         np.testing.assert_array_equal(*pair, strict=True)
+
+
+@pytest.mark.parametrize("extra", ["0.00", "NaN", "1.000", "-1e60", "123456789012345678901.00"])
+def test_many_wide_decimals_sort_as_their_stored_forms(extra):
+    rng = Random(0)
+    values = [Decimal(rng.randrange(-3000, 3000)).scaleb(-2) for _ in range(2000)]
+    column = column_from_list([Decimal(extra), None, Decimal("1.00"), *values], ColumnDef("x", VARDECIMAL))
+    for is_descending, limit in ((False, None), (True, 5)):
+        (found,) = sort_and_slice([column], [(column, is_descending)], limit)
+        expected = sorted(column.to_list(), key=lambda x: x or b"", reverse=is_descending)
+        assert found.to_list() == expected[:limit]
+
+
+def test_a_unique_index_on_buckets():
+    with crescando.open(dialect="postgres") as store:
+        store.sql("CREATE TABLE t (id int PRIMARY KEY, n numeric)")
+        store.sql("CREATE UNIQUE INDEX ON t ((floor(n / 2.50) * 2.50))")
+        store.sql("INSERT INTO t VALUES (1, 5), (2, 0.000)")
+        with pytest.raises(CrescandoError) as raised:
+            store.sql("INSERT INTO t VALUES (3, 7.499)")
+        assert raised.value.sqlstate == "23505"
+        store.sql("INSERT INTO t VALUES (3, 1), (4, 7.5), (5, 8) ON CONFLICT DO NOTHING")
+        assert store.sql("SELECT id FROM t ORDER BY 1").rows() == [(1,), (2,), (4,)]
 
 
 def test_computed_keys_group_equal_numbers_and_keep_their_scale():

@@ -89,7 +89,7 @@ class ComputedJoin:
 def variants(term: Term, constants: Constants, operations: I64) -> list[I64]:
     """Partition ascending operations by the values of an expression's parameters, keeping their order."""
     parameters: tuple[Parameter, ...] = parameters_in((term,))
-    if not parameters or len(operations) == 0:
+    if not parameters or len(operations) <= 1:
         return [operations] if len(operations) else []
     number = np.zeros(len(operations), np.int64)
     for parameter in parameters:
