@@ -29,6 +29,7 @@ from crescando.engine.expressions import datetimes as dates
 from crescando.engine.expressions import decimals, predicates, string_cost, wide, wide_scalars
 from crescando.engine.expressions.arithmetic import BINARY, UNARY
 from crescando.engine.expressions.casts import convert
+from crescando.engine.expressions.distinct import factorise
 from crescando.engine.expressions.frame import Frame
 from crescando.engine.expressions.fused import ROWS_MIN
 from crescando.engine.expressions.in_list import is_member
@@ -52,6 +53,9 @@ from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.schema import DataType
 
 BOOL = DataType.BOOL
+
+_PRINTED_ROWS_MIN = 256
+"""Fewer integers are cast to strings one by one."""
 
 
 def evaluate(term: Term, frame: Frame) -> Value:
@@ -331,6 +335,9 @@ def _cast(term: Apply, values: list[Value]) -> Value:
         return _by_value(term, values, lambda x: parse_string(x, target))
     if target is DataType.STRING and value.type.is_wide_decimal and not value.type.scale:
         return _mapped(values, cached(term.op, _wide_strings, values, target))
+    if target is DataType.STRING and value.type.is_integer and len(value.data) >= _PRINTED_ROWS_MIN:
+        rows, index = factorise([value.data.astype(np.int64)])
+        return _mapped(values, _wide_strings([Value(value.type, value.data[rows])]).take(index))
     if target is DataType.STRING:
         return _by_value(term, values, lambda x: format_value(x, value.type))
     if value.type.is_wide_decimal or target.is_wide_decimal:

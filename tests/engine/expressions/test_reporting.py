@@ -124,6 +124,14 @@ def test_ages_and_clock_fields_at_the_ends_of_months(years):
         assert rows.check(apply(op, a))
 
 
+@pytest.mark.parametrize("n_bits", [8, 16, 32, 64])
+def test_integers_as_strings(n_bits):
+    rng, rows, bound = Random(0), Rows(), 1 << n_bits - 1
+    values = [rng.randrange(-bound, bound) >> rng.randrange(n_bits) for _ in range(300)]
+    column = rows.add(DataType(f"int{n_bits}"), [None, 0, 100, -bound, bound - 1, *values])
+    assert rows.check(apply("cast", column, target=DataType.STRING))
+
+
 def test_a_table_merges_digits_as_sorting_does():
     rng = np.random.default_rng(0)
     limbs = rng.choice(np.array([0, 1, 112, aggregate._SCALE, aggregate._COUNT], np.uint8), 900)
