@@ -40,14 +40,24 @@ def _like(string: str, pattern: str, escape: str = "", *, ignore_case: bool = Fa
     return matches(string)
 
 
+def _may_escape(pattern: Value, escape: Value | None) -> bool:
+    """Whether the escape character may matter. PostgreSQL's dialect passes one with any computed pattern."""
+    if escape is None:
+        return False
+    if len(pattern.data) != 1 or len(escape.data) != 1:
+        return True
+    (written,), (character,) = (each.get_dictionary().decode(each.data) for each in (pattern, escape))
+    return len(character) != 1 or character in written
+
+
 def _like_columns(string: Value, pattern: Value, escape: Value | None = None) -> Computed | None:
-    if escape is not None:
+    if _may_escape(pattern, escape):
         return None
     return strings.like(string.get_dictionary(), string.data, pattern.get_dictionary(), pattern.data), None
 
 
 def _ilike_columns(string: Value, pattern: Value, escape: Value | None = None) -> Computed | None:
-    if escape is not None or len(pattern.data) != 1:
+    if _may_escape(pattern, escape) or len(pattern.data) != 1:
         return None
     (constant,) = pattern.get_dictionary().decode(pattern.data)
     found = strings.like_by_automaton(string.get_dictionary(), string.data, constant, ignore_case=True)

@@ -19,7 +19,7 @@ from crescando.engine.expressions.values import to_column
 from crescando.engine.expressions.work import WORK
 from crescando.engine.scalar.terms import compile_term
 from crescando.engine.statement.functions import Cause, result_type
-from crescando.engine.statement.shape import Apply, ColumnRef
+from crescando.engine.statement.shape import Apply, ColumnRef, Parameter
 from crescando.errors import CrescandoError
 from crescando.schema import ColumnDef, DataType
 from tests.engine.expressions.test_wide import numbers
@@ -40,15 +40,15 @@ class Rows:
         self.columns.append(column_from_list(values, ColumnDef("x", kind)))
         return ColumnRef(len(self.columns) - 1, kind)
 
-    def check(self, term):
+    def check(self, term, parameters=()):
         """Compare both evaluators, and return whether the vectorised one needed no scalar function."""
         before = WORK.calls
-        value = ColumnRows(self.columns, len(self.columns[0])).evaluated(term)
+        value = ColumnRows(self.columns, len(self.columns[0])).evaluated(term, parameters)
         is_vectorised = WORK.calls == before
         found = to_column(value).to_list()
         for row in [] if value.error is None else value.error.nonzero()[0]:
             found[row] = Cause(value.error[row])
-        scalar = compile_term(term, {n: n for n in range(len(self.columns))}, ())
+        scalar = compile_term(term, {n: n for n in range(len(self.columns))}, parameters)
         assert found == list(map(scalar, zip(*(x.to_list() for x in self.columns), strict=True)))
         return is_vectorised
 
@@ -130,6 +130,18 @@ def test_integers_as_strings(n_bits):
     values = [rng.randrange(-bound, bound) >> rng.randrange(n_bits) for _ in range(300)]
     column = rows.add(DataType(f"int{n_bits}"), [None, 0, 100, -bound, bound - 1, *values])
     assert rows.check(apply("cast", column, target=DataType.STRING))
+
+
+@pytest.mark.parametrize("op", ["like", "ilike"])
+def test_patterns_with_an_escape_character(op):
+    rng, rows = Random(0), Rows()
+    strings = ["".join(rng.choices("aAb%_!é", k=rng.randrange(5))) for _ in range(300)]
+    constants = (Parameter(n, DataType.STRING) for n in range(2))
+    term = apply(op, rows.add(DataType.STRING, [None, *strings]), *constants)
+    assert rows.check(term, ("%a_b%", "!"))
+    for pattern in (None, *strings[:25]):
+        for escape in ("!", "%", "A", "", "??", None):
+            rows.check(term, (pattern, escape))
 
 
 def test_a_table_merges_digits_as_sorting_does():
