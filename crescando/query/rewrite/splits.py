@@ -101,6 +101,10 @@ class Split:
 
     def _above(self, term: Expr, *, is_operand: bool = False) -> Expr:
         """Return an expression over the lower query, which computes its largest possible parts."""
+        match term:
+            case Call(op="is_null", args=(tested,)) if _signature(tested) in self._exported:
+                # DuckDB can hash a null-safe equality only if it sees the whole of it.
+                return self._export(tested).is_null()
         is_sum_form = isinstance(term, Call) and term.op in _SUM_FORMS
         if self._can_export(term) and not is_sum_form and (not is_operand or walk.is_self_typed(term)):
             return self._export(term)
