@@ -316,6 +316,8 @@ class Request(msgspec.Struct, frozen=True, gc=False):
     """Whether a write is one statement that must change all its rows or none. The dispatcher ensures that."""
     arbiters: Arbiters | None = None
     """Set on an insert statement whose conflicts the client resolves; see `serializable.conflicts`."""
+    numbered: Request | None = None
+    """The form of an update or delete that distinguishes equal rows; see `transactions.equal_rows`."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)

@@ -1,10 +1,14 @@
-"""Finds the references of a write's subqueries and conditions to the row that is being written."""
+"""Finds what the subqueries of a write depend on: the row that is being written, and shared WITH queries."""
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 
+from crescando.query.locked_subqueries import locking_queries
+from crescando.query.logical import walk
 from crescando.query.logical.binder import QueryBinder
+from crescando.query.logical.volatility import is_volatile
 from crescando.query.plans import PlanContext
 from crescando.sql.tree import QUERIES, Node
 
@@ -20,6 +24,18 @@ def target_columns(context: PlanContext, write: Node, parts: Iterable[Node]) -> 
         else:
             binder.expressions(scope).expression(each)
     return [x.node for x in binder.uses if x.target in sources.target.fields and not _names_output(x.node)]
+
+
+def shared_volatile_queries(context: PlanContext, write: Node, subqueries: Iterable[Node]) -> list[int]:
+    """Return the positions of the WITH queries that lock rows or are volatile, and have several readers."""
+    binder = QueryBinder(context.parsed, context.catalog)
+    sources = binder.write(write)
+    readers = Counter(x for each in subqueries for x in walk.queries(binder.subquery(each, sources.outer)))
+    return [
+        at
+        for at, each in enumerate(sources.common)
+        if readers[each.query] > 1 and (is_volatile(each.query) or locking_queries(each.query.node))
+    ]
 
 
 def _names_output(column: Node) -> bool:

@@ -53,7 +53,7 @@ from crescando.query.joined_writes import JoinedWrite, plan_update_or_delete
 from crescando.query.joins import JoinScheduler, SharedJoin
 from crescando.query.literals import lift
 from crescando.query.locking import LockingQuery, plan_locking
-from crescando.query.one_position import run_at_one_position
+from crescando.query.one_position import at_one_position
 from crescando.query.plans import PlanContext, RequestPlan, SqlPlan
 from crescando.query.running import (
     COMPLETED,
@@ -633,11 +633,8 @@ class Executor:
             with running_ddl(run, plan.parsed), _validating(plan, run.dispatcher):
                 return plan.run(run, params)
         _take_snapshot(run)
-        subqueries = plan.subplans()
         with _validating(plan, run.dispatcher):
-            if len(subqueries) > 1 and not any(isinstance(each, LockingQuery) for each in subqueries):
-                return run_at_one_position(plan, subqueries, run, params)
-            return plan.run(run, params)
+            return at_one_position(plan.subplans(), run, params, plan.run)
 
     def _query(
         self,

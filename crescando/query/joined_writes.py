@@ -3,8 +3,9 @@
 One query selects the target rows and their new values. One ordinary UPDATE or DELETE then finds these rows
 again and takes the values from lists, with the operator ``lookup``. Both run in one transaction.
 
-A row is identified by its primary key or, without one, by all its columns that the statement reads. Rows that
-agree in those are treated the same, so duplicates need no special handling.
+A row is identified by its primary key or, without one, by all its columns that the statement reads. Only a
+volatile function can distinguish rows that agree in those. With one, the identity is the whole row and its
+number among equal rows; see `transactions.equal_rows`.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.local_rows import hashable
 from crescando.client.execution.outcome import WriteResult
+from crescando.client.expressions.draws import has_draws
 from crescando.client.expressions.expression import CLOCKS, ColumnName, Expr, resolve
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.row_hash import hash_rows
@@ -39,7 +41,6 @@ from crescando.engine.statement.partition import carries_positions
 from crescando.engine.statement.ranges import key_ranges
 from crescando.engine.statement.shape import Apply, Assignment, Column, ColumnRef, Kind, Parameter, Term
 from crescando.errors import (
-    NotSupportedError,
     ReadFailedError,
     SqlError,
     TableChangedError,
@@ -51,6 +52,8 @@ from crescando.query.analytic import FUNCTIONS
 from crescando.query.analytic.extracts import KEYS_MAX
 from crescando.query.correlation import target_columns
 from crescando.query.locking import LockedSubqueries, locking_queries, rows_to_write
+from crescando.query.logical.binder import bind
+from crescando.query.logical.volatility import is_repeatable, is_volatile
 from crescando.query.plans import Binding, ParamValues, PlanContext, SqlPlan, indented
 from crescando.query.running import StatementRun
 from crescando.query.select import plan_query
@@ -68,8 +71,10 @@ from crescando.query.writes import (
 )
 from crescando.schema import DataType
 from crescando.sql import tree
+from crescando.sql.constant import normalise
 from crescando.sql.tree import QUERIES, LockStrength, Node, connected, identifier, literal, table_alias
 from crescando.transactions.dispatcher import TransactionDispatcher
+from crescando.transactions.equal_rows import OCCURRENCE, occurrences
 from crescando.transactions.layout import TableLayout, condition, shifted
 from crescando.transactions.overlay import CHANGED_MAX
 from crescando.transactions.retry import retrying
@@ -77,6 +82,8 @@ from crescando.types import FULL_RING
 
 _END = "\0end"
 """The name of the output that follows each group of the query's outputs, whose width ``*`` leaves open."""
+
+_ROW_NUMBER = "\0row number"
 
 
 def plan_update_or_delete(context: PlanContext, node: Node) -> SqlPlan:
@@ -166,6 +173,8 @@ class _JoinKeys:
                     limit=Node("limit", expression=literal(KEYS_MAX + 1)),
                 )
                 select = _filtered(select, [each for each in conjuncts if not uses_target(each)])
+                if is_volatile(bind(context.parsed, context.catalog, select)):
+                    return None  # The write's own query would find other keys.
                 return _JoinKeys(context, own, scope.schema.column(name).type, plan_query(context, select))
         return None
 
@@ -175,7 +184,7 @@ class _JoinKeys:
         kind = keys.types[0]
         if len(keys) > KEYS_MAX or not (kind is self.type or (kind.is_integer and self.type.is_integer)):
             return None
-        listed = Node("constants", -1, tuple(key for (key,) in keys.rows()) or (None,))
+        listed = Node("constants", -1, tuple(normalise(key) for (key,) in keys.rows()) or (None,))
         return plan_query(
             self.context, _filtered(select, [Node("in", this=self.column, expressions=[listed])])
         )
@@ -214,6 +223,11 @@ class _JoinedReturning(ReturningScope):
 class JoinedWrite(WritePlan):
     """An UPDATE or DELETE whose rows or values depend on a join with other rows."""
 
+    _numbers_rows = False
+    """Whether equal rows can have different outcomes."""
+    _old_columns: tuple[str, ...]
+    """The columns of the target that the query returns. They begin with the identity."""
+
     def prepare(self, context: PlanContext, node: Node, table: Node) -> None:
         """Translate the statement."""
         scope = WriteScope(context, table, Subqueries(None))
@@ -230,27 +244,44 @@ class JoinedWrite(WritePlan):
                 self._selected.append((names, value))
             else:
                 constants[names[0]] = scope.assigned(names[0], value)
-        self._numbers_rows = any(
-            x.key == "function" and x.this == "nextval" for _, y in self._selected for x in _own_nodes(y)
-        )
-        self._identity = self.schema.primary_key or (
-            scope.names if self._numbers_rows else self._columns_read(node)
-        )
-        foreign = self._prepare_returning(context, node)
+        returning = _JoinedReturning(context, node)
+        clause = node.args.get("returning")
+        self._outputs = list(returning.items(clause.expressions)) if clause else []
+        self._is_bare_star = [each.key == "star" for each in returning.foreign]
+        self._plan_input(context, node, scope, returning.foreign, any(map(has_draws, constants.values())))
+        if clause:
+            identity = (ReturnedColumn(f"id.{name}", name, True) for name in self._identity)
+            self.returning = (*identity, *returning.columns.values())
         # The selected columns are bound as ``c = c``; `_request` substitutes their values.
         unchanged = tuple((name, ColumnName(name)) for names, _ in self._selected for name in names)
         template = Template(
             self._kind, None, assignments=unchanged + self.coercing(constants), returning=self.returning
         )
         self._binding = Binding(context.dispatcher, template, self.schema)
+        self.subqueries.count = 1
+
+    def _plan_input(
+        self, context: PlanContext, node: Node, scope: WriteScope, foreign: Sequence[Node], draws_values: bool
+    ) -> None:
+        """Choose the identity of a row, and plan the query."""
+        key, read = self.schema.primary_key, self._columns_read(node)
+        self._identity = self._old_columns = key or read
         self._tree = self._select(node, scope.label, foreign)
-        self._query, self._join_keys = plan_query(context, self._tree), _JoinKeys.of(context, node, scope)
+        is_stable = not is_volatile(bind(context.parsed, context.catalog, self._tree))
+        if not key and (draws_values or not is_stable):
+            self._identity = self._old_columns = self.schema.column_names
+            self._numbers_rows = True
+            self._tree = self._select(node, scope.label, foreign)
+        elif not is_stable:
+            self._old_columns = tuple(dict.fromkeys(key + read))
+            self._tree = self._select(node, scope.label, foreign)
+        self._query = plan_query(context, self._tree)
         self._locked = LockedSubqueries(context, node, self._tree)
         self._calls = self._query if isinstance(self._query, SequenceOutputs) else None
-        if self._calls:  # They run once, whereas the query is repeated until its rows are locked.
+        if self._calls:  # They run after the rows are locked.
             self._tree, self._query = self._calls.tree, self._calls.query
-        self._is_bare_star = [each.key == "star" for each in foreign]
-        self.subqueries.count = 1
+        self._is_repeatable = is_stable or is_repeatable(bind(context.parsed, context.catalog, self._tree))
+        self._join_keys = _JoinKeys.of(context, node, scope)
 
     def _check(self, scope: WriteScope, node: Node) -> None:
         error = scope.parsed.error
@@ -278,21 +309,10 @@ class JoinedWrite(WritePlan):
         names = self.schema.column_names
         return tuple(name for name in names if name.lower() in words or "*" in words) or names[:1]
 
-    def _prepare_returning(self, context: PlanContext, node: Node) -> list[Node]:
-        """Translate RETURNING, and return its columns of other tables."""
-        self._outputs: list[tuple[str, Expr] | int] = []
-        if not (clause := node.args.get("returning")):
-            return []
-        scope = _JoinedReturning(context, node)
-        self._outputs += scope.items(clause.expressions)
-        identity = (ReturnedColumn(f"id.{name}", name, True) for name in self._identity)
-        self.returning = (*identity, *scope.columns.values())
-        return scope.foreign
-
     def _select(self, node: Node, label: str, foreign: Sequence[Node]) -> Node:
-        """Build the query. Its groups of outputs are the identity, each of `_selected`, and `foreign`."""
+        """Build the query. Its groups of outputs are `_old_columns`, each of `_selected`, and `foreign`."""
         joins = [Node("join", this=each, kind="CROSS") for each in _sources(node)]
-        groups = [[tree.column(label, name) for name in self._identity]]
+        groups = [[tree.column(label, name) for name in self._old_columns]]
         for number, (names, value) in enumerate(self._selected):
             if len(names) == 1:
                 groups.append([value])
@@ -308,17 +328,29 @@ class JoinedWrite(WritePlan):
             joins.append(Node("join", this=lateral, side="LEFT", on=literal(True)))
             groups.append([Node("column", this=Node("star"), table=identifier(relation))])
         groups += ([each] for each in foreign)
-        # A row with several partners is written once.
-        distinct = Node("distinct", on=Node("tuple", expressions=groups[0])) if joins else None
+        target, distinct = node.this, None
+        if node.args.get("sources"):  # A row with several partners is written once.
+            if self._numbers_rows:
+                target, keys = _numbered(target, label), [tree.column(label, _ROW_NUMBER)]
+            else:
+                keys = [self._exact(label, name) for name in self._identity]
+            distinct = Node("distinct", on=Node("tuple", expressions=keys))
         return Node(
             "select",
             expressions=[each for group in groups for each in (*group, _hidden(_END))],
-            from_=Node("from", this=node.this),
+            from_=Node("from", this=target),
             joins=joins,
             distinct=distinct,
             where=node.args.get("where"),
             with_=node.args.get("with_"),
         ).copy()
+
+    def _exact(self, label: str, name: str) -> Node:
+        """Return a key that differs whenever the stored values of a column do, as for 5 and 5.0."""
+        column = tree.column(label, name)
+        if self.schema.column(name).type.descriptor.canonical:
+            return Node("cast", this=column, to=Node("type", -1, DataType.STRING))
+        return column
 
     def run(self, run: StatementRun, params: Any) -> Any:
         """Run the query and the write in the caller's transaction, or else in their own."""
@@ -355,9 +387,13 @@ class JoinedWrite(WritePlan):
         # A locking clause that could not take its locks relies on validation.
         is_validated = not isinstance(dispatcher, TransactionDispatcher) or locking_queries(self._tree)
         strength = LockStrength.UPDATE if self._kind is Kind.DELETE else LockStrength.NO_KEY_UPDATE
-        answer: Answer = (
-            query() if is_validated else rows_to_write(run, self.schema, strength, query, self._identity)
-        )
+        answer: Answer
+        if is_validated:
+            answer = query()
+        else:
+            answer = rows_to_write(
+                run, self.schema, strength, query, self._old_columns, is_repeatable=self._is_repeatable
+            )
         if dispatcher.catalog().get(self.schema.name) != self.schema:
             self.rebind(params, dispatcher.catalog())
         if len(answer) > CHANGED_MAX:
@@ -371,14 +407,21 @@ class JoinedWrite(WritePlan):
             list(zip(answer.names[start + 1 : stop], answer._columns[start + 1 : stop], strict=True))
             for start, stop in pairwise(ends)
         ]
-        identity, *assigned = ([each for _, each in group] for group in groups[: len(self._selected) + 1])
+        old, *assigned = ([each for _, each in group] for group in groups[: len(self._selected) + 1])
+        identity, new = old[: len(self._identity)], list(self._new_values(assigned))
         seed = int.from_bytes(dispatcher.nonce()[:7])
-        if self._numbers_rows and len(np.unique(_hashes(seed, identity))) < len(answer):
-            raise NotSupportedError(
-                f"nextval() cannot number the equal rows of table {self.schema.name!r}; "
-                "add a serial column instead"
+        refs = [ColumnRef(each.id, each.type) for each in map(self.schema.column, self._identity)]
+        if self._numbers_rows:
+            identity = _with_occurrences(seed, identity)
+            first = np.flatnonzero(identity[-1].values == 0)
+            request = replace(
+                self._request(
+                    values, seed, refs, [take(x, first) for x in old], [take(x, first) for x in new]
+                ),
+                numbered=self._request(values, seed, [*refs, OCCURRENCE], identity, new),
             )
-        request = self._request(values, seed, identity, list(self._new_values(assigned)))
+        else:
+            request = self._request(values, seed, refs, identity, new)
         foreign = groups[len(self._selected) + 1 :]
 
         def outputs(returned: Answer) -> Answer:
@@ -416,9 +459,14 @@ class JoinedWrite(WritePlan):
                 yield fitted_column(self.schema.name, target, coerced_column(column, target))
 
     def _request(
-        self, values: ParamValues, seed: int, identity: Sequence[Column], assigned: Sequence[Column]
+        self,
+        values: ParamValues,
+        seed: int,
+        refs: Sequence[ColumnRef],
+        identity: Sequence[Column],
+        assigned: Sequence[Column],
     ) -> Request:
-        """Return the write of the rows with this `identity`."""
+        """Return the write of the rows whose columns `refs` have the values of `identity`."""
         schema, hashes = self.schema, _hashes(seed, identity)
         request = self._binding.request(values)
         parameters = list(request.parameters)
@@ -427,7 +475,6 @@ class JoinedWrite(WritePlan):
             parameters.append(value)
             return Parameter(len(parameters) - 1, kind, isinstance(value, tuple))
 
-        refs = [ColumnRef(each.id, each.type) for each in map(schema.column, self._identity)]
         hashed = Apply("row_hash", (parameter(seed, DataType.INT64), *refs), DataType.INT64)
         where: Term | None
         if not len(hashes):
@@ -441,6 +488,8 @@ class JoinedWrite(WritePlan):
         else:
             where = condition("in", hashed, parameter(tuple(hashes.tolist()), DataType.INT64))
         assignments, all_keys = list(request.shape.assignments), None
+        if OCCURRENCE in refs:
+            assignments = [Assignment(x.column, _drawn_separately(x.term)) for x in assignments]
         for at, column in enumerate(assigned):
             # A key that is not listed yields NULL.
             if column.valid is None:
@@ -472,7 +521,10 @@ class JoinedWrite(WritePlan):
         if foreign:
             hashes = _hashes(seed, identity)
             order = np.argsort(hashes)
-            rows = order[np.searchsorted(hashes[order], _hashes(seed, columns[: len(identity)]))]
+            written = columns[: len(self._identity)]
+            if self._numbers_rows:
+                written = _with_occurrences(seed, written)
+            rows = order[np.searchsorted(hashes[order], _hashes(seed, written))]
             for number, group in enumerate(foreign):
                 names += (f"{number}.{at}" for at in range(len(group)))
                 columns += (take(column, rows) for _, column in group)
@@ -502,6 +554,29 @@ class JoinedWrite(WritePlan):
 def _hidden(name: str) -> Node:
     """Return a constant output."""
     return Node("alias", this=literal(True), alias=identifier(name))
+
+
+def _numbered(table: Node, label: str) -> Node:
+    """Return an item of FROM with the columns of a table and `_ROW_NUMBER`."""
+    number = Node(
+        "alias", this=tree.function("row_number", over=Node("window")), alias=identifier(_ROW_NUMBER)
+    )
+    rows = Node("select", expressions=[Node("star"), number], from_=Node("from", this=table))
+    return Node("subquery", this=rows, alias=table_alias(label))
+
+
+def _with_occurrences(seed: int, rows: Sequence[Column]) -> list[Column]:
+    numbers = occurrences(_hashes(seed, rows).tolist())
+    return [*rows, Column(DataType.INT64, np.array(numbers, np.int64))]
+
+
+def _drawn_separately(term: Term) -> Term:
+    """Add `OCCURRENCE` to the hashes of the row from which a term derives its random values."""
+    if not isinstance(term, Apply):
+        return term
+    if term.op == "row_hash":
+        return replace(term, args=(*term.args, OCCURRENCE))
+    return replace(term, args=tuple(map(_drawn_separately, term.args)))
 
 
 def _hashes(seed: int, columns: Sequence[Column]) -> np.ndarray:

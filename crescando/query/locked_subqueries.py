@@ -1,11 +1,11 @@
-"""Rewrites a statement whose subqueries have locking clauses.
+"""Rewrites a statement whose subqueries must run exactly once, because they lock rows or are volatile.
 
-Each such subquery runs first, as a statement of its own, and the rows that it has locked take its place.
+Each such subquery runs first, as a statement of its own, and its result takes its place.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from itertools import count
 
 import numpy as np
@@ -89,6 +89,22 @@ def with_results(node: Node, execute: Callable[[Node], Answer]) -> Node:
         query.key, query.args = "select", _selecting(answer, f"\0locked {next(numbers)}").args
         query.linked()
     return node
+
+
+def with_materialized(node: Node, positions: Sequence[int], execute: Callable[[Node], Answer]) -> Node:
+    """Return a statement whose WITH queries at ascending `positions` are replaced by their results."""
+    node = node.copy()
+    clause = node.args["with_"]
+    for at in positions:
+        cte = clause.expressions[at]
+        query = Node(
+            "select",
+            expressions=[Node("star")],
+            from_=Node("from", this=Node("table", this=identifier(cte.alias))),
+            with_=clause.copy(expressions=clause.expressions[: at + 1]),
+        )
+        cte.args["this"] = _selecting(execute(query.linked()), f"\0common {at}")
+    return node.linked()
 
 
 def _standalone(query: Node) -> Node:

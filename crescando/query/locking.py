@@ -1,7 +1,8 @@
 """Plans queries with FOR UPDATE or FOR SHARE.
 
 A transaction with row locks runs the query with the identities of its rows as further outputs, locks those
-rows, and runs it again to see them as they are now. Any other transaction has its commit validate the query.
+rows, and runs it again to see them as they are now. A volatile query runs again only if one of those rows has
+changed. Any other transaction has its commit validate the query.
 """
 
 from __future__ import annotations
@@ -17,8 +18,9 @@ from crescando.client.binder.template import Params
 from crescando.client.data.answer import Answer
 from crescando.client.data.columns import take
 from crescando.client.execution.dispatcher import Dispatcher
-from crescando.client.execution.handles import PENDING, ReadHandle, StepsHandle
+from crescando.client.execution.handles import PENDING, ReadHandle, StepsHandle, read_together
 from crescando.client.execution.local_rows import hashable
+from crescando.client.execution.merge import rows_answer
 from crescando.client.expressions.expression import Literal
 from crescando.engine.statement.shape import Column
 from crescando.errors import ConflictError, NotSupportedError, TableChangedError
@@ -26,7 +28,7 @@ from crescando.protocol.commits import require_writable
 from crescando.query.locked_subqueries import locking_queries as locking_queries
 from crescando.query.locked_subqueries import require_lockable, with_clause_lifted, with_results
 from crescando.query.logical.binder import bind
-from crescando.query.logical.locked_tables import Identities
+from crescando.query.logical.locked_tables import Identities, LockedTable
 from crescando.query.plans import ParamValues, PlanContext, SqlPlan
 from crescando.query.running import StatementRun
 from crescando.query.select import TableQuery, plan_query, row_bounds
@@ -36,7 +38,7 @@ from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength, Node
 from crescando.transactions.dispatcher import StoredRow, TransactionDispatcher
 from crescando.transactions.flights import StatementFlight
-from crescando.transactions.layout import Values, identity_columns
+from crescando.transactions.layout import Values, identity_columns, layout_of
 from crescando.transactions.lock_modes import LockMode
 from crescando.transactions.locking_overlay import LISTED_MAX
 from crescando.transactions.moves import Trail
@@ -160,6 +162,7 @@ class _LockedRows:
 
     def __init__(self, context: PlanContext, node: Node, identities: Identities) -> None:
         self._tables, self._names = identities.tables, tuple(each.name for each in identities.columns)
+        self._is_repeatable = identities.is_repeatable
         for each in self._tables:
             if each.schema.followed:
                 require_writable(each.schema)
@@ -177,7 +180,11 @@ class _LockedRows:
     def run(self, run: StatementRun, transaction: TransactionDispatcher, values: ParamValues) -> Answer:
         offset, limit = row_bounds(self._bounds, values)
         _result(run, transaction.lock_tables([each.schema for each in self._tables], LockMode.LOCKED_ROWS))
-        if limit is None:
+        if not self._is_repeatable:
+            answer, chosen = self._lock_once(
+                run, transaction, values, None if limit is None else offset + limit
+            )
+        elif limit is None:
             with ExitStack() as stack:
                 trails = [
                     stack.enter_context(transaction.trails.recording(x.schema.id)) for x in self._tables
@@ -218,11 +225,10 @@ class _LockedRows:
     def _lock_first(
         self, run: StatementRun, transaction: TransactionDispatcher, values: ParamValues, n_wanted: int
     ) -> tuple[Answer, list[int]]:
-        skipping = [each.schema for each in self._tables if each.lock.wait == "skip locked"]
         held: set[StoredRow] = set()
         for n_passes in range(_MOVES_MAX):
             is_late = n_passes >= _PASSES_MAX
-            n_read = None if is_late else n_wanted + sum(map(transaction.count_locked, skipping))
+            n_read = None if is_late else n_wanted + self._count_skipped(transaction)
             answer, rows = self._read(run, values, n_read)
             chosen = [at for at, row in enumerate(rows) if held.issuperset(row)][:n_wanted]
             if is_late and len(chosen) == n_wanted:
@@ -232,6 +238,37 @@ class _LockedRows:
                 return answer, chosen
             held |= taken
         raise _always_moving()
+
+    def _lock_once(
+        self, run: StatementRun, transaction: TransactionDispatcher, values: ParamValues, n_wanted: int | None
+    ) -> tuple[Answer, list[int]]:
+        """Keep the first result whose rows have not changed before they were locked."""
+        held: set[StoredRow] = set()
+        for _ in range(_MOVES_MAX):
+            n_read = None if n_wanted is None else n_wanted + self._count_skipped(transaction)
+            answer, rows = self._read(run, values, n_read)
+            chosen, taken = self._lock(run, rows, n_wanted)
+            is_complete = len(chosen) == n_wanted or len(rows) != n_read
+            new = _parts(rows[at] for at in chosen) - held
+            if is_complete and taken >= new and self._are_unchanged(run, answer, new):
+                return answer, chosen
+            held |= taken
+        raise _always_moving()
+
+    def _are_unchanged(self, run: StatementRun, answer: Answer, stored: set[StoredRow]) -> bool:
+        for number, (table, columns) in enumerate(self._by_table(answer)):
+            width = len(identity_columns(table.schema))
+            rows = [row for row in _tuples(columns) if (number, row[:width]) in stored]
+            if rows and not _still_exist(run, table.schema, table.columns, rows):
+                return False
+        return True
+
+    def _count_skipped(self, transaction: TransactionDispatcher) -> int:
+        return sum(transaction.count_locked(x.schema) for x in self._tables if x.lock.wait == "skip locked")
+
+    def _by_table(self, answer: Answer) -> list[tuple[LockedTable, list[Column]]]:
+        columns = iter(answer._columns[-len(self._names) :])
+        return [(table, [next(columns) for _ in table.columns]) for table in self._tables]
 
     def _lock(
         self, run: StatementRun, rows: Sequence[Row], n_wanted: int | None
@@ -245,10 +282,9 @@ class _LockedRows:
         answer: Answer = self._keyed.run(run, ParamValues({**values, _LIMIT: limit}))
         if tuple(answer.names[-len(self._names) :]) != self._names:
             raise TableChangedError
-        columns = iter(answer._columns[-len(self._names) :])
         rows: list[list[StoredRow]] = [[] for _ in range(len(answer))]
-        for number, table in enumerate(self._tables):
-            identities = _tuples([next(columns) for _ in identity_columns(table.schema)])
+        for number, (table, columns) in enumerate(self._by_table(answer)):
+            identities = _tuples(columns[: len(identity_columns(table.schema))])
             for row, identity in zip(rows, identities, strict=True):
                 if not table.is_optional or any(each is not None for each in identity):
                     row.append((number, identity))
@@ -260,13 +296,15 @@ def rows_to_write(
     schema: TableSchema,
     strength: LockStrength,
     query: Callable[[], Answer],
-    identity: Sequence[str] = (),
+    columns: Sequence[str],
+    *,
+    is_repeatable: bool,
 ) -> Answer:
-    """Run a query whose first columns, the primary key or `identity`, find the rows that a write changes.
+    """Run a query whose first outputs are `columns` of the rows to write, beginning with any primary key.
 
     Under READ COMMITTED with locks, these rows are locked and read again. Otherwise the commit validates it.
     """
-    transaction, identity = run.dispatcher, schema.primary_key or identity
+    transaction, identity = run.dispatcher, schema.primary_key or columns
     assert isinstance(transaction, TransactionDispatcher)
     if not (transaction.mode.locks and transaction.mode.is_read_committed):
         return query()
@@ -281,9 +319,27 @@ def rows_to_write(
         if held.issuperset(keys):
             return answer
         held.update(_result(run, transaction.lock_matching(schema, identity, keys, strength)))
-        if held.issuperset(keys) and (n_passes := n_passes + 1) == _PASSES_MAX:
+        if not held.issuperset(keys):
+            continue
+        if not is_repeatable and _still_exist(run, schema, columns, _tuples(answer._columns[: len(columns)])):
+            return answer
+        if (n_passes := n_passes + 1) == _PASSES_MAX:
             break
     return query()
+
+
+def _still_exist(
+    run: StatementRun, schema: TableSchema, columns: Sequence[str], rows: Sequence[Values]
+) -> bool:
+    """Return whether locked rows have kept the values that they had in `columns` before the lock."""
+    transaction = run.dispatcher
+    assert isinstance(transaction, TransactionDispatcher)
+    layout, seed = layout_of(transaction.home, schema), int.from_bytes(transaction.nonce()[:7])
+    request = layout.read(*layout.among_rows(rows, seed, columns))
+    with transaction.not_writing():
+        (outcome,) = run.track(read_together(transaction, [request])).only_result(run.left_s)
+    current = rows_answer()(outcome)._columns
+    return set(_tuples([current[at] for at in layout.indices_of(columns)])).issuperset(rows)
 
 
 def _tuples(columns: Sequence[Column]) -> list[Values]:

@@ -8,26 +8,34 @@ joint read fails, they read separately and may see different states. The write h
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, TypeVar
 
 from crescando.client.binder.template import Params
 from crescando.client.execution.dispatcher import Dispatcher, Rebindable, SentOperation
 from crescando.client.execution.handles import read_together
 from crescando.errors import ReadFailedError, ReadLostError, TableChangedError
 from crescando.protocol.requests import ReadOutcome, Request
+from crescando.query.locking import LockingQuery
 from crescando.query.plans import SqlPlan
 from crescando.query.running import StatementRun
 
+T = TypeVar("T")
 
-def run_at_one_position(
-    write: SqlPlan, subqueries: Iterable[SqlPlan], run: StatementRun, params: Params
-) -> Any:
-    """Execute a write after reading its subqueries together.
+
+def at_one_position(
+    subqueries: Collection[SqlPlan],
+    run: StatementRun,
+    params: Params,
+    action: Callable[[StatementRun, Params], T],
+) -> T:
+    """Call `action`, which runs the subqueries in order, after reading them together.
 
     If that read fails or is lost, the subqueries run separately and may see different states.
     """
+    if len(subqueries) < 2 or any(isinstance(each, LockingQuery) for each in subqueries):
+        return action(run, params)
     dispatcher = run.dispatcher
     try:
         run.dispatcher = collector = _ReadCollector(dispatcher)
@@ -40,7 +48,7 @@ def run_at_one_position(
             with suppress(ReadFailedError, ReadLostError):
                 outcomes = run.track(read_together(dispatcher, requests)).result(run.left_s)
                 run.dispatcher = _Replayer(run, requests, outcomes)
-        return write.run(run, params)
+        return action(run, params)
     finally:
         run.dispatcher = dispatcher
 

@@ -15,8 +15,9 @@ from crescando.client.expressions.expression import Expr, InList, Literal, call
 from crescando.client.expressions.functions import all_of, any_of, concat, when
 from crescando.engine.expressions.decimals import format_decimal
 from crescando.engine.expressions.python_values import python_values
+from crescando.engine.statement.shape import Column
 from crescando.schema import DataType
-from crescando.sql.constant import physical, units_of
+from crescando.sql.constant import normalise, physical, units_of
 
 _BRANCHES_MAX = 32
 """With more distinct values than this, rows are looked up by one string key instead of an OR of branches."""
@@ -40,16 +41,23 @@ def quantified(
 
     With `is_filter`, the caller treats unknown as false, which allows a much smaller expression.
     """
-    pairs = zip(tested, answer.types, map(python_values, answer._columns), strict=True)
+    pairs = zip(tested, answer.types, map(_constants, answer._columns), strict=True)
     terms, columns = zip(*(_comparable(*each) for each in pairs), strict=True)
-    rows = list(dict.fromkeys(zip(*columns, strict=True)))
+    # Only the stored form has the order and equality of the type; an address, for one, is a string in Python.
+    stored = zip(*(each.to_list() for each in answer._columns), strict=True)
+    rows = dict(zip(stored, zip(*columns, strict=True), strict=True))
     if op == ("<>" if is_all else "="):
-        found = _member(terms, rows, has_unknown=is_all or not is_filter)
+        found = _member(terms, list(rows.values()), has_unknown=is_all or not is_filter)
         return ~found if is_all else found
     # The smallest value, the largest (NaN is above all) and a NULL decide every other comparison.
     values = sorted((x for (x,) in rows if x is not None), key=lambda x: (x != x, x))
     deciding = [*values[:1], *values[1:][-1:], *([None] if len(values) < len(rows) else [])]
-    return (all_of if is_all else any_of)(call(op, terms[0].term, each) for each in deciding)
+    return (all_of if is_all else any_of)(call(op, terms[0].term, *rows[each,]) for each in deciding)
+
+
+def _constants(column: Column) -> list[Any]:
+    values = python_values(column)
+    return list(map(normalise, values)) if column.type.is_packed else values
 
 
 class _KeyColumn(NamedTuple):

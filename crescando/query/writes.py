@@ -1,12 +1,13 @@
 """Plans UPDATE and DELETE, and what they share with INSERT: subqueries, SET lists and RETURNING.
 
 A subquery runs before its write, which is then translated again with the result as typed constants.
+A volatile WITH query that several subqueries read runs before those, so that they all see one result.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Self
 
@@ -44,7 +45,10 @@ from crescando.errors import (
     TypeMismatchError,
 )
 from crescando.protocol.requests import Request, WriteOutcome
+from crescando.query.correlation import shared_volatile_queries
+from crescando.query.locked_subqueries import with_materialized
 from crescando.query.locking import plan_locking
+from crescando.query.one_position import at_one_position
 from crescando.query.plans import (
     ParamValues,
     PlanContext,
@@ -54,6 +58,7 @@ from crescando.query.plans import (
     indented,
 )
 from crescando.query.quantified import LeftOperand, quantified
+from crescando.query.row_source import plan_row_source
 from crescando.query.running import StatementRun
 from crescando.query.sequence_functions import has_sequence_call
 from crescando.query.translate import COMPARISONS, TableScope, is_constant_query
@@ -95,6 +100,8 @@ class Subqueries:
     results: ParamValues | None
     """The statement's parameters and the `Answer` of each subquery, once they have run."""
     plans: dict[str, SqlPlan] = field(default_factory=dict)
+    nodes: dict[int, dict[str, Node]] = field(default_factory=dict)
+    """The subqueries by their offset in the statement, and then by their key."""
     count: int = 0
     has_values: bool = False
     """Whether a subquery is part of an expression, which must then be translated again with its result."""
@@ -150,6 +157,10 @@ class WriteScope(TableScope):
                 f"a subquery used as a value returned {len(answer)} rows; use IN or LIMIT 1", sqlstate="21000"
             )
         value, kind = Literal(answer.rows()[0][0] if len(answer) else None), answer.types[0]
+        is_null_argument = value.value is None and node.parent.key == "function" and self.parsed.source
+        if is_null_argument or (kind.is_packed and not kind.is_number):
+            # The Python value does not determine the type.
+            return value.cast(kind)
         # A predicate must see the type that it has in a query, whereas a stored value adapts to its column.
         # An exact number that is only compared needs no cast, which would prevent a lookup by key.
         if kind.is_number and (kind.is_float or node.parent.key not in _PREDICATES):
@@ -188,22 +199,30 @@ class WriteScope(TableScope):
 
     def subquery(self, node: Node, *, is_exists: bool = False) -> Placeholder:
         """Plan a query and return the parameter that will hold its result."""
+        is_row_source = node.parent is not None and node.parent.key == "insert"
+        while node.key == "subquery" and sum(map(bool, node.args.values())) == 1:
+            node = node.this
+        offset = max(each.start for each in node.walk())
+        known = self._subqueries.nodes.setdefault(offset, {})
+        if offset >= 0:  # The binder repeats some operands, whose copies must have one result.
+            for key, other in known.items():
+                if other.equals(node):
+                    return Placeholder(key)
         key = f"\0subquery {self._subqueries.count}"
+        known[key] = node
         self._subqueries.count += 1
         if self._subqueries.results is not None:
             return Placeholder(key)
-        while node.key == "subquery" and sum(map(bool, node.args.values())) == 1:
-            node = node.this
         added = {}
         if common := self.parsed.tree.args.get("with_"):
-            if node.args.get("with_"):
-                raise self.parsed.unsupported(
-                    node, "WITH both before and inside a write is not supported; merge them"
-                )
             added["with_"] = common
+            if node.args.get("with_"):
+                node = Node("subquery", this=node)
         if is_exists and node.key == "select" and not node.args.get("limit"):
             added["limit"] = Node("limit", expression=literal(1))
-        self._subqueries.plans[key] = plan_locking(self._context, node.copy(**added))
+        # An INSERT plans its rows last, so any other subquery is already known.
+        plan = plan_row_source if is_row_source and not self._subqueries.plans else plan_locking
+        self._subqueries.plans[key] = plan(self._context, node.copy(**added))
         return Placeholder(key)
 
     def set_list(self, owner: Node) -> list[tuple[tuple[str, ...], Node]]:
@@ -277,6 +296,8 @@ class WritePlan(RequestPlan):
     skips_duplicates = False
     checks_skipped_rows = True
     """Whether a row must satisfy the CHECK constraints even if a conflict keeps it from being inserted."""
+    _materialized: Sequence[int] = ()
+    """The positions of the WITH queries that run before the subqueries."""
 
     def __init__(self, context: PlanContext, node: Node, results: ParamValues | None = None) -> None:
         super().__init__(context, node)
@@ -288,6 +309,9 @@ class WritePlan(RequestPlan):
         if self.subqueries.count:
             self.is_immediate = False
             self._planned = context, node
+            if len(self.subqueries.plans) > 1 and node.args.get("with_"):
+                queries = [x for each in self.subqueries.nodes.values() for x in each.values()]
+                self._materialized = shared_volatile_queries(context, node, queries)
         elif node.args.get("with_"):
             raise context.parsed.unsupported(
                 node.args["with_"], "WITH is not supported in a write without a subquery"
@@ -339,8 +363,23 @@ class WritePlan(RequestPlan):
         values.update({key: coerced(values[given], kind) for key, (given, kind) in self._stored.items()})
         return values
 
+    def subplans(self) -> Collection[SqlPlan]:
+        """See `SqlPlan.subplans`. Those that read a materialized WITH query are planned by `resolved`."""
+        return () if self._materialized else super().subplans()
+
     def resolved(self, run: StatementRun, params: Params) -> ParamValues:
         """Run the subqueries, and return their results with the parameters."""
+        if self._materialized:
+            context, node = self._planned
+            # The results are passed on in the same way as those of locking subqueries.
+            context = replace(context, parsed=replace(context.parsed, locks=True))
+            node = with_materialized(
+                node, self._materialized, lambda x: plan_locking(context, x).run(run, params)
+            )
+            write = type(self)(
+                replace(context, parsed=replace(context.parsed, tree=node)), node
+            ).guard_names()
+            return at_one_position(write.subplans(), run, params, write.resolved)
         values = self.values(params)
         values.update({key: plan.run(run, params) for key, plan in self.subqueries.plans.items()})
         return values

@@ -22,6 +22,7 @@ from crescando.client.execution.claims import furthest_keys
 from crescando.client.execution.local_rows import columns_of, outcome_of, outputs_of, physical_rows
 from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.futures.waiting import Steps
+from crescando.engine.expressions.row_hash import hash_each
 from crescando.engine.scalar.terms import cast_for_column, compile_term, smallest_cause
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import read_failed, rows_rejected
@@ -31,6 +32,7 @@ from crescando.errors import ConflictError, TransactionTooLargeError
 from crescando.protocol.commits import CONFLICT_MESSAGE
 from crescando.protocol.requests import MultiPartRead, ReadOutcome, Request
 from crescando.sql.tree import LockStrength
+from crescando.transactions.equal_rows import OCCURRENCE, occurrences
 from crescando.transactions.layout import (
     FEW,
     Parts,
@@ -440,7 +442,8 @@ class Overlay:
         for key, _, _ in changes:
             self.set_row(key, None)
         self.log.append(self.layout.delete(request.shape.where, request.parameters))
-        self.log.append(self.layout.write(Kind.INSERT, [after for _, _, after in changes]))
+        if rows := [after for _, _, after in changes if after is not None]:
+            self.log.append(self.layout.write(Kind.INSERT, rows))
         return changes
 
     def _update_or_delete(self, request: Request) -> Steps[Count]:
@@ -450,6 +453,12 @@ class Overlay:
             request, changes = yield from self._evaluate_on_keys(self.locker, request)
         else:
             request, changes = yield from self._evaluate(request)
+        if request.numbered is not None and changes:
+            old = {key: row for key, row, _ in changes if row is not None}
+            numbers = occurrences(hash_each(self.reads.seed(), list(old.values())))
+            if any(numbers):
+                rows = [(key, (*row, n)) for (key, row), n in zip(old.items(), numbers, strict=True)]
+                return (yield from self._write_numbered(request, request.numbered, rows))
         if any(layout.indices[each.column] in layout.placing_indices for each in shape.assignments):
             return (yield from self._move(request, changes))
         for key, _, after in changes:
@@ -457,6 +466,23 @@ class Overlay:
         if changes:
             self.log.append(request)
         return self._write_result(shape, changes)
+
+    def _write_numbered(
+        self, request: Request, numbered: Request, rows: Sequence[tuple[Any, Values]]
+    ) -> Steps[Count]:
+        """Apply `numbered` to the rows that `request` matches, each of which ends with its `OCCURRENCE`."""
+        indices = {**self.layout.indices, OCCURRENCE.column: len(self.layout.ids)}
+        assert numbered.shape.where is not None
+        is_selected = compile_term(numbered.shape.where, indices, numbered.parameters)
+        selected = [(key, row, True) for key, row in rows if is_selected(row)]
+        changes: list[RowChange] = [
+            (key, row[:-1], after[:-1] if type(after) is tuple else after)
+            for key, row, after in self._changes(numbered, indices, selected)
+        ]
+        result = self._write_result(request.shape, changes)
+        kept = [(key, row[:-1], row[:-1]) for key, row in rows if not is_selected(row)]
+        yield from self._replace_rows(request, [*changes, *kept])
+        return result
 
     def _evaluate_on_keys(self, locker: Locker, update: Request) -> Steps[tuple[Request, list[RowChange]]]:
         """Like `_evaluate`, for an update whose new values decide how strongly it must lock its rows.
@@ -483,13 +509,19 @@ class Overlay:
     def _evaluate(self, request: Request) -> Steps[tuple[Request, list[RowChange]]]:
         """Return an update or delete as the commit must send it, and its changes."""
         where, local = yield from self._candidates(request)
-        indices, columns = self.layout.indices, self.layout.schema.columns
+        matching = self._matching(where, request.parameters, local)
+        return request, [*self._changes(request, self.layout.indices, matching)]
+
+    def _changes(
+        self, request: Request, indices: dict[int, int], matching: Iterable[tuple[Any, Values, Any]]
+    ) -> list[tuple[Any, Values, Any]]:
+        columns = self.layout.schema.columns
         assignments = [
             (indices[each.column], compile_term(each.term, indices, request.parameters), each.term.type)
             for each in request.shape.assignments
         ]
-        changes: list[RowChange] = []
-        for key, row, truth in self._matching(where, request.parameters, local):
+        changes = []
+        for key, row, truth in matching:
             after: Any = None if truth is True else truth
             if truth is True and assignments:
                 after = list(row)
@@ -497,7 +529,7 @@ class Overlay:
                     after[index] = cast_for_column(columns[index], term(row), kind)
                 after = smallest_cause(after) or tuple(after)
             changes.append((key, row, after))
-        return request, changes
+        return changes
 
     def _write_result(self, shape: Shape, changes: list[RowChange]) -> Count:
         """Return the result of a write, or raise its row errors."""

@@ -236,3 +236,41 @@ def test_many_rows(shared, key):
     assert shared.sql("SELECT count(*) FROM t WHERE n = 2 * id AND s = 'w' || id").rows() == [(n,)]
     assert shared.sql("DELETE FROM t USING u WHERE k = -id AND m > 2").affected == n - 1
     assert shared.sql("SELECT id FROM t").rows() == [(1,)]
+
+
+@pytest.mark.parametrize(
+    ("query", "path"),
+    [
+        ("SELECT k, sum(n) AS total FROM u JOIN t ON id = k WHERE n > ? GROUP BY k", "Shared join"),
+        ("SELECT g, rank() OVER (ORDER BY sum(n)) AS place FROM t WHERE n > ? GROUP BY g", "1 fragment"),
+    ],
+)
+def test_inserted_rows_come_from_shared_joins_and_fragments(store, query, path):
+    expected = rows(store.subsession(execution="duckdb").sql(query, (0,)))
+    store.sql("DROP TABLE IF EXISTS copied")
+    store.sql(f"CREATE TABLE copied AS {query.replace('?', '0')}")
+    store.sql(f"INSERT INTO copied {query}", (0,))
+    with store.begin() as transaction:
+        transaction.sql(f"INSERT INTO copied {query}", (0,))
+        transaction.sql("DELETE FROM t")
+        transaction.sql(f"INSERT INTO copied {query}", (0,))
+
+    assert rows(store.sql("SELECT * FROM copied")) == sorted(expected * 3, key=repr)
+    assert path in repr(store.sql(f"EXPLAIN INSERT INTO copied {query}", (0,)).rows())
+
+
+def test_equal_rows_are_written_separately(store):
+    store.sql("DELETE FROM u")
+    store.sql("INSERT INTO u (k) SELECT 1 FROM generate_series(1, 100)")
+    with store.begin() as transaction:
+        transaction.sql("INSERT INTO u SELECT * FROM u")
+        transaction.sql("SAVEPOINT complete")
+        assert transaction.sql("DELETE FROM u USING t WHERE random() < 2").affected == 200
+        transaction.sql("ROLLBACK TO complete")
+        changed = transaction.sql("UPDATE u SET m = id FROM t WHERE random() < 0.15 RETURNING *").rows()
+        inside = rows(transaction.sql("SELECT * FROM u"))
+
+    assert 45 < len(changed) < 145
+    assert all(len(row) == 7 and row[1] == row[3] for row in changed)
+    kept = [(1, None, None)] * (200 - len(changed))
+    assert rows(store.sql("SELECT * FROM u")) == inside == sorted(row[:3] for row in changed) + kept

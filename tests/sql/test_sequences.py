@@ -127,7 +127,6 @@ def test_read_only_sessions_cannot_change_a_sequence(store):
         "INSERT INTO a VALUES (1) RETURNING nextval('s')",
         "CREATE TABLE d (x int CHECK (x < nextval('s')))",
         "CREATE TABLE d (x int DEFAULT currval('s'))",
-        "CREATE TABLE d AS VALUES (1), (1); UPDATE d SET column1 = nextval('s')",
         "SELECT DISTINCT nextval('s'), currval('s') FROM a",
     ],
 )

@@ -23,8 +23,8 @@ from crescando.query.ddl import changes
 from crescando.query.ddl.elements import with_column, with_constraints
 from crescando.query.describe import describe
 from crescando.query.insert import InsertPlan
-from crescando.query.locking import plan_locking
 from crescando.query.plans import ParamValues, PlanContext
+from crescando.query.row_source import plan_row_source
 from crescando.query.running import StatementRun, verified
 from crescando.schema import (
     COLUMNS_MAX,
@@ -53,7 +53,7 @@ def create_table(run: StatementRun, context: PlanContext, params: ParamValues) -
         raise RefusedError(Refused.TABLE_EXISTS(table=name))
     outputs: tuple[ColumnDef, ...] = ()
     if node.expression is not None:
-        answer = plan_locking(context, node.expression.copy()).run(run, params)
+        answer = plan_row_source(context, node.expression.copy()).run(run, params)
         outputs = _outputs(replace(context.parsed, tree=node.expression.copy()), answer, context.catalog)
     schema = with_initial_access(_schema(node, name, outputs, context.catalog), context.catalog, role)
     for key in schema.enforced:

@@ -25,6 +25,7 @@ from crescando.query.logical.plan import (
     Source,
     Table,
 )
+from crescando.query.logical.volatility import is_repeatable
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.information_schema import is_system_table
 from crescando.sql.tree import RowLock
@@ -37,6 +38,8 @@ class LockedTable(NamedTuple):
     schema: TableSchema
     lock: RowLock
     is_optional: bool
+    columns: tuple[str, ...]
+    """Those that the query also returns. They begin with the `identity_columns`."""
 
 
 def refusal(query: Query, place: str, fix: str) -> NotSupportedError:
@@ -53,11 +56,13 @@ class Identities:
         The new plan. The given one is unchanged.
     tables : list of LockedTable
     columns : list of ColumnDef
-        The further outputs: the `identity_columns` of each table in turn.
+        The further outputs: the `LockedTable.columns` of each table in turn.
+    is_repeatable : bool
+        If false, they are whole rows, so that a change can be detected without running the query again.
     """
 
     def __init__(self, query: Query) -> None:
-        self._root = query
+        self._root, self.is_repeatable = query, is_repeatable(query)
         self.tables: list[LockedTable] = []
         self.columns: list[ColumnDef] = []
         self._unmatched = {name.lower() for name in query.node.value.tables}
@@ -117,13 +122,16 @@ class Identities:
             case Derived() if is_named or not self._root.parsed.source:
                 raise refusal(self._root, "for a WITH query", "move the clause into that query")
             case Table() if not is_system_table(source.schema):
-                self.tables.append(LockedTable(source.schema, lock, is_optional))
-                return self._table(source)
+                names = identity_columns(source.schema)
+                if not self.is_repeatable:
+                    names = tuple(dict.fromkeys((*names, *source.columns)))
+                self.tables.append(LockedTable(source.schema, lock, is_optional, names))
+                return self._table(source, names)
         return source, []
 
-    def _table(self, table: Table) -> tuple[Table, list[Field]]:
+    def _table(self, table: Table, names: tuple[str, ...]) -> tuple[Table, list[Field]]:
         schema, first = table.schema, table.fields[0]
-        fields, names = dict(zip(table.columns, table.fields, strict=True)), identity_columns(schema)
+        fields = dict(zip(table.columns, table.fields, strict=True))
         for name in names:
             fields.setdefault(name, Field(name, first.label, first.item))  # A view may not use the column.
             output = f"\0identity {len(self.columns)} {schema.name}.{name}"

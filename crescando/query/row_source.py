@@ -1,0 +1,38 @@
+"""Plans the query of INSERT ... SELECT and CREATE TABLE AS, with shared joins and the cut."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+from crescando.client.binder.template import Params
+from crescando.query.cut.plan import plan_select
+from crescando.query.joins.plan import SharedJoin
+from crescando.query.joins.scheduler import JoinScheduler
+from crescando.query.locking import plan_locking
+from crescando.query.plans import PlanContext, SqlPlan
+from crescando.query.running import StatementRun
+from crescando.query.select import AnalyticPlan
+from crescando.sql.tree import Node
+
+
+def plan_row_source(context: PlanContext, node: Node) -> SqlPlan:
+    """Plan the only query of a write. Its reads cannot share a log position with those of another."""
+    plan = plan_locking(context, node)
+    if isinstance(plan, AnalyticPlan):
+        plan = plan_select(replace(context, parsed=replace(context.parsed, tree=node)))
+    return _ScheduledJoin(context, plan) if isinstance(plan, SharedJoin) else plan
+
+
+class _ScheduledJoin(SqlPlan):
+    """Passes a join to the scheduler, as the executor does for one that is a whole statement."""
+
+    def __init__(self, context: PlanContext, join: SharedJoin) -> None:
+        super().__init__(context)
+        self._join = join
+
+    def run(self, run: StatementRun, params: Params) -> Any:
+        return JoinScheduler.of(run.dispatcher).run(self._join, run, params)
+
+    def explain(self, run: StatementRun, params: Params) -> list[str]:
+        return self._join.explain(run, params)
