@@ -1,0 +1,1 @@
+"""Generates statements that compose all operators, and compares their results. See docs/sql-tests.md."""

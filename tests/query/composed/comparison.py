@@ -1,0 +1,202 @@
+"""Runs the statements of a seed in the store, in the store without rewrites and cuts, and in PostgreSQL."""
+
+from collections import Counter
+from contextlib import ExitStack, closing, contextmanager
+from datetime import timedelta
+from decimal import Decimal
+from random import Random
+from typing import NamedTuple
+from unittest.mock import patch
+
+import crescando
+from benchmarks.peers.databases.postgres_server import SETTINGS, PostgresServer
+from crescando.query.analytic import AnalyticQuery
+from crescando.query.cut import plan as cut
+from crescando.query.cut.cutter import Cutter
+from crescando.query.joins.scheduler import JoinScheduler
+from tests.query.composed.expressions import render
+from tests.query.composed.statements import Statements, contents, definition
+from tests.query.composed.vocabulary import TABLES
+
+STATEMENTS_PER_SEED = 50
+
+
+class Outcome(NamedTuple):
+    rows: list | None = None
+    affected: int | None = None
+    stored: list | None = None
+    error: str | None = None
+
+
+class Difference(NamedTuple):
+    seed: int
+    number: int
+    sql: str
+    parameters: list | None
+    outcomes: dict[str, Outcome]
+
+    def __str__(self):
+        lines = [f"seed {self.seed}, statement {self.number}: {self.sql}", f"parameters: {self.parameters}"]
+        return "\n  ".join(lines + [f"{name}: {outcome}" for name, outcome in self.outcomes.items()])
+
+
+def _canonical(value):
+    """Return a string that equal values of one type share."""
+    if isinstance(value, Decimal):
+        return f"{value.normalize() + 0:f}n"
+    if isinstance(value, float):
+        return f"{value + 0:.12g}f"
+    if isinstance(value, timedelta):
+        return f"{value.total_seconds()}s"
+    return repr(list(value) if isinstance(value, tuple) else value)
+
+
+def _rows(rows, *, is_sorted=False):
+    shown = [" ".join(map(_canonical, row)) for row in rows]
+    return shown if is_sorted else sorted(shown)
+
+
+@contextmanager
+def postgres():
+    """Yield a connection to a new server, which returns the Python types that the store does."""
+    from psycopg.types.string import TextLoader
+
+    settings = {**SETTINGS, "shared_buffers": "16MB", "max_wal_size": "64MB", "statement_timeout": "20s"}
+    with closing(PostgresServer(1 << 27, settings=settings)) as server, server.connect() as connection:
+        connection.prepare_threshold = None
+        for name in ("jsonb", "uuid"):
+            connection.adapters.register_loader(name, TextLoader)
+        yield connection
+
+
+@contextmanager
+def _counting_paths(counts):
+    """Count the calls that succeed, for each path of execution and each split."""
+
+    def counting(owner, name, label):
+        function = getattr(owner, name)
+
+        def counted(*args, **options):
+            result = function(*args, **options)
+            counts[label(*args) if callable(label) else label] += 1
+            return result
+
+        return patch.object(owner, name, counted)
+
+    with (
+        counting(AnalyticQuery, "run", "uncut in DuckDB"),
+        counting(cut, "_remainder", "remainders"),
+        counting(JoinScheduler, "run", "shared joins"),
+        counting(Cutter, "_apply", lambda cutter, rule, *_: rule.__name__),
+    ):
+        yield
+
+
+class Comparison(ExitStack):
+    """The database of one seed. Each statement starts from the same rows, so any one can run alone."""
+
+    def __init__(self, oracle, seed, counts=None):
+        super().__init__()
+        self.oracle, self.seed, self.counts = oracle, seed, Counter() if counts is None else counts
+        self.dialect = "crescando" if seed % 4 == 3 else "postgres"
+        rng = Random(seed)
+        self._contents = {table: contents(rng, table) for table in TABLES}
+        self._views = {}
+        store = crescando.open(dialect="postgres", storages=3 if seed % 5 == 4 else 1, timeout_s=60)
+        self._store = self.enter_context(store)
+        self.sessions = {
+            execution: self.enter_context(store.subsession(dialect=self.dialect, execution=execution))
+            for execution in ("auto", "duckdb")
+        }
+        oracle.execute("DROP SCHEMA public CASCADE; CREATE SCHEMA public")
+        for table in TABLES:
+            for sql in (definition(table), *self._contents[table]):
+                oracle.execute(sql)
+                store.sql(sql)
+
+    def create_views(self):
+        """Yield a difference for each view that only PostgreSQL accepts."""
+        for number, depth in enumerate([0, 0, 1]):
+            rng, name = Random(f"{self.seed} view {number}"), f"v{number}"
+            query = Statements(rng, self.dialect, self._views).query(depth)
+            sql, _, _ = render(f"CREATE VIEW {name} AS {query.sql}", rng, self.dialect, has_parameters=False)
+            if _attempt(self._in_postgres, sql, None, False).error:
+                continue
+            self.oracle.execute(sql)
+            try:
+                self.sessions["auto"].sql(sql)
+                self._views[name] = query.columns
+            except crescando.errors.CrescandoError as error:
+                if self.dialect == "postgres":
+                    yield Difference(self.seed, -1, sql, None, {"auto": Outcome(error=str(error))})
+
+    def check(self, number):
+        """Return the first difference of a statement, which may run again with other values."""
+        rng = Random(f"{self.seed} {number}")
+        statement = Statements(rng, self.dialect, self._views).statement()
+        has_parameters, executions = rng.random() < 0.25, rng.choices([1, 4], weights=[9, 1])[0]
+        self.counts["writes" if statement.table else "queries"] += 1
+        for _ in range(executions):
+            literal, sql, values = render(
+                statement.template, rng, self.dialect, has_parameters=has_parameters
+            )
+            outcomes = self.outcomes(statement, literal, sql, values)
+            if not self.agree(statement, outcomes):
+                return Difference(self.seed, number, sql, values, outcomes)
+        return None
+
+    def outcomes(self, statement, literal, sql, values):
+        """Return the outcome of each executor, or none if the reference rejects the statement."""
+        outcomes = {}
+        if self.dialect == "postgres":
+            outcomes["postgres"] = _attempt(self._in_postgres, literal, statement.table, statement.is_sorted)
+            if outcomes["postgres"].error:
+                self.counts["rejected by PostgreSQL"] += 1
+                return {}
+        outcomes["duckdb"] = _attempt(self._in_store, "duckdb", statement, sql, values)
+        with _counting_paths(self.counts):
+            outcomes["auto"] = _attempt(self._in_store, "auto", statement, sql, values)
+        if all(each.error for each in outcomes.values()):
+            self.counts["rejected by the store's dialect"] += 1
+            return {}
+        self.counts[f"executions in the dialect {self.dialect}"] += 1
+        self.counts["executions with rows"] += bool(outcomes["auto"].rows or outcomes["auto"].affected)
+        return outcomes
+
+    def agree(self, statement, outcomes):
+        if statement.invariant is None:
+            return all(each == outcomes["auto"] for each in outcomes.values())
+        before = _rows(self._store.sql(f"SELECT * FROM {statement.table}"))
+        return all(not x.error and statement.invariant(x.rows, before, x.stored) for x in outcomes.values())
+
+    def _in_postgres(self, sql, table, is_sorted):
+        with self.oracle.transaction(force_rollback=True):
+            cursor = self.oracle.execute(sql)
+            rows = _rows(cursor, is_sorted=is_sorted) if cursor.description else []
+            if table is None:
+                return Outcome(rows)
+            return Outcome(rows, cursor.rowcount, _rows(self.oracle.execute(f"SELECT * FROM {table}")))
+
+    def _in_store(self, execution, statement, sql, values):
+        result = self.sessions[execution].sql(sql, values)
+        rows = _rows(result.rows(), is_sorted=statement.is_sorted)
+        if statement.table is None:
+            return Outcome(rows)
+        stored = _rows(self._store.sql(f"SELECT * FROM {statement.table}"))
+        for restoring in self._contents[statement.table]:
+            self._store.sql(restoring)
+        return Outcome(rows, result.affected, stored)
+
+
+def _attempt(run, *args):
+    try:
+        return run(*args)
+    except Exception as error:  # noqa: BLE001 - an internal error is a difference too
+        return Outcome(error=f"{type(error).__name__}: {error}")
+
+
+def differences(oracle, seed, counts=None, numbers=range(STATEMENTS_PER_SEED)):
+    """Yield the differences among some statements of a seed, and add to `counts`."""
+    with Comparison(oracle, seed, counts) as comparison:
+        yield from comparison.create_views()
+        yield from filter(None, map(comparison.check, numbers))
