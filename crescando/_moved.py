@@ -70,6 +70,7 @@ MOVED: dict[str, tuple[str, ...]] = {
     "assembly": ("composition.assembly",),
     "backend": ("backend.loop_backend",),
     "client.answer": ("client.data.answer",),
+    "client.alteration.views": ("query.view_changes",),
     "client.arrow": ("client.data.arrow",),
     "client.base": ("protocol.requests", "client.execution.backend", "client.futures.pending"),
     "client.batch": ("client.futures.pending",),

@@ -6,6 +6,7 @@ import configparser
 import shutil
 import subprocess
 import sys
+from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 
 import grimp
@@ -14,6 +15,8 @@ import pytest
 from tests.layering import Fault, check, module_name
 
 ROOT = Path(__file__).parent.parent
+
+ACYCLIC = ("crescando.catalog", "crescando.client.data", "crescando.transactions")
 
 
 def test_every_module_keeps_the_rules() -> None:
@@ -158,3 +161,30 @@ def test_planted_import_cycle_is_found(context, tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)
 
     assert mutual_imports("planted") == [("planted.a", "planted.b")]
+
+
+def import_cycle(graph, package):
+    """Return the modules of a cycle of any length within a package, or an empty set."""
+    modules = {package, *graph.find_descendants(package)}
+    imported = {each: graph.find_modules_directly_imported_by(each) & modules for each in modules}
+    try:
+        TopologicalSorter(imported).prepare()
+    except CycleError as error:
+        return set(error.args[1])
+    return set()
+
+
+def test_acyclic_packages_have_no_import_cycle():
+    graph = grimp.build_graph("crescando", cache_dir=None)
+
+    for package in ACYCLIC:
+        assert import_cycle(graph, package) == set()
+
+
+def test_planted_cycle_of_three_modules_is_found():
+    graph = grimp.ImportGraph()
+    graph.add_module("planted")
+    for importer, imported in ("ab", "bc", "ca", "da"):
+        graph.add_import(importer=f"planted.{importer}", imported=f"planted.{imported}")
+
+    assert import_cycle(graph, "planted") == {"planted.a", "planted.b", "planted.c"}

@@ -88,7 +88,7 @@ def _from_counter_table(
 
 def _overlay(connection: Connection, schema: TableSchema) -> Overlay | None:
     transaction = connection._transaction
-    return None if transaction is None else transaction._dispatcher._overlays.get(schema.name)
+    return None if transaction is None else transaction._dispatcher._work.overlays.get(schema.name)
 
 
 def _largest_uncommitted(connection: Connection, schema: TableSchema, column: str) -> int:

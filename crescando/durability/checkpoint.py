@@ -14,8 +14,9 @@ import msgspec
 import numpy as np
 from msgspec.structs import replace
 
-from crescando.client.data.arrow import arrow_table, column_from_arrow, stored_arrow
+from crescando.client.data.arrow import arrow_table, column_from_arrow
 from crescando.client.data.arrow_results import result_array
+from crescando.client.data.arrow_stored import stored_arrow
 from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.durability import format as stored
 from crescando.durability.catalog import schemas_of

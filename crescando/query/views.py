@@ -15,7 +15,6 @@ from crescando.catalog.namespaces import located
 from crescando.catalog.originals import Original
 from crescando.catalog.user_types import EnumType
 from crescando.client.alteration.attempts import SchemaChange
-from crescando.client.alteration.views import following_views
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.locks import require_unlocked
 from crescando.client.expressions.expression import ColumnName, resolve
@@ -29,6 +28,7 @@ from crescando.query.expansion import opened
 from crescando.query.logical.binder import bind
 from crescando.query.plans import PlanContext
 from crescando.query.running import StatementRun, verified
+from crescando.query.view_changes import following_views
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, TableSchema, dependent_views, sources_of
 from crescando.sql.clock import CLOCK
 from crescando.sql.parser import parse, quote_name

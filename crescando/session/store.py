@@ -39,7 +39,7 @@ from crescando.client.bulk.tickets import (
 from crescando.client.data.answer import Answer
 from crescando.client.data.inference import schema_from
 from crescando.client.execution.backend import Backend
-from crescando.client.execution.dispatcher import Catalog, Dispatcher, LockSettings, Party
+from crescando.client.execution.dispatcher import Catalog, Dispatcher, LockSettings, Party, ViewPlanner
 from crescando.client.execution.handles import ControlHandle, WriteBatchHandle, WriteHandle
 from crescando.client.execution.sql_types import SqlHandle, SqlResult, SqlRunner
 from crescando.client.execution.subsessions import ReadOnlyDispatcher, SubsessionDispatcher, refuse_change
@@ -53,6 +53,8 @@ from crescando.errors import ClosedError, SpecError, StatementError, UnknownTabl
 from crescando.protocol.pins import PinnedPart, PinTicket
 from crescando.query.description import Description
 from crescando.query.dialects import NATIVE, POSTGRES, VisibleSchemas, checked_dialect
+from crescando.query.view_changes import following_views
+from crescando.query.views import is_readable
 from crescando.registry import Choice
 from crescando.schema import DataType, Partition, TableSchema
 from crescando.session.executors import Executors
@@ -125,7 +127,9 @@ class Session:
         dialect: str = NATIVE,
     ) -> None:
         backend.timeout_s = checked_timeout(timeout_s, TIMEOUT_S_DEFAULT)
-        self._open(Dispatcher(backend, backend.timeout_s), name, atomic_statements, dialect)
+        dispatcher = Dispatcher(backend, backend.timeout_s)
+        dispatcher.view_planner = ViewPlanner(following_views, is_readable)
+        self._open(dispatcher, name, atomic_statements, dialect)
 
     def _open(self, dispatcher: Dispatcher, name: str, atomic_statements: bool, dialect: str) -> None:
         self._dispatcher, self._dialect = dispatcher, checked_dialect(dialect)

@@ -3,7 +3,8 @@
 A transaction records its reads and buffers its writes; the commit validates the reads and applies the
 writes at one log position. See ``docs/internals/transactions.md``.
 
-Reading order: mode, dispatcher, flights, overlay, layout, sender, reads, limits, ending, commit,
-read_point, savepoints, retry; then guarded, infallible, update_guards and blind_updates; for row locks,
-lock_modes, locks, rounds, moves, locking_overlay, keyless_locking, row_statements and versions.
+Reading order: mode, dispatcher, flights, workspace, runner, overlay, layout, sender, reads, limits,
+completion, ending, commit, read_point, savepoints, retry; then guarded, infallible, update_guards and
+blind_updates; for row locks, lock_modes, locks, lookups, effects, rounds, moves, locking_overlay,
+keyless_locking, locking_reads, row_statements and versions.
 """

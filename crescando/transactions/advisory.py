@@ -25,7 +25,8 @@ from crescando.errors import (
     StatementError,
 )
 from crescando.sql.tree import LockStrength
-from crescando.transactions.locks import Locker, LockTable, Name, lock_timeout
+from crescando.transactions.layout import Name
+from crescando.transactions.locks import Locker, LockTable, lock_timeout
 from crescando.types import ProcessId
 
 Key = tuple[int, ...]

@@ -10,9 +10,10 @@ from crescando.errors import ReadCancelledError
 from crescando.protocol.requests import Request
 from crescando.transactions.blind_updates import BlindUpdates
 from crescando.transactions.commit import commit
+from crescando.transactions.effects import Effects
 from crescando.transactions.locks import Locker
 from crescando.transactions.overlay import Overlay
-from crescando.transactions.rounds import Effects, Rounds
+from crescando.transactions.rounds import Rounds
 from crescando.transactions.sender import Sender
 
 T = TypeVar("T")

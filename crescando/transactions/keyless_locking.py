@@ -21,6 +21,7 @@ from crescando.errors import ConflictError
 from crescando.protocol.commits import CONFLICT_MESSAGE
 from crescando.protocol.requests import Request
 from crescando.sql.tree import LockStrength
+from crescando.transactions.effects import Effects
 from crescando.transactions.layout import (
     Predicate,
     TableLayout,
@@ -31,11 +32,11 @@ from crescando.transactions.layout import (
     shifted,
 )
 from crescando.transactions.locking_overlay import LISTED_MAX
-from crescando.transactions.locks import Locker
+from crescando.transactions.locks import LockedRow, Locker
+from crescando.transactions.lookups import Found
 from crescando.transactions.moves import Trails
 from crescando.transactions.overlay import FETCHES_MAX, KeylessOverlay, LocalRows, Mark, RowChange, exclude
 from crescando.transactions.reads import ReadSet, RecordedRead, check_shape
-from crescando.transactions.rounds import Effects, Found
 from crescando.transactions.sender import Sender
 
 
@@ -185,7 +186,7 @@ class KeylessLockingOverlay(KeylessOverlay):
         for hashed, row, name in zip(hashes, stored, names, strict=True):
             if hashed not in self._expected:
                 locker.remember(self._expected, hashed, (row, counts[hashed]))
-                locker.remember(locker.rows, name, (layout, row, {}, self.reads.position))
+                locker.remember(locker.rows, name, LockedRow(layout, row, {}, self.reads.position))
             elif self._expected[hashed][1] != counts[hashed]:
                 raise ConflictError(CONFLICT_MESSAGE)
 

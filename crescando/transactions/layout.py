@@ -50,8 +50,10 @@ from crescando.protocol.requests import Request
 from crescando.schema import DataType, TableSchema
 from crescando.sql.tree import LockStrength
 from crescando.transactions.infallible import fixed_columns
-from crescando.transactions.locks import Name
 from crescando.types import FULL_RING, KeyRange
+
+Name = tuple[int, tuple[int, ...], tuple[Any, ...]]
+"""The name of a lock: the ids of a table and of the columns of a unique key, and their values."""
 
 Values = tuple[Any, ...]
 """A row in schema order, a key, or the parameters of a statement."""

@@ -8,7 +8,8 @@ from typing import Literal, NamedTuple
 
 from crescando.client.execution.dispatcher import Dispatcher, Party
 from crescando.sql.tree import LockStrength
-from crescando.transactions.locks import LockTable, Name, NameWait, TableWait
+from crescando.transactions.layout import Name
+from crescando.transactions.locks import LockTable, NameWait, TableWait
 from crescando.transactions.table_locks import NAMES, LockMode
 
 _ROW_MODES = LockMode.ACCESS_SHARE, LockMode.ROW_SHARE, LockMode.EXCLUSIVE, LockMode.ACCESS_EXCLUSIVE

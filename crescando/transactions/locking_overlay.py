@@ -18,13 +18,15 @@ from crescando.errors import ConflictError
 from crescando.protocol.commits import CONFLICT_MESSAGE
 from crescando.protocol.requests import ReadOutcome, Request
 from crescando.sql.tree import LockStrength
-from crescando.transactions.layout import TableLayout, Values
-from crescando.transactions.locks import LockedRow, Locker, Name
+from crescando.transactions.effects import Effects
+from crescando.transactions.layout import Name, TableLayout, Values
+from crescando.transactions.locks import LockedRow, Locker
+from crescando.transactions.lookups import Found, Lookup
 from crescando.transactions.moves import Trail
 from crescando.transactions.overlay import KeyedOverlay, LocalRows, RowChange, are_same, exclude
 from crescando.transactions.probes import Probe
 from crescando.transactions.reads import ReadSet
-from crescando.transactions.rounds import SHARED_MAX, Effects, Found, Lookup, Rounds
+from crescando.transactions.rounds import SHARED_MAX, Rounds
 from crescando.transactions.sender import Sender
 from crescando.types import Position
 
@@ -84,7 +86,7 @@ class LockingOverlay(KeyedOverlay):
         if key in self._locked:
             return self._base[key]
         if passed is not None:
-            row, position = passed[2].get(key, passed[1]), passed[3]
+            row, position = passed.written.get(key, passed.found), passed.position
         else:
             rows = yield from self._look_up_one(self._by_key, key)
             row, position = rows[0] if rows else None, self.reads.position
@@ -133,8 +135,8 @@ class LockingOverlay(KeyedOverlay):
                 self._tentative.append(((), key, name, before))
             if key in self._locked or key in self._rows:
                 continue
-            if passed is not None and passed[0] is layout:
-                self._keep(key, name, passed[2].get(key, passed[1]), passed[3])
+            if passed is not None and passed.layout is layout:
+                self._keep(key, name, passed.written.get(key, passed.found), passed.position)
             else:
                 unknown.append((key, name))
         if unknown:
@@ -145,7 +147,7 @@ class LockingOverlay(KeyedOverlay):
     def _keep(self, key: Values, name: Name, row: Values | None, position: int) -> None:
         self._base[key] = row
         self.locker.remember(self._locked, key, [] if row is None else [row])
-        self.locker.remember(self.locker.rows, name, (self.layout, row, self._rows, position))
+        self.locker.remember(self.locker.rows, name, LockedRow(self.layout, row, self._rows, position))
 
     def lock_rows(self, keys: Sequence[Values], strength: LockStrength) -> Steps[Sequence[Values]]:
         """See `Overlay.lock_rows`. The statement releases the keys that have no row."""
@@ -293,8 +295,8 @@ class LockingOverlay(KeyedOverlay):
         layout, locker, rows, unknown = self.layout, self.locker, {}, []
         for key, name in zip(keys, self._names(keys), strict=True):
             if locker.is_contended(name) and not self.has_read(key):
-                if (known := locker.seen_row(name, is_committed=True)) is not None and known[0] is layout:
-                    rows[key] = known[1]
+                if (known := locker.seen_row(name, is_committed=True)) is not None and known.layout is layout:
+                    rows[key] = known.found
                 else:
                     unknown.append(key)
         if unknown:
@@ -383,9 +385,9 @@ class LockingOverlay(KeyedOverlay):
         """Return whether another transaction has only locked the row, so that an insert need not wait."""
         is_contended = self.locker.is_contended(name) and not self.has_read(key)
         known = self.locker.seen_row(name, is_committed=True) if is_contended else None
-        if not known or known[0] is not self.layout or known[1] is None or key in known[2]:
+        if not known or known.layout is not self.layout or known.found is None or key in known.written:
             return False
-        self._base[key] = known[1]
+        self._base[key] = known.found
         return True
 
     def _replace_rows(self, request: Request, changes: list[RowChange]) -> Steps[list[RowChange]]:

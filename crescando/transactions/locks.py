@@ -21,11 +21,14 @@ from __future__ import annotations
 import threading
 import time
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import chain, takewhile
 from typing import Any
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from crescando.client.execution.dispatcher import Dispatcher, LockSettings, Party
 from crescando.client.futures.promise import Promise
@@ -39,6 +42,7 @@ from crescando.errors import (
 )
 from crescando.protocol.commits import HeldLock, lock_stamp
 from crescando.sql.tree import LockStrength
+from crescando.transactions.layout import Name, TableLayout, Values
 from crescando.transactions.lock_modes import LockMode
 from crescando.types import NO_POSITION
 
@@ -48,11 +52,18 @@ LOCKS_MAX = 100_000
 TICK_S = 0.05
 """How often waits are checked for a timeout or an idle holder."""
 
-Name = tuple[int, tuple[int, ...], tuple[Any, ...]]
-"""The ids of a table and of some columns, and their values: a primary key or another unique value."""
 
-LockedRow = tuple[Any, Any, dict[Any, Any], int]
-"""A table's layout, a row as its holder found it, the holder's own rows, and the position of that read."""
+class LockedRow(Struct, frozen=True):
+    """What the holder of a lock knows of its row, so that the next holder need not read it."""
+
+    layout: TableLayout
+    found: Values | None
+    """The row as the holder found it, or None if it did not exist."""
+    written: Mapping[Values, Values | None]
+    """A live view of the rows that the holder has written in the table, by key."""
+    position: int
+    """The position at which `found` was read."""
+
 
 _ABSENT: Any = object()
 
@@ -364,7 +375,7 @@ class Locker:
             self._table.writers.pop(self, None)
         rows = self.rows
         return [
-            (lock_stamp(name, strength), rows[name][3] if name in rows else NO_POSITION)
+            (lock_stamp(name, strength), rows[name].position if name in rows else NO_POSITION)
             for name, strength in self.held.copy().items()
         ]
 
@@ -565,7 +576,7 @@ class Locker:
             for name in self._lent if position is not None else ():
                 for other in table.holders.get(name, ()):
                     if (row := other.rows.get(name)) is not None:
-                        other.rows[name] = *row[:3], max(row[3], position or 0)
+                        other.rows[name] = replace(row, position=max(row.position, position or 0))
             granted, outcome = table.grant(names), self._outcome
             self.lenders = []
         if wait is not None:
@@ -574,7 +585,7 @@ class Locker:
             outcome.set_result(position is not None)
         for each in granted:
             row = rows.get(each.name) if isinstance(each, NameWait) and each.name not in self._lent else None
-            each.granted.set_result(each.row or (row and (*row[:3], position or 0)))
+            each.granted.set_result(each.row or (row and replace(row, position=position or 0)))
 
     def abandon(self) -> None:
         """Like `close`, but safe to call from a finalizer."""

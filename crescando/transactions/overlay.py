@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from itertools import count
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.msgpack import encode
 from msgspec.structs import replace
@@ -32,9 +32,11 @@ from crescando.errors import ConflictError, TransactionTooLargeError
 from crescando.protocol.commits import CONFLICT_MESSAGE
 from crescando.protocol.requests import MultiPartRead, ReadOutcome, Request
 from crescando.sql.tree import LockStrength
+from crescando.transactions.effects import Effects
 from crescando.transactions.equal_rows import OCCURRENCE, occurrences
 from crescando.transactions.layout import (
     FEW,
+    Name,
     Parts,
     Predicate,
     TableLayout,
@@ -44,14 +46,11 @@ from crescando.transactions.layout import (
     lock_order,
     projector,
 )
-from crescando.transactions.locks import Locker, Name
+from crescando.transactions.locks import Locker
 from crescando.transactions.moves import Moves
 from crescando.transactions.reads import ReadSet, RecordedRead
 from crescando.transactions.sender import Sender
 from crescando.types import FULL_RING
-
-if TYPE_CHECKING:
-    from crescando.transactions.rounds import Effects
 
 CHANGED_MAX = 1 << 20
 """Maximum number of rows that one update or delete may fetch into the client."""

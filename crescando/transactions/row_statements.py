@@ -29,12 +29,11 @@ from crescando.sql.tree import LockStrength
 from crescando.transactions.blind_updates import BlindUpdates
 from crescando.transactions.enforcement import Tables
 from crescando.transactions.infallible import is_total
-from crescando.transactions.layout import TableLayout, Values, projector
+from crescando.transactions.layout import Name, TableLayout, Values, projector
 from crescando.transactions.lock_modes import LockMode
 from crescando.transactions.locking_overlay import LockingOverlay
-from crescando.transactions.locks import Name
+from crescando.transactions.lookups import Lookup
 from crescando.transactions.overlay import Overlay
-from crescando.transactions.rounds import Lookup
 from crescando.types import FULL_RING
 
 _PLANS_MAX = 256
@@ -200,12 +199,14 @@ class ByKey(_Statement):
             # PostgreSQL waits only for a row that matches.
             known = locker.seen_row(name)
             row = (
-                known[1] if known and known[0] is self._layout else (yield from overlay.row(key, None, None))
+                known.found
+                if known and known.layout is self._layout
+                else (yield from overlay.row(key, None, None))
             )
             if row is None or (test and test(row, parameters) is not True):
                 return None
             passed = yield from locker.acquire(name, strength, borrows=borrows)
-            if passed is not None and passed[0] is not self._layout:
+            if passed is not None and passed.layout is not self._layout:
                 return None
         is_blind = self._is_blind and not overlay.has_read(key)
         row = yield from overlay.row(key, None if strength is None else name, passed)

@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from crescando.errors import UnknownSavepointError
-from crescando.transactions.deferral import Deferral, DeferralMark
-from crescando.transactions.locks import Locker
+from crescando.transactions.deferral import DeferralMark
 from crescando.transactions.overlay import EMPTY, Mark, Overlay
+from crescando.transactions.workspace import Workspace
 
 if TYPE_CHECKING:
     from crescando.transactions.drafts.catalog import Definitions
-    from crescando.transactions.drafts.draft import Draft
-    from crescando.transactions.table_locks import TableLocks
 
 
 @dataclass(slots=True, eq=False)
@@ -33,21 +31,14 @@ class _Savepoint:
 class Savepoints:
     """A stack of named savepoints, in which a newer one hides an older one of its name.
 
-    The arguments are live views of the transaction's overlays, the handles of its statements in worker
-    threads, and its failed statements. A rollback truncates the last two, so that the commit does not raise
-    the unread error of a write that was undone.
+    `handles` and `failed` are the transaction's own lists of its statements in worker threads and of its
+    failed statements. A rollback truncates them, so that the commit does not raise the unread error of a
+    write that was undone.
     """
 
-    draft: Draft | None = None
-    table_locks: TableLocks | None = None
-
-    deferral: Deferral | None = None
-
-    def __init__(
-        self, overlays: Collection[Overlay], handles: list[Any], failed: list[Any], locker: Locker | None
-    ) -> None:
-        self._locker = locker
-        self._overlays, self._handles, self._failed = overlays, handles, failed
+    def __init__(self, work: Workspace, handles: list[Any], failed: list[Any]) -> None:
+        self._work, self._locker = work, work.locker
+        self._overlays, self._handles, self._failed = work.overlays.values(), handles, failed
         self._stack: list[_Savepoint] = []
 
     def submit(self, verb: str, name: str) -> Callable[[], None]:
@@ -67,15 +58,17 @@ class Savepoints:
         return partial(self._revert, self._stack[index])
 
     def _mark(self, savepoint: _Savepoint) -> None:
-        savepoint.deferral = self.deferral.mark() if self.deferral else None
+        work = self._work
+        savepoint.deferral = work.used_enforcement.deferred.mark() if work.used_enforcement else None
         savepoint.n_failed, savepoint.locks = len(self._failed), self._locker.mark() if self._locker else 0
         savepoint.marks = {each: each.mark() for each in self._overlays}
-        savepoint.definitions = self.draft.mark() if self.draft else None
-        savepoint.table_locks = self.table_locks.mark() if self.table_locks else 0
+        savepoint.definitions = work.draft.mark() if work.draft else None
+        savepoint.table_locks = work.used_table_locks.mark() if work.used_table_locks else 0
 
     def _revert(self, savepoint: _Savepoint) -> None:
-        if self.deferral is not None:
-            self.deferral.revert(savepoint.deferral)
+        work = self._work
+        if work.used_enforcement is not None:
+            work.used_enforcement.deferred.revert(savepoint.deferral)
         del self._failed[savepoint.n_failed :]
         for each in {*self._overlays, *savepoint.marks}:  # DDL sets overlays aside.
             each.revert(savepoint.marks.get(each, EMPTY))
@@ -86,7 +79,7 @@ class Savepoints:
             for each in self._overlays:
                 if not (each.layout.schema.id in locked or each.log or each.reads.completed):
                     each.is_used = False
-        if self.draft is not None:
-            self.draft.revert(savepoint.definitions, savepoint.marks)
-        if self.table_locks is not None:
-            self.table_locks.revert(savepoint.table_locks)
+        if work.draft is not None:
+            work.draft.revert(savepoint.definitions, savepoint.marks)
+        if work.used_table_locks is not None:
+            work.used_table_locks.revert(savepoint.table_locks)

@@ -5,7 +5,6 @@ import random
 import pytest
 
 import crescando
-from crescando.client.alteration import changes
 from crescando.durability import backup
 from crescando.errors import NotSupportedError, RefusedError, UnknownTableError
 from crescando.query import view_renaming
@@ -244,7 +243,8 @@ def test_a_swap_in_a_transaction_is_seen_by_another_client(store):
 
 @pytest.mark.parametrize("actions", ["RENAME TO u", "RENAME a TO z, RENAME k TO a, RENAME z TO k"])
 def test_a_view_that_is_created_meanwhile_follows(store, monkeypatch, actions):
-    following_views = changes.following_views
+    planner = store._dispatcher.view_planner
+    following_views = planner.following_views
 
     def racing(*arguments):
         monkeypatch.undo()
@@ -252,7 +252,7 @@ def test_a_view_that_is_created_meanwhile_follows(store, monkeypatch, actions):
             create_views(other, ["SELECT a FROM t"])
         return following_views(*arguments)
 
-    monkeypatch.setattr(changes, "following_views", racing)
+    monkeypatch.setattr(planner, "following_views", racing)
     store.sql(f"ALTER TABLE t {actions}")
     assert read(store, "v0") == [(1,), (10,), (20,)]
 

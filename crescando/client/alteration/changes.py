@@ -15,7 +15,7 @@ from crescando.client.alteration.copies import create_copy, fill, on_copy, with_
 from crescando.client.alteration.definitions import Alteration, Requirements, prepared_schema, requirements
 from crescando.client.alteration.dependents import cascaded, dependents, require_readable_views
 from crescando.client.alteration.validation import Rows, extreme, verify, verify_not_null
-from crescando.client.alteration.views import following_views, renamed_columns, views_on
+from crescando.client.alteration.views import renamed_columns, views_on
 from crescando.client.binder.arguments import ExpressionLike
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.locks import Locked, require_unlocked, table_of
@@ -94,7 +94,7 @@ def apply_alteration(
         require_readable_views(dispatcher, alteration.remaining(catalog), old, new)
         needed = requirements(alteration.remaining(catalog), old, alteration)
         others = [*needed.other_tables, *(each.name for each in alteration.referrers)]
-        views = following_views(alteration.remaining(catalog), old, new)
+        views = dispatcher.root.view_planner.following_views(alteration.remaining(catalog), old, new)
         statement.announce([*needed.relinked, *others, *sources_of(catalog, [*views, old])])
         # If a name passes to another column, the catalog cannot detect a new view on it; a lock can.
         if not needed.needs_rows and names.keys().isdisjoint(new.column_names):
@@ -110,7 +110,7 @@ def apply_alteration(
             # A view may have been created before the lock, which does not change the table's version.
             current = alteration.remaining(statement.backend.catalog())
             require_readable_views(dispatcher, current, old, new)
-            views = following_views(current, old, new)
+            views = dispatcher.root.view_planner.following_views(current, old, new)
             _alter_locked(statement, held, held[name], alteration, needed, views)
 
     statement.run(attempt)

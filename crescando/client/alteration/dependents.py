@@ -108,7 +108,6 @@ def _grouping_views(
     views = [each for each in dependent_views(catalog.values(), old.name) if "group" in each.view.lower()]
     if not views:
         return []
-    from crescando.query.views import is_readable
-
+    is_readable = dispatcher.root.view_planner.is_readable
     after = {**catalog, old.name: replace(old, primary_key=key if all(key) else ())}
     return [x for x in views if not is_readable(dispatcher, after, x) and is_readable(dispatcher, catalog, x)]

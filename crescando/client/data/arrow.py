@@ -12,6 +12,7 @@ from typing import Any
 
 import numpy as np
 
+from crescando.client.data.arrow_stored import large_type, stored_arrow
 from crescando.client.data.columns import (
     Mask,
     check_nullable,
@@ -20,7 +21,7 @@ from crescando.client.data.columns import (
     null_column,
     string_column,
 )
-from crescando.client.data.decimals import arrow_decimals, units_from_arrow
+from crescando.client.data.decimals import units_from_arrow
 from crescando.client.data.sources import normalise_column
 from crescando.datatypes.intervals import Interval
 from crescando.engine import kernels
@@ -42,9 +43,6 @@ _VENDOR = "crescando"
 
 _TOO_FINE = "the value is finer than a microsecond; round it to microseconds"
 
-_LARGE_BYTES = 1 << 31
-"""Size from which strings need Arrow's large types, because the plain ones have 32-bit offsets."""
-
 
 def column_from_arrow(array: Any, definition: ColumnDef, *, nan_is_null: bool = False) -> Column:
     """Copy an Arrow array from `normalise_column` into a column, or raise `TypeMismatchError`."""
@@ -60,7 +58,7 @@ def column_from_arrow(array: Any, definition: ColumnDef, *, nan_is_null: bool = 
         array = _as_json(array, definition).cast(kind := pa.large_string())
     if form_of(definition) is UUID and types.is_large_binary(kind):
         return column_from_list(array.to_pylist(), definition)
-    if target.is_textual and target.descriptor.is_plain and kind == _large(pa, target):
+    if target.is_textual and target.descriptor.is_plain and kind == large_type(pa, target):
         return check_nullable(_from_strings(array, definition, valid), definition)
     if types.is_large_string(kind):
         strings = _from_strings(array, ColumnDef(definition.name, DataType.STRING), valid)
@@ -170,10 +168,6 @@ def _relocated(
     return TypeMismatchError.of_value(column.name, row, error.problem or str(error), error.sqlstate)
 
 
-def _large(pa: Any, kind: DataType) -> Any:
-    return pa.large_binary() if kind.descriptor.stored is bytes else pa.large_string()
-
-
 def _fill_nulls(pa: Any, array: Any) -> Any:
     """Return a primitive array as a NumPy array with 0 for NULL."""
     if array.null_count:
@@ -258,32 +252,3 @@ def arrow_table(names: Sequence[str], columns: Sequence[Column]) -> Any:
     import pyarrow as pa
 
     return pa.Table.from_arrays([stored_arrow(pa, column) for column in columns], names=list(names))
-
-
-def stored_arrow(pa: Any, column: Column) -> Any:
-    """Return one column of `arrow_table`."""
-    mask = None if column.valid is None else ~column.valid
-    if column.type.is_textual:
-        return _string_array(pa, column)
-    if column.type.is_decimal:
-        return arrow_decimals(pa, column)
-    return pa.array(column.values, mask=mask).cast(column.type.descriptor.arrow(pa))
-
-
-def _string_array(pa: Any, column: Column) -> Any:
-    """Return a string or bytes column as an Arrow array without a dictionary."""
-    kind, wide = (
-        pa.binary() if column.type.is_packed else column.type.descriptor.arrow(pa),
-        _large(pa, column.type),
-    )
-    n, valid = len(column), column.valid
-    if len(column.strings) == 0:
-        return pa.nulls(n, kind)
-    strings = column.strings.take(
-        column.values if valid is None else np.where(valid, column.values, 0), valid
-    )
-    is_wide = len(strings.heap) >= _LARGE_BYTES
-    offsets = strings.offsets.astype(np.int64 if is_wide else np.int32, copy=False)
-    present = None if valid is None else pa.py_buffer(np.packbits(valid, bitorder="little"))
-    buffers = [present, pa.py_buffer(offsets), pa.py_buffer(strings.heap)]
-    return pa.Array.from_buffers(wide if is_wide else kind, n, buffers)

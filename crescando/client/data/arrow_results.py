@@ -9,7 +9,7 @@ from typing import Any
 
 import numpy as np
 
-from crescando.client.data.arrow import stored_arrow
+from crescando.client.data.arrow_stored import stored_arrow
 from crescando.datatypes import intervals
 from crescando.datatypes.array_literals import Shifted
 from crescando.datatypes.arrays import LAYOUTS

@@ -19,7 +19,7 @@ import threading
 import time
 from asyncio import AbstractEventLoop, _get_running_loop
 from collections import OrderedDict
-from collections.abc import Hashable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
@@ -99,6 +99,16 @@ class WriteOrder(Protocol):
 
     def end_backoff(self) -> None:
         """Stop waiting between attempts."""
+
+
+@dataclass(slots=True)
+class ViewPlanner:
+    """The functions of the SQL planner that a change of a table needs for the views on it."""
+
+    following_views: Callable[[Catalog, TableSchema, TableSchema], list[TableSchema]]
+    """Returns the new definitions of the views that must follow a table from one version to the next."""
+    is_readable: Callable[[Dispatcher, Catalog, TableSchema], bool]
+    """Returns whether a view's query is valid in a catalog."""
 
 
 class PrivateTables(Protocol):
@@ -205,6 +215,9 @@ class Dispatcher:
 
     order: WriteOrder
     """Set by the session."""
+
+    view_planner: ViewPlanner
+    """Set on `root` by the session."""
 
     def __init__(self, backend: Backend, timeout_s: float = TIMEOUT_S_DEFAULT) -> None:
         self.backend = backend

@@ -12,11 +12,11 @@ from crescando.catalog.constraints import ForeignKey
 from crescando.catalog.names import PUBLIC, SCHEMA, TOMBSTONE_ENTRY, Namespace, marker_of
 from crescando.catalog.namespaces import new_entry, require_room
 from crescando.client.alteration.attempts import SchemaChange
-from crescando.client.alteration.views import following_views
 from crescando.client.execution.dispatcher import Catalog
 from crescando.errors import OUTDATED, PostgresError, RefusedError
 from crescando.query.ddl.user_types import commit_catalog, with_type_replaced, without_objects
 from crescando.query.running import StatementRun
+from crescando.query.view_changes import following_views
 from crescando.schema import TableSchema
 from crescando.sql.clock import CLOCK
 from crescando.sql.dialects import SYSTEM_SCHEMAS

@@ -12,7 +12,7 @@ from postgres_schedules import PostgresSessions, Schedule, ScheduleError, Server
 from test_postgres_dialect import referee  # noqa: F401
 
 from crescando.transactions import locks
-from crescando.transactions.dispatcher import TransactionDispatcher
+from crescando.transactions.runner import StatementRunner
 from tests.scale import scaled
 
 
@@ -62,8 +62,8 @@ def test_the_ledger_finds_a_for_update_that_releases_its_lock(both, monkeypatch)
         self._locker.revert(mark)
         return outcomes
 
-    lock_one = TransactionDispatcher._lock_one
-    monkeypatch.setattr(TransactionDispatcher, "_lock_one", lock_briefly)
+    lock_one = StatementRunner.lock_one
+    monkeypatch.setattr(StatementRunner, "lock_one", lock_briefly)
     assert_found(both, "lost update")
 
 

@@ -7,7 +7,7 @@ import pytest
 
 import crescando
 from crescando.errors import CrescandoError
-from crescando.transactions import dispatcher, row_statements
+from crescando.transactions import row_statements, runner
 from tests.scale import scaled
 
 TABLES = {
@@ -80,7 +80,7 @@ def history(seed):
 def first_difference(monkeypatch, seed):
     planned = history(seed)
     with monkeypatch.context() as patch:
-        patch.setattr(dispatcher, "row_statement", lambda *_: None)
+        patch.setattr(runner, "row_statement", lambda *_: None)
         return next((pair for pair in zip(planned, history(seed), strict=True) if pair[0] != pair[1]), None)
 
 

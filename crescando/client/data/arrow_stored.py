@@ -1,0 +1,48 @@
+"""Converts a column to an Arrow array of its stored values."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import numpy as np
+
+from crescando.client.data.decimals import arrow_decimals
+from crescando.engine.statement.shape import Column
+from crescando.schema import DataType
+
+_LARGE_BYTES = 1 << 31
+"""Size from which strings need Arrow's large types, because the plain ones have 32-bit offsets."""
+
+
+def stored_arrow(pa: Any, column: Column) -> Any:
+    """Return a column as an Arrow array, in which packed values are binary."""
+    mask = None if column.valid is None else ~column.valid
+    if column.type.is_textual:
+        return _string_array(pa, column)
+    if column.type.is_decimal:
+        return arrow_decimals(pa, column)
+    return pa.array(column.values, mask=mask).cast(column.type.descriptor.arrow(pa))
+
+
+def large_type(pa: Any, kind: DataType) -> Any:
+    """Return the Arrow type with 64-bit offsets for strings or bytes."""
+    return pa.large_binary() if kind.descriptor.stored is bytes else pa.large_string()
+
+
+def _string_array(pa: Any, column: Column) -> Any:
+    """Return a string or bytes column as an Arrow array without a dictionary."""
+    kind, wide = (
+        pa.binary() if column.type.is_packed else column.type.descriptor.arrow(pa),
+        large_type(pa, column.type),
+    )
+    n, valid = len(column), column.valid
+    if len(column.strings) == 0:
+        return pa.nulls(n, kind)
+    strings = column.strings.take(
+        column.values if valid is None else np.where(valid, column.values, 0), valid
+    )
+    is_wide = len(strings.heap) >= _LARGE_BYTES
+    offsets = strings.offsets.astype(np.int64 if is_wide else np.int32, copy=False)
+    present = None if valid is None else pa.py_buffer(np.packbits(valid, bitorder="little"))
+    buffers = [present, pa.py_buffer(offsets), pa.py_buffer(strings.heap)]
+    return pa.Array.from_buffers(wide if is_wide else kind, n, buffers)

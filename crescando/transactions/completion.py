@@ -1,0 +1,56 @@
+"""Choose how a transaction commits: with its DDL, in a round, on its own, or by validation alone."""
+
+from __future__ import annotations
+
+from crescando.client.futures.waiting import Steps
+from crescando.errors import (
+    ReadCancelledError,
+    ReadLostError,
+    RefusedError,
+    is_contention,
+)
+from crescando.protocol.requests import SchemaChanged
+from crescando.transactions.commit import validate_read_only
+from crescando.transactions.ending import Ending
+from crescando.transactions.workspace import Workspace, schema_conflict
+
+
+def complete(work: Workspace, *, has_writes: bool) -> Steps[int | None]:
+    """Validate the reads and, if `has_writes`, apply the writes. Return the position of a sent commit."""
+    overlays = list(work.overlays.values())
+    ending = work.ending = Ending(work.sender, overlays, work.blind)
+    locker, is_read_committed = work.locker, work.mode.is_read_committed
+    if has_writes and locker is not None and work.rounds.trails.active:
+        for overlay in overlays:
+            work.rounds.trails.report(overlay.layout.schema.id, overlay.moves)
+    # Other clients learn of locked rows only through a commit.
+    must_send = has_writes and locker is not None and bool(locker.rows)
+    may_share = is_read_committed and (must_send or (has_writes and any(x.log for x in overlays)))
+    try:
+        if has_writes and work.draft is not None and work.draft.is_used:
+            yield from locker.await_lenders() if locker else ()
+            return (yield from work.draft.commit_steps(ending, locker.listed() if locker else ()))
+        if may_share and locker is not None and (steps := ending.in_round(work.rounds, locker)):
+            return (yield from steps)
+        if locker is not None and locker.lenders:
+            yield from locker.await_lenders()
+        writes = [request for each in overlays for request in each.writes()] if has_writes else []
+        if not (writes or must_send):
+            if is_read_committed or work.read_point.is_found:
+                return None
+            if (yield from validate_read_only(work.sender, overlays)):
+                return None
+        return (yield from ending.alone(writes))
+    except (SchemaChanged, RefusedError) as error:
+        ending.is_sent = False
+        yield (refreshed := work.backend.refresh_catalog())
+        catalog, used = refreshed.result(), [each.layout.schema for each in work.overlays.values()]
+        has_schema_changes = work.draft is not None and work.draft.is_used
+        is_same = not (has_schema_changes and is_contention(error)) and all(
+            catalog.get(each.name) == each for each in used
+        )
+        raise (
+            error if is_same and isinstance(error, RefusedError) else schema_conflict(used, catalog)
+        ) from None
+    except (ReadLostError, ReadCancelledError) as error:
+        raise work.translated(error) from None

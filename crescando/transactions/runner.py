@@ -1,0 +1,369 @@
+"""Execute the statements of a transaction, each as a generator that runs against its table's `Overlay`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from itertools import chain
+from typing import Any, TypeVar
+
+from crescando.client.execution.batches import statements_of, writes_of
+from crescando.client.execution.claims import identities_of, logged_keys
+from crescando.client.execution.dispatcher import Rebindable
+from crescando.client.execution.generation import Generation
+from crescando.client.execution.merge import Resent
+from crescando.client.futures.waiting import Steps
+from crescando.engine.statement.shape import Kind
+from crescando.engine.write_results import Count
+from crescando.errors import (
+    ReadFailedError,
+    RefusedError,
+    RowsRejectedError,
+    StatementError,
+    TransactionTooLargeError,
+)
+from crescando.protocol.commits import require_writable
+from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
+from crescando.schema import TableSchema
+from crescando.sql.tree import LockStrength
+from crescando.transactions.commit import validate_read_only
+from crescando.transactions.conflicts import depends_on_rows, write_resolving
+from crescando.transactions.enforcement import Write
+from crescando.transactions.layout import layout_of
+from crescando.transactions.locking_overlay import LockingOverlay
+from crescando.transactions.locking_reads import read_locked
+from crescando.transactions.locks import Locker
+from crescando.transactions.overlay import Mark, Overlay
+from crescando.transactions.read_point import Repeats
+from crescando.transactions.row_statements import ByKey, row_statement
+from crescando.transactions.table_locks import LockMode
+from crescando.transactions.workspace import Workspace, schema_conflict
+
+V = TypeVar("V")
+
+RECOVERABLE = StatementError, ReadFailedError, RowsRejectedError, TransactionTooLargeError
+"""Errors after which the transaction continues without the statement."""
+
+
+class StatementRunner:
+    """Provides the steps of each kind of statement. The caller runs one statement at a time."""
+
+    generation: Generation | None = None
+    """The latest generation of identity values, which a rollback must settle."""
+
+    def __init__(self, work: Workspace) -> None:
+        self._work, self._home, self._sender = work, work.home, work.sender
+        self._locker, self._blind = work.locker, work.blind
+
+    def statement(self, steps: Steps[list[Any]], repeats: Repeats) -> Steps[list[Any]]:
+        """Run a statement, between taking the snapshot and validating a transaction that has not written."""
+        if self._work.needs_snapshot:
+            yield from self._sender.take_snapshot()
+            self._work.needs_snapshot = False
+            if self._work.draft is not None and (snapshot := self._sender.snapshot) is not None:
+                snapshot.schemas = self._work.draft.catalog.over(snapshot.schemas)
+        outcomes = yield from steps if self._locker is None else self.locking(self._locker, steps)
+        if any(each.log for each in self._work.overlays.values()):
+            self._work.read_point.close()
+        elif not (self._sender.snapshot or self._work.mode.is_read_committed or self._work.n_writing):
+            yield from self._work.read_point.advance(repeats)
+        return outcomes
+
+    def locking(self, locker: Locker, steps: Steps[V]) -> Steps[V]:
+        """Run a statement, which keeps its locks only if it succeeds."""
+        mark, has_failed, home = locker.begin(), True, self._home
+        try:
+            if home.backend is not home.unordered.backend:
+                yield home.order.barrier()
+            if locker.lenders:
+                yield from self._work.await_lenders(locker)
+            outcomes = yield from steps
+            has_failed = False
+        except Exception:
+            locker.revert(mark)
+            raise
+        finally:
+            locker.end()
+            for each in self._work.overlays.values():
+                each.end_statement(has_failed=has_failed)
+        return outcomes
+
+    def with_locks(self, request: Request, source: Rebindable, inputs: Any) -> Steps[list[Any]]:
+        """Run one request of READ COMMITTED with locks, by `on_row` if possible."""
+        outcome = yield from self.on_row(request)
+        if type(outcome) is not Request:
+            return [outcome]
+        is_write = request.shape.kind is not Kind.READ
+        steps = self.execute(None, [writes_of(outcome)], (source,), (inputs,), is_write)
+        return (yield from self.statement(steps, []))
+
+    def lock_one(self, request: Request, strength: LockStrength) -> Steps[list[Any]]:
+        """Lock and read one row, by `on_row` if possible."""
+        if (outcome := (yield from self.on_row(request, strength))) is not request:
+            return [outcome]
+        return (yield from self.statement(read_locked(self._work, request, strength), []))
+
+    def on_row(
+        self,
+        request: Request,
+        strength: LockStrength | None = None,
+        *,
+        is_alone: bool = False,
+        has_keys: bool = True,
+    ) -> Steps[Any]:
+        """Return the outcome of a statement on one row, or else the request that the overlay must execute."""
+        locker, home = self._locker, self._home
+        assert locker is not None
+        assert request.schema is not None
+        if request.schema.options and request.schema.followed:
+            return request
+        if request.schema.locked_by:
+            return request
+        if request.shape.kind is not Kind.READ or strength is not None:
+            mode = LockMode.ROW_EXCLUSIVE if strength is None else LockMode.LOCKED_ROWS
+            if not locker.try_lock_table(request.schema.id, mode):
+                return request
+        overlay: Any = self._work.overlay_of(request.schema)
+        if (plan := row_statement(overlay.layout, request)) is None:
+            return request
+        mark, outcome = locker.begin(), None
+        try:
+            if home.backend is not home.unordered.backend:
+                yield home.order.barrier()  # Rounds bypass the session's undecided writes.
+            if isinstance(plan, ByKey):
+                outcome = yield from plan.run(overlay, request, self._work, self._blind, strength, is_alone)
+            else:
+                supplied: dict[int, int] | None = None
+                if plan.identities and has_keys:
+                    if (
+                        generated := (
+                            yield from plan.generated(
+                                overlay, request, self._work.backend, self._home.current_values
+                            )
+                        )
+                    ) is None:
+                        return request
+                    request, supplied = generated
+                if not (overlay.layout.key_indices or overlay.is_used):
+                    yield from self._work.confirm(overlay.layout.schema)
+                outcome = yield from plan.run(overlay, request, self._work, supplied)
+        except (SchemaChanged, RefusedError, RowsRejectedError):
+            return request
+        finally:
+            if outcome is None:
+                locker.revert(mark)
+            locker.end()
+        overlay.is_used |= outcome is not None
+        return request if outcome is None else outcome
+
+    def prefetch(self, parts: list[list[Request]]) -> Overlay:
+        """Return the table's overlay, with the statement's lookups started."""
+        overlay = self._work.overlay_for(parts[0][0])
+        overlay.prefetch(parts[0] if len(parts) == 1 else list(chain.from_iterable(parts)))
+        return overlay
+
+    def execute(
+        self,
+        overlay: Overlay | None,
+        parts: list[list[Request]],
+        sources: Sequence[Rebindable],
+        inputs: Sequence[Any],
+        is_recorded: bool,
+    ) -> Steps[list[Any]]:
+        """Execute a statement on one table; `overlay` is set if its lookups have been started."""
+        schema = parts[0][0].schema
+        assert schema is not None
+        try:
+            if overlay is not None and self._work.overlays.get(schema.name) is not overlay:
+                raise SchemaChanged
+            if parts[0][0].shape.columns and not schema.primary_key:
+                yield from self._work.confirm(schema)
+            return (yield from self.run(overlay, parts, sources, is_recorded))
+        except (SchemaChanged, RefusedError) as error:
+            catalog = yield from self._work.refreshed_catalog()
+            if isinstance(error, RefusedError) and catalog.get(schema.name) == schema:
+                raise
+            overlay = overlay or self._work.overlays.get(schema.name)
+            if overlay and self._work.is_invalidated(overlay, catalog):
+                raise schema_conflict([overlay.layout.schema], catalog) from None
+        while self._locker and parts[0][0].shape.kind is not Kind.READ and self._sender.snapshot is None:
+            if (current := catalog.get(schema.name)) is None or not current.locked_by:
+                break
+            yield from self._work.table_locks.await_writable(current)
+            catalog = self._work.catalog()
+        # The statement was planned for another version of the table than the transaction sees.
+        rebound = [source.rebind(each, catalog) for source, each in zip(sources, inputs, strict=True)]
+        parts = [writes_of(request) for request, _ in rebound]
+        outcomes = yield from self.run(None, parts, sources, is_recorded)
+        return [Resent(x, finish) if finish else x for x, (_, finish) in zip(outcomes, rebound, strict=True)]
+
+    def run(
+        self,
+        overlay: Overlay | None,
+        parts: list[list[Request]],
+        sources: Sequence[Rebindable],
+        is_recorded: bool,
+    ) -> Steps[list[Any]]:
+        """Like `execute`, but raise `SchemaChanged` instead of rebinding."""
+        if self._locker is not None and parts[0][0].shape.kind is not Kind.READ:
+            yield from self._work.await_table(parts[0][0].schema)
+        if overlay is None:
+            self._work.check_schema(parts[0][0])
+            if not is_recorded or (self._work.mode.is_read_only and self._sender.snapshot):
+                self._blind.clear()
+                return (yield from self._work.overlay_for(parts[0][0]).read_unrecorded(self._sender, parts))
+            if has_identities(parts):
+                return (yield from self._run_generating(parts, sources))
+            overlay = self.prefetch(parts)
+        if parts[0][0].arbiters is not None:
+            steps = self._run_arbitrated(overlay, parts, sources)
+        else:
+            steps = self._run_statement(overlay, parts, sources)
+        return (
+            yield from self._blind.watch(overlay, parts, steps)
+            if self._work.mode.is_read_committed
+            else steps
+        )
+
+    def _run_generating(self, parts: list[list[Request]], sources: Sequence[Rebindable]) -> Steps[list[Any]]:
+        """Run a statement with identity columns. Its own keys move no counter until the commit."""
+        home, writes = self._home, list(chain.from_iterable(parts))
+        generation = Generation(
+            self._work.backend, home.current_values, writes, self._work.overlay_for(writes[0]).supplied_keys
+        )
+        if generation.is_needed and home.backend is not home.unordered.backend:
+            yield home.order.barrier()  # The session's undecided writes may supply keys.
+        self.generation = generation
+        try:
+            writes = yield from generation.steps()
+            complete = iter(writes)
+            parts = [[next(complete) for _ in each] for each in parts]
+            overlay = self.prefetch(parts)
+            n_logged = len(overlay.log)
+            outcomes = yield from self.run(overlay, parts, sources, True)
+        except Exception:
+            yield from generation.settle()
+            raise
+        if generation.has_keys and (keys := logged_keys(writes, overlay.log[n_logged:])):
+            overlay.add_supplied_keys(keys)
+            # The application may have seen the generated values, so even a rollback does not return them.
+            generation.settle(keys)
+        generation.settle()
+        return outcomes
+
+    def _run_arbitrated(
+        self, overlay: Overlay, parts: list[list[Request]], sources: Sequence[Rebindable]
+    ) -> Steps[list[Any]]:
+        """Run an ON CONFLICT statement, whose reads can disagree after a race.
+
+        That is a conflict, rather than a violation or an update without effect, which no commit would expose.
+        """
+        try:
+            outcomes = yield from self._run_statement(overlay, parts, sources)
+        except RowsRejectedError:
+            if self._sender.snapshot is None:
+                yield from self._validate(overlay)
+            raise
+        if parts[0][0].shape.kind is Kind.UPDATE and not overlay.log and self._sender.snapshot is None:
+            yield from self._validate(overlay)
+        return outcomes
+
+    def _validate(self, overlay: Overlay) -> Steps[None]:
+        if isinstance(overlay, LockingOverlay):
+            yield from overlay.validate_probes()
+        else:
+            yield from validate_read_only(self._sender, [overlay])
+
+    def _run_statement(
+        self, overlay: Overlay, parts: list[list[Request]], sources: Sequence[Rebindable]
+    ) -> Steps[list[Any]]:
+        outcomes: list[Any] = []
+        try:
+            if parts[0][0].shape.kind is Kind.READ:
+                for (request,) in parts:
+                    outcomes.append((yield from overlay.read(request)))
+            else:
+                counts = iter((yield from self._write(overlay, parts, sources)))
+                position = overlay.reads.position
+                outcomes = [WriteOutcome(position, tuple([next(counts) for _ in steps])) for steps in parts]
+        except RECOVERABLE:
+            overlay.is_used = True
+            raise
+        overlay.is_used = True
+        return outcomes
+
+    def _write(
+        self, overlay: Overlay, parts: list[list[Request]], sources: Sequence[Rebindable]
+    ) -> Steps[list[Count]]:
+        """Return the steps that execute writes under the rules of their table."""
+        schema, writes = overlay.layout.schema, list(chain.from_iterable(parts))
+        skips_duplicates = getattr(sources[0], "skips_duplicates", False)
+        require_writable(schema)
+        write: Write = overlay.write
+        if parts[0][0].arbiters is not None or (schema.has_rules and any(map(depends_on_rows, writes))):
+            write = partial(write_resolving, overlay, self._work.backend)
+        if not schema.is_constrained:
+            return write(writes, skips_duplicates)
+        return self._work.enforcement.write(
+            overlay,
+            write,
+            statements_of(parts, sources),
+            skips_duplicates=skips_duplicates,
+            checks_skipped_rows=getattr(sources[0], "checks_skipped_rows", True),
+        )
+
+    def read_together(self, requests: Sequence[Request], is_recorded: bool) -> Steps[list[Any]]:
+        """Read any tables in a single state."""
+        self._blind.clear()
+        reads: list[tuple[Overlay, Request]] = []
+        try:
+            for each in requests:
+                self._work.check_schema(each)
+            reads += [(self._work.overlay_for(each), each) for each in requests]
+            outcomes = yield from self._read(reads, is_recorded)
+        except (SchemaChanged, RefusedError) as error:
+            yield from self._work.raise_change(error, [overlay for overlay, _ in reads])
+            raise
+        return [outcomes]
+
+    def _read(self, reads: list[tuple[Overlay, Request]], is_recorded: bool) -> Steps[list[Any]]:
+        is_recorded &= not (self._work.mode.is_read_only and self._sender.snapshot)
+        overlays = [overlay for overlay, _ in reads if is_recorded]
+        try:
+            outcomes = yield from Overlay.read_together(self._sender, reads, is_recorded=is_recorded)
+        except ReadFailedError:
+            for each in overlays:
+                each.is_used = True
+            raise
+        for each in overlays:
+            each.is_used = True
+        return outcomes
+
+    def truncate(self, tables: Sequence[TableSchema]) -> Steps[list[Any]]:
+        """Empty all of the tables, or none."""
+        self._blind.clear()
+        marks: dict[Overlay, Mark] = {}
+        try:
+            for schema in tables:
+                delete = layout_of(self._home, schema).delete(None, ())
+                self._work.check_schema(delete)
+                require_writable(schema)
+                yield from self._work.await_table(schema) if self._locker else ()
+                overlay = self._work.overlay_of(schema)
+                marks[overlay] = overlay.mark()
+                yield from overlay.truncate(delete)
+        except Exception as error:
+            for overlay, mark in marks.items():
+                overlay.revert(mark)
+            if isinstance(error, SchemaChanged | RefusedError):
+                yield from self._work.raise_change(error, marks)
+            raise
+        for overlay in marks:
+            overlay.is_used = True
+        return [None]
+
+
+def has_identities(parts: list[list[Request]]) -> bool:
+    """Return whether a statement writes identity columns."""
+    schema = parts[0][0].schema
+    return schema is not None and schema.has_rules and any(map(identities_of, chain.from_iterable(parts)))
