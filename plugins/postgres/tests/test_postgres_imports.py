@@ -8,9 +8,11 @@ import pytest
 
 import crescando
 
-DEFINITIONS = "access constraints errors names namespaces originals schema sequences user_types"
+CATALOG = "access constraints names namespaces originals sequences user_types"
+DEFINITIONS = "errors schema"
 SERVICES = "cluster.service_monitor mirror nodes.server.systemd transactions.lock_listing"
 PUBLIC_MODULES = {f"crescando.{name}" for name in f"{DEFINITIONS} {SERVICES}".split()}
+PUBLIC_MODULES |= {f"crescando.catalog.{name}" for name in CATALOG.split()}
 FRONT_END = ("crescando.sql.", "crescando.datatypes.", "crescando.engine.functions.")
 
 
