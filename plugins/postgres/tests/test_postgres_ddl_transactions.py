@@ -1,6 +1,7 @@
 """DDL inside transactions: what it copies, what others see and wait for, bulk loads, and LOCK."""
 
 import gc
+import weakref
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack
 from itertools import product
@@ -9,6 +10,7 @@ import psycopg
 import pytest
 from crescando_postgres import ServerThread
 from crescando_postgres.copy import incoming
+from postgres_socket import wait_until
 from test_postgres_dialect import referee  # noqa: F401
 from test_postgres_locks import outcome
 
@@ -294,11 +296,18 @@ def test_embedded_transactions_retry_and_release_their_ddl():
         tx.table("t").insert([{"id": 1, "m": len(attempts)}])
         store.sql("UPDATE u SET n = 1")
 
+    def is_collected():
+        gc.collect()
+        return abandoned() is None
+
     with crescando.open(dialect="postgres") as store:
         store.sql("CREATE TABLE t (id int)")
         store.sql("CREATE TABLE u AS SELECT 0 AS n")
         attempts = []
         store.run_transaction(migrate)
-        store.begin().sql("DROP TABLE t")
-        gc.collect()
+        tx = store.begin()
+        tx.sql("DROP TABLE t")
+        abandoned = weakref.ref(tx._dispatcher)
+        del tx
+        wait_until(is_collected)  # The transaction can survive the first collection.
         assert list(store.sql("DELETE FROM t RETURNING *").returned) == [(1, 2)]
