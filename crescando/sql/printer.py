@@ -108,6 +108,9 @@ def _expression(node: Node) -> str:
             )
         case "alias":
             return f"{printed(node.this)} AS {printed(args['alias'])}"
+        case "cte":
+            hint = "MATERIALIZED" if args.get("materialized") else ""
+            return _words(printed(args["alias"]), "AS", hint, f"({printed(node.this)})")
         case "tablealias":
             return printed(node.this) + (f"({_list(node.columns)})" if node.columns else "")
         case "order":
@@ -190,7 +193,7 @@ def _window(node: Node) -> str:
 def _query(node: Node) -> str:
     prefix = ""
     if clause := node.args.get("with_"):
-        ctes = ", ".join(f"{printed(x.args['alias'])} AS ({printed(x.this)})" for x in clause.expressions)
+        ctes = _list(clause.expressions)
         prefix = _words("WITH", "RECURSIVE" * clause.args["recursive"], ctes)
     return _words(prefix, _body(node), *(_optional(node, each) for each in ("order", "limit", "offset")))
 

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from copy import copy
-from importlib.util import find_spec
 from typing import Any
 
 from crescando.client.binder.template import Params
@@ -22,6 +20,7 @@ from crescando.errors import (
     StatementError,
 )
 from crescando.protocol.requests import SchemaChanged
+from crescando.query.extras import has_duckdb as has_duckdb
 from crescando.query.joins.binding import JoinTemplate
 from crescando.query.joins.local import run_locally
 from crescando.query.joins.query import Body, JoinQuery, UnshareableError, split_name
@@ -120,8 +119,3 @@ def _shown(query: JoinQuery, conditions: list[Expr]) -> str:
         return ColumnName(f"{'subquery' if isinstance(source, Body) else source.name}.{name}")
 
     return repr(with_columns(connect("and", *conditions), named))
-
-
-def has_duckdb() -> bool:
-    """Return whether DuckDB is installed."""
-    return sys.modules["duckdb"] is not None if "duckdb" in sys.modules else find_spec("duckdb") is not None

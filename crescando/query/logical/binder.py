@@ -9,6 +9,7 @@ from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.expression import Literal
 from crescando.errors import SqlError, UnknownColumnError, counted
 from crescando.query.expansion import ViewCatalog, opened, visible_names
+from crescando.query.extras import has_duckdb
 from crescando.query.logical.expressions import ExpressionBinder
 from crescando.query.logical.locked_tables import Identities
 from crescando.query.logical.plan import (
@@ -175,7 +176,9 @@ class QueryBinder:
         return list(common.values()), scope
 
     def _common_table(self, cte: Node, query: Query) -> CommonTable:
-        return CommonTable(self._renamed(query.names, cte.args["alias"]), query, cte.args.get("materialized"))
+        # Only DuckDB materializes. The other executors inline nothing volatile, so their rows are the same.
+        is_materialized = cte.args.get("materialized") and has_duckdb()
+        return CommonTable(self._renamed(query.names, cte.args["alias"]), query, is_materialized)
 
     def _recursive(self, cte: Node, scope: NameScope) -> CommonTable:
         body, error = cte.this, self._parsed.error

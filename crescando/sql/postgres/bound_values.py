@@ -10,6 +10,7 @@ from msgspec import Struct
 
 from crescando.catalog.originals import Original
 from crescando.errors import PostgresError
+from crescando.sql.constant import Numeral
 from crescando.sql.postgres.types import (
     Type,
 )
@@ -87,6 +88,36 @@ def resolved(node: Node) -> Node:
     return node.filled(fill)
 
 
+def is_same(first: Node, second: Node) -> bool:
+    """Return whether two bound expressions of a query are the same. It pins the literals that it compares."""
+    pending: list[tuple[Any, Any]] = [(first, second)]
+    seen = set[tuple[Node, Node]]()
+    while pending:
+        a, b = pending.pop()
+        if isinstance(a, Node) and isinstance(b, Node):
+            if a is b or (a, b) in seen:
+                continue
+            seen.add((a, b))
+            a, b = a.unnest(), b.unnest()
+            if a.key != b.key:
+                return False
+            if a.key == "slot":
+                pending.append((resolved(a), resolved(b)))
+            else:
+                pending += [(a.args.get(name), b.args.get(name)) for name in a.args | b.args]
+                pending.append((a.value, b.value))
+        elif isinstance(a, list) and isinstance(b, list) and len(a) == len(b):
+            pending += zip(a, b, strict=True)
+        elif type(a) is not type(b) or a != b or (isinstance(a, Numeral) and a.exact.compare_total(b.exact)):
+            return False
+    return True
+
+
+def is_draw(node: Node) -> bool:
+    """Return whether a node calls a function that returns random values."""
+    return node.key == "function" and node.this in ("random", "gen_random_uuid")
+
+
 class Value(Struct, eq=False):
     """An expression of the store's tree, with its PostgreSQL type."""
 
@@ -109,6 +140,8 @@ class Value(Struct, eq=False):
     """Whether it is a NOT NULL column."""
     origin: tuple[int, int] = (0, 0)
     """The OID of its table and its number, if it is a column."""
+    absence: Node | None = None
+    """For the whole row of a table, the condition under which an outer join has made it NULL."""
 
     @classmethod
     def of(cls, kind: Type, name: str = "", items: Sequence[Value] = ()) -> Value:

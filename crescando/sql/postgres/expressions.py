@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
 from crescando.sql.postgres import arrays, operators, overloads, rules, values
+from crescando.sql.postgres.bound_values import is_draw
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.operators import predicate
 from crescando.sql.postgres.quantifiers import quantified
@@ -117,6 +118,7 @@ class Expressions(ABC):
             case "paren":
                 return self.expression(node.this)
             case "function":
+                self.scope.has_draws |= is_draw(node)
                 return self.call(node)
             case "cast":
                 return self._cast(node)
@@ -134,11 +136,10 @@ class Expressions(ABC):
                 negative = _operator("-", operand) or operators.negated(operand)
                 return negative if key == "neg" else replace(operand, name="")
             case "nullsafeeq" | "nullsafeneq":
-                a, b = operators.operands(self.listed((node.this, node.expression)), "=")
-                return predicate(Node(key, this=a, expression=b))
+                a, b = self.listed((node.this, node.expression))
+                return predicate(operators.distinct(a, b, is_negated=key == "nullsafeeq"))
             case "tuple":
-                items = enumerate(self.listed(node.expressions), 1)
-                return Value.of(RECORD, items=[replace(x, name=f"f{n}", is_required=False) for n, x in items])
+                return self._row(node)
             case "prefix":
                 operand = self.expression(node.this)
                 return _operator(node.value, operand) or operators.prefixed(node.value, operand)
@@ -151,12 +152,23 @@ class Expressions(ABC):
             case "array" if "query" in node.args:
                 return arrays.of_rows(self.query(node.args["query"].this))
             case "array":
-                return arrays.of_items(self.listed(node.expressions))
+                array = arrays.of_items(self.listed(node.expressions))
+                # A key is one value: its elements are not grouped, so no operator may use them singly.
+                return scalar(array) if any(map(node.equals, self.scope.keys)) else array
             case "subquery":
                 return self._scalar_query(node)
             case "exists":
                 return Value(Node(key, node.start, this=self.query(node.this).finished()[0]), BOOL, "exists")
         return self._binary(node)
+
+    def _row(self, node: Node) -> Value:
+        """Bind a row constructor, in which ``table.*`` stands for its columns."""
+        fields: list[Value] = []
+        for each in node.expressions:
+            value = self.expression(each)
+            fields += value.items if each.is_star and value.type == RECORD else [value]
+        items = [replace(x, name=f"f{n}", is_required=False) for n, x in enumerate(fields, 1)]
+        return Value.of(RECORD, items=items)
 
     def _field(self, row: Node, name: str) -> Value:
         """Bind ``(row).name``. A subquery returns such a row as one column per field."""

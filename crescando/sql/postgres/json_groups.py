@@ -8,10 +8,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from crescando.sql.postgres.bound_values import is_same
 from crescando.sql.postgres.functions import is_aggregate
 from crescando.sql.postgres.scope import numbered, selected_from
 from crescando.sql.postgres.types import INT8
-from crescando.sql.postgres.values import NULL, Value, keyed, resolved
+from crescando.sql.postgres.values import NULL, Value, keyed
 from crescando.sql.tree import QUERIES, Node, binary, connected, function, literal
 
 
@@ -45,20 +46,7 @@ def regrouped(node: Any, documents: Sequence[Value]) -> Any:
 
 
 def _among(node: Node, documents: Sequence[Value]) -> Value | None:
-    return next((each for each in documents if _matches(node, each.node.unnest())), None)
-
-
-def _matches(a: Any, b: Any) -> bool:
-    """Like `Node.equals`, but a column may omit its table, and literals are compared by value."""
-    if isinstance(a, list) and isinstance(b, list):
-        return len(a) == len(b) and all(map(_matches, a, b))
-    if not (isinstance(a, Node) and isinstance(b, Node) and a.key == b.key):
-        return bool(a == b)
-    if a.key == "column":
-        return a.name == b.name and len({a.table, b.table} - {""}) < 2
-    if a.key == "slot":
-        return resolved(a).equals(resolved(b))
-    return a.value == b.value and all(_matches(a.args.get(x), b.args.get(x)) for x in a.args | b.args)
+    return next((each for each in documents if is_same(node, each.node)), None)
 
 
 def set_operation(tree: Node, outputs: Sequence[Value]) -> Node:

@@ -93,12 +93,69 @@ def operands(values: Sequence[Value], symbol: str) -> list[Node]:
 
 def compared(a: Value, symbol: str, b: Value) -> Value:
     """Bind a comparison."""
+    if _are_composites((a, b)):
+        return predicate(_composites_compared(a, symbol, b))
     x, y = operands((a, b), symbol)
     return predicate(binary(x, symbol, y))
 
 
+def distinct(a: Value, b: Value, *, is_negated: bool = False) -> Node:
+    """Bind IS [NOT] DISTINCT FROM."""
+    if a.type == b.type == RECORD:
+        tests = [distinct(x, y) for x, y in _field_pairs(a, b)]
+        test = connected("or", [binary(_is_null(a), "<>", _is_null(b)), *tests])
+    elif RECORD in (a.type, b.type) and (a.is_null or b.is_null):
+        test = Node("not", this=_is_null(b if a.is_null else a))
+    else:
+        x, y = operands((a, b), "=")
+        return Node("nullsafeeq" if is_negated else "nullsafeneq", this=x, expression=y)
+    return predicate(test, is_negated=is_negated).node
+
+
+def _are_composites(values: Sequence[Value]) -> bool:
+    """Return whether values are rows, and not all of them row constructors."""
+    return all(each.type == RECORD for each in values) and any(each.absence for each in values)
+
+
+def _field_pairs(a: Value, b: Value) -> list[tuple[Value, Value]]:
+    if len(a.items) != len(b.items):
+        raise PostgresError("42601", "unequal number of entries in row expressions")
+    return list(zip(a.items, b.items, strict=True))
+
+
+def _is_null(value: Value) -> Node:
+    """Return the test for the null value, which a row of null fields is not."""
+    if value.type == RECORD:
+        return value.absence or literal(False)
+    return Node("is", this=scalar(value).node, expression=literal(None))
+
+
+def _composites_compared(a: Value, symbol: str, b: Value) -> Node:
+    """Compare composite values, in which a null field equals another and is greater than any value."""
+    pairs = _field_pairs(a, b)
+    if symbol in ("=", "<>"):
+        # A plain equality can be the key of a join.
+        tests = [
+            compared(x, "=", y).node if x.is_required and y.is_required else distinct(x, y, is_negated=True)
+            for x, y in pairs
+        ]
+        result = predicate(connected("and", tests), is_negated=symbol == "<>").node
+    else:
+        branches = []
+        for x, y in pairs:
+            decision = function("coalesce", compared(x, symbol, y).node, _is_null(y if "<" in symbol else x))
+            branches.append(Node("if", this=distinct(x, y), true=decision))
+        result = Node("case", ifs=branches, default=literal("=" in symbol))
+    if absences := [each for each in map(_is_null, (a, b)) if each.key != "literal"]:
+        are_present = Node("not", this=connected("or", absences))
+        return Node("case", ifs=[Node("if", this=are_present, true=result)])
+    return result
+
+
 def between(value: Value, low: Value, high: Value) -> Node:
     """Bind BETWEEN, whose comparisons are typed separately."""
+    if value.type == RECORD:
+        return connected("and", (compared(value, ">=", low).node, compared(value, "<=", high).node))
     if value.type.is_integer:  # Released programs can pass an untyped fraction beside a numeric bound.
         low, high = comparable((value, low, high), ">=")[1:]
     (x, a), (y, b) = operands((value, low), ">="), operands((value, high), "<=")
@@ -109,6 +166,8 @@ def between(value: Value, low: Value, high: Value) -> Node:
 
 def among(value: Value, items: Sequence[Value]) -> Node:
     """Bind IN with a list."""
+    if _are_composites((value, *items)):
+        return connected("or", [compared(value, "=", each).node for each in items])
     constants = [each for each in items if each.literal or each.parameter]
     if value.type == FLOAT4 and len(constants) > 1 and all(x.type != FLOAT8 for x in constants):
         # Several constants take their common type with the value, whereas a single one is a double.

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from msgspec import field
 from msgspec.structs import replace
 
 from crescando.errors import PostgresError
-from crescando.sql.postgres import rules
-from crescando.sql.postgres.fields import table_oid
+from crescando.sql.postgres import rules, sequences
+from crescando.sql.postgres.bound_values import is_draw, is_same
 from crescando.sql.postgres.json_groups import equality_key, is_document, regrouped, set_operation
 from crescando.sql.postgres.literals import number_type
 from crescando.sql.postgres.recursion import in_dependency_order, recursive_union
@@ -24,7 +25,8 @@ from crescando.sql.postgres.scope import (
     select_list,
     selected_from,
 )
-from crescando.sql.postgres.sources import Sources, renamed
+from crescando.sql.postgres.sources import Sources, has_late_sets, renamed
+from crescando.sql.postgres.stages import with_early_values, with_late_sets
 from crescando.sql.postgres.types import INT8, RECORD, UNKNOWN
 from crescando.sql.postgres.values import (
     Value,
@@ -32,12 +34,11 @@ from crescando.sql.postgres.values import (
     common_type,
     range_checked,
     required,
-    resolved,
     scalar,
     unified,
     widened,
 )
-from crescando.sql.tree import GROUPINGS, SET_OPERATIONS, Node, identifier, literal
+from crescando.sql.tree import GROUPINGS, SET_OPERATIONS, Node, RowLock, identifier, literal
 
 UNNAMED = "?column?"
 
@@ -45,6 +46,8 @@ UNNAMED = "?column?"
 class _Select(Query):
     documents: Sequence[Value] = ()
     """The keys of GROUP BY that are grouped by their `equality_key`."""
+    computed: dict[Node, Node] = field(default_factory=dict)
+    """The expression of each item of GROUP BY that `_is_computed_anew`."""
 
 
 class Queries(Sources):
@@ -55,22 +58,29 @@ class Queries(Sources):
 
     def query(self, node: Node) -> Query:
         """See `Expressions.query`."""
-        outer = self.scope
+        node, outer = _without_parentheses(node), self.scope
         level = self.scope = Scope(outer)
         clauses = {"with_": self.with_clause(node)}
         body = self._body(node)
-        if node.args.get("order") and node.key != "select" and any(map(_has_key, body.outputs)):
-            body = _enclosed(body)
-        self.scope = body.scope or level
+        if "order" in node.args and node.key != "select":
+            keys = [each.this.unnest() for each in node.args["order"].expressions]
+            is_computed = any(each.key not in ("column", "number") for each in keys)
+            if (is_computed and node.key not in SET_OPERATIONS) or any(map(_has_key, body.outputs)):
+                body = _enclosed(body, level)
+        scope = self.scope = body.scope or level
+        lock = node.value and _with_labels(node.value, scope)
         clauses["order"] = self._sort_clause(node.args.get("order"), body)
         clauses |= {word: self._limit(node.args.get(word)) for word in ("limit", "offset")}
         self.scope = outer
 
         def build(outputs: Sequence[Value]) -> Node:
             tree = body.build(outputs)
-            return Node(
-                tree.key, node.start, node.value, **tree.args, **{x: y for x, y in clauses.items() if y}
-            )
+            tree = Node(tree.key, node.start, lock, **tree.args, **{x: y for x, y in clauses.items() if y})
+            if node.key != "select" or not isinstance(body, _Select):
+                return tree
+            if (scope.has_draws or body.computed) and not scope.has_outer_aggregate:
+                tree = with_early_values(tree, scope, body.computed)
+            return with_late_sets(tree) if has_late_sets(node) else tree
 
         outputs = [replace(each, is_required=False) if each.is_required else each for each in body.outputs]
         return replace(body, outputs=outputs, build=build)
@@ -92,7 +102,9 @@ class Queries(Sources):
             tree, outputs = self.query(cte.this).finished()
             self.scope.queries[cte.alias], self._recursion = renamed(outputs, columns), outer
             self.scope.recursive = ""
-            parts.append(Node("cte", this=tree, alias=cte.args["alias"]))
+            # NOT MATERIALIZED only permits inlining, as the default does. DuckDB would inline volatile calls.
+            hint = cte.args["materialized"] or None
+            parts.append(Node("cte", this=tree, alias=cte.args["alias"], materialized=hint))
         return Node("with", clause.start, expressions=parts, recursive=is_recursive)
 
     def _body(self, node: Node) -> Query:
@@ -101,7 +113,7 @@ class Queries(Sources):
         while node.key in SET_OPERATIONS:  # A long chain must not exhaust the stack.
             operations.append(node)
             node = node.this
-        body = self._operand(node)
+        body = self._set_operand(node) if operations else self._operand(node)
         while operations:
             each = operations.pop()
             # The last of several unions removes the duplicates of all; a recursive one must keep its form.
@@ -113,15 +125,18 @@ class Queries(Sources):
                 _, scope, name, columns = self._recursion
                 scope.recursive, is_plain = name, True
                 scope.queries[name] = renamed(list(map(scalar, body.outputs)), columns)
-            body = _combined(body, each, self._operand(each.expression), is_plain=is_plain)
+            body = _combined(body, each, self._set_operand(each.expression), is_plain=is_plain)
         return body
+
+    def _set_operand(self, node: Node) -> Query:
+        return self.query(node) if node.key == "select" else self._operand(node)
 
     def _operand(self, node: Node) -> Query:
         if node.key == "subquery":
             inner = self.query(node.this)
             return replace(inner, build=lambda outputs: Node("subquery", this=inner.build(outputs)))
         outer = self.scope
-        self.scope = Scope(outer)
+        self.scope = Scope(outer, is_query=True)
         query = self._values(node) if node.key == "values" else self._select(node)
         self.scope = outer
         return query
@@ -149,12 +164,17 @@ class Queries(Sources):
                 *bound.get("joins", ()),
                 *(Node("join", this=x) for x in sets if x is not first),
             ]
+        scope = self.scope
+        if "group" in args:
+            scope.keys = self._written_keys(args["group"].expressions, node)
         outputs, stars = self.outputs(node.expressions)
-        stars = () if sets else stars
+        if any(star.table and star.table not in scope.labels.values() for _, star, _ in stars):
+            stars = ()  # The enclosing query may move its items into a stage.
 
         def build(final: Sequence[Value]) -> Node:
             if not (documents := query.documents):
-                return Node("select", expressions=select_list(final, stars), **bound)
+                is_expanded = sets or scope.has_draws or query.computed or has_late_sets(node)
+                return Node("select", expressions=select_list(final, () if is_expanded else stars), **bound)
             final = [replace(each, node=regrouped(each.node, documents)) for each in final]
             late = {
                 x: regrouped(bound[x], documents) for x in ("distinct", "having", "windows") if x in bound
@@ -204,20 +224,26 @@ class Queries(Sources):
                 outputs.append(replace(value, name=name or UNNAMED))
                 continue
             alias, position = self.scope.qualifier(node), position_of(node)
-            columns = self.scope.owner(alias, position).tables[alias] if alias else self.scope.columns
+            owner = self.scope.owner(alias, position) if alias else self.scope
+            columns = owner.tables[alias] if alias else owner.columns
             if not columns:
                 raise PostgresError(
                     "42601", "SELECT * with no tables specified is not valid", position=position
                 )
-            stars.append(
-                (
-                    len(outputs),
-                    Node("column", this=node.this, table=identifier(alias)) if alias else node,
-                    columns,
-                )
-            )
+            star = Node("column", this=node.this, table=identifier(owner.labels[alias])) if alias else node
+            stars.append((len(outputs), star, columns))
             outputs += columns
         return outputs + fields, stars
+
+    def _written_keys(self, items: Sequence[Node], select: Node) -> list[Node]:
+        """Return the unbound expressions that items of GROUP BY list or name."""
+        keys = []
+        for each in map(Node.unnest, items):
+            if each.key in GROUPINGS:
+                keys += self._written_keys(each.expressions, select)
+            else:
+                keys.append(self._grouped(each, select.expressions).unalias().unnest())
+        return keys
 
     def _group_key(self, node: Node, query: _Select, select: Node) -> Node:
         node = node.unnest()
@@ -229,26 +255,36 @@ class Queries(Sources):
                 expressions=[self._group_key(x, query, select) for x in node.expressions],
             )
         is_input = node.key == "column" and any(each.name == node.name for each in self.scope.columns)
-        if not is_input and (position := self._output_position(node, query, "GROUP BY")):
-            return self._derived_key(query.outputs[position - 1], query, select) or literal(position)
-        value = self.expression(node)
+        position = 0 if is_input else self._output_position(node, query, "GROUP BY")
+        value = query.outputs[position - 1] if position else self.expression(node)
         if value.type == RECORD:
             return Node(
                 "tuple", expressions=[self._derived_key(x, query, select) or x.node for x in value.items]
             )
-        return self._derived_key(value, query, select) or _key(scalar(value)).node
+        if derived := self._derived_key(value, query, select):
+            return derived
+        # The key is the expression before any conversion of an output, so that each use of it matches.
+        parts = _node_of(value).parts()
+        if any(map(_is_computed_anew, parts)):
+            position = position or _position_of_equal(value, query)
+            item = literal(position) if position else _node_of(value)
+            query.computed[item] = _node_of(value)
+            return item
+        is_constant = not any(each.key == "column" for each in parts)
+        if position and (is_constant or any(each.this == "unnest" for each in parts)):
+            return literal(position)
+        return _key(scalar(value)).node
 
     def _derived_key(self, value: Value, query: _Select, select: Node) -> Node | None:
         """Return the key for a duration or a ``jsonb`` value, unless the query needs the column itself."""
         if not is_document(value):
             return _duration(value.node)
         key = equality_key(value)
-        if value.node.key == "column":
-            name, clauses = value.node.name, [*select.expressions, *map(select.args.get, ("having", "order"))]
+        if (own := value.node.unnest()).key == "column":
+            name, clauses = own.name, [*select.expressions, *map(select.args.get, ("having", "order"))]
             inner = (x for each in clauses if each for x in each.walk(_is_select) if _is_select(x))
-            tables = (x for x in self.used.values() if x and table_oid(x) == value.origin[0])
             is_correlated = any(x.key == "column" and x.name == name for each in inner for x in each.walk())
-            if is_correlated or any(name in each.primary_key for each in tables):
+            if is_correlated or name in self.primary_key(value):
                 return None
         query.documents = [*query.documents, value]
         return key
@@ -266,7 +302,7 @@ class Queries(Sources):
             raise PostgresError("42601", f"non-integer constant in {clause}", position=position_of(node))
         elif node.key == "column" and not node.table:
             named = [n for n, x in enumerate(outputs, 1) if x.name == node.name]
-            if not all(_is_same(outputs[n - 1].node, outputs[named[0] - 1].node) for n in named):
+            if not all(_is_one_output(outputs[n - 1].node, outputs[named[0] - 1].node) for n in named):
                 message = f'{clause} "{node.name}" is ambiguous'
                 raise PostgresError("42702", message, position=position_of(node))
             found = named[0] if named else 0
@@ -280,17 +316,8 @@ class Queries(Sources):
         outputs = query.outputs
         if not (index := self._output_position(node, query, "ORDER BY")):
             value = scalar(self.expression(node))
-            if query.is_distinct and value.is_wide:
-                value = range_checked(value)  # As in the output that it must match.
-            elif _is_bare(value.node) and any(
-                x.name == value.node.name and not x.node.equals(value.node) for x in outputs
-            ):
-                self.scope.is_qualifying = True
-                value = self.expression(node)
-            # The store reads the name of an output as that output, even after its conversion.
-            names = {each.name for each in node.walk() if each.key == "column"}
-            query.keys.update(n for n, x in enumerate(outputs) if x.name in names)
-            return _key(value)
+            if not (index := _position_of_equal(value, query)):
+                return _key(value)
         if (outputs[index - 1].type.category == "array" or _has_key(outputs[index - 1])) and query.scope:
             return scalar(outputs[index - 1])  # It sorts by a key that is computed from it.
         return replace(outputs[index - 1], node=literal(index))
@@ -322,13 +349,50 @@ def _is_select(node: Node) -> bool:
     return node.key == "select"
 
 
-def _is_bare(node: Node) -> bool:
-    return node.key == "column" and not node.table
+def _without_parentheses(node: Node) -> Node:
+    """Move ORDER BY and its neighbours into the parentheses before them, unless a clause would repeat."""
+    while node.key == "subquery" and "order" in node.args:
+        inner, clauses = node.this, {name: each for name, each in node.args.items() if name != "this"}
+        if clauses.keys() & inner.args.keys() or (node.value and inner.value):
+            break
+        node = Node(inner.key, inner.start, node.value or inner.value, **inner.args, **clauses)
+    return node
 
 
-def _is_same(a: Node, b: Node) -> bool:
+def _with_labels(lock: RowLock, scope: Scope) -> RowLock:
+    """Return a locking clause that names its items as the bound tree does."""
+    return lock._replace(
+        tables=tuple(scope.labels.get(each, each) for each in lock.tables),
+        clauses=tuple(_with_labels(each, scope) for each in lock.clauses),
+    )
+
+
+def _is_one_output(a: Node, b: Node) -> bool:
     """Return whether two outputs are one expression. Columns with one name count as the same."""
-    return a.name == b.name if a.key == b.key == "column" else a is b or resolved(a).equals(resolved(b))
+    a, b = a.unnest(), b.unnest()
+    return a.name == b.name if a.key == b.key == "column" else is_same(a, b)
+
+
+def _is_computed_anew(node: Node) -> bool:
+    """Return whether the store treats each copy of a node as another expression."""
+    if node.key == "function":
+        return is_draw(node) or node.this in sequences.NAMES
+    return node.key in ("select", "values") or (node.key == "routine" and node.value.is_volatile)
+
+
+def _node_of(value: Value) -> Node:
+    return scalar(value).node if value.is_listed else value.node
+
+
+def _position_of_equal(key: Value, query: Query) -> int:
+    """Return the position of the output that a computed key repeats, or else 0."""
+    if (node := _node_of(key)).key == "column":
+        return 0
+    for index, output in enumerate(query.outputs):
+        if output.type == key.type and not output.shown and is_same(_node_of(output), node):
+            query.keys.add(index)
+            return index + 1
+    return 0
 
 
 def _duration(node: Node) -> Node | None:
@@ -354,11 +418,12 @@ def _has_key(value: Value) -> bool:
     return bool(value.type.enum) or value.type.category in rules.KEYS
 
 
-def _enclosed(query: Query) -> Query:
+def _enclosed(query: Query, outer: Scope) -> Query:
     """Select from a query, so that sort keys can be computed from its outputs."""
     tree, outputs = query.finished()
     columns = numbered(outputs)
-    return Query(columns, lambda final: selected_from(tree, columns, final), scope=Scope())
+    scope = Scope(outer, columns=columns, is_query=True)
+    return Query(columns, lambda final: selected_from(tree, columns, final), scope=scope)
 
 
 def _combined(left: Query, operation: Node, right: Query, *, is_plain: bool) -> Query:

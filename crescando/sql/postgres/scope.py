@@ -1,4 +1,8 @@
-"""The names that a part of a statement can refer to, and bound queries."""
+"""The names that a part of a statement can refer to, and bound queries.
+
+Invariant: a bound query qualifies each column by the label of its item, and no item has the label of one in
+an enclosing query. No output or inner item can therefore capture a column, in the tree or in a stored view.
+"""
 
 from __future__ import annotations
 
@@ -20,10 +24,13 @@ from crescando.sql.postgres.types import RECORD, UNKNOWN, Type, type_of
 from crescando.sql.postgres.values import NULL, Value, range_checked, resolved, scalar
 from crescando.sql.printer import printed
 from crescando.sql.search_path import Name
-from crescando.sql.tree import Node, column, identifier, literal, start_of, table_alias
+from crescando.sql.tree import Node, column, connected, identifier, literal, start_of, table_alias
 
 FIELD = "\0"
 """Separates the name of an output that is a row from that of one of its fields."""
+
+_DERIVED = "derived query"
+"""The label of the subquery in `selected_from`."""
 
 _TABLES_MAX = 256
 """Tables whose columns are cached, so that the cost of binding does not depend on their width."""
@@ -38,31 +45,38 @@ class Scope:
 
     parent: Scope | None = None
     tables: dict[str, list[Value]] = field(default_factory=dict)
+    labels: dict[str, str] = field(default_factory=dict)
+    """The name of each item in the bound tree, by its alias."""
     relations: dict[tuple[str, str], str] = field(default_factory=dict)
     """The key in `tables` of each table that has no alias, by its schema and local name."""
     columns: list[Value] = field(default_factory=list)
-    """What ``*`` selects; each is qualified unless USING merged it."""
+    """What ``*`` selects."""
     queries: dict[str, list[Value]] = field(default_factory=dict)
     """The output columns of each WITH query."""
     declared: Sequence[str] = ()
     """The names of WITH RECURSIVE, which hide tables even before their queries are bound."""
     joined_sets: list[tuple[Node, Value]] = field(default_factory=list)
     """The calls of set-returning functions that were moved into FROM, with their values."""
-    merged: dict[Value, Value] = field(default_factory=dict)
-    """For each column that the store's USING merged, the same value in terms of qualified columns."""
+    primary_keys: dict[str, list[str]] = field(default_factory=dict)
+    """The key columns of each table that has some, by its label."""
+    keys: Sequence[Node] = ()
+    """The expressions of GROUP BY, as they are written."""
+    optional: set[str] = field(default_factory=set)
+    """The aliases of the items that an outer join can leave without a row."""
     functions: set[str] = field(default_factory=set)
     """The aliases of functions with one column, which stand for its value."""
     catalogs: dict[str, int] = field(default_factory=dict)
     """The OIDs of the system relations by alias, which are the values of their ``tableoid``."""
     has_null_rows: bool = False
     """Whether an outer join or grouping sets can put NULL into any column."""
-    is_qualifying: bool = False
-    """Whether columns must be written with their table, because an output could hide them."""
+    is_query: bool = False
+    """Whether it belongs to a query. A write or a stored expression names its own columns as written."""
     n_references: int = 0
     """How often its columns have been resolved."""
     recursive: str = ""
     """The WITH query whose recursive term is being bound."""
     is_recursive_term: bool = False
+    has_draws: bool = False
     has_aggregate: bool = False
     has_outer_aggregate: bool = False
     """Whether it contains an aggregate that belongs to an enclosing query."""
@@ -78,7 +92,11 @@ class Scope:
         """Add a table, and return its columns."""
         if alias in self.tables:
             raise PostgresError("42712", f'table name "{alias}" specified more than once')
-        self.tables[alias] = (_qualified_table if type(columns) is tuple else _qualified)(alias, columns)
+        label, taken = alias, {each for scope in self.levels() for each in scope.labels.values()}
+        while label in taken:
+            label = f"{label} {len(taken)}"
+        self.labels[alias] = label
+        self.tables[alias] = (_qualified_table if type(columns) is tuple else _qualified)(label, columns)
         self.columns += self.tables[alias]
         return self.tables[alias]
 
@@ -137,7 +155,7 @@ class Scope:
                 scope.n_references += 1
                 if (value := found[0]).node.key != "column":
                     return value
-                is_short = not alias and scope is self and not self.is_qualifying
+                is_short = not alias and scope is self and not self.is_query
                 node = Node("column", position - 1, this=value.node.this)
                 node.args["table"] = None if is_short else value.node.args["table"]
                 return Value(node, value.type, name, is_required=value.is_required, origin=value.origin)
@@ -158,7 +176,11 @@ class Scope:
         owner.n_references += 1
         if alias in owner.functions:
             return replace(owner.tables[alias][0], name=alias)
-        return Value.of(RECORD, items=owner.tables[alias])
+        columns, absence = owner.tables[alias], literal(False)
+        if alias in owner.optional:
+            witnesses = [each for each in columns if each.is_required][:1] or columns
+            absence = connected("and", [Node("is", this=x.node, expression=NULL.node) for x in witnesses])
+        return replace(Value.of(RECORD, items=columns), absence=absence)
 
     def with_query(self, name: str) -> list[Value] | None:
         """Return the columns of a WITH query, if one has this name."""
@@ -183,7 +205,7 @@ class Query(Struct):
 
     def converted(self, convert: Callable[[int, Value], Value]) -> tuple[Node, list[Value]]:
         """Return the tree and the outputs after a conversion, which follows sorting and DISTINCT."""
-        old = self.outputs
+        old = [scalar(x) if x.is_listed and n in self.keys else x for n, x in enumerate(self.outputs)]
         new = [replace(convert(n, x), name=x.name) for n, x in enumerate(old)]
         late = {n for n in self.keys if not old[n].node.equals(new[n].node) and old[n].type != UNKNOWN}
         if not late:
@@ -200,12 +222,12 @@ class Query(Struct):
 
 def numbered(outputs: Sequence[Value]) -> list[Value]:
     """Return references to the outputs of a query by their positions."""
-    return [Value(column("", f"column{n}"), x.type, x.name) for n, x in enumerate(outputs, 1)]
+    return [Value(column(_DERIVED, f"column{n}"), x.type, x.name) for n, x in enumerate(outputs, 1)]
 
 
 def selected_from(query: Node, columns: Sequence[Value], outputs: Sequence[Value]) -> Node:
     """Return a query that computes `outputs` from the `numbered` columns of another."""
-    source = Node("subquery", this=query, alias=table_alias("q", [each.node.name for each in columns]))
+    source = Node("subquery", this=query, alias=table_alias(_DERIVED, [each.node.name for each in columns]))
     return Node("select", expressions=select_list(outputs), from_=Node("from", this=source), joins=[])
 
 

@@ -15,12 +15,12 @@ from crescando.sql import information_schema
 from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.postgres import functions, json_records, operators, rules
 from crescando.sql.postgres.calls import Calls
+from crescando.sql.postgres.fields import table_oid
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.resolver import missing_relation
 from crescando.sql.postgres.sampling import sampled
 from crescando.sql.postgres.scope import (
     Scope,
-    are_unchanged,
     columns_of,
     numbered,
     position_of,
@@ -33,7 +33,7 @@ from crescando.sql.postgres.system import needs_server
 from crescando.sql.postgres.types import INT4, INT8
 from crescando.sql.postgres.values import Value, common_type, converted, scalar, unified
 from crescando.sql.search_path import Name
-from crescando.sql.tree import Node, column, connected, function, identifier, literal, table_alias
+from crescando.sql.tree import Node, binary, column, connected, function, identifier, literal, table_alias
 
 
 class Sources(Calls, ABC):
@@ -41,13 +41,19 @@ class Sources(Calls, ABC):
 
     def sources(self, first: Node, joins: Sequence[Node] = ()) -> tuple[Node, list[Node]]:
         """Bind an item and the joins that follow it into the current scope."""
-        start = len(self.scope.columns)
+        start, n_before = len(self.scope.columns), len(self.scope.tables)
         item, bound = self._item(first), []
         for join in (*(first.args.get("joins") or ()), *joins):
             if "side" in join.args:
+                n_left = len(self.scope.tables)
                 bound.append(self._join(join, start))
+                aliases = list(self.scope.tables)
+                if join.args["side"] in ("LEFT", "FULL"):
+                    self.scope.optional.update(aliases[n_left:])
+                if join.args["side"] in ("RIGHT", "FULL"):
+                    self.scope.optional.update(aliases[n_before:n_left])
             else:
-                start = len(self.scope.columns)
+                start, n_before = len(self.scope.columns), len(self.scope.tables)
                 other, further = self.sources(join.this)
                 bound += Node("join", this=other), *further
         return item, bound
@@ -67,6 +73,8 @@ class Sources(Calls, ABC):
             raise PostgresError("0A000", "set-returning functions are not allowed in CASE")
         if group := select.args.get("group"):
             calls = set_calls([self._grouped(each, select.expressions) for each in group.expressions])
+        elif has_late_sets(select) and not _may_sort_by_set(select):
+            return []
         else:
             calls = [x for outer in set_calls(select.expressions) for x in set_calls(outer.expressions)]
             if any(x.key == "function" and functions.is_aggregate(x.this) for y in calls for x in y.walk()):
@@ -83,6 +91,7 @@ class Sources(Calls, ABC):
                     columns.append(Value(column(alias, outputs[-1].name), each.type, each.name))
                 self.scope.joined_sets.append((call, as_value(call.this, columns)))
             query = Node("subquery", this=Node("select", expressions=select_list(outputs)))
+            self.scope.labels[alias] = alias
             items.append(Node("lateral", this=query, alias=table_alias(alias, [])))
         return items
 
@@ -108,22 +117,16 @@ class Sources(Calls, ABC):
         names = [each.name for each in args.get("using", ())]
         if args["method"]:
             names = [x.name for x in left if any(x.name == y.name for y in right)]
-            # The store's NATURAL would ignore case.
-            join.args.update(
-                {"using": list(map(identifier, names))} if names else {"on": literal(True)}, method=""
-            )
+        elif not names:
+            return join
         pairs = [[self._using_column(name, each) for each in (left, right)] for name in names]
+        if twice := next((each for each in names if names.count(each) > 1), None):
+            raise PostgresError("42701", f'column name "{twice}" appears more than once in USING clause')
         merged = [_merged(pair, args["side"]) for pair in pairs]
-        is_computed = any(x.name in names and x.node.key != "column" for x in left + right)
-        if is_computed or any(map(_needs_conversion, pairs)):
-            tests = [operators.compared(a, "=", b).node for a, b in pairs]
-            join.args.pop("using", None)
-            join.args.update(on=connected("and", tests), method="")
-        else:
-            for index, ((a, b), value) in enumerate(zip(pairs, merged, strict=True)):
-                if a.type.base == b.type.base or value.type.category == "string" or value.type.is_integer:
-                    merged[index] = Value(column("", value.name), value.type, value.name)
-                    scope.merged[merged[index]] = value
+        join.args.pop("using", None)
+        join.args.update(
+            on=connected("and", [_equated(*pair) for pair in pairs] or [literal(True)]), method=""
+        )
         scope.columns[first:] = merged + [x for x in left + right if x.name not in names]
         return join
 
@@ -139,8 +142,7 @@ class Sources(Calls, ABC):
         return condition
 
     def _using_column(self, name: str, columns: Sequence[Value]) -> Value:
-        qualified = [self.scope.merged.get(each, each) for each in columns]
-        return Scope(columns=qualified, is_qualifying=True).column("", name, 0)
+        return Scope(columns=list(columns), is_query=True).column("", name, 0)
 
     def _item(self, node: Node) -> Node:
         inner = node.this if node.key == "lateral" else node
@@ -169,14 +171,22 @@ class Sources(Calls, ABC):
         alias = node.alias or name
         names = [each.name for each in node.args["alias"].columns] if node.alias else []
         added = self.scope.add(alias, renamed(columns, names) if names else columns)
+        label = self.scope.labels[alias]
         if (names or type(columns) is not tuple) and len({each.name for each in added}) < len(added):
-            names = _distinguish(alias, added)
+            names = _distinguish(label, added)
+        if type(columns) is tuple and columns and (key := self.primary_key(columns[0])):
+            aliases = {each.name: new for each, new in zip(columns, names, strict=False)}
+            self.scope.primary_keys[label] = [aliases.get(each, each) for each in key]
         if item.this.key == "relation":
             self.scope.catalogs[alias] = -item.this.value.id
         self.size += len(columns)
-        if names or item.this.key != "identifier" or not alias == item.name == inner.name:
-            item.args["alias"] = table_alias(alias, names)
+        if names or item.this.key != "identifier" or not label == item.name == inner.name:
+            item.args["alias"] = table_alias(label, names)
         return item
+
+    def primary_key(self, value: Value) -> Sequence[str]:
+        """Return the primary key of the table that a column comes from."""
+        return next((x.primary_key for x in self.used.values() if x and table_oid(x) == value.origin[0]), ())
 
     def _relation(self, node: Node, *, has_alias: bool) -> tuple[str, Node, Sequence[Value]]:
         """Resolve a name to a WITH query, or else a table, or else a system relation, with its label."""
@@ -295,11 +305,32 @@ def _depth(call: Node) -> int:
     return depth
 
 
-def _needs_conversion(pair: Sequence[Value]) -> bool:
-    """Return whether the store's USING would compare other values than ``=`` does."""
-    if pair[0].type.name == "json":  # It has no operator, but released programs can join on it.
-        return False
-    return not are_unchanged(operators.comparable(pair, "="), pair)
+def has_late_sets(select: Node) -> bool:
+    """Return whether a query has set-returning outputs, DISTINCT ON and ORDER BY."""
+    distinct = select.args.get("distinct")
+    return bool(distinct and distinct.args["on"] and "order" in select.args and set_calls(select.expressions))
+
+
+def _may_sort_by_set(select: Node) -> bool:
+    """Return whether a key of DISTINCT ON or ORDER BY could be a set, before the outputs are bound."""
+    keys = [each.unnest() for each in select.args["distinct"].args["on"].expressions]
+    keys += [each.this.unnest() for each in select.args["order"].expressions]
+    names = {each.name for each in keys if each.key == "column" and not each.table}
+    positions = {each.value for each in keys if each.key == "number"}
+    if positions and any(each.is_star for each in select.expressions):
+        return True
+    for position, output in enumerate(select.expressions, 1):
+        for call in set_calls([output]):
+            if str(position) in positions or (output.alias or call.name) in names:
+                return True
+    return bool(set_calls(keys))
+
+
+def _equated(a: Value, b: Value) -> Node:
+    """Return the condition for a column of USING."""
+    if a.type.name == "json":  # It has no operator, but released programs can join on it.
+        return binary(a.node, "=", b.node)
+    return operators.compared(a, "=", b).node
 
 
 def _merged(pair: Sequence[Value], side: str) -> Value:
@@ -308,7 +339,7 @@ def _merged(pair: Sequence[Value], side: str) -> Value:
     a, b = (converted(x, kind) for x in pair)
     is_right = side == "RIGHT" or (not side and pair[0].type != kind == pair[1].type)
     value = Value(function("coalesce", a.node, b.node), kind) if side == "FULL" else b if is_right else a
-    # The parentheses keep it from being taken for the store's own merged column.
+    # The parentheses make `select_list` expand ``*``, which would select both columns.
     return replace(value, node=Node("paren", this=value.node), type=kind, name=name, is_required=False)
 
 

@@ -1,0 +1,203 @@
+"""Splits a bound SELECT into nested queries, where the store would evaluate its parts in another order."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Mapping, Sequence
+from functools import cache
+from typing import Any
+
+from crescando.sql.aggregates import ARRAY_OF_ROWS, SIGNATURES
+from crescando.sql.postgres.bound_values import is_draw, is_same
+from crescando.sql.postgres.scope import Scope
+from crescando.sql.tree import QUERIES, Node, column, identifier, literal, table_alias
+
+_LABEL = "earlier stage"
+
+_FRAGMENTS = ("if", "tuple", "any", "all")
+"""The nodes that contain expressions, but cannot be selected themselves."""
+
+
+class _Stage:
+    """The select list of a subquery that computes expressions for the enclosing query."""
+
+    def __init__(self, label: str = _LABEL) -> None:
+        self._label = label
+        self._outputs: list[Node] = []
+        self._columns: dict[object, Node] = {}
+
+    def add(self, node: Node) -> Node:
+        """Append an output, and return its column."""
+        name = f"column{len(self._outputs) + 1}"
+        self._outputs.append(Node("alias", this=node, alias=identifier(name)))
+        return column(self._label, name)
+
+    def column(self, node: Node) -> Node:
+        """Like `add`, but the uses of one node or column share an output."""
+        key = (node.table, node.name) if node.key == "column" else node
+        if key not in self._columns:
+            self._columns[key] = self.add(node)
+        return self._columns[key]
+
+    def query(self, clauses: dict[str, Any]) -> Node:
+        """Return the subquery."""
+        return Node("select", **clauses, expressions=self._outputs or [_named(literal(True), "present")])
+
+    def source(self, query: Node) -> dict[str, Any]:
+        """Return the clauses with which the enclosing query reads the subquery."""
+        item = Node("subquery", this=query, alias=table_alias(self._label))
+        return {"from_": Node("from", this=item), "joins": []}
+
+
+def with_late_sets(select: Node) -> Node:
+    """Evaluate set-returning outputs after DISTINCT ON and ORDER BY, unless one of their keys is a set."""
+    outputs = [each.unalias() for each in select.expressions]
+    keys = [*select.args["distinct"].args["on"].expressions]
+    keys += [each.this for each in select.args["order"].expressions]
+    positions = {each.value - 1 for each in keys if each.key == "literal" and type(each.value) is int}
+
+    @cache
+    def depth(node: Node) -> int:
+        if node.key in QUERIES:
+            return 0
+        return max(map(depth, _children(node)), default=0) + (
+            node.key == "function" and node.this == "unnest"
+        )
+
+    if any(map(depth, keys)) or any(depth(outputs[n]) for n in positions):
+        return select
+    if not (deepest := max(map(depth, outputs))):
+        return select
+
+    # Calls of one depth advance together. The keys keep their positions in every stage.
+    stage = _Stage()
+    kept = [stage.add(each if n in positions else literal(True)) for n, each in enumerate(outputs)]
+
+    @cache
+    def lowered(node: Node) -> Node:
+        if not (depth(node) or _reads_rows(node)):
+            return node
+        if depth(node) < deepest and node.key not in _FRAGMENTS:
+            return stage.column(node)
+        return _mapped(node, lambda child: child if _is_set_operand(child, node) else lowered(child))
+
+    items = [
+        _named(kept[n] if n in positions else lowered(outputs[n]), each.alias or each.name)
+        for n, each in enumerate(select.expressions)
+    ]
+    outer, inner = _divided(select, ("with_", "limit", "offset"))
+    source = stage.source(with_late_sets(stage.query(inner)))
+    return Node("select", select.start, select.value, expressions=items, **source, **outer)
+
+
+def with_early_values(select: Node, scope: Scope, keys: Mapping[Node, Node]) -> Node:
+    """Compute once per input row what the store would compute anew for each of its copies.
+
+    Those are the random values in aggregates, which can repeat their arguments, and any of `keys` that the
+    query repeats. `keys` has the expression of each item of GROUP BY that is volatile or has a subquery.
+    """
+    inner, outer = _divided(select, ("from_", "joins", "where"))
+    items = [_named(each.unalias(), each.alias or each.name) for each in select.expressions]
+    ctes = outer.pop("with_", None)
+    result = Node("select", select.start, select.value, expressions=items, **outer)
+    parts = _own_parts([result])
+    calls = list(filter(_is_aggregate, parts))
+    aggregates = [each for each in calls if not each.args.get("over") and each.this != "grouping"]
+    is_grouped = aggregates or "group" in outer or "having" in outer
+    arguments = _own_parts(aggregates if is_grouped else calls)
+    early = {each: each for each in arguments if is_draw(each)}
+    if keys:
+        grouped = parts - arguments - set(aggregates)
+        operands = [x for each in grouped for x in _children(each) if not _is_set_operand(x, each)]
+        for item, key in keys.items():
+            if len(uses := [each for each in operands if is_same(each, key)]) > 1:
+                early |= dict.fromkeys([item, *uses], early.get(uses[0], key))
+    if not early:
+        return select
+    stage, labels = _Stage(f"{_LABEL} {len(scope.levels())}"), set(scope.labels.values())
+    determined, dependents = _determined(select, scope), []
+
+    @cache
+    def lowered(node: Node) -> Node:
+        if node in early:
+            return stage.column(early[node])
+        if node.key != "column":
+            return _mapped(node, lowered)
+        if node.table in determined:
+            dependents.append(stage.column(node))
+        # An outer column among the arguments makes the stage draw again for each outer row.
+        return stage.column(node) if node.table in labels or node in arguments else node
+
+    result = lowered(result)
+    if dependents:
+        result.args["group"].args["expressions"] += dependents
+    result.args.update(stage.source(stage.query(inner)), with_=ctes)
+    return result
+
+
+def _determined(select: Node, scope: Scope) -> list[str]:
+    """Return the labels of the tables whose other columns count as grouped, because their primary key is."""
+    grouped = set[tuple[str, str]]()
+    if group := select.args.get("group"):
+        for item in group.expressions:
+            keys = map(Node.unnest, item.expressions if item.key == "tuple" else [item])
+            grouped.update((each.table, each.name) for each in keys if each.key == "column")
+    return [label for label, key in scope.primary_keys.items() if all((label, x) in grouped for x in key)]
+
+
+def _divided(select: Node, names: Container[str]) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return the named clauses, and the others except for the select list."""
+    named = {name: each for name, each in select.args.items() if name in names}
+    others = {name: each for name, each in select.args.items() if name not in names}
+    del others["expressions"]
+    return named, others
+
+
+def _named(node: Node, name: str) -> Node:
+    return Node("alias", this=node, alias=identifier(name))
+
+
+def _is_aggregate(node: Node) -> bool:
+    return node.key == "function" and node.this in SIGNATURES
+
+
+def _is_set_operand(child: Node, parent: Node) -> bool:
+    """Return whether a child is a subquery that stands for all its rows."""
+    if parent.key == "function":
+        return bool(parent.this == ARRAY_OF_ROWS)
+    return parent.key in ("any", "all") or child is parent.args.get("query")
+
+
+def _reads_rows(node: Node) -> bool:
+    return any(each.key in ("column", "select") or _is_aggregate(each) for each in node.parts())
+
+
+def _children(node: Node) -> list[Node]:
+    found = []
+    for value in node.args.values():
+        if isinstance(value, Node):
+            found.append(value)
+        elif isinstance(value, list):
+            found += value
+    return found
+
+
+def _own_parts(nodes: Sequence[Node]) -> set[Node]:
+    """Return the nodes below these, outside their subqueries."""
+    seen, pending = set[Node](), list(nodes)
+    while pending:
+        for each in _children(pending.pop()):
+            if each not in seen and each.key not in QUERIES:
+                seen.add(each)
+                pending.append(each)
+    return seen
+
+
+def _mapped(node: Node, change: Callable[[Node], Node]) -> Node:
+    """Return a node with each child changed."""
+    args = dict(node.args)
+    for name, value in args.items():
+        if isinstance(value, Node):
+            args[name] = change(value)
+        elif isinstance(value, list):
+            args[name] = list(map(change, value))
+    return Node(node.key, node.start, node.value, **args)
