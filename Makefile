@@ -59,7 +59,7 @@ quick: $(READY) ## Run only the unit tests
 
 OLDEST_TESTS ?= tests/client tests/cli tests/protocol tests/cluster/test_embedded.py tests/cluster/test_loads.py \
 	tests/engine/kernels tests/engine/expressions tests/transport/test_sockets.py tests/spark/test_read.py \
-	tests/durability/test_reopen.py tests/durability/test_damage.py
+	tests/durability/test_reopen.py tests/durability/test_damage.py tests/catalog $(wildcard tests/transactions/test_row_*.py)
 test-oldest: $(BIN)/uv ## Test with the lowest declared version of each dependency
 	$(BIN)/uv venv --quiet --clear --python $(BIN)/python build/oldest
 	$(BIN)/uv pip install --quiet --python build/oldest --resolution lowest-direct -e '.[test]'

@@ -15,10 +15,10 @@ from crescando.client.alteration.turns import QUIET_S, LockTurns
 from crescando.client.bulk.pin import LEASE_S_DEFAULT, Pinned, pin, read_pinned
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.locks import (
-    DDL_WAITS,
     Locked,
     await_unlocked,
     await_writers,
+    current_waits,
     holding,
     pauses,
     result_steps,
@@ -104,7 +104,7 @@ class SchemaChange:
 
     def _await_lock(self, refusal: str) -> None:
         """Wait as the SQL statement does for the lock, if any, that a refusal names."""
-        DDL_WAITS.get().check()
+        current_waits().check()
         for name, each in self.backend.catalog().items():
             if each.locked_by and refusal.startswith(f"{LOCKED}: {name!r}"):
                 await_unlocked(each)
@@ -188,6 +188,6 @@ class SchemaChange:
         for part in pinned.parts(table):
             for page in read_pinned(self.dispatcher, pinned.ticket, part, named, None, (), self.left_s):
                 if self.dispatcher.draft is not None:  # Other changes complete once they have their lock.
-                    DDL_WAITS.get().check()
+                    current_waits().check()
                 if self.left_s and len(page):
                     yield page._columns

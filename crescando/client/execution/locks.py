@@ -63,7 +63,14 @@ class DdlWaits(NamedTuple):
     before_change: Callable[[TableSchema], Steps[object]] | None = None
 
 
-DDL_WAITS = ContextVar("DDL_WAITS", default=DdlWaits())  # noqa: B039  # It is immutable.
+_DDL_WAITS = ContextVar[list[DdlWaits]]("ddl_waits")
+"""Emptied at the end of a statement, so that a timer's copy of the context keeps no transaction alive."""
+
+
+def current_waits() -> DdlWaits:
+    """Return how the current SQL statement waits."""
+    held = _DDL_WAITS.get(None)
+    return held[0] if held else DdlWaits()
 
 
 @contextmanager
@@ -73,23 +80,25 @@ def ddl_waits(
     before_change: Callable[[TableSchema], Steps[object]] | None = None,
 ) -> Iterator[None]:
     """Set the `DdlWaits` of a ``with`` block."""
-    token = DDL_WAITS.set(DdlWaits(check, for_table, before_change))
+    held = [DdlWaits(check, for_table, before_change)]
+    token = _DDL_WAITS.set(held)
     try:
         yield
     finally:
-        DDL_WAITS.reset(token)
+        _DDL_WAITS.reset(token)
+        held.clear()
 
 
 def await_writers(table: TableSchema) -> None:
     """Block until the current SQL statement can change a table without aborting its client's writers."""
-    if (before_change := DDL_WAITS.get().before_change) is not None:
+    if (before_change := current_waits().before_change) is not None:
         interruptibly(before_change(table))
 
 
 def await_unlocked(table: TableSchema) -> None:
     """Block while a table is locked, if the current SQL statement has its own way to wait."""
     await_writers(table)
-    if table.locked_by and (for_table := DDL_WAITS.get().for_table) is not None:
+    if table.locked_by and (for_table := current_waits().for_table) is not None:
         interruptibly(for_table(table))
 
 
@@ -100,7 +109,7 @@ def interruptibly(
 
     `flush` is called before each wait, as in `wait`.
     """
-    check = check or DDL_WAITS.get().check
+    check = check or current_waits().check
     with closing(steps):
         while True:
             check()
