@@ -23,6 +23,7 @@ from crescando.client.expressions.expression import (
     conjuncts,
     connect,
 )
+from crescando.client.expressions.parameters import placeholders
 from crescando.errors import StatementError
 from crescando.query.describe import columns_of
 from crescando.query.expansion import NESTING_MAX, naming_errors
@@ -273,10 +274,18 @@ def _keeps_rows(query: plan.Select) -> bool:
 
 def _fixed_columns(query: plan.Query) -> Sequence[ColumnDef]:
     """Return the columns of a subquery, unless their types depend on parameters or it is invalid."""
+    if _has_added_parameters(query):
+        raise UnmergeableError
     if not any(each.key == "placeholder" for output in query.node.expressions for each in output.walk()):
         with suppress(StatementError):
             return columns_of(query)
     raise UnmergeableError
+
+
+def _has_added_parameters(query: plan.Query) -> bool:
+    """Return whether a rewrite has added a filter whose parameter the query's own statement lacks."""
+    filters = [x.where for x in walk.queries(query) if isinstance(x, plan.Select) and x.where is not None]
+    return not set(query.parsed.keys).issuperset(placeholders(filters))
 
 
 def _typed(term: Expr, kind: DataType) -> Expr:

@@ -42,3 +42,31 @@ def test_the_result_is_kept(store, name):
     query, expected = CASES[name]
 
     assert Counter(store.sql(query)) == Counter(expected)
+
+
+def test_a_view_with_a_pushed_parameter_is_used_twice(store):
+    query = "WITH w AS (SELECT id FROM totals WHERE id = ?) SELECT id FROM w UNION SELECT max(id) FROM w"
+    with store.subsession(dialect="crescando") as session:
+        session.sql(
+            "CREATE VIEW totals AS "
+            "SELECT id, (SELECT count(*) FROM shops FULL JOIN sales USING (id)) AS n FROM shops"
+        )
+        for shop in (2, 3):
+            assert session.sql(query, [shop]).rows() == [(shop,)]
+
+
+@pytest.mark.parametrize(
+    "restriction",
+    [
+        "WHERE s.id = (SELECT max(id) FROM shops)",
+        "WHERE s.id = (SELECT id FROM shops ORDER BY id DESC LIMIT 1)",
+        "JOIN (SELECT id FROM shops ORDER BY id DESC LIMIT 1) t ON t.id = s.id",
+    ],
+)
+def test_a_query_with_a_key_list_is_used_twice(store, restriction):
+    query = (
+        f"WITH w AS (SELECT s.id FROM sales s {restriction}) "
+        "SELECT count(*) FROM w UNION ALL SELECT sum(id) FROM w"
+    )
+
+    assert sorted(store.sql(query)) == [(1,), (9,)]
