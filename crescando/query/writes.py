@@ -46,6 +46,7 @@ from crescando.errors import (
 )
 from crescando.protocol.requests import Request, WriteOutcome
 from crescando.query.correlation import shared_volatile_queries
+from crescando.query.joins.plan import has_duckdb
 from crescando.query.locked_subqueries import with_materialized
 from crescando.query.locking import plan_locking
 from crescando.query.one_position import at_one_position
@@ -309,7 +310,8 @@ class WritePlan(RequestPlan):
         if self.subqueries.count:
             self.is_immediate = False
             self._planned = context, node
-            if len(self.subqueries.plans) > 1 and node.args.get("with_"):
+            # Only DuckDB can read a materialized result.
+            if len(self.subqueries.plans) > 1 and node.args.get("with_") and has_duckdb():
                 queries = [x for each in self.subqueries.nodes.values() for x in each.values()]
                 self._materialized = shared_volatile_queries(context, node, queries)
         elif node.args.get("with_"):

@@ -2,6 +2,7 @@
 
 import math
 import sqlite3
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from decimal import Decimal
@@ -274,3 +275,12 @@ def test_equal_rows_are_written_separately(store):
     assert all(len(row) == 7 and row[1] == row[3] for row in changed)
     kept = [(1, None, None)] * (200 - len(changed))
     assert rows(store.sql("SELECT * FROM u")) == inside == sorted(row[:3] for row in changed) + kept
+
+
+def test_a_shared_locking_query_needs_no_duckdb(store, monkeypatch):
+    monkeypatch.setitem(sys.modules, "duckdb", None)
+    changed = store.sql(
+        "WITH c AS (SELECT id FROM t WHERE g = 1 FOR UPDATE) "
+        "UPDATE t SET n = (SELECT max(id) FROM c) WHERE id IN (SELECT id FROM c) RETURNING id, n"
+    )
+    assert rows(changed) == [(1, 2), (2, 2)]
