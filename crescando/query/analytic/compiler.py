@@ -15,6 +15,8 @@ from typing import Any, NamedTuple, cast
 from crescando.catalog.constraints import ViewSource
 from crescando.client.expressions.expression import Expr
 from crescando.client.expressions.parameters import Value
+from crescando.engine.functions.floats import DUCKDB_FAILURE
+from crescando.engine.statement.functions import Cause
 from crescando.errors import TypeMismatchError
 from crescando.query.analytic import row_order
 from crescando.query.analytic.cancellation import Cancellation
@@ -33,7 +35,7 @@ from crescando.query.analytic.row_order import Need
 from crescando.query.analytic.scalars import CompileContext, ScalarCompiler
 from crescando.query.analytic.terms import Bindings, bounded
 from crescando.query.expansion import naming_errors
-from crescando.query.logical import plan
+from crescando.query.logical import plan, walk
 from crescando.query.logical.binder import WriteSources, check_width, too_deep
 from crescando.schema import DataType
 from crescando.sql.aggregates import aggregate_of
@@ -43,6 +45,9 @@ from crescando.sql.tree import GROUPINGS, Parsed
 
 _ROWS_MAX = 1 << 62
 """DuckDB's largest LIMIT."""
+
+_STABLE_FAILURE = f"CAST(concat('{Cause.FLOAT_RANGE.message}') AS REAL)"
+"""Replaces ``error()``, which is volatile and therefore not allowed in the key of a window."""
 
 _SORTED_SERIES_MAX = 1 << 24
 """A longer series is not sorted, because its query probably relies on LIMIT to stop it."""
@@ -295,12 +300,14 @@ class QueryCompiler:
                 sql, fields = self._select_list(query, scalars, is_transparent)
                 rest = self._after_groups(query, scalars, sorted_by)
             hidden, order = self._hidden(self._exported_order(query, scalars, implied, need))
-        sql += hidden
+        sql += hidden + rows + rest
+        if scalars.has_checked_window_key:  # In all clauses, so that they still match GROUP BY.
+            sql = sql.replace(DUCKDB_FAILURE, _STABLE_FAILURE)
         if query.node.parent and any(each.is_destructive for each in bindings.routines):
             # DuckDB omits the calls of unused outputs. This condition uses all, and is always true.
             used = f"length(CAST(hash({', '.join(each.sql for each in fields)}) AS VARCHAR)) > 0"
-            return Query(f"SELECT * FROM ({sql}{rows}{rest}) WHERE {used}", fields, order=order)
-        return Query(sql + rows + rest, fields, source.scans if is_transparent else (), order)
+            return Query(f"SELECT * FROM ({sql}) WHERE {used}", fields, order=order)
+        return Query(sql, fields, source.scans if is_transparent else (), order)
 
     def _rows(self, query: plan.Select, source: FromItem, scalars: ScalarCompiler) -> str:
         """Return the clauses FROM and WHERE."""
@@ -318,7 +325,7 @@ class QueryCompiler:
     def _select_list(
         self, query: plan.Select, scalars: ScalarCompiler, is_transparent: bool
     ) -> tuple[str, list[CompiledField]]:
-        outputs = scalars.select(query.outputs)
+        outputs = scalars.select(query.outputs, _constant_keys(query))
         fields = [
             each._replace(sql=self._column(each.name), origin=each.origin if is_transparent else None)
             for each in outputs
@@ -540,6 +547,17 @@ def _implied_order(query: plan.Select, source: FromItem, scalars: ScalarCompiler
     if query.order and is_page and query.distinct is None and query.group is None:
         return scalars.element_order()  # Ties would otherwise be broken by the values of the elements.
     return []
+
+
+def _constant_keys(query: plan.Select) -> list[plan.Output]:
+    """Return the constant outputs that grouping sets name, unless ``grouping()`` must find a constant."""
+    keys = walk.group_keys([each for each in query.group or () if isinstance(each, plan.GroupingSet)])
+    named = [x.target for x in keys if isinstance(x, plan.Reference) and isinstance(x.target, plan.Output)]
+    constants = [each for each in named if not walk.operands([each.term])]
+    if not constants:
+        return []
+    tested = [term for each in walk.aggregates(query) if each.name == "grouping" for term in each.arguments]
+    return constants if all(walk.operands([each]) for each in tested) else []
 
 
 def _is_long_series(bounds: Sequence[CompiledField]) -> bool:

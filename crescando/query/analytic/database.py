@@ -29,7 +29,7 @@ from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import read_failed
 from crescando.engine.statement.shape import Apply, Column, ColumnRef
 from crescando.errors import ConfigError, CrescandoError, ReadCancelledError, ReadFailedError, StatementError
-from crescando.query.analytic import lists, routines
+from crescando.query.analytic import lists, routines, short_batches
 from crescando.query.analytic.admission import OUT_OF_MEMORY, Admission
 from crescando.query.analytic.aggregates import QUOTIENT, quotient
 from crescando.query.analytic.cancellation import Cancellation
@@ -68,6 +68,7 @@ _STOP_S = 2.0
 _CALLBACK_ERROR = re.compile(r"[\w ]+ Error: Python exception [\w ]+: ReadFailedError: (.*) in (\S+)")
 _MESSAGES = (
     (f"Invalid Input Error: ({Cause.FLOAT_RANGE.message})", "22003", r"\1"),
+    (f"Conversion Error: Could not convert string '({Cause.FLOAT_RANGE.message})' to FLOAT", "22003", r"\1"),
     (r"(?i)[\w ]+ Error: division by zero", "22012", "division by zero"),
     (r"Conversion Error: (Could not convert string.*?)( when casting from source.*)?$", "22P02", r"\1"),
     (r"(Out of Range|Conversion) Error: (.*?)( when casting from source.*)?$", "22003", r"overflow: \2"),
@@ -324,6 +325,8 @@ def _evaluate(callback: Callback, arrays: Sequence[Any]) -> Any:
             arrays[0], result, lambda x: _from_arrow(x, kinds[0]).to_list(), is_distinct=op != lists.FROM_LIST
         )
     term = Apply(op, tuple(map(ColumnRef, range(len(kinds)), kinds)), result)
+    if short_batches.applies(term, len(arrays[0])):
+        return short_batches.evaluate(term, arrays)
     value = ColumnRows(list(map(_from_arrow, arrays, kinds)), len(arrays[0])).evaluated(term)
     if value.error is not None and value.error.any():
         raise ReadFailedError(f"{Cause(int(value.error[value.error > 0].min())).message} in {op}")

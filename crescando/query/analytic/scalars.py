@@ -6,7 +6,7 @@ functions, types and errors are the same as in a single-table statement.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from itertools import compress
@@ -30,6 +30,7 @@ from crescando.client.expressions.expression import (
 from crescando.client.expressions.interval import UNITS, parts_of, steps_of
 from crescando.client.expressions.parameters import UNBOUND, Value
 from crescando.datatypes.arrays import array_type
+from crescando.engine.functions.floats import DUCKDB_FAILURE
 from crescando.engine.statement.functions import aggregate_type, common_type
 from crescando.engine.statement.shape import Apply, Term
 from crescando.errors import TypeMismatchError
@@ -155,12 +156,23 @@ class ScalarCompiler:
         """The SQL of each unnested list, and what stands for it in expressions."""
         self.names_lists = False
         """Whether the caller computes the `unnested` lists in a FROM clause."""
+        self.has_checked_window_key = False
+        """Whether a key of a window checks for floating-point overflow."""
 
-    def select(self, outputs: Sequence[plan.Output]) -> list[CompiledField]:
-        """Compile a SELECT or RETURNING list as the new `outputs`."""
+    def select(
+        self, outputs: Sequence[plan.Output], constant_keys: Container[plan.Output] = ()
+    ) -> list[CompiledField]:
+        """Compile a SELECT or RETURNING list as the new `outputs`.
+
+        The `constant_keys` of grouping sets get SQL of their own. DuckDB would otherwise replace an equal
+        constant in any expression with the key, which can be NULL.
+        """
         self.outputs = []
         for each in outputs:
-            self.outputs.append(self.value(each.term)._replace(name=each.name))
+            value = self.value(each.term)._replace(name=each.name)
+            if each in constant_keys:
+                value = value._replace(sql=f"coalesce({value.sql}, NULL)")
+            self.outputs.append(value)
             self._context.fields[each] = self.outputs[-1]
         return self.outputs
 
@@ -491,6 +503,7 @@ class ScalarCompiler:
         sql = (keys and f"PARTITION BY {keys}") + self.order(
             order, (lambda _: _widened(key)) if key else None
         )
+        self.has_checked_window_key |= DUCKDB_FAILURE in sql
         return sql + implied_order + (self._frame(frame, key is not None) if frame else "")
 
     def _decimal_range_key(self, order: Sequence[Ordering], frame: plan.Frame) -> CompiledField | None:

@@ -96,6 +96,16 @@ OTHERS = (
         for key, derived in (("n", "ceil(n / 10)"), ("n", "n > 1"), ("span", "span * 2"), ("n", "n::int"))
         for group in ("1, 2", "CUBE (1, 2)")
     ),
+    "SELECT count(c), sum(v) FROM (SELECT 5 AS c, id + 5 AS v FROM bins GROUP BY CUBE (1, id)) s",
+    "SELECT 'a'::text, grouping('a'::text), count(*) FROM bins GROUP BY ROLLUP (1) ORDER BY 2",
+    per_bin("rank() OVER (PARTITION BY n::float8 * 2 ORDER BY id::float4 * n::float4)"),
+    "SELECT rank() OVER (ORDER BY sum(id::real), n::float8 * 2) FROM bins GROUP BY n::float8 * 2 ORDER BY 1",
+    *(
+        "SELECT concat_ws(' ', abs(n - avg(n) OVER w) / id, round(n::numeric(30, 9), 2), n::int, "
+        "(n / 7)::numeric(9, 3) % 0.4, 100 * id / sum(id::numeric(9, 2)) OVER w) "
+        f"FROM bins WINDOW w AS ({partition}) ORDER BY id"
+        for partition in ("", "PARTITION BY id % 11")
+    ),
     "SELECT count(*) FROM bins a FULL JOIN bins b ON a.n = b.n AND a.span < b.span",
     "SELECT count(*) FROM bins a JOIN bins b ON nullif(a.id % 9, 1) IS NOT DISTINCT FROM nullif(b.id, 3)",
     "WITH RECURSIVE r (v) AS (SELECT n FROM bins UNION SELECT (v + 9) % 27 * 1.0 FROM r) TABLE r ORDER BY 1",
@@ -128,9 +138,17 @@ def test_both_paths_agree_with_postgres(sessions, query):
         assert session.sql(query).rows() == expected, query
 
 
-def test_a_guard_keeps_the_errors_of_the_rows_that_it_admits(sessions):
+@pytest.mark.parametrize(
+    "value",
+    [
+        f"CASE WHEN id < 4 THEN (SELECT count(*) {ELEMENTS}) END",
+        "rank() OVER (ORDER BY id * 1e308::float8)",
+        "1 / sum(n - 9) OVER (PARTITION BY n)",
+    ],
+)
+def test_the_errors_of_rows_remain(sessions, value):
     theirs, *ours = sessions
-    query = per_bin(f"CASE WHEN id < 4 THEN (SELECT count(*) {ELEMENTS}) END")
+    query = per_bin(value)
     with pytest.raises(psycopg.DataError) as expected:
         theirs.execute(query)
     for session in ours:
