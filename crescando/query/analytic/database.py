@@ -19,7 +19,8 @@ from typing import Any
 import numpy as np
 
 from crescando.client.data.answer import Answer
-from crescando.client.data.arrow import column_from_arrow, stored_arrow
+from crescando.client.data.arrow import column_from_arrow
+from crescando.client.data.arrow_stored import stored_arrow
 from crescando.client.data.column_rows import ColumnRows
 from crescando.client.data.columns import null_column
 from crescando.client.futures.promise import fork_safe_lock
