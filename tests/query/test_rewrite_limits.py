@@ -16,6 +16,15 @@ CASES = {
         "GROUP BY ROLLUP (a, b)",
         [(2,), (2,), (None,)],
     ),
+    "a constant key that another output contains": (
+        "SELECT 5, id + 5 FROM shops WHERE id = 1 GROUP BY ROLLUP (id, 1)",
+        [(5, 6), (None, 6), (None, None)],
+    ),
+    "a constant key above a subquery": (
+        "SELECT 5, id + 5 FROM (SELECT id FROM shops, (SELECT max(id) FROM sales) m WHERE id = 1) q "
+        "GROUP BY ROLLUP (id, 1)",
+        [(5, 6), (None, 6), (None, None)],
+    ),
     "the sign of zero": (
         f"SELECT count(DISTINCT ((weight - 0.5) * 0 * g)::text) FROM sales, {TWICE}",
         [(2,)],

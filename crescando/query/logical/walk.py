@@ -165,6 +165,12 @@ def is_grouped(query: plan.Select) -> bool:
     return has_clause or any(each.window is None for each in aggregates(query))
 
 
+def has_constant_in_sets(query: plan.Select) -> bool:
+    """Return whether a grouping set has a constant key. Only its alias distinguishes it from an equal one."""
+    sets = [each for each in query.group or () if isinstance(each, plan.GroupingSet)]
+    return any(not fields([key]) for key in group_keys(sets))
+
+
 def has_variable_bounds(query: plan.Query) -> bool:
     """Return whether LIMIT or OFFSET is more than an expression of constants."""
     return bool(operands(each for each in (query.limit, query.offset) if each is not None))

@@ -58,6 +58,8 @@ def merge_subquery(query: plan.Select) -> bool:
         walk.is_scalar(x) and walk.fields([x]) and walk.is_self_typed(x) for x in definitions.values()
     ):
         return False
+    if walk.has_constant_in_sets(query):
+        return False
     if _has_grouping_sets(query) and _keys_share_a_column(query, definitions):
         return False  # Two keys could become one expression, although a set makes only one of them NULL.
 

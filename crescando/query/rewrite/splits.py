@@ -60,6 +60,8 @@ class Split:
         self._keys = list(map(walk.without_aliases, walk.group_keys(query.group)))
         if query.group == [] or walk.has_variable_bounds(query) or not all(map(walk.is_scalar, self._keys)):
             raise UnsplittableError
+        if walk.has_constant_in_sets(query):
+            raise UnsplittableError
         self._outputs: list[plan.Output] = []
         self._exported: dict[str, plan.Field] = {}
         where = walk.conjunction(division.lower_conditions)
