@@ -198,8 +198,14 @@ def _field_key(value: Value) -> Value:
     return converted(value, TEXT)
 
 
+def duration(node: Node) -> Node | None:
+    """Return the microseconds of a difference of timestamps, by which it is grouped and computed with."""
+    return node.expressions[0] if node.key == "function" and node.this == "elapsed" else None
+
+
 def _grouping(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
-    return Value(call(name, arguments), INT4)
+    keys = [replace(each, node=duration(each.node) or each.node) for each in arguments]
+    return Value(call(name, keys), INT4)
 
 
 def _extreme(name: str, arguments: Sequence[Value], call: Call) -> Value | None:

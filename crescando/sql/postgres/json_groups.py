@@ -26,11 +26,13 @@ def equality_key(value: Value) -> Node:
     return value.node if value.type.name == "json" else keyed(value, is_ordered=False).node
 
 
-def regrouped(node: Any, documents: Sequence[Value]) -> Any:
-    """Rewrite a part of a query whose rows are grouped by the `equality_key` of these values."""
+def regrouped(node: Any, documents: Sequence[Value], others: Sequence[Node] = ()) -> Any:
+    """Rewrite a part of a query whose rows are grouped by the `equality_key` of `documents`, and `others`."""
     if documents and isinstance(node, list):
-        return [regrouped(each, documents) for each in node]
+        return [regrouped(each, documents, others) for each in node]
     if not documents or not isinstance(node, Node) or node.key in QUERIES:
+        return node
+    if any(is_same(node, each) for each in others):
         return node
     if found := _among(node, documents):  # The key is NULL in a grouping set that lacks it.
         is_present = Node("not", this=Node("is", this=equality_key(found), expression=NULL.node))
@@ -41,7 +43,7 @@ def regrouped(node: Any, documents: Sequence[Value]) -> Any:
     if node.key == "function" and is_aggregate(node.this) and not node.args.get("over"):
         return node
     return Node(
-        node.key, node.start, node.value, **{x: regrouped(y, documents) for x, y in node.args.items()}
+        node.key, node.start, node.value, **{x: regrouped(y, documents, others) for x, y in node.args.items()}
     )
 
 

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from crescando.errors import PostgresError
 from crescando.sql.postgres import rules, sequences
 from crescando.sql.postgres.bound_values import is_draw, is_same
+from crescando.sql.postgres.functions import duration
 from crescando.sql.postgres.json_groups import equality_key, is_document, regrouped, set_operation
 from crescando.sql.postgres.literals import number_type
 from crescando.sql.postgres.recursion import in_dependency_order, recursive_union
@@ -46,6 +47,8 @@ UNNAMED = "?column?"
 class _Select(Query):
     documents: Sequence[Value] = ()
     """The keys of GROUP BY that are grouped by their `equality_key`."""
+    others: Sequence[Node] = ()
+    """The expressions of the other keys."""
     computed: dict[Node, Node] = field(default_factory=dict)
     """The expression of each item of GROUP BY that `_is_computed_anew`."""
 
@@ -175,9 +178,11 @@ class Queries(Sources):
             if not (documents := query.documents):
                 is_expanded = sets or scope.has_draws or query.computed or has_late_sets(node)
                 return Node("select", expressions=select_list(final, () if is_expanded else stars), **bound)
-            final = [replace(each, node=regrouped(each.node, documents)) for each in final]
+            final = [replace(each, node=regrouped(each.node, documents, query.others)) for each in final]
             late = {
-                x: regrouped(bound[x], documents) for x in ("distinct", "having", "windows") if x in bound
+                x: regrouped(bound[x], documents, query.others)
+                for x in ("distinct", "having", "windows")
+                if x in bound
             }
             return Node("select", expressions=select_list(final), **bound | late)
 
@@ -278,7 +283,8 @@ class Queries(Sources):
     def _derived_key(self, value: Value, query: _Select, select: Node) -> Node | None:
         """Return the key for a duration or a ``jsonb`` value, unless the query needs the column itself."""
         if not is_document(value):
-            return _duration(value.node)
+            query.others = [*query.others, duration(value.node) or _node_of(value)]
+            return duration(value.node)
         key = equality_key(value)
         if (own := value.node.unnest()).key == "column":
             name, clauses = own.name, [*select.expressions, *map(select.args.get, ("having", "order"))]
@@ -332,7 +338,10 @@ class Queries(Sources):
                 self.sort_key(value, each, has_nulls=not value.is_required or self.scope.has_null_rows)
             )
         return Node(
-            "order", expressions=regrouped(keys, query.documents) if isinstance(query, _Select) else keys
+            "order",
+            expressions=regrouped(keys, query.documents, query.others)
+            if isinstance(query, _Select)
+            else keys,
         )
 
     def _limit(self, node: Node | None) -> Node | None:
@@ -393,11 +402,6 @@ def _position_of_equal(key: Value, query: Query) -> int:
             query.keys.add(index)
             return index + 1
     return 0
-
-
-def _duration(node: Node) -> Node | None:
-    """Return the microseconds of a difference of timestamps, with which other expressions compute."""
-    return node.expressions[0] if node.key == "function" and node.this == "elapsed" else None
 
 
 def _key(value: Value) -> Value:

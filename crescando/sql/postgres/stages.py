@@ -114,7 +114,7 @@ def with_early_values(select: Node, scope: Scope, keys: Mapping[Node, Node]) -> 
     if not early:
         return select
     stage, labels = _Stage(f"{_LABEL} {len(scope.levels())}"), set(scope.labels.values())
-    determined, dependents = _determined(select, scope), []
+    determined, dependents = _determined(select, scope), list[Node]()
 
     @cache
     def lowered(node: Node) -> Node:

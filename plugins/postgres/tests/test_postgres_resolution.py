@@ -46,6 +46,8 @@ SELECT DISTINCT (SELECT v FROM r WHERE k = h) AS x FROM p ORDER BY (SELECT v FRO
 SELECT (SELECT v FROM r WHERE k = h) AS x, count(*) FROM p GROUP BY (SELECT v FROM r WHERE k = h) ORDER BY 1
 SELECT i / 10 * 10 AS low, i / 10 * 10 + 9 AS high, rank() OVER (ORDER BY i / 10 * 10) FROM p GROUP BY low ORDER BY 1
 SELECT ARRAY[h, h] AS x, 1 = ANY (ARRAY[h, h]) AS y, ARRAY[h, h]::int8[] IS NULL AS z FROM p GROUP BY 1, 3 ORDER BY 1
+SELECT (CASE WHEN j IS NULL THEN m ELSE m * id END)::int AS x, j FROM p GROUP BY CASE WHEN j IS NULL THEN m ELSE m * id END, j ORDER BY 1
+SELECT d::timestamp - '2024-01-01' AS x, grouping(d::timestamp - '2024-01-01') FROM p GROUP BY ROLLUP (1) ORDER BY 2, 1
 SELECT 'all' AS x, 7 AS y, count(*) FROM p GROUP BY 1, 2
 """,
     "sets and DISTINCT ON": """
