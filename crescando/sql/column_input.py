@@ -134,7 +134,9 @@ def _input(kind: DataType, declared: str) -> ColumnInput | None:
         declared = declared.removesuffix("[]")
         inner, string_type = _input(element, declared), StringType.of(declared, 0)
         if string_type.length:  # `ColumnDef.max_length` does not apply to elements.
-            inner = ColumnInput(element, partial(_with_length, string_type), inner.form if inner else None)
+            inner = ColumnInput(element, partial(_with_length, string_type), None)
+        elif string_type.name == CHAR.name:
+            return None
         return inner and ColumnInput(kind, partial(_normalise_elements, kind, inner.normalise), inner.form)
     if kind is DataType.STRING:
         form = _FORMS.get(StringType.of(declared, 0).name)
@@ -156,7 +158,8 @@ def _with_length(kind: StringType, string: str) -> str:
     unpadded = string.rstrip(" ")
     if len(unpadded) > kind.length:
         raise DataError("22001", f"value too long for type {kind}")
-    return unpadded if kind.name == CHAR.name else string[: kind.length]
+    # Unlike a column's values, elements are not padded on output.
+    return unpadded.ljust(kind.length) if kind.name == CHAR.name else string[: kind.length]
 
 
 def _with_scale(precision: int, scale: int, stored: bytes) -> bytes:

@@ -89,7 +89,7 @@ VALUES = (
     Spelled("integer[]", [1, None], ("{1,NULL}", '{ "01" , null }'), invalid="{x}"),
     Spelled("numeric(5,2)[]", [Decimal("1.50")], ("{1.5}", "{1.499}"), ([Decimal("1.5")],), "{1000}"),
     Spelled("text[]", ["a b", "NULL"], ('{a b,"NULL"}',)),
-    Spelled("char(3)[]", ["a"], ('{"a  "}',), (["a "],)),
+    Spelled("char(3)[]", ["a  "], ("{a}", '{"a    "}'), (["a "],)),
     Spelled("uuid[]", [KEY, None], (f"{{{KEY.upper()},NULL}}",), ([KEY.upper(), None],), "{x}"),
     Spelled("mood[]", ["calm"], ("{calm}",), invalid="{cross}"),
     Spelled("jsonb[]", ['{"a": 1}'], ('{"{\\"a\\":1}"}',), ([{"a": 1}], ['{"a":1}']), "{x}"),
