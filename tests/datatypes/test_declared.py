@@ -131,7 +131,7 @@ def test_a_column_of_the_default_dialect_holds_any_string(store, kind):
         assert [own.table("t").count(col("v") == each) for each in values] == [1] * len(values)
 
 
-@pytest.mark.parametrize(("kind", "padded"), [("varchar(2)[]", "a "), ("char(2)[]", "a")])
+@pytest.mark.parametrize(("kind", "padded"), [("varchar(2)[]", "a "), ("char(2)[]", "a ")])
 def test_the_length_of_elements_is_enforced(store, load, kind, padded):
     table = create(store, kind)
     with pytest.raises(TypeMismatchError, match="too long"):
