@@ -72,7 +72,9 @@ class Statements(Queries):
 
     def _write(self, sql, table, scope):
         if self.chance(0.5):
-            sql += f" RETURNING {self.key(scope).sql} AS c0, {self.term(scope).sql} AS c1"
+            outputs = f"{self.key(scope).sql} AS c0, {self.term(scope).sql} AS c1"
+            if "SELECT" not in outputs:  # The store refuses a subquery here.
+                sql += f" RETURNING {outputs}"
         return Statement(sql, table=table)
 
     def _insert(self, depth):
