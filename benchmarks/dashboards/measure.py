@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import duckdb
+import psycopg
 
 from benchmarks.dashboards import answers, duck
 from benchmarks.dashboards.clients import Run, duckdb_client, run, server_client
@@ -128,4 +129,8 @@ def loaded(shop: Shop) -> Iterator[Systems]:
                     source.link.execute(f"CREATE INDEX ON {index}")
             source.link.execute("VACUUM ANALYZE")
             follower.catch_up(source)
-            yield Systems(shop, source, follower, link)
+            try:
+                yield Systems(shop, source, follower, link)
+            except psycopg.OperationalError as error:
+                error.add_note(follower.group.log("server").read_text())
+                raise

@@ -177,13 +177,13 @@ class Grouping:
             counts = np.zeros(n_slots + 1, np.int64)
             counts[np.maximum(slots, -1)] = self.counts
             return np.arange(n_slots + 1), [], [count_states(counts[:-1])] * len(self._accumulators)
-        self._compact()
         offsets = self._reorder(slots, n_slots, keeps_operations=False)
         keys = self._keys[0] if self._keys else []
         return offsets, keys, [accumulator.states() for accumulator in self._accumulators]
 
     def _reorder(self, slots: I64, n_slots: int, *, keeps_operations: bool) -> I64:
         """Sort the groups by their read's slot, drop those with a negative one, and return the offsets."""
+        self._compact()
         group_slots = slots[self._owners()]
         order = np.argsort(group_slots, kind="stable")
         order = order[int(np.count_nonzero(group_slots < 0)) :]
@@ -195,11 +195,7 @@ class Grouping:
             accumulator.renumber(numbers, merges=False)
         if self._n_keys and self._operations:
             self._operations = [self._owners()[order]]
-            self._keys = (
-                [[key.take(order) for key in self._concatenated_keys()]]
-                if len(self._keys) > 1
-                else [[key.take(order) for key in self._keys[0]]]
-            )
+            self._keys = [[key.take(order) for key in self._keys[0]]]
             self._n_groups = self._n_compacted = len(order)
         return offsets
 
