@@ -84,7 +84,8 @@ class _QueryThreads:
         running = self._running.copy()
         for cancellation in running.values():
             cancellation.cancel()
-        wait(running)
+        # An interrupt in `start` can leave a query without a thread, which would never end.
+        wait([outcome for outcome in running if not outcome.cancel()])
 
 
 _threads = _QueryThreads()

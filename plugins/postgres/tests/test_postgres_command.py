@@ -49,7 +49,9 @@ def stop(server, number):
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, pytest.param(signal.SIGINT, marks=pytest.mark.full)])
-def test_a_signal_shuts_the_server_down_cleanly(tmp_path, number):
+def test_a_signal_shuts_the_server_down_cleanly(tmp_path, number, monkeypatch):
+    # If the kernels are still loading at exit, Python can print an ignored exception from `weakref`.
+    monkeypatch.setenv("CRESCANDO_KERNELS", "numpy")
     with command("--db", tmp_path / "data") as server, logged_in(server) as client:
         assert len(server.password) >= 32
         assert sqlstates(client.run("CREATE TABLE t (k INT PRIMARY KEY)")) == []
