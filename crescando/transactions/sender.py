@@ -113,7 +113,7 @@ def _has_table(snapshot: Snapshot, request: Request) -> bool:
 
 
 def _as_of(snapshot: Snapshot, read: Pending) -> Pending:
-    """Give the read of a private table the snapshot's position, since it is consistent with any state."""
+    """Assign the snapshot's position to the read of a private table, which is consistent with any state."""
     pending = Pending()
 
     def forward(_: object) -> None:
