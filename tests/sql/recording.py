@@ -35,6 +35,15 @@ from tests.sql import generator, joins, sqllogic
 from tests.sql.sqllogic_format import Query, read_file
 
 ROOT = Path(generator.__file__).parents[2]
+# Their statements run until they are cancelled, exhaust a limit, store random values, or test the recorder.
+_UNRECORDED = (
+    "test_analytic_execution.py",
+    "test_draws.py",
+    "test_exit.py",
+    "test_memory_limit.py",
+    "test_recording.py",
+    "test_rewrite_limits.py",
+)
 POSTGRES_TESTS = ROOT / "plugins/postgres/tests"
 TIMEOUT_S = 60
 
@@ -459,9 +468,8 @@ def _from_tests(recorder, size):
     topics = ("dialect", "ddl", "catalog", "session", "values", "formats", "scripts")
     paths = [POSTGRES_TESTS / f"test_postgres_{name}.py" for name in topics]
     if not is_served:
-        # The first holds statements that run until they are cancelled, and the second stores random values.
-        excluded = "test_analytic_execution.py", "test_draws.py", "test_recording.py"
-        paths = [path for path in sorted(ROOT.glob("tests/sql/test_*.py")) if path.name not in excluded]
+        paths = [*ROOT.glob("tests/sql/test_*.py"), *ROOT.glob("tests/query/**/test_*.py")]
+        paths = sorted((path for path in paths if path.name not in _UNRECORDED), key=lambda path: path.name)
     for path in filter(Path.exists, paths[: size(len(paths))]):
         recorder.section = path.name
         setup, groups, names = [], [], {} if is_served else runpy.run_path(path)

@@ -14,7 +14,7 @@ from crescando.backend import sequences as reserves
 from crescando.catalog.sequences import sequences_of
 from crescando.durability import catalog
 from crescando.durability.format import State
-from tests.sql.test_defaults import stranger
+from tests.query.ddl.test_defaults import stranger
 
 TABLES = """CREATE SEQUENCE s START 10;
     CREATE TABLE a (id int PRIMARY KEY DEFAULT nextval('s'), x int);
@@ -156,7 +156,7 @@ def test_sequences_survive_a_crash_and_a_restore(tmp_path):
 
 
 def test_the_counters_of_a_released_store_are_sequences(tmp_path):
-    shutil.copytree(Path(__file__).parents[1] / "durability" / "stores" / "format-3-catalog", tmp_path / "db")
+    shutil.copytree(Path(__file__).parents[2] / "durability" / "stores" / "format-3-catalog", tmp_path / "db")
     with crescando.open(tmp_path / "db") as store:
         store.tables()
         [sequence] = (x for x in sequences_of(store.schemas().values()) if x.options.step == 5)

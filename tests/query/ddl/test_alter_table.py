@@ -10,7 +10,7 @@ import crescando
 from crescando import errors
 from crescando.query import views
 from crescando.query.ddl import create_table_statement
-from tests.sql.test_ddl import run, schema
+from tests.query.ddl.test_ddl import run, schema
 
 
 @pytest.fixture(scope="module")

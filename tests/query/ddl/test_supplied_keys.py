@@ -9,8 +9,8 @@ import pytest
 import crescando
 from crescando import errors
 from crescando.backend import sequences
+from tests.query.ddl.test_defaults import stranger
 from tests.scale import scaled
-from tests.sql.test_defaults import stranger
 
 LAST = 2**31 - 1
 CONSTRAINED = "k INT PRIMARY KEY, id SERIAL, u INT UNIQUE, n INT CHECK (n > 0), r INT REFERENCES t"
