@@ -118,7 +118,7 @@ class Expressions(ABC):
             case "paren":
                 return self.expression(node.this)
             case "function":
-                self.scope.has_draws |= is_draw(node)
+                self.scope.has_draws |= is_draw(node) or node.this == "nextval"
                 return self.call(node)
             case "cast":
                 return self._cast(node)

@@ -14,9 +14,11 @@ from crescando.sql.postgres.bound_values import is_draw, is_same
 from crescando.sql.postgres.functions import duration
 from crescando.sql.postgres.json_groups import equality_key, is_document, regrouped, set_operation
 from crescando.sql.postgres.literals import number_type
+from crescando.sql.postgres.presence import with_presence
 from crescando.sql.postgres.recursion import in_dependency_order, recursive_union
 from crescando.sql.postgres.scope import (
     FIELD,
+    PRESENT,
     Query,
     Scope,
     Stars,
@@ -175,16 +177,20 @@ class Queries(Sources):
             stars = ()  # The enclosing query may move its items into a stage.
 
         def build(final: Sequence[Value]) -> Node:
+            clauses = dict(bound)
+            if scope.marked:
+                clauses["from_"] = with_presence(bound["from_"], scope)
+                clauses["joins"] = [with_presence(each, scope) for each in bound["joins"]]
             if not (documents := query.documents):
-                is_expanded = sets or scope.has_draws or query.computed or has_late_sets(node)
-                return Node("select", expressions=select_list(final, () if is_expanded else stars), **bound)
+                is_expanded = sets or scope.marked or scope.has_draws or query.computed or has_late_sets(node)
+                return Node("select", expressions=select_list(final, () if is_expanded else stars), **clauses)
             final = [replace(each, node=regrouped(each.node, documents, query.others)) for each in final]
             late = {
                 x: regrouped(bound[x], documents, query.others)
                 for x in ("distinct", "having", "windows")
                 if x in bound
             }
-            return Node("select", expressions=select_list(final), **bound | late)
+            return Node("select", expressions=select_list(final), **clauses | late)
 
         query: _Select = _Select(outputs, build, scope=self.scope)
         if (distinct := args.get("distinct")) and (on := distinct.args["on"]):
@@ -263,9 +269,10 @@ class Queries(Sources):
         position = 0 if is_input else self._output_position(node, query, "GROUP BY")
         value = query.outputs[position - 1] if position else self.expression(node)
         if value.type == RECORD:
-            return Node(
-                "tuple", expressions=[self._derived_key(x, query, select) or x.node for x in value.items]
-            )
+            keys = [self._derived_key(x, query, select) or x.node for x in value.items]
+            if value.absence and value.absence.name == PRESENT:
+                keys.append(value.absence.this)
+            return Node("tuple", expressions=keys)
         if derived := self._derived_key(value, query, select):
             return derived
         # The key is the expression before any conversion of an output, so that each use of it matches.

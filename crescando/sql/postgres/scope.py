@@ -24,10 +24,13 @@ from crescando.sql.postgres.types import RECORD, UNKNOWN, Type, type_of
 from crescando.sql.postgres.values import NULL, Value, range_checked, resolved, scalar
 from crescando.sql.printer import printed
 from crescando.sql.search_path import Name
-from crescando.sql.tree import Node, column, connected, identifier, literal, start_of, table_alias
+from crescando.sql.tree import Node, column, identifier, literal, start_of, table_alias
 
 FIELD = "\0"
 """Separates the name of an output that is a row from that of one of its fields."""
+
+PRESENT = "row is present"
+"""The column that `presence` adds to an item."""
 
 _DERIVED = "derived query"
 """The label of the subquery in `selected_from`."""
@@ -63,6 +66,8 @@ class Scope:
     """The expressions of GROUP BY, as they are written."""
     optional: set[str] = field(default_factory=set)
     """The aliases of the items that an outer join can leave without a row."""
+    marked: dict[str, list[Value]] = field(default_factory=dict)
+    """The columns of the optional items that need the column `PRESENT`, by label."""
     functions: set[str] = field(default_factory=set)
     """The aliases of functions with one column, which stand for its value."""
     catalogs: dict[str, int] = field(default_factory=dict)
@@ -178,9 +183,17 @@ class Scope:
             return replace(owner.tables[alias][0], name=alias)
         columns, absence = owner.tables[alias], literal(False)
         if alias in owner.optional:
-            witnesses = [each for each in columns if each.is_required][:1] or columns
-            absence = connected("and", [Node("is", this=x.node, expression=NULL.node) for x in witnesses])
+            absence = Node("is", this=owner._witness(alias), expression=NULL.node)
         return replace(Value.of(RECORD, items=columns), absence=absence)
+
+    def _witness(self, alias: str) -> Node:
+        """Return a column that is NULL only where an outer join has found no row of an item."""
+        label, columns = self.labels[alias], self.tables[alias]
+        for each in columns:
+            if each.is_required or each.name in self.primary_keys.get(label, ()):
+                return each.node
+        self.marked[label] = columns
+        return column(label, PRESENT)
 
     def with_query(self, name: str) -> list[Value] | None:
         """Return the columns of a WITH query, if one has this name."""

@@ -16,6 +16,8 @@ _LABEL = "earlier stage"
 _FRAGMENTS = ("if", "tuple", "any", "all")
 """The nodes that contain expressions, but cannot be selected themselves."""
 
+_CLAUSES = ("distinct", "where", "window", "order", "ordered")
+
 
 class _Stage:
     """The select list of a subquery that computes expressions for the enclosing query."""
@@ -92,7 +94,7 @@ def with_late_sets(select: Node) -> Node:
 def with_early_values(select: Node, scope: Scope, keys: Mapping[Node, Node]) -> Node:
     """Compute once per input row what the store would compute anew for each of its copies.
 
-    Those are the random values in aggregates, which can repeat their arguments, and any of `keys` that the
+    Those are the volatile calls in aggregates, which can repeat their arguments, and any of `keys` that the
     query repeats. `keys` has the expression of each item of GROUP BY that is volatile or has a subquery.
     """
     inner, outer = _divided(select, ("from_", "joins", "where"))
@@ -103,8 +105,12 @@ def with_early_values(select: Node, scope: Scope, keys: Mapping[Node, Node]) -> 
     calls = list(filter(_is_aggregate, parts))
     aggregates = [each for each in calls if not each.args.get("over") and each.this != "grouping"]
     is_grouped = aggregates or "group" in outer or "having" in outer
+    if is_grouped:
+        windows = [each for each in calls if each.args.get("over")]
+        if per_group := _volatile_arguments(windows) - _own_parts(aggregates):
+            return _with_late_windows(select, scope, keys, per_group)
     arguments = _own_parts(aggregates if is_grouped else calls)
-    early = {each: each for each in arguments if is_draw(each)}
+    early = {each: each for each in _volatile_arguments(aggregates if is_grouped else calls)}
     if keys:
         grouped = parts - arguments - set(aggregates)
         operands = [x for each in grouped for x in _children(each) if not _is_set_operand(x, each)]
@@ -131,6 +137,58 @@ def with_early_values(select: Node, scope: Scope, keys: Mapping[Node, Node]) -> 
     if dependents:
         result.args["group"].args["expressions"] += dependents
     result.args.update(stage.source(stage.query(inner)), with_=ctes)
+    return result
+
+
+def _volatile_arguments(calls: Sequence[Node]) -> set[Node]:
+    """Return the volatile calls in aggregates that can be evaluated for all rows without another effect."""
+    unfiltered = [each for each in calls if not each.args.get("filter")]
+    certain = _own_parts(unfiltered, _certain_children)
+    numbers = {each for each in certain if each.key == "function" and each.this == "nextval"}
+    return numbers.union(filter(is_draw, _own_parts(calls)))
+
+
+def _certain_children(node: Node) -> list[Node]:
+    """Return the operands that are evaluated whenever a node is."""
+    if node.key == "case":
+        return [node.this or node.args["ifs"][0].this]
+    if node.key in ("and", "or") or (node.key == "function" and node.this == "coalesce"):
+        return [node.expressions[0]]
+    return _children(node)
+
+
+def _with_late_windows(select: Node, scope: Scope, keys: Mapping[Node, Node], volatile: set[Node]) -> Node:
+    """Compute the groups in a subquery, with one value of each `volatile` argument of a window function."""
+    inner, outer = _divided(select, ("from_", "joins", "where", "group", "having"))
+    ctes, stage = outer.pop("with_", None), _Stage(f"groups {len(scope.levels())}")
+
+    @cache
+    def is_late(node: Node) -> bool:
+        if node.key in QUERIES or any(is_same(node, key) for key in keys.values()):
+            return False
+        is_set = node.key == "function" and node.this == "unnest"
+        return bool(node in volatile or is_set or node.args.get("over") or any(map(is_late, _children(node))))
+
+    @cache
+    def lowered(node: Node) -> Node:
+        if node in volatile:
+            return stage.column(node)
+        if node.key in ("frame", "limit", "offset"):
+            return node
+        if is_late(node) or node.key in (*_FRAGMENTS, *_CLAUSES):
+            return _mapped(node, lambda child: child if _is_set_operand(child, node) else lowered(child))
+        return stage.column(node) if _reads_rows(node) else node
+
+    # GROUP BY can refer to the positions of the outputs.
+    outputs = [each.unalias() for each in select.expressions]
+    kept = [stage.add(literal(True) if is_late(each) else each) for each in outputs]
+    items = [
+        _named(lowered(output) if is_late(output) else column, item.alias or item.name)
+        for item, output, column in zip(select.expressions, outputs, kept, strict=True)
+    ]
+    result = _mapped(Node("select", select.start, select.value, **outer), lowered)
+    groups = with_early_values(stage.query(inner), scope, keys)
+    result.args.update(stage.source(groups), expressions=items, with_=ctes)
     return result
 
 
@@ -181,11 +239,11 @@ def _children(node: Node) -> list[Node]:
     return found
 
 
-def _own_parts(nodes: Sequence[Node]) -> set[Node]:
+def _own_parts(nodes: Sequence[Node], children: Callable[[Node], list[Node]] = _children) -> set[Node]:
     """Return the nodes below these, outside their subqueries."""
     seen, pending = set[Node](), list(nodes)
     while pending:
-        for each in _children(pending.pop()):
+        for each in children(pending.pop()):
             if each not in seen and each.key not in QUERIES:
                 seen.add(each)
                 pending.append(each)

@@ -17,6 +17,7 @@ from crescando.sql.lexicon import POSTGRES_ROW, STRING
 from crescando.sql.postgres import literals
 from crescando.sql.postgres.expressions import subscripted
 from crescando.sql.postgres.literals import unsupported
+from crescando.sql.postgres.presence import with_presence
 from crescando.sql.postgres.queries import Queries
 from crescando.sql.postgres.reader import Reader
 from crescando.sql.postgres.scope import (
@@ -48,11 +49,14 @@ class Binder(Queries):
             raise PostgresError("42601", 'syntax error at or near "("', position=position_of(table))
         clauses = (self._insert if node.key == "insert" else self._change)(node, schema, alias)
         tree = Node(node.key, node.start, this=target, **clauses, with_=ctes)
-        if "returning" not in node.args:
-            return tree, []
-        outputs, stars = self.outputs(node.args["returning"].expressions)
-        outputs = list(map(scalar, outputs))
-        tree.args["returning"] = Node("returning", expressions=select_list(outputs, stars))
+        outputs: list[Value] = []
+        if "returning" in node.args:
+            outputs, stars = self.outputs(node.args["returning"].expressions)
+            outputs = list(map(scalar, outputs))
+            items = select_list(outputs, () if self.scope.marked else stars)
+            tree.args["returning"] = Node("returning", expressions=items)
+        if self.scope.marked:
+            tree.args["sources"] = with_presence(clauses["sources"], self.scope)
         return tree, outputs
 
     def _change(self, node: Node, schema: TableSchema, alias: str) -> dict[str, Any]:

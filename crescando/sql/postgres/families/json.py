@@ -176,7 +176,9 @@ def _json(value: Value, comma: Value | None = None) -> Value:
     if value.type == RECORD:
         keys = [_constant(each.name) for each in value.items]
         row = _object(keys, value.items, ":", comma)
-        # A NOT NULL column is NULL only in the missing row of an outer join.
+        if value.absence and value.absence.key != "literal":
+            return Value(_when((Node("not", this=value.absence), row.node)), JSON)
+        # A NOT NULL column is also NULL in a grouping set that lacks the row.
         if required := next((each for each in value.items if each.is_required), None):
             exists = Node("not", this=Node("is", this=required.node, expression=NULL.node))
             return Value(_when((exists, row.node)), JSON)

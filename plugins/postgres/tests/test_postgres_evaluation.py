@@ -1,0 +1,61 @@
+"""Whole rows in outer joins, and how often a volatile call is evaluated, compared with PostgreSQL."""
+
+from collections import Counter
+from itertools import product
+
+from test_postgres_dialect import ours, referee  # noqa: F401
+
+SOURCES = [
+    "keys LEFT JOIN pairs p ON k = coalesce(x, 2)",
+    "pairs p RIGHT JOIN keys ON k = coalesce(x, 2)",
+    "keys FULL JOIN (TABLE pairs) p (u, v) ON k = coalesce(u, 2)",
+    "keys LEFT JOIN LATERAL (SELECT * FROM pairs WHERE k = coalesce(x, 2)) p ON true",
+    "keys LEFT JOIN (pairs p JOIN keys o (j) ON j = coalesce(x, 2)) ON k = j",
+]
+ROW_USES = [
+    "SELECT *, p = p FROM {}",
+    "SELECT k, q.x, p < q, p IS DISTINCT FROM q FROM {}, pairs q",
+    "SELECT k, to_json(p)::text, p IS DISTINCT FROM NULL FROM {}",
+    "SELECT k FROM {} WHERE EXISTS (SELECT FROM pairs q WHERE q = p)",
+    "SELECT count(*), p = p FROM {} GROUP BY p",
+    "SELECT k FROM {} ORDER BY p = p, k DESC LIMIT 1",
+    "DELETE FROM pairs q USING {} WHERE q = p RETURNING *",
+    "CREATE VIEW compared AS SELECT k, p >= p AS same FROM {}; TABLE compared",
+]
+VOLATILE = [
+    "SELECT avg(nextval('s')) FROM keys",
+    "SELECT var_pop(nextval('s'))::float4 FROM keys",
+    "SELECT sum(nextval('s')::numeric) + sum(nextval('s')) FROM keys",
+    "SELECT avg(nextval('s')) OVER () FROM keys",
+    "SELECT k % 2, count(*), avg(nextval('s')) OVER () FROM keys GROUP BY 1 ORDER BY 1",
+    "SELECT stddev_pop(nextval('s') + sum(k)) OVER w FROM keys GROUP BY k WINDOW w AS (PARTITION BY k)",
+    "SELECT k, var_pop((random() * 1000)::int) OVER (PARTITION BY k) = 0 FROM keys GROUP BY k HAVING k > 1",
+]
+
+
+def rows_of(connection, statement):
+    cursor = connection.execute(statement)
+    return cursor.description and Counter(cursor.fetchall())
+
+
+def assert_same(connections, scripts):
+    for each in connections:
+        each.execute("DROP TABLE IF EXISTS keys, pairs CASCADE")
+        each.execute("CREATE TABLE keys (k int); INSERT INTO keys VALUES (1), (2), (3)")
+        each.execute("CREATE TABLE pairs (x int, y text); INSERT INTO pairs VALUES (1, 'a'), (NULL, NULL)")
+    for script in scripts:
+        with connections[0].transaction(force_rollback=True), connections[1].transaction(force_rollback=True):
+            for statement in script.split("; "):
+                found, expected = (rows_of(each, statement) for each in connections)
+                assert found == expected, script
+
+
+def test_a_row_of_nulls_is_not_a_missing_row(ours, referee):  # noqa: F811
+    cases = [use.format(source) for use, source in product(ROW_USES, SOURCES)]
+    assert_same((ours, referee), cases)
+
+
+def test_a_volatile_call_is_evaluated_once_per_row(ours, referee):  # noqa: F811
+    forms = ["{}", "CREATE VIEW drawn AS {}; TABLE drawn"]
+    scripts = [form.format(query) for query, form in product(VOLATILE, forms)]
+    assert_same((ours, referee), [f"CREATE SEQUENCE s; {each}; SELECT nextval('s')" for each in scripts])
