@@ -35,6 +35,7 @@ from crescando.query.analytic.admission import OUT_OF_MEMORY, Admission
 from crescando.query.analytic.aggregates import QUOTIENT, quotient
 from crescando.query.analytic.cancellation import Cancellation
 from crescando.query.analytic.compiler import Program
+from crescando.query.analytic.connections import ConnectionPool, reuse_key
 from crescando.query.analytic.extracts import KeptPages, Pages
 from crescando.query.analytic.terms import Callback, sql_type
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType
@@ -118,7 +119,7 @@ def _memory_config() -> dict[str, str]:
 
 
 class Database:
-    """An empty in-memory database. Each query has its own connection, which holds its extracts."""
+    """An empty in-memory database. Each running query has its own connection, which holds its inputs."""
 
     def __init__(self) -> None:
         needed = "joins, subqueries, window functions and similar queries need DuckDB 2.0 or newer"
@@ -132,7 +133,7 @@ class Database:
         self._duckdb = duckdb
         self._callbacks: set[Callback] = set()
         self.root: Any = duckdb.connect(config=_CONFIG | _memory_config())
-        self._admission = Admission()
+        self._admission, self._connections = Admission(), ConnectionPool(self.root, _lock)
         self._limit, self._limit_bytes = self.root.execute(
             "SELECT current_setting('memory_limit') AS size, parse_formatted_bytes(size)"
         ).fetchall()[0]
@@ -158,22 +159,27 @@ class Database:
         with _lock:
             for callback in program.bindings.callbacks - self._callbacks:
                 self._register(callback)
-            connection = self.root.cursor()
-        ended = threading.Event()
-        ended.set()
-        with connection, cancellation.calling(partial(_interrupt, connection, ended)):
-            try:
-                ended.clear()
-                for n, (names, pages) in enumerate(zip(program.inputs, tables, strict=True)):
+        inputs = []
+        for names, pages in zip(program.inputs, tables, strict=True):
+            cancellation.check()
+            inputs.append(_table_of(names, pages))
+        has_fragments = len(program.inputs) > len(program.extracts)
+        key = reuse_key(program.sql, inputs) if has_fragments else None
+        with self._connections.connection(program.sql, key) as connection:
+            ended = threading.Event()
+            ended.set()
+            with cancellation.calling(partial(_interrupt, connection.cursor, ended)):
+                try:
+                    ended.clear()
                     cancellation.check()
-                    connection.register(f"t{n}", _table_of(names, pages))
-                cancellation.check()
-                return self._fetch(connection.sql(program.sql, params=program.parameters or None))
-            except (self._duckdb.Error, OSError) as error:  # Arrow's reader raises the latter.
-                cancellation.check()
-                raise self._translated(error, program) from error
-            finally:
-                ended.set()
+                    result = self._fetch(connection.relation(inputs, program.parameters))
+                except (self._duckdb.Error, OSError) as error:  # Arrow's reader raises the latter.
+                    cancellation.check()
+                    raise self._translated(error, program) from error
+                finally:
+                    ended.set()
+            cancellation.check()  # A late interrupt must not reach the connection's next query.
+            return result
 
     def _fetch(self, relation: Any) -> Any:
         """Return a result as an Arrow table, whose size DuckDB's own limit does not cover."""

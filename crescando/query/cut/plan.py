@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Hashable
-from contextlib import suppress
+from collections.abc import Hashable, Iterator
+from concurrent.futures import Future
+from contextlib import contextmanager, suppress
 from decimal import Decimal
 from typing import NamedTuple
 
 from crescando.client.binder.template import PLANS_MAX, Params
 from crescando.client.data.answer import Answer
+from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.draws import DRAWS
 from crescando.client.expressions.expression import CLOCKS, Literal, identity_of
 from crescando.client.expressions.parameters import NOW, placeholders
@@ -32,8 +34,11 @@ from crescando.query.select import AnalyticPlan, normalized, plan_query
 from crescando.sql.clock import CLOCK, current_time
 from crescando.sql.constant import Numeral
 from crescando.sql.information_schema import is_system_table
+from crescando.transactions.dispatcher import TransactionDispatcher
 
 _OUT_OF_MEMORY = "53200"
+
+_PROGRAMS_MAX = 16
 
 _REPEATABLE = {*CLOCKS, *DRAWS, "unnest"}
 """The invocations that have no effect, so that a query can start again after its cut has failed."""
@@ -67,7 +72,7 @@ def _type_key(value: object) -> tuple[type, object]:
 
 
 class _Cut:
-    """The fragments and the remainder of a query, with the remainder's latest program."""
+    """The fragments and the remainder of a query, with the remainder's recent programs."""
 
     def __init__(self, context: PlanContext, values: ParamValues) -> None:
         self._root, cutter = normalized(context, context.parsed.tree), Cutter(context, values)
@@ -78,15 +83,17 @@ class _Cut:
         self._parameters = placeholders([*terms, *(x for each in operands for x in walk.arguments(each))])
         # A program contains the time, and the seed of its random values.
         self._is_reusable = all(x.name == "unnest" for x in operands if isinstance(x, plan.Invocation))
-        self._latest: tuple[Hashable, Program] | None = None
+        self._programs: dict[Hashable, Program] = {}
 
     def program(self, values: ParamValues) -> Program:
         """Return the remainder's program, which does not depend on the constants of the fragments."""
-        key, latest = tuple(identity_of(Literal(values[each])) for each in self._parameters), self._latest
-        if latest is None or latest[0] != key or not self._is_reusable:
+        key = tuple(identity_of(Literal(values[each])) for each in self._parameters)
+        if (program := self._programs.get(key)) is None:
             inputs = {query: fragment.columns for query, fragment in self.fragments.items()}
-            latest = self._latest = key, QueryCompiler(values, fragments=inputs).program(self._root)
-        return latest[1]
+            program = QueryCompiler(values, fragments=inputs).program(self._root)
+            if self._is_reusable:
+                self._programs = dict([*self._programs.items(), (key, program)][-_PROGRAMS_MAX:])
+        return program
 
 
 class _Execution(NamedTuple):
@@ -121,15 +128,36 @@ class CutPlan(SqlPlan):
             return clock.started().run(self.run, run, params)
         reading = None
         try:
-            execution = self._prepare(run, params)
-            reading = _read(run, execution, is_timed=False)
+            execution = self._prepare(params)
+            with self._on_current_catalog(run):
+                reading = _read(run, execution, is_timed=False)
             return _remainder(run, execution, reading)
         except (*FALLBACK_ERRORS, RecursionError) as error:
             if reading and isinstance(error, ReadFailedError) and error.sqlstate == _OUT_OF_MEMORY:
                 raise  # Whole tables would need more.
         return self.uncut.run(run, params)
 
-    def _prepare(self, run: StatementRun, params: Params) -> _Execution:
+    @contextmanager
+    def _on_current_catalog(self, run: StatementRun) -> Iterator[None]:
+        """Check the plan's catalog, since no read would reveal that a view without tables was replaced.
+
+        The check shares the round trip of the reads, except in a transaction, which would record stale ones.
+        """
+        dispatcher = run.dispatcher
+        dispatcher.check_usable()
+        refreshed = dispatcher.backend.refresh_catalog()
+        if isinstance(dispatcher, TransactionDispatcher):
+            self._require_catalog(run, refreshed)
+            yield
+        else:
+            yield
+            self._require_catalog(run, refreshed)
+
+    def _require_catalog(self, run: StatementRun, refreshed: Future[Catalog]) -> None:
+        if self.catalog not in (run.wait(refreshed), run.dispatcher.catalog()):
+            raise UnshareableError
+
+    def _prepare(self, params: Params) -> _Execution:
         values = ParamValues({**self.values(params), NOW.key: current_time()})
         key = tuple(map(_type_key, values.values()))
         if (cut := self._cuts.get(key)) is None:
@@ -137,23 +165,19 @@ class CutPlan(SqlPlan):
             self._cuts = {**self._cuts, key: cut} if len(self._cuts) < PLANS_MAX else {key: cut}
         if not cut.fragments:
             raise UnshareableError
-        # No read would reveal that a view without tables has been replaced.
-        run.catalog()
-        if (catalog := run.dispatcher.catalog()) is not self.catalog and catalog != self.catalog:
-            raise UnshareableError
         return _Execution(cut.fragments, cut.program(values), values)
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the fragments, the extracts and the remainder."""
-        with suppress(*FALLBACK_ERRORS, RecursionError):
-            return _described(run, self._prepare(run, params), {})
+        with suppress(*FALLBACK_ERRORS, RecursionError), self._on_current_catalog(run):
+            return _described(run, self._prepare(params), {})
         return self.uncut.explain(run, params)
 
     def analyze(self, run: StatementRun, params: Params) -> list[str]:
         """Like `explain`, with the rows and time of each part."""
         began = time.perf_counter()
-        with suppress(*FALLBACK_ERRORS, RecursionError):
-            execution = self._prepare(run, params)
+        with suppress(*FALLBACK_ERRORS, RecursionError), self._on_current_catalog(run):
+            execution = self._prepare(params)
             reading, read_at = _read(run, execution, is_timed=True), time.perf_counter()
             answer, ended = _remainder(run, execution, reading), time.perf_counter()
             notes = {x: measured(reading.answers[x], reading.seconds[x]) for x in execution.parts}
