@@ -62,7 +62,7 @@ class Rounds:
     def __init__(self, session: Dispatcher) -> None:
         self._backend = session.backend
         self.read_now = session.backend.read_now
-        self._seed = int.from_bytes(session.nonce()[:8], "little")
+        self._seed = int.from_bytes(session.nonce()[:8], "little", signed=True)
         self._is_routed = not session.has_replica
         self._mutex = threading.Lock()
         self._batches: dict[Lookup, _Batch] = {}

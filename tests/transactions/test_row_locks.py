@@ -346,3 +346,13 @@ def test_a_subquery_with_parameters_locks_and_an_aggregate_is_validated(store):
     tx.sql("UPDATE accounts SET euro = 0 WHERE id = 2")
     with pytest.raises(ConflictError):
         tx.commit()
+
+
+def test_the_first_lookup_of_composite_keys_accepts_any_random_seed(monkeypatch):
+    with crescando.open() as store:
+        store.sql("CREATE TABLE seats (line INT, seat INT, PRIMARY KEY (line, seat))")
+        store.sql("INSERT INTO seats VALUES (1, 2), (2, 1)")
+        nonce = store._dispatcher.nonce
+        monkeypatch.setattr(store._dispatcher, "nonce", lambda: bytes(byte | 0x80 for byte in nonce()))
+        with store.begin(locks=True) as tx:
+            assert tx.sql("INSERT INTO seats VALUES (1, 1), (2, 2)").affected == 2
