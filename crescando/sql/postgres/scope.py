@@ -21,7 +21,7 @@ from crescando.sql.postgres.fields import table_oid
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.resolver import Resolver
 from crescando.sql.postgres.types import RECORD, UNKNOWN, Type, type_of
-from crescando.sql.postgres.values import NULL, Value, range_checked, resolved, scalar
+from crescando.sql.postgres.values import NULL, Value, is_unbuilt_array, range_checked, resolved, scalar
 from crescando.sql.printer import printed
 from crescando.sql.search_path import Name
 from crescando.sql.tree import Node, column, identifier, literal, start_of, table_alias
@@ -218,7 +218,7 @@ class Query(Struct):
 
     def converted(self, convert: Callable[[int, Value], Value]) -> tuple[Node, list[Value]]:
         """Return the tree and the outputs after a conversion, which follows sorting and DISTINCT."""
-        old = [scalar(x) if x.is_listed and n in self.keys else x for n, x in enumerate(self.outputs)]
+        old = [scalar(x) if is_unbuilt_array(x) and n in self.keys else x for n, x in enumerate(self.outputs)]
         new = [replace(convert(n, x), name=x.name) for n, x in enumerate(old)]
         late = {n for n in self.keys if not old[n].node.equals(new[n].node) and old[n].type != UNKNOWN}
         if not late:

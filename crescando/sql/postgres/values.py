@@ -133,9 +133,14 @@ def verbatim(value: Value, kind: Type) -> Value:
     return replace(value, node=cast(value.node, value.type).node)
 
 
+def is_unbuilt_array(value: Value) -> bool:
+    """Return whether a value is a constructor or a list parameter, of which `scalar` makes an array."""
+    return value.is_listed or (value.type.is_array and value.parameter is not None)
+
+
 def scalar(value: Value) -> Value:
     """Return a value that can be selected or passed on: of a known type, and no row."""
-    if value.is_listed or (value.type.is_array and value.parameter):
+    if is_unbuilt_array(value):
         array: Value = rules.CASTS.apply("array", value, value.type)
         return replace(array, name=value.name)
     if value.type.category in ("record", "bit"):

@@ -34,6 +34,14 @@ def test_array_parameters(both, kind, array):
         assert agree(query, a, b), (sample, a, b)
 
 
+@pytest.mark.parametrize("form", ["$1::int[] ORDER BY 1", "DISTINCT $1::int[]", "$1::int[] GROUP BY 1"])
+def test_an_array_parameter_keeps_its_type_as_a_key(both, form):
+    for query in (f"SELECT ARRAY[1] = (SELECT {form})", f"SELECT ARRAY[1] EXCEPT (SELECT {form})"):
+        for sample in ("{1}", "{}", None):
+            a, b = (outcome(each, query, [sample]) for each in both)
+            assert agree(query, a, b), (query, sample, a, b)
+
+
 def test_chained_joins_and_changes_of_type(both):
     script = """
         CREATE TABLE tz (z timestamptz, d date)
