@@ -1,5 +1,8 @@
 """A sample of the generated statements, and planted bugs that the comparison must find."""
 
+import signal
+import subprocess
+import sys
 from collections import Counter
 from random import Random
 
@@ -8,7 +11,8 @@ import pytest
 from crescando.query.cut.cutter import SPLITS
 from crescando.query.rewrite.splits import Split
 from tests.query.composed.comparison import Comparison, differences, postgres
-from tests.query.composed.statements import Statements
+from tests.query.composed.statements import Statement, Statements
+from tests.scale import full_only
 from tests.sql.differential import postgres_unavailable
 
 
@@ -52,3 +56,30 @@ def test_a_random_write_that_returns_other_rows_is_found(oracle):
 
         outcomes["auto"] = outcomes["auto"]._replace(rows=outcomes["postgres"].rows)
         assert not comparison.agree(statement, outcomes)
+
+
+def test_missing_row_locks_are_found(oracle):
+    query = "SELECT id FROM facts WHERE id < 2"
+    statement = Statement(f"{query} FOR SHARE", locked="facts")
+    with Comparison(oracle, 0) as comparison:
+
+        def agrees(sent):
+            outcomes = comparison.outcomes(statement, statement.template, sent, None, in_transaction=True)
+            return comparison.agree(statement, outcomes)
+
+        assert agrees(statement.template)
+        assert not agrees(query)
+
+
+@full_only
+@pytest.mark.usefixtures("oracle")
+def test_a_stopped_run_reports_its_count():
+    command = [sys.executable, "-m", "tests.query.composed", "--seeds=20", "--jobs=2"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        progress = process.stdout.readline()
+        process.send_signal(signal.SIGTERM)
+        totals = [line.split() for line in process.stdout]
+
+    assert progress.startswith("50 statements, 0 differences")
+    assert 50 <= next(int(count) for count, *name in totals if name == ["statements"]) < 1000
+    assert process.returncode == 0

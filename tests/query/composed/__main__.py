@@ -1,11 +1,80 @@
-"""Compares the generated statements of a range of seeds, and prints each difference."""
+"""Compares the generated statements of a range of seeds. SIGINT or SIGTERM ends the run with its counts."""
 
 import argparse
+import gc
+import itertools
+import multiprocessing
+import os
+import signal
 import sys
+import time
 from collections import Counter
+from multiprocessing.connection import wait
 
-from tests.query.composed.comparison import STATEMENTS_PER_SEED, differences, postgres
+from tests.query.composed.comparison import STATEMENTS_PER_SEED, Comparison, dialect_of, postgres
 from tests.sql.differential import postgres_unavailable
+
+STOP_SIGNALS = signal.SIGINT, signal.SIGTERM
+
+
+def work(pipe, stopping, seeds, numbers, cpu):
+    """After each statement, send its seed, its differences and its counts."""
+    for number in STOP_SIGNALS:
+        signal.signal(number, signal.SIG_IGN)
+    if cpu is not None:
+        os.sched_setaffinity(0, {cpu})  # The store's threads pass the GIL on faster within one core.
+    gc.set_threshold(100_000)
+    with postgres() as oracle:
+        for seed in seeds:
+            with Comparison(oracle, seed) as comparison:
+                pipe.send((seed, list(comparison.create_views()), {}))
+                for number in numbers:
+                    if stopping.value:
+                        return
+                    difference = comparison.check(number)
+                    pipe.send((seed, [difference] if difference else [], comparison.counts))
+                    comparison.counts.clear()
+
+
+def start_workers(count, stopping, seeds, numbers):
+    """Return the worker processes by their pipes."""
+    context, workers = multiprocessing.get_context("fork"), {}
+    cpus = sorted(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else []
+    for n in range(count):
+        receiving, sending = context.Pipe(duplex=False)
+        cpu = cpus[n] if len(cpus) == count else None
+        worker = context.Process(target=work, args=(sending, stopping, seeds[n::count], numbers, cpu))
+        worker.start()
+        sending.close()
+        workers[receiving] = worker
+    return workers
+
+
+def collect(workers):
+    """Print differences and progress until the workers have exited, and return the counts."""
+    counts, latest_seeds, start_s = Counter(differences=0), {}, time.monotonic()
+    while workers:
+        for pipe in wait(workers):
+            try:
+                latest_seeds[pipe], differences, added = pipe.recv()
+            except EOFError:
+                worker = workers.pop(pipe)
+                worker.join()
+                if worker.exitcode:
+                    counts["failed workers"] += 1
+                    print(
+                        f"a worker exited with {worker.exitcode}; its last seed was {latest_seeds.get(pipe)}"
+                    )
+                continue
+            counts.update(added, differences=len(differences))
+            for difference in differences:
+                print(difference)
+            if added and counts["statements"] % STATEMENTS_PER_SEED == 0:
+                print(
+                    f"{counts['statements']} statements, {counts['differences']} differences, "
+                    f"{time.monotonic() - start_s:.0f} s, at seed {latest_seeds[pipe]}"
+                )
+    return counts
 
 
 def main():
@@ -13,21 +82,30 @@ def main():
     parser.add_argument("--seed", type=int, default=0, help="the first seed")
     parser.add_argument("--seeds", type=int, default=1, help=f"each has {STATEMENTS_PER_SEED} statements")
     parser.add_argument("--statement", type=int, help="run only the statement with this number")
+    parser.add_argument("--jobs", type=int, default=1, help="the number of worker processes")
+    parser.add_argument("--only-postgres", action="store_true", help="skip the seeds of the store's dialect")
     options = parser.parse_args()
+    if options.jobs < 1:
+        parser.error("--jobs must be at least 1")
     if reason := postgres_unavailable():
         sys.exit(reason)
+    seeds = itertools.count(options.seed)
+    if options.only_postgres:
+        seeds = (seed for seed in seeds if dialect_of(seed) == "postgres")
+    seeds = list(itertools.islice(seeds, options.seeds))
     numbers = range(STATEMENTS_PER_SEED) if options.statement is None else [options.statement]
-    counts = Counter(differences=0)
-    try:
-        with postgres() as oracle:
-            for seed in range(options.seed, options.seed + options.seeds):
-                for difference in differences(oracle, seed, counts, numbers):
-                    counts["differences"] += 1
-                    print(difference, flush=True)
-    finally:
-        for name, count in sorted(counts.items()):
-            print(f"{count:7} {name}")
-    sys.exit(1 if counts["differences"] else 0)
+    stopping = multiprocessing.RawValue("b", False)
+
+    def stop(*_):
+        stopping.value = True
+
+    for number in STOP_SIGNALS:
+        signal.signal(number, stop)
+    sys.stdout.reconfigure(line_buffering=True)
+    counts = collect(start_workers(options.jobs, stopping, seeds, numbers))
+    for name, count in sorted(counts.items()):
+        print(f"{count:7} {name}")
+    sys.exit(1 if counts["differences"] or counts["failed workers"] else 0)
 
 
 if __name__ == "__main__":

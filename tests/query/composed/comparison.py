@@ -1,11 +1,11 @@
 """Runs the statements of a seed in the store, in the store without rewrites and cuts, and in PostgreSQL."""
 
 from collections import Counter
-from contextlib import ExitStack, closing, contextmanager
-from datetime import timedelta
+from contextlib import ExitStack, closing, contextmanager, nullcontext
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from random import Random
-from typing import NamedTuple
+from typing import Any, NamedTuple
 from unittest.mock import patch
 
 import crescando
@@ -15,17 +15,35 @@ from crescando.query.cut import plan as cut
 from crescando.query.cut.cutter import Cutter
 from crescando.query.joins.scheduler import JoinScheduler
 from tests.query.composed.expressions import render
-from tests.query.composed.statements import Statements, contents, definition
-from tests.query.composed.vocabulary import TABLES
+from tests.query.composed.statements import Statement, Statements, contents, definition
+from tests.query.composed.vocabulary import JSON_VIEW, TABLES, USER_TYPES, VIEWS, ZONES
 
 STATEMENTS_PER_SEED = 50
+
+_UNLOCKED = "SELECT * FROM {} FOR UPDATE SKIP LOCKED"
 
 
 class Outcome(NamedTuple):
     rows: list | None = None
     affected: int | None = None
     stored: list | None = None
+    unlocked: list | None = None
     error: str | None = None
+    is_internal_error: bool = False
+
+    def __str__(self):
+        return (
+            self.error
+            or ", ".join(f"{name} {value}" for name, value in self._asdict().items() if value)
+            or "no rows"
+        )
+
+
+class Oracle(NamedTuple):
+    """Two connections to PostgreSQL. The observer finds the rows that the other one has locked."""
+
+    main: Any
+    observer: Any
 
 
 class Difference(NamedTuple):
@@ -48,6 +66,8 @@ def _canonical(value):
         return f"{value + 0:.12g}f"
     if isinstance(value, timedelta):
         return f"{value.total_seconds()}s"
+    if isinstance(value, datetime) and value.tzinfo:
+        return value.astimezone(UTC).isoformat()
     return repr(list(value) if isinstance(value, tuple) else value)
 
 
@@ -56,17 +76,26 @@ def _rows(rows, *, is_sorted=False):
     return shown if is_sorted else sorted(shown)
 
 
+def dialect_of(seed):
+    return "crescando" if seed % 4 == 3 else "postgres"
+
+
 @contextmanager
 def postgres():
-    """Yield a connection to a new server, which returns the Python types that the store does."""
+    """Yield the `Oracle` of a new server, which returns the Python types that the store does."""
     from psycopg.types.string import TextLoader
 
     settings = {**SETTINGS, "shared_buffers": "16MB", "max_wal_size": "64MB", "statement_timeout": "20s"}
-    with closing(PostgresServer(1 << 27, settings=settings)) as server, server.connect() as connection:
-        connection.prepare_threshold = None
-        for name in ("jsonb", "uuid"):
-            connection.adapters.register_loader(name, TextLoader)
-        yield connection
+    with (
+        closing(PostgresServer(1 << 27, settings=settings)) as server,
+        server.connect() as main,
+        server.connect() as observer,
+    ):
+        for connection in (main, observer):
+            connection.prepare_threshold = None
+            for name in ("json", "jsonb", "uuid", "inet", "cidr"):
+                connection.adapters.register_loader(name, TextLoader)
+        yield Oracle(main, observer)
 
 
 @contextmanager
@@ -98,21 +127,27 @@ class Comparison(ExitStack):
     def __init__(self, oracle, seed, counts=None):
         super().__init__()
         self.oracle, self.seed, self.counts = oracle, seed, Counter() if counts is None else counts
-        self.dialect = "crescando" if seed % 4 == 3 else "postgres"
+        self.dialect = dialect_of(seed)
         rng = Random(seed)
         self._contents = {table: contents(rng, table) for table in TABLES}
-        self._views = {}
+        self._views = dict(VIEWS)
         store = crescando.open(dialect="postgres", storages=3 if seed % 5 == 4 else 1, timeout_s=60)
         self._store = self.enter_context(store)
         self.sessions = {
             execution: self.enter_context(store.subsession(dialect=self.dialect, execution=execution))
             for execution in ("auto", "duckdb")
         }
-        oracle.execute("DROP SCHEMA public CASCADE; CREATE SCHEMA public")
-        for table in TABLES:
-            for sql in (definition(table), *self._contents[table]):
-                oracle.execute(sql)
-                store.sql(sql)
+        zone = f"SET TIME ZONE '{rng.choice(ZONES)}'"
+        setup = [zone, *USER_TYPES, "CREATE SEQUENCE numbers", *map(definition, TABLES), JSON_VIEW]
+        for _, *inserts in self._contents.values():
+            setup += inserts
+        oracle.main.execute("; ".join(["DROP SCHEMA public CASCADE", "CREATE SCHEMA public", *setup]))
+        for sql in setup:
+            store.sql(sql)
+        if self.dialect == "postgres":
+            for session in self.sessions.values():
+                session.sql(zone)
+        self._initial_rows = {table: _rows(store.sql(f"SELECT * FROM {table}")) for table in TABLES}
 
     def create_views(self):
         """Yield a difference for each view that only PostgreSQL accepts."""
@@ -120,9 +155,9 @@ class Comparison(ExitStack):
             rng, name = Random(f"{self.seed} view {number}"), f"v{number}"
             query = Statements(rng, self.dialect, self._views).query(depth)
             sql, _, _ = render(f"CREATE VIEW {name} AS {query.sql}", rng, self.dialect, has_parameters=False)
-            if _attempt(self._in_postgres, sql, None, False).error:
+            if _attempt(self._in_postgres, Statement(sql), sql).error:
                 continue
-            self.oracle.execute(sql)
+            self.oracle.main.execute(sql)
             try:
                 self.sessions["auto"].sql(sql)
                 self._views[name] = query.columns
@@ -135,28 +170,31 @@ class Comparison(ExitStack):
         rng = Random(f"{self.seed} {number}")
         statement = Statements(rng, self.dialect, self._views).statement()
         has_parameters, executions = rng.random() < 0.25, rng.choices([1, 4], weights=[9, 1])[0]
-        self.counts["writes" if statement.table else "queries"] += 1
+        in_transaction = bool(statement.locked) or rng.random() < (0.4 if statement.table else 0.1)
+        self.counts["statements"] += 1
+        self.counts["writes"] += bool(statement.table)
+        self.counts["locking queries"] += bool(statement.locked)
         for _ in range(executions):
             literal, sql, values = render(
                 statement.template, rng, self.dialect, has_parameters=has_parameters
             )
-            outcomes = self.outcomes(statement, literal, sql, values)
+            outcomes = self.outcomes(statement, literal, sql, values, in_transaction)
             if not self.agree(statement, outcomes):
                 return Difference(self.seed, number, sql, values, outcomes)
         return None
 
-    def outcomes(self, statement, literal, sql, values):
+    def outcomes(self, statement, literal, sql, values, in_transaction=False):
         """Return the outcome of each executor, or none if the reference rejects the statement."""
         outcomes = {}
         if self.dialect == "postgres":
-            outcomes["postgres"] = _attempt(self._in_postgres, literal, statement.table, statement.is_sorted)
+            outcomes["postgres"] = _attempt(self._in_postgres, statement, literal)
             if outcomes["postgres"].error:
-                self.counts["rejected by PostgreSQL"] += 1
+                self.counts[f"rejected by PostgreSQL: {outcomes['postgres'].error.partition(':')[0]}"] += 1
                 return {}
-        outcomes["duckdb"] = _attempt(self._in_store, "duckdb", statement, sql, values)
+        outcomes["duckdb"] = _attempt(self._in_store, "duckdb", statement, sql, values, in_transaction)
         with _counting_paths(self.counts):
-            outcomes["auto"] = _attempt(self._in_store, "auto", statement, sql, values)
-        if all(each.error for each in outcomes.values()):
+            outcomes["auto"] = _attempt(self._in_store, "auto", statement, sql, values, in_transaction)
+        if all(each.error and not each.is_internal_error for each in outcomes.values()):
             self.counts["rejected by the store's dialect"] += 1
             return {}
         self.counts[f"executions in the dialect {self.dialect}"] += 1
@@ -165,26 +203,35 @@ class Comparison(ExitStack):
 
     def agree(self, statement, outcomes):
         if statement.invariant is None:
-            return all(each == outcomes["auto"] for each in outcomes.values())
-        before = _rows(self._store.sql(f"SELECT * FROM {statement.table}"))
+            return all(not each.error and each == outcomes["auto"] for each in outcomes.values())
+        before = self._initial_rows[statement.table]
         return all(not x.error and statement.invariant(x.rows, before, x.stored) for x in outcomes.values())
 
-    def _in_postgres(self, sql, table, is_sorted):
-        with self.oracle.transaction(force_rollback=True):
-            cursor = self.oracle.execute(sql)
-            rows = _rows(cursor, is_sorted=is_sorted) if cursor.description else []
-            if table is None:
+    def _in_postgres(self, statement, sql):
+        main, observer = self.oracle
+        with main.transaction(force_rollback=True):
+            cursor = main.execute(sql)
+            rows = _rows(cursor, is_sorted=statement.is_sorted) if cursor.description else []
+            if statement.locked:
+                return Outcome(rows, unlocked=_rows(observer.execute(_UNLOCKED.format(statement.locked))))
+            if statement.table is None:
                 return Outcome(rows)
-            return Outcome(rows, cursor.rowcount, _rows(self.oracle.execute(f"SELECT * FROM {table}")))
+            return Outcome(rows, cursor.rowcount, _rows(main.execute(f"SELECT * FROM {statement.table}")))
 
-    def _in_store(self, execution, statement, sql, values):
-        result = self.sessions[execution].sql(sql, values)
-        rows = _rows(result.rows(), is_sorted=statement.is_sorted)
-        if statement.table is None:
+    def _in_store(self, execution, statement, sql, values, in_transaction):
+        session, table = self.sessions[execution], statement.table
+        with session.begin(locks=True) if in_transaction else nullcontext(session) as runner:
+            result = runner.sql(sql, values)
+            rows = _rows(result.rows(), is_sorted=statement.is_sorted)
+            if statement.locked:
+                with self._store.begin(locks=True) as observer:
+                    return Outcome(rows, unlocked=_rows(observer.sql(_UNLOCKED.format(statement.locked))))
+        if table is None:
             return Outcome(rows)
-        stored = _rows(self._store.sql(f"SELECT * FROM {statement.table}"))
-        for restoring in self._contents[statement.table]:
-            self._store.sql(restoring)
+        stored = _rows(self._store.sql(f"SELECT * FROM {table}"))
+        if stored != self._initial_rows[table]:
+            for restoring in self._contents[table]:
+                self._store.sql(restoring)
         return Outcome(rows, result.affected, stored)
 
 
@@ -192,7 +239,8 @@ def _attempt(run, *args):
     try:
         return run(*args)
     except Exception as error:  # noqa: BLE001 - an internal error is a difference too
-        return Outcome(error=f"{type(error).__name__}: {error}")
+        is_internal = not isinstance(error, crescando.errors.CrescandoError)
+        return Outcome(error=f"{type(error).__name__}: {error}", is_internal_error=is_internal)
 
 
 def differences(oracle, seed, counts=None, numbers=range(STATEMENTS_PER_SEED)):

@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 from tests.query.composed import vocabulary as words
 
-_OPERAND = re.compile(r"\{([\w\[\]]+)\}")
-_SLOT = re.compile(r"<([\w\[\]]+)#\d+>")
+_OPERAND = re.compile(r"\{([\w\[\]()]+)\}")
+_SLOT = re.compile(r"<([\w\[\]()]+)#\d+>")
 
 
 class Term(NamedTuple):
@@ -35,6 +35,9 @@ def render(template, rng, dialect, *, has_parameters):
             fraction = Decimal if dialect == "postgres" else rng.choice([Decimal, float])
             parameters.append(int(value) if kind == "int" else fraction(value))
             sql = f"CAST(${len(parameters)} AS {kind})" if dialect == "postgres" else f"${len(parameters)}"
+        elif has_parameters and kind not in words.PLAIN_TYPES and dialect == "postgres":
+            parameters.append(value.strip("'"))
+            sql = f"CAST(${len(parameters)} AS {kind})"
         sent = sent.replace(slot, sql)
     return literal, sent, parameters or None
 
@@ -44,7 +47,7 @@ class Expressions:
 
     def __init__(self, rng, dialect):
         self.rng, self.numbers = rng, count(1)
-        self.kinds = tuple(words.VALUES) if dialect == "postgres" else words.COMMON_TYPES
+        self.kinds = words.COMPARABLE_TYPES if dialect == "postgres" else words.COMMON_TYPES
 
     def chance(self, probability):
         return self.rng.random() < probability

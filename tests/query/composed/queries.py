@@ -151,11 +151,18 @@ class Queries(Expressions):
             query = self.query(depth - 1, outer=left)
             sql, right = self._aliased(f"({query.sql})", query.columns)
             return f"{self.rng.choice(['JOIN', 'LEFT JOIN'])} LATERAL {sql} ON TRUE", right
+        arrays = [each for each in left if each.kind.endswith("[]")]
+        if arrays and self.chance(0.25):
+            array = self.rng.choice(arrays)
+            sql, right = self._aliased(f"unnest({array.sql})", {"c0": array.kind.removesuffix("[]")})
+            return self.rng.choice([f"CROSS JOIN {sql} (c0)", f"LEFT JOIN {sql} (c0) ON TRUE"]), right
         sql, right = self.item(depth)
         if self.chance(0.08):
             join, added = self._join(0, right)
             sql, right = f"({sql} {join})", right + added
         side = self.rng.choice(["JOIN"] * 4 + ["LEFT JOIN"] * 3 + ["RIGHT JOIN", "FULL JOIN"])
+        if self.chance(0.08) and _can_join_naturally(left, right):
+            return f"NATURAL {side} {sql}", right
         if self.chance(0.2) and (name := _shared_name(left, right)):
             return f"{side} {sql} USING ({name.sql})", right
         on = self.equality(left, right)
@@ -198,6 +205,14 @@ class Queries(Expressions):
 
 def unqualified(column):
     return Term(column.sql.partition(".")[2], column.kind)
+
+
+def _can_join_naturally(left, right):
+    """Return whether each shared name has one type, and occurs once on each side."""
+    left, right = list(map(unqualified, left)), list(map(unqualified, right))
+    names = [each.sql for each in left + right]
+    shared = [each for each in left if any(each.sql == other.sql for other in right)]
+    return all(each in right and names.count(each.sql) == 2 for each in shared)
 
 
 def _shared_name(left, right):

@@ -1,4 +1,4 @@
-"""Generates the rows of tables, and whole statements: queries, writes, and those with volatile functions."""
+"""Generates the rows of tables, and whole statements: queries, locks, writes and volatile calls."""
 
 from collections import Counter
 from collections.abc import Callable
@@ -16,6 +16,8 @@ class Statement(NamedTuple):
     """The table that it writes."""
     invariant: Callable | None = None
     """For a random write, a test of the returned rows and the table's rows before and after it."""
+    locked: str | None = None
+    """The table whose row locks are compared."""
 
 
 def definition(table):
@@ -55,13 +57,60 @@ def _updates_three_rows(returned, before, after):
 
 class Statements(Queries):
     def statement(self):
-        forms = [self._read, self._insert, self._update, self._delete, self._random_read, self._random_write]
-        (form,) = self.rng.choices(forms, weights=[80, 5, 5, 5, 3, 2])
+        weights = {
+            self._read: 74,
+            self._locking_read: 4,
+            self._insert: 5,
+            self._update: 5,
+            self._delete: 5,
+            self._locking_write: 1,
+            self._random_read: 4,
+            self._random_write: 2,
+        }
+        (form,) = self.rng.choices(list(weights), list(weights.values()))
         return form(self.rng.choice([0, 1, 1, 1, 2, 2, 3]))
 
     def _read(self, depth):
         query = self.query(depth)
         return Statement(query.sql, query.is_sorted)
+
+    def _locking_query(self, depth, table):
+        """Return a query that locks rows of a table, and whose first output is that table's first column."""
+        source, own = self.table(table)
+        scope = own
+        if self.chance(0.4):
+            item, added = self.item(depth)
+            source += f" {self.rng.choice(['JOIN', 'LEFT JOIN'])} {item} ON {self.equality(own, added)}"
+            scope = own + added
+        outputs = f"{own[0].sql} AS c0, {self.term(scope).sql} AS c1"
+        sql = f"SELECT {outputs} FROM {source}{self.where(depth, scope)}"
+        # Without a key, equal rows share a lock, so a limit must not separate them.
+        if table in words.KEYS and self.chance(0.5):
+            key = [each.sql for each in own if unqualified(each).sql in words.KEYS[table]]
+            sql += f" ORDER BY {self.order(['c1', *key])} LIMIT {self.rng.choice(['1', '3', '2 OFFSET 1'])}"
+        mode = self.rng.choice(["UPDATE", "NO KEY UPDATE", "SHARE", "KEY SHARE"])
+        alias = own[0].sql.partition(".")[0]
+        return f"{sql} FOR {mode} OF {alias}{self.rng.choice(['', ' NOWAIT', ' SKIP LOCKED'])}"
+
+    def _locking_read(self, depth):
+        table = self.rng.choice(list(words.TABLES))
+        forms = [
+            "{}",
+            "{}",
+            "SELECT c1, count(*) AS n FROM ({}) w GROUP BY ROLLUP (c1)",
+            "WITH w AS ({}) SELECT c0, rank() OVER (ORDER BY c1) AS n FROM w",
+        ]
+        return Statement(self.rng.choice(forms).format(self._locking_query(depth, table)), locked=table)
+
+    def _locking_write(self, depth):
+        table, item, scope, columns = self._target()
+        write = self.rng.choice(
+            [f"DELETE FROM {item}", f"UPDATE {item} SET {self._assignments(0, columns, scope)}"]
+        )
+        # PostgreSQL skips the rows that the statement has already changed, so the query must end first.
+        locking = f"SELECT c0 FROM ({self._locking_query(depth, table)}) q ORDER BY c0 + 1"
+        sql = f"WITH w AS MATERIALIZED ({locking}) {write} WHERE {scope[0].sql} IN (SELECT c0 FROM w)"
+        return self._write(sql, table, scope)
 
     def _target(self):
         """Return a table, its FROM item, its scope, and some of the columns that are not in its key."""
@@ -125,8 +174,9 @@ class Statements(Queries):
         return self._write(f"DELETE FROM {item}{clauses}", table, scope)
 
     def _random_read(self, depth):
-        """Return a query whose result is fixed if each row has one random value of its own."""
-        drawn = f"SELECT q.*, random() AS r FROM ({self.query(min(depth, 2)).sql}) q"
+        """Return a query whose result is fixed if each row has one volatile value of its own."""
+        call = self.rng.choice(["random()", "random()", "nextval('numbers')"])
+        drawn = f"SELECT q.*, {call} AS r FROM ({self.query(min(depth, 2)).sql}) q"
         forms = [
             "SELECT count(*) AS n, count(DISTINCT r) AS m FROM ({}) w WHERE r = r",
             "SELECT c0, count(*) AS n FROM ({}) w WHERE r < 0.5 OR r >= 0.5 GROUP BY ROLLUP (c0)",

@@ -16,23 +16,78 @@ VALUES = {
     "jsonb": ["""'{"k": 1}'""", """'{"k": "a", "l": [2]}'""", "'[1, 2]'", "'null'"],
     "int[]": ["'{}'", "'{1}'", "'{2,1}'", "'{3,NULL}'"],
     "uuid": ["'00000000-0000-0000-0000-00000000000a'", "'f0000000-0000-0000-0000-000000000001'"],
+    "real": ["0", "0.5", "1", "-2.25"],
+    "char(3)": ["'a'", "'a  '", "'ab'", "'a b'", "''"],
+    "bytea": ["''", r"'\x00'", r"'\x61'", r"'\x6100'", r"'\xff'"],
+    "time": ["'00:00:00'", "'12:30:00'", "'23:59:59.5'"],
+    # Two spell one instant, and two precede a change to summer time in one of `ZONES`.
+    "timestamptz": [
+        "'2024-01-01 00:00:00'",
+        "'2024-01-31 23:30:00+00'",
+        "'2024-02-01 01:30:00+02'",
+        "'2024-03-09 02:30:00'",
+        "'2024-03-31 00:30:00+00'",
+    ],
+    "inet": ["'9.0.0.1'", "'10.0.0.1'", "'10.0.0.1/8'", "'10.0.0.0/8'", "'::1'"],
+    "cidr": ["'9.0.0.1/32'", "'10.0.0.0/8'", "'10.0.0.0/24'", "'::/64'"],
+    "grade": ["'low'", "'mid'", "'high'"],
+    "text[]": ["'{}'", "'{a}'", "'{b,a}'", """'{"",NULL}'"""],
+    "json": ["""'{"k":1}'""", """'{"k": 2,  "k": "a"}'""", "'[1,2]'", "'null'"],
 }
+ZONES = "UTC", "Europe/Berlin", "America/New_York", "Asia/Kathmandu"
+USER_TYPES = "CREATE TYPE grade AS ENUM ('low', 'mid', 'high')", "CREATE DOMAIN quantity AS int"
+
+COMPARABLE_TYPES = tuple(kind for kind in VALUES if kind != "json")
+"""Any term can be sorted or grouped, so queries read ``json`` through `JSON_VIEW`."""
 PLAIN_TYPES = "int", "numeric", "text", "boolean"
 """Their literals need no cast."""
 COMMON_TYPES = *PLAIN_TYPES, "float8", "date"
 """Both dialects have the same forms for them."""
-ORDERED_TYPES = "int", "numeric", "float8", "text", "date", "timestamp", "interval"
-"""They have ``min`` and ``max``."""
+ORDERED_TYPES = [
+    kind for kind in COMPARABLE_TYPES if kind not in ("boolean", "jsonb", "uuid", "bytea", "cidr")
+]
+"""They have ``min`` and ``max`` of their own type."""
 
-DECLARED = {"bigint": "int", "smallint": "int", "numeric(8,2)": "numeric", "varchar(200)": "text"}
+DECLARED = {
+    "bigint": "int",
+    "smallint": "int",
+    "numeric(8,2)": "numeric",
+    "numeric(30,4)": "numeric",
+    "varchar(200)": "text",
+    "quantity": "int",
+}
 TABLES = {
     "facts": {"id": "int", "k": "int", "n": "numeric(8,2)", "f": "float8", "s": "text", "d": "date"},
     "kinds": {"id": "int", "k": "smallint", "s": "varchar(200)", "b": "boolean", "u": "uuid"},
     "pairs": {"id": "int", "k": "int", "n": "numeric", "ts": "timestamp", "span": "interval"},
     "events": {"k": "int", "m": "bigint", "n": "numeric(8,2)", "s": "text", "b": "boolean"},
-    "notes": {"k": "int", "s": "text", "j": "jsonb", "a": "int[]"},
+    "notes": {"k": "int", "s": "text", "j": "jsonb", "a": "int[]", "tags": "text[]", "doc": "json"},
+    "hosts": {
+        "id": "int",
+        "k": "int",
+        "ip": "inet",
+        "net": "cidr",
+        "code": "char(3)",
+        "g": "grade",
+        "raw": "bytea",
+        "tz": "timestamptz",
+    },
+    "visits": {
+        "k": "quantity",
+        "n": "numeric(30,4)",
+        "r": "real",
+        "code": "char(3)",
+        "g": "grade",
+        "tm": "time",
+        "tz": "timestamptz",
+    },
 }
-KEYS = {"facts": ["id"], "kinds": ["id"], "pairs": ["id", "k"]}
+KEYS = {"facts": ["id"], "kinds": ["id"], "pairs": ["id", "k"], "hosts": ["id"]}
+JSON_VIEW = (
+    "CREATE VIEW documents AS SELECT k, doc ->> 'k' AS s, CAST(doc AS text) AS source, "
+    "CAST(doc AS jsonb) AS j FROM notes"
+)
+VIEWS = {"documents": {"k": "int", "s": "text", "source": "text", "j": "jsonb"}}
 
 CONDITIONALS = [
     "coalesce({same}, {same})",
@@ -53,6 +108,10 @@ SCALARS = {
         "CAST(extract(month FROM {date}) AS int)",
         "cardinality({int[]})",
         "({int[]})[1]",
+        "length({char(3)})",
+        "length({bytea})",
+        "masklen({inet})",
+        "CAST(extract(hour FROM {timestamptz}) AS int)",
     ],
     "numeric": [
         "({numeric} + {numeric})",
@@ -63,8 +122,15 @@ SCALARS = {
         "round({numeric} / nullif({int}, 0), 3)",
         "CAST({int} AS numeric(12,1))",
         "extract(epoch FROM {interval})",
+        "extract(epoch FROM {time})",
     ],
-    "float8": ["({float8} + {float8})", "({float8} * {int})", "floor({float8})", "CAST({int} AS float8)"],
+    "float8": [
+        "({float8} + {float8})",
+        "({float8} * {int})",
+        "floor({float8})",
+        "CAST({int} AS float8)",
+        "({real} * {int})",
+    ],
     "text": [
         "({text} || {text})",
         "upper({text})",
@@ -72,6 +138,12 @@ SCALARS = {
         "CAST({int} AS text)",
         "({jsonb} ->> 'k')",
         "to_char({timestamp}, 'YYYY-MM')",
+        "CAST({timestamptz} AS text)",
+        "CAST({char(3)} AS text)",
+        "CAST({grade} AS text)",
+        "encode({bytea}, 'hex')",
+        "host({inet})",
+        "array_to_string({text[]}, ',')",
     ],
     "boolean": [
         "({any} = {any})",
@@ -90,14 +162,49 @@ SCALARS = {
         "({boolean} IS NOT TRUE)",
         "({int} = ANY (CAST({int[]} AS int[])))",
         "({jsonb} @> {jsonb})",
+        "({inet} <<= {cidr})",
+        "({inet} = {cidr})",
+        "({char(3)} = {text})",
+        "({timestamptz} >= {date})",
+        "({timestamptz} < {timestamp})",
+        "({real} <= {numeric})",
+        "({text[]} && {text[]})",
         "({date} < (SELECT current_date - 1))",
     ],
-    "date": ["({date} + 1)", "CAST({timestamp} AS date)"],
-    "timestamp": ["date_trunc('month', {timestamp})", "({timestamp} + {interval})", "({date} + {interval})"],
-    "interval": ["({timestamp} - {timestamp})", "({interval} + {interval})"],
+    "date": ["({date} + 1)", "CAST({timestamp} AS date)", "CAST({timestamptz} AS date)"],
+    "timestamp": [
+        "date_trunc('month', {timestamp})",
+        "({timestamp} + {interval})",
+        "({date} + {interval})",
+        "({date} + {time})",
+        "CAST({timestamptz} AS timestamp)",
+        "({timestamptz} AT TIME ZONE 'Asia/Tokyo')",
+    ],
+    "interval": [
+        "({timestamp} - {timestamp})",
+        "({interval} + {interval})",
+        "({timestamptz} - {timestamptz})",
+        "({time} - {time})",
+    ],
     "jsonb": ["({jsonb} -> 'k')", "jsonb_build_object('k', {int})"],
     "int[]": ["array_append({int[]}, CAST({int} AS int))"],
     "uuid": [],
+    "real": ["({real} + {real})", "abs({real})", "CAST({int} AS real)"],
+    "char(3)": ["CAST({text} AS char(3))"],
+    "bytea": ["({bytea} || {bytea})", "convert_to({text}, 'UTF8')"],
+    "time": ["({time} + {interval})", "CAST({timestamp} AS time)", "CAST({timestamptz} AS time)"],
+    # Equal intervals can give different sums here, so the interval is not an operand.
+    "timestamptz": [
+        "({timestamptz} + interval '1 day')",
+        "({timestamptz} + interval '24 hours')",
+        "date_trunc('day', {timestamptz})",
+        "CAST({timestamp} AS timestamptz)",
+        "CAST({date} AS timestamptz)",
+    ],
+    "inet": ["set_masklen({inet}, 8)", "CAST({cidr} AS inet)"],
+    "cidr": ["network({inet})"],
+    "grade": ["CAST(CAST({grade} AS text) AS grade)"],
+    "text[]": ["({text[]} || {text[]})", "string_to_array({text}, ' ')"],
 }
 
 # A form has the type of its result. ``{tail}`` is the place of FILTER and OVER.
@@ -107,6 +214,7 @@ AGGREGATES = [
     ("numeric", "sum({int}){tail}"),
     ("numeric", "sum({numeric}){tail}"),
     ("float8", "sum({float8}){tail}"),
+    ("real", "sum({real}){tail}"),
     ("interval", "sum({interval}){tail}"),
     ("numeric", "round(avg({int}){tail}, 4)"),
     ("numeric", "round(avg({numeric}){tail}, 4)"),
