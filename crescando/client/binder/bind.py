@@ -23,7 +23,7 @@ from functools import partial, reduce
 from typing import Any
 
 from crescando.client.binder import wide
-from crescando.client.binder.bounds import folded
+from crescando.client.binder.bounds import folded, is_constant
 from crescando.client.binder.intervals import (
     INTERVAL_TYPE,
     SHIFTED,
@@ -32,6 +32,7 @@ from crescando.client.binder.intervals import (
     interval_of,
 )
 from crescando.client.binder.spelled import all_spellings, only_spelling, returns_form
+from crescando.client.binder.time_ranges import as_range
 from crescando.client.data.coercion import coerced
 from crescando.client.data.fitting import fitted_value
 from crescando.client.data.spellings import canonical_constant, canonical_term
@@ -467,12 +468,13 @@ class Binder:
             for symbol, column, other in ((op, args[0], args[1]), (_MIRRORED[op], args[1], args[0])):
                 if (spelled := self._spelled_comparison(symbol, column, other, expression)) is not None:
                     return spelled
+            first = len(self.slots)
             with self._decimal_context(expression):
                 left, right = map(self._compared, sides := _without_difference(*args))
             if sides[0] is not args[0] and any(getattr(x, "type", None) is TIME_TYPE for x in (left, right)):
                 # The rewritten sum would wrap around midnight.
                 raise TypeMismatchError("times can be subtracted only in PostgreSQL's dialect")
-            return self._comparison(op, left, right, expression)
+            return self._as_range(self._comparison(op, left, right, expression), first)
         if op == "cast":
             return self._cast(expression)
         if op.startswith(INTERVAL):
@@ -481,7 +483,7 @@ class Binder:
             return self._add_interval(args[0], parts, -1 if op == "-" else 1)
         if op == "+" and (parts := parts_of(args[0])):
             return self._add_interval(args[1], parts, 1)
-        bound = [self._bind(arg) for arg in args]
+        bound = list(map(self._compared if op in ("like", "ilike") else self._bind, args))
         if op in ("+", "-") and _is_unbound(bound[1]) and getattr(bound[0], "type", None) in SHIFTED:
             bound[1], self.has_guessed = self._as_term(bound[1], INTERVAL_TYPE), True
         if op in _ARITHMETIC and any(map(_is_interval, bound)):
@@ -583,6 +585,19 @@ class Binder:
         first, bound = len(self.slots), self._bind(expression)
         # A draw shares its slots with its other occurrences.
         return bound if isinstance(bound, _Untyped) or self._draws else folded(bound, self.slots, first)
+
+    def _as_range(self, comparison: Term, first: int) -> Term:
+        """Apply `as_range` to a comparison whose parameters are ``slots[first:]``."""
+        if self._draws or not isinstance(comparison, Apply):
+            return comparison
+        op, (left, right) = comparison.op, comparison.args
+        if is_constant(left):
+            op, left, right = _MIRRORED[op], right, left
+        try:
+            return as_range(op, left, right, self.slots, first) or comparison
+        except Rebind:
+            self.is_reusable &= all(each.is_fixed for each in self.slots[first:])
+            return comparison
 
     def _as_string(self, bound: Term | _Untyped) -> Term | _Untyped:
         """Convert an operand of ``||`` that is neither a string nor bytes."""
@@ -688,7 +703,9 @@ class Binder:
             return bound
         elif target.is_decimal and bound.type.scale <= target.scale:
             bound = wide.without_widening(bound) or bound  # A result that overflows would not fit either.
-        return _cast(self._as_term(bound, target if _is_unbound(bound) else None), target)
+        term = self._as_term(bound, target if _is_unbound(bound) else None)
+        is_plain = isinstance(term, Parameter) and target in (DataType.INT64, DataType.STRING)
+        return term if is_plain and term.type is target else _cast(term, target)
 
     def _arguments(self, op: str, bound: Sequence[Term | _Untyped]) -> tuple[Term, ...]:
         """Type the constants among a call's arguments, from its signature or the other arguments."""

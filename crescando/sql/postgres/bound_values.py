@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from functools import partial
+from typing import Any, TypeVar
 
 from msgspec import Struct
 
@@ -16,6 +17,11 @@ from crescando.sql.postgres.types import (
 )
 from crescando.sql.routines import SystemSession
 from crescando.sql.tree import Node
+
+T = TypeVar("T")
+
+Inspection = tuple[Callable[[str], object], object]
+"""A function of a literal, and the result on which a translation relies."""
 
 Render = Callable[[str], Node]
 Derivation = Callable[[list[Any], SystemSession | None], Any]
@@ -40,6 +46,9 @@ class Inputs:
     originals: list[Original] = field(default_factory=list)
     literal_types: dict[int, Type] = field(default_factory=dict)
     """In stored expressions, the type that each string is read as, by its offset."""
+    inspections: dict[int, list[Inspection]] = field(default_factory=dict)
+    compared: set[int] = field(default_factory=set)
+    """The offsets of the literals that `is_same` has compared. Those with one spelling must remain equal."""
 
     def derive(self, derivation: Derivation) -> int:
         """Add a parameter that is computed from the others or from the session, and return its index."""
@@ -63,6 +72,12 @@ class Literal(Struct, frozen=True, eq=False):
         """Return the string without `sign`, and make the tree specific to it."""
         self.inputs.pinned.add(self.start)
         return self.text
+
+    def inspected(self, inspect: Callable[[str], T]) -> T:
+        """Return a property of the string, and make the tree specific to strings that share it."""
+        result = inspect(self.text)
+        self.inputs.inspections.setdefault(self.start, []).append((inspect, result))
+        return result
 
 
 def rendered(slot: Node, text: str | None = None) -> Node:
@@ -89,7 +104,7 @@ def resolved(node: Node) -> Node:
 
 
 def is_same(first: Node, second: Node) -> bool:
-    """Return whether two bound expressions of a query are the same. It pins the literals that it compares."""
+    """Return whether two bound expressions of a query are the same."""
     pending: list[tuple[Any, Any]] = [(first, second)]
     seen = set[tuple[Node, Node]]()
     while pending:
@@ -102,15 +117,38 @@ def is_same(first: Node, second: Node) -> bool:
             if a.key != b.key:
                 return False
             if a.key == "slot":
-                pending.append((resolved(a), resolved(b)))
+                if not _is_same_slot(a, b):
+                    return False
             else:
                 pending += [(a.args.get(name), b.args.get(name)) for name in a.args | b.args]
                 pending.append((a.value, b.value))
         elif isinstance(a, list) and isinstance(b, list) and len(a) == len(b):
             pending += zip(a, b, strict=True)
-        elif type(a) is not type(b) or a != b or (isinstance(a, Numeral) and a.exact.compare_total(b.exact)):
+        elif not is_same_constant(a, b):
             return False
     return True
+
+
+def is_same_constant(a: Any, b: Any) -> bool:
+    """Return whether two values have the same type, value and scale."""
+    return type(a) is type(b) and a == b and not (isinstance(a, Numeral) and a.exact.compare_total(b.exact))
+
+
+def _is_same_slot(first: Node, second: Node) -> bool:
+    """Compare two literals, and record what the result depends on."""
+    (a, render_a), (b, render_b) = first.value, second.value
+    are_equal = is_same(rendered(first), rendered(second))
+    is_copy = (a.sign, a.text) == (b.sign, b.text) and _is_same_function(render_a, render_b)
+    if min(a.start, b.start) < 0 or (are_equal and not is_copy):
+        a.inputs.pinned.update((a.start, b.start))
+    a.inputs.compared.update(each.start for each in (a, b) if each.start >= 0)
+    return are_equal
+
+
+def _is_same_function(a: object, b: object) -> bool:
+    if isinstance(a, partial) and isinstance(b, partial):
+        return a.func is b.func and all(map(_is_same_function, a.args, b.args))
+    return a == b
 
 
 def is_draw(node: Node) -> bool:

@@ -109,7 +109,11 @@ _READERS: dict[str, Callable[[Type, str], Node]] = {
 
 def reader(kind: Type) -> Callable[[Type, str], Node]:
     """Return the function that turns the input of a scalar type into a literal of the store."""
-    return _READERS.get(kind.name, lambda kind, text: literal(checked(kind, text)))
+    return _READERS.get(kind.name, _canonical)
+
+
+def _canonical(kind: Type, text: str) -> Node:
+    return literal(checked(kind, text))
 
 
 def plain_pattern(kind: Type) -> str:

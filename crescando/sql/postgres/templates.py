@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from functools import partial
+from collections.abc import Mapping, Set
+from functools import cached_property, partial
 
 from crescando.errors import PostgresError
 from crescando.sql.bound import Bound
 from crescando.sql.postgres.expressions import Expressions
+from crescando.sql.postgres.lifting import Places
 from crescando.sql.postgres.values import rendered
-from crescando.sql.tree import NODES_MAX, WRITES, Node, Parsed
+from crescando.sql.tree import NODES_MAX, Node, Parsed
 
 _NODES_PER_BOUND, _NODES_MIN = 100, 1000
 """Limit the result, which can grow exponentially because some conversions repeat their operand."""
-
-_FILTERS = ("where", "on", "limit", "offset")
 
 
 class Template:
@@ -25,9 +25,10 @@ class Template:
         The indexes of its parameters.
     patterns : list
         Those that are LIKE patterns with the default escape character.
-    liftable : list
-        The slots that a parameter can replace without changing a type or name: those in conditions, limits
-        and stored values. An output would no longer match its copy in GROUP BY.
+    rendered : dict
+        What each slot stands for.
+    is_shareable : bool
+        Whether it can serve statements with other literals.
     """
 
     def __init__(
@@ -44,57 +45,68 @@ class Template:
         self._is_analyze = is_analyze
         inputs, keys = binder.inputs, set[int]()
         self._n_parameters, self.patterns = inputs.n_parameters, list[int]()
-        slots, fixed = dict[Node, None](), {-1, *inputs.pinned}
-        pending, budget = [(tree, False)], min(_NODES_MIN + _NODES_PER_BOUND * binder.size, NODES_MAX)
+        self.inputs, slots = inputs, dict[Node, None]()
+        pending, budget = [tree], min(_NODES_MIN + _NODES_PER_BOUND * binder.size, NODES_MAX)
         while pending:
-            node, is_liftable = pending.pop()
+            node = pending.pop()
             if not (budget := budget - 1):
                 raise PostgresError(
                     "54001", "the statement is too complex", hint="Split it, or use a subquery."
                 )
             if (key := node.key) == "slot":
                 slots[node] = None
-                fixed.add(-1 if is_liftable else node.start)
             elif key == "placeholder":
                 keys.add(node.value)
             elif key != "column":
-                if key == "exists" and (limit := node.this.args.get("limit")):
-                    fixed.update(each.start for each in limit.walk())  # The planner drops it by its value.
-                if self._has_pattern(node):
+                if "escape" in node.args and self._has_pattern(node):
                     self.patterns.append(node.expression.value)
-                for name, value in node.args.items():
-                    inner = is_liftable
-                    if key in WRITES:
-                        inner = name != "returning"
-                    elif key in ("select", "join"):
-                        inner = name in _FILTERS
+                for value in node.args.values():
                     if type(value) is Node:
-                        pending.append((value, inner))
+                        pending.append(value)
                     elif type(value) is list:
-                        pending += [(each, inner) for each in value]
+                        pending += value
         self.keys = tuple(sorted(keys))
         # Rendering reports an invalid literal while the statement is bound.
-        self._rendered = {each: rendered(each) for each in reversed(slots)}
-        fixed.update(each.start for each, node in self._rendered.items() if node.key != "literal")
-        is_plain = not (inputs.n_parameters or inputs.derived or keys or is_explain)
-        self.liftable = [each for each in self._rendered if each.start not in fixed] if is_plain else []
+        self.rendered = {each: rendered(each) for each in reversed(slots)}
+        self.is_shareable = not (inputs.n_parameters or inputs.derived or keys or is_explain)
+
+    @cached_property
+    def places(self) -> Places:
+        """Where its literals occur."""
+        return Places(self._tree, self.rendered, self.inputs, self._is_locking)
 
     def _has_pattern(self, node: Node) -> bool:
         if not (escape := node.args.get("escape")) or node.expression.key != "placeholder":
             return False
         return bool(escape.value == "\\" and node.expression.value < self._n_parameters)
 
-    def statement(self, *, is_lifted: bool = False, has_escapes: bool = True) -> Bound:
+    def statement(self, *, has_escapes: bool = True) -> Bound:
         """Return a statement for the executor. Without `has_escapes`, no pattern may have a backslash."""
-        build = partial(self._parsed, self.liftable if is_lifted else [], has_escapes)
+        build = partial(self._as_written, has_escapes)
         return Bound(self._text, build, build)
 
-    def _parsed(self, lifted: list[Node], has_escapes: bool) -> Parsed:
-        nodes = self._rendered | {each: Node("placeholder", each.start, n) for n, each in enumerate(lifted)}
-        tree = self._tree.filled(nodes.__getitem__)
-        for node in () if has_escapes else filter(self._has_pattern, tree.walk()):
-            del node.args["escape"]
-        keys = self.keys or tuple(range(len(lifted)))
+    def lifted(self, parameters: Mapping[Node, Node], n_keys: int, lists: Set[int]) -> Bound:
+        """Return the statement with parameters for some slots. The keys in `lists` are whole IN lists."""
+
+        def build() -> Parsed:
+            tree = self._tree.filled({**self.rendered, **parameters}.__getitem__)
+            for node in tree.walk():
+                if node.key == "in" and node.expressions:
+                    first = node.expressions[0]
+                    if first.key == "placeholder" and first.value in lists:
+                        node.args, first.arg_key = {"this": node.this, "field": first}, "field"
+            return self._parsed(tree, tuple(range(n_keys)))
+
+        return Bound(self._text, build, build)
+
+    def _as_written(self, has_escapes: bool) -> Parsed:
+        tree = self._tree.filled(self.rendered.__getitem__)
+        if not has_escapes:
+            for node in filter(self._has_pattern, tree.walk()):
+                del node.args["escape"]
+        return self._parsed(tree, self.keys)
+
+    def _parsed(self, tree: Node, keys: tuple[int, ...]) -> Parsed:
         return Parsed(
             self._text, tree, keys, self._is_explain, locks=self._is_locking, is_analyze=self._is_analyze
         )

@@ -22,7 +22,7 @@ from crescando.sql.parser import parse
 from crescando.sql.postgres.translator import Translator
 from crescando.sql.printer import printed
 from crescando.sql.scripts import split_statements
-from crescando.sql.tree import Node
+from crescando.sql.tree import Node, literal
 from tests.scale import full_only, scaled
 from tests.sql import differential, generator
 
@@ -244,8 +244,15 @@ def tree_of(translated):
     shared, values = source.lifted or (source, ())
     tree = parsed_from(shared).tree
     for node in tree.walk() if values else ():
-        if node.key == "placeholder":
+        if node.key == "in" and "field" in node.args:
+            node.args["expressions"] = list(map(literal, values[node.args.pop("field").value]))
+        elif node.key == "placeholder":
             node.key, node.value = "literal", values[node.value]
+    for node in reversed(list(tree.walk())):  # A lifted output states the type that its literal has anyway.
+        if node.key == "cast" and node.this.key == "literal":
+            types = type(node.this.value), node.args["to"].value.value
+            if types in ((int, "int64"), (str, "string")):
+                node.key, node.value, node.args = "literal", node.this.value, {}
     return repr(tree)
 
 

@@ -355,7 +355,7 @@ def test_names_and_types_are_checked_when_preparing() -> None:
 def test_a_guessed_type_is_no_reason_to_refuse() -> None:
     prepared = Prepared(Template(Kind.READ, f.coalesce(param(0), param(1)) == col("origin")), BOUND)
 
-    assert prepared.requests([("a", "b")])[0].parameters == ("a", "b")
+    assert prepared.requests([("a", "b")])[0].parameters == ("a",)
 
 
 def test_swapped_mapping_order_does_not_mix_types_up() -> None:

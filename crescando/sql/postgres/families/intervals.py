@@ -7,14 +7,15 @@ of timestamps, the binder computes with those integers instead.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import reduce
+from functools import lru_cache, partial, reduce
 from typing import Any
 
 from crescando.datatypes.temporal.interval_strings import parse_interval
 from crescando.datatypes.temporal.units import DAY, MONTH_DAYS
 from crescando.errors import PostgresError
 from crescando.sql.postgres import overloads, rules, zones
-from crescando.sql.postgres.families.time_casts import CATEGORIES, TIME, constant_of, session_zone, typed
+from crescando.sql.postgres.bound_values import Literal, Render, rendered, resolved
+from crescando.sql.postgres.families.time_casts import CATEGORIES, TIME, session_zone, typed
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.types import DATE, FLOAT8, INT4, INT8, INTERVAL, TIMESTAMP, TIMESTAMPTZ, UNKNOWN
 from crescando.sql.postgres.values import Value, common_type, converted, invoked
@@ -35,27 +36,64 @@ def _is_call(node: Node, *names: str) -> bool:
     return node.key == "function" and node.this in names
 
 
+def _is_part(node: Node) -> bool:
+    """Return whether a node is the slot for a part of an interval literal."""
+    return node.key == "slot" and getattr(node.value[1], "func", None) in (_part, _multiple)
+
+
+def _multiple(render: Render, factor: int, text: str) -> Node:
+    return literal(render(text).value * factor)
+
+
 def _times(node: Node, factor: int) -> Node:
     if node.key == "literal":
         return literal(node.value * factor)
-    return node if factor == 1 else binary(node, "*", literal(factor))
+    if factor == 1:
+        return node
+    if _is_part(node):
+        written: Literal = node.value[0]
+        return written.slot(partial(_multiple, node.value[1], factor))
+    return binary(node, "*", literal(factor))
 
 
 def _sum(nodes: Parts) -> Node | None:
     known = list(filter(None, nodes))
-    if known and all(each.key == "literal" for each in known):
-        return literal(sum(each.value for each in known))
+    if len(known) > 1 and all(each.key == "literal" or _is_part(each) for each in known):
+        return literal(sum(resolved(each).value for each in known))
     return reduce(lambda a, b: binary(a, "+", b), known) if known else None
+
+
+@lru_cache(maxsize=256)
+def _amounts(render: Render, merges_days: bool, text: str) -> dict[int, int]:
+    """Return the parts of a literal by their index in `Parts`; none if it is too large."""
+    months, days, micros = span = parse_interval(render(text).value)
+    if any(abs(n) * size > _LITERAL_MAX for n, size in zip(span, _SIZES, strict=True)):
+        return {}
+    span = (months, 0, days * DAY + micros) if merges_days else span
+    return {index: n for index, n in enumerate(span) if n} or {2: 0}
+
+
+def _part(render: Render, merges_days: bool, index: int, text: str) -> Node:
+    return literal(_amounts(render, merges_days, text)[index])
+
+
+def _literal_parts(node: Node, merges_days: bool) -> Parts | None:
+    """Return the parts of a literal. Its slots serve any other literal that has the same ones."""
+    if node.key == "literal":
+        amounts = _amounts(literal, merges_days, node.value)
+        found = {index: literal(n) for index, n in amounts.items()}
+    else:
+        written, render = node.value
+        indexes = written.inspected(lambda text: tuple(_amounts(render, merges_days, text)))
+        found = {index: written.slot(partial(_part, render, merges_days, index)) for index in indexes}
+    return list(map(found.get, range(len(_SIZES)))) if found else None
 
 
 def parts(node: Node, *, merges_days: bool) -> Parts | None:
     """Return the parts of an interval, if they are evident. `merges_days` counts days as microseconds."""
-    if node.key == "cast" and (written := constant_of(node.this)):
-        months, days, micros = span = parse_interval(written)
-        if any(abs(n) * size > _LITERAL_MAX for n, size in zip(span, _SIZES, strict=True)):
-            return None
-        span = (months, 0, days * DAY + micros) if merges_days else span
-        return [literal(n) if n else None for n in span] if any(span) else [None, None, literal(0)]
+    if node.key == "cast" and node.this.key in ("slot", "literal"):
+        constant = rendered(node.this) if node.this.key == "slot" else node.this
+        return _literal_parts(node.this, merges_days) if isinstance(constant.value, str) else None
     if _is_call(node, "elapsed"):
         [total], day = node.expressions, literal(DAY)
         return (
@@ -194,7 +232,7 @@ def _frame_offset(_name: str, arguments: Sequence[Value], _call: rules.Call) -> 
     key, offset = arguments
     if offset.type.category not in ("interval", "unknown") or key.type.category != "time":
         raise unsupported(f"RANGE with an offset of type {offset.type} for a column of type {key.type}")
-    amount = converted(offset, INTERVAL).node
+    amount = resolved(converted(offset, INTERVAL).node)
     found = parts(amount, merges_days=True)
     if found is None or any(x and x.key != "literal" for x in found):
         checked = function("frame_offset", amount)

@@ -36,7 +36,7 @@ from crescando.sql.tree import Node, function, literal
 TIME = Type("time")
 CATEGORIES = ("time", "clock", "interval")
 
-_RELATIVE = re.compile("|".join(RELATIVE), re.IGNORECASE)
+_RELATIVE = re.compile("|".join(RELATIVE))
 
 _RESOLVERS = {"time zone by name": zones.resolved, "time zone or offset": zones.resolved_offset}
 
@@ -138,12 +138,16 @@ def _cast(value: Value, kind: Type) -> Value | None:
     return None
 
 
+def _is_relative(text: str) -> bool:
+    return _RELATIVE.search(text.lower()) is not None
+
+
 def _parsed(value: Value, kind: Type) -> Value | None:
     """Read a constant in the client, which has the clock and the names of zones."""
     if value.node.key == "slot":
         written: Literal = value.node.value[0]
         # A definition keeps the time at which it was made, as in PostgreSQL.
-        if kind != INTERVAL and _RELATIVE.search(written.text) and not written.inputs.is_stored:
+        if kind != INTERVAL and written.inspected(_is_relative) and not written.inputs.is_stored:
             return _derived(written.inputs, written.pinned(), parser(kind.oid), kind)
         if value.type != UNKNOWN:
             is_now = kind != INTERVAL and written.inputs.is_stored and written.text.lower() == "now"
