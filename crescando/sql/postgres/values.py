@@ -26,6 +26,7 @@ from crescando.sql.postgres.routines import ROUTINES
 from crescando.sql.postgres.system import type_named
 from crescando.sql.postgres.types import (
     BOOL,
+    BPCHAR,
     FLOAT4,
     FLOAT8,
     INT4,
@@ -343,6 +344,9 @@ def common_type(values: Sequence[Value], place: str) -> Type:
             raise PostgresError("42804", f"{place} types {kinds[0]} and {kind} cannot be matched")
     if len(kinds) == len(values) and len(set(kinds)) == 1 and kinds[0] != NUMERIC:
         return kinds[0]
+    known = [each.type for each in values if each.type != UNKNOWN or not each.is_null]
+    if kinds[0].base == BPCHAR and len(set(known)) == 1:
+        return kinds[0]  # Only the length restores the padding, and NULL needs none.
     if kinds[0].category == "array" and len(set(kinds)) > 1:
         return common_type([Value.of(each.element) for each in kinds], place).array
     if kinds[0].category in ("string", "array"):
@@ -353,7 +357,6 @@ def common_type(values: Sequence[Value], place: str) -> Type:
     if widest != NUMERIC:
         return widest
     # Each value keeps its scale, so a decimal holds them only if they are known to have the same.
-    known = [each.type for each in values if each.type != UNKNOWN or not each.is_null]
     has_one_scale = len(known) < 2 or all(
         0 < x.length <= DIGITS_MAX and x.scale == known[0].scale for x in known
     )

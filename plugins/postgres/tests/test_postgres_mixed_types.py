@@ -61,3 +61,19 @@ def test_a_widened_join_key_with_nulls(both):
         SELECT a.n, b.d FROM widened a JOIN widened b ON a.n = b.d ORDER BY 1
     """
     compare(both, script)
+
+
+def test_padding_survives_a_choice_with_null(both):
+    script = """
+        CREATE TABLE codes (id int, code char(3))
+        INSERT INTO codes VALUES (1, 'a'), (2, ''), (3, 'abc')
+        SELECT min(CASE WHEN id = 1 THEN code END), max(greatest(code, NULL)) FROM codes WHERE id < 3
+        SELECT CASE WHEN id < 3 THEN code END FROM codes GROUP BY 1 ORDER BY 1
+        SELECT code FROM codes UNION SELECT NULL ORDER BY 1
+        SELECT coalesce(CASE WHEN id = 1 THEN code END, 'longer') FROM codes ORDER BY id
+        CREATE VIEW first_codes AS SELECT NULL::bpchar AS code
+        CREATE OR REPLACE VIEW first_codes AS SELECT CASE WHEN id = 1 THEN code END AS code FROM codes
+        SELECT * FROM first_codes ORDER BY 1
+        DELETE FROM codes WHERE id = 1 RETURNING CASE WHEN id = 1 THEN code END
+    """
+    compare(both, script)
