@@ -48,7 +48,7 @@ MOVED: dict[str, tuple[str, ...]] = {
     **_package(
         "client.sql",
         "query",
-        "analytic analytic.aggregates analytic.cancellation analytic.common_types analytic.compiler "
+        "analytic analytic.aggregates analytic.cancellation analytic.compiler "
         "analytic.database analytic.extracts analytic.pushdown analytic.query analytic.scalars "
         "analytic.terms conflict correlation ddl ddl.alter ddl.changes "
         "ddl.create ddl.drop ddl.expressions ddl.ignored ddl.indexes "
@@ -59,6 +59,8 @@ MOVED: dict[str, tuple[str, ...]] = {
     ),
     "client.serializable.results": ("client.execution.local_rows",),
     "client.sql.analytic.scope": ("query.analytic.fields", "query.logical.scope"),
+    "client.sql.analytic.common_types": ("query.typer.columns",),
+    "query.analytic.common_types": ("query.typer.columns",),
     "client.sql.select": ("query.select", "query.merging"),
     "client.description": ("query.description",),
     "client.interactive": ("session.interactive",),

@@ -34,7 +34,8 @@ def shared_volatile_queries(context: PlanContext, write: Node, subqueries: Itera
     return [
         at
         for at, each in enumerate(sources.common)
-        if readers[each.query] > 1 and (is_volatile(each.query) or locking_queries(each.query.node))
+        if readers[each.query] > 1
+        and (is_volatile(each.query) or locking_queries(write.args["with_"].expressions[at]))
     ]
 
 

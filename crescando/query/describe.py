@@ -7,14 +7,15 @@ from contextlib import suppress
 from typing import Any
 
 from crescando.client.execution.dispatcher import Catalog
+from crescando.client.expressions.expression import Placeholder
 from crescando.errors import StatementError
-from crescando.query.analytic.compiler import QueryCompiler
-from crescando.query.analytic.fields import CompiledField
-from crescando.query.inference import list_keys, sample
+from crescando.query.inference import list_keys, sample, type_sources
+from crescando.query.logical import walk
 from crescando.query.logical.binder import QueryBinder, bind
-from crescando.query.logical.plan import Query
+from crescando.query.logical.plan import Output, Query
+from crescando.query.typer import TypedColumn, Typing
 from crescando.schema import ColumnDef, DataType
-from crescando.sql.tree import DEFINITIONS, WRITES, Node, Parsed
+from crescando.sql.tree import DEFINITIONS, WRITES, Parsed
 
 ParameterTypes = Sequence[DataType | None] | Mapping[str, DataType | None]
 
@@ -33,7 +34,9 @@ def describe(
     if parsed.tree.key in DEFINITIONS:
         return ()
     if parsed.tree.key not in WRITES:
-        return columns_of(bind(parsed, catalog), parameter_types)
+        query = bind(parsed, catalog)
+        values = samples(parsed, parameter_types or {})
+        return _typed(values, _outputs(walk.queries(query)), lambda typing: typing.statement(query))
     if not (clause := parsed.tree.args.get("returning")):
         return ()
     binder = QueryBinder(parsed, catalog)
@@ -41,38 +44,36 @@ def describe(
     terms = binder.expressions(sources.scope("old", "new"))
     outputs = [each for item in clause.expressions for each in terms.outputs(item)]
     values = samples(parsed, parameter_types or {})
-    return _typed(parsed.tree, values, lambda compiler: compiler.write(parsed, sources).select(outputs))
 
+    def returned(typing: Typing) -> Sequence[TypedColumn]:
+        type_sources(typing, sources)
+        return typing.outputs(outputs)
 
-def columns_of(
-    query: Query, parameter_types: Mapping[int | str, DataType] | None = None
-) -> tuple[ColumnDef, ...]:
-    """Like `describe`, for the plan of a query that is not correlated."""
-    values = samples(query.parsed, parameter_types or {})
-    return _typed(query.node, values, lambda compiler: compiler.program(query).fields)
+    inner = walk.queries_in(each.term for each in outputs)
+    if sources.other:
+        inner += walk.queries(Query(sources.other, binder.at(parsed.tree)))
+    return _typed(values, [*outputs, *_outputs(inner)], returned)
 
 
 def _typed(
-    tree: Node, values: dict[int | str, Any], fields: Callable[[QueryCompiler], Sequence[CompiledField]]
+    values: dict[int | str, Any], listed: Sequence[Output], columns: Callable[[Typing], Sequence[TypedColumn]]
 ) -> tuple[ColumnDef, ...]:
     def outputs() -> tuple[ColumnDef, ...]:
-        return tuple(ColumnDef(x.name, x.type, declared=x.declared) for x in fields(QueryCompiler(values)))
+        return tuple(ColumnDef(x.name, x.type, declared=x.declared) for x in columns(Typing(values)))
 
     # A string may have to spell a date or another value. NULL adapts in the same places, but is no string in
     # an output, so those parameters are replaced last.
     strings = {key for key, value in values.items() if value in ("1", ("1",))}
-    for replaced in filter(None, (strings - _output_keys(tree), strings)):
+    returned = {each.term.key for each in listed if isinstance(each.term, Placeholder)}
+    for replaced in filter(None, (strings - returned, strings)):
         with suppress(StatementError):
             return outputs()
         values.update({key: () if isinstance(values[key], tuple) else None for key in replaced})
     return outputs()
 
 
-def _output_keys(tree: Node) -> set[int | str]:
-    """Return the parameters that are a whole item of a SELECT or RETURNING list."""
-    lists = (each.expressions for each in tree.walk() if each.key in ("select", "returning"))
-    items = (item.unalias() for each in lists for item in each)
-    return {item.value for item in items if item.key == "placeholder"}
+def _outputs(queries: Sequence[Query]) -> list[Output]:
+    return [output for each in queries for output in each.pipeline.outputs]
 
 
 def samples(parsed: Parsed, types: Mapping[int | str, DataType]) -> dict[int | str, Any]:

@@ -1,6 +1,6 @@
 """Infers the types of a statement's parameters from their context, as PostgreSQL does.
 
-The query compiler passes each expression of the plan to `_Inference.visit`. A parameter takes the
+The typing step passes each expression of the plan to `_Inference.visit`. A parameter takes the
 first type that is found for it.
 """
 
@@ -17,13 +17,11 @@ from crescando.client.expressions.expression import Call, ColumnName, Expr, InLi
 from crescando.client.expressions.interval import parts_of
 from crescando.engine.functions import FUNCTIONS
 from crescando.errors import StatementError
-from crescando.query.analytic.compiler import QueryCompiler
-from crescando.query.analytic.fields import CompiledField, Query
-from crescando.query.analytic.row_order import Need
-from crescando.query.analytic.scalars import ScalarCompiler
 from crescando.query.logical import plan
-from crescando.query.logical.binder import QueryBinder
+from crescando.query.logical.binder import QueryBinder, WriteSources
 from crescando.query.logical.scope import NameScope, find_field
+from crescando.query.typer import TypedColumn, Typing
+from crescando.query.typer.expressions import ExpressionTyper
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.sql.aggregates import aggregate_of
 from crescando.sql.constant import normalise
@@ -55,18 +53,26 @@ def infer(parsed: Parsed, catalog: Catalog, given: Mapping[int | str, DataType])
         return dict(given)
     inference = _Inference(parsed, given)
     with suppress(StatementError, RecursionError):
-        _Compiler(parsed, catalog, inference).statement(tree)
+        _InferringTyping(parsed, catalog, inference).visit(tree)
     return inference.types
 
 
+def type_sources(typing: Typing, sources: WriteSources) -> None:
+    """Type the tables and WITH queries of a write."""
+    for table in sources.common:
+        typing.common_table(table)
+    for source in filter(None, (sources.target, sources.other)):
+        typing.source(source)
+
+
 class _Inference:
-    """The `types` found so far, and `values` of those types for the compiler."""
+    """The `types` found so far, and `values` of those types for the typing step."""
 
     def __init__(self, parsed: Parsed, given: Mapping[int | str, DataType]) -> None:
         self.types: dict[int | str, DataType] = {}
         self._lists = list_keys(parsed)
         self.values: dict[int | str, Any] = {key: () if key in self._lists else None for key in parsed.keys}
-        self._leaves: Mapping[str, CompiledField] = {}
+        self._leaves: Mapping[str, TypedColumn] = {}
         for key, kind in given.items():
             self.assign(key, kind)
 
@@ -78,7 +84,7 @@ class _Inference:
             if kind is not _STRING and key not in self._lists:
                 self.values[key] = sample(kind)
 
-    def visit(self, expression: Expr, leaves: Mapping[str, CompiledField], wanted: DataType | None) -> None:
+    def visit(self, expression: Expr, leaves: Mapping[str, TypedColumn], wanted: DataType | None) -> None:
         """Type the parameters of an expression over `leaves`, whose context expects the type `wanted`."""
         self._leaves = leaves
         self._type(expression, wanted)
@@ -172,15 +178,15 @@ class _Inference:
         return None
 
 
-class _Compiler(QueryCompiler):
-    """Walks a statement for its parameters. The SQL that it generates is not used."""
+class _InferringTyping(Typing):
+    """Binds a statement, and infers the parameters of each expression just before it is typed."""
 
     def __init__(self, parsed: Parsed, catalog: Catalog, inference: _Inference) -> None:
         super().__init__(inference.values)
         self._parsed, self._binder = parsed, QueryBinder(parsed, catalog, expands_views=False)
-        self._inference, self._context.on_expression = inference, inference.visit
+        self._inference = inference
 
-    def statement(self, node: Node) -> None:
+    def visit(self, node: Node) -> None:
         """Visit every expression of a statement."""
         for each in node.walk():
             if each.key in ("limit", "offset"):
@@ -192,7 +198,7 @@ class _Compiler(QueryCompiler):
         if node.key in WRITES:
             self._write(node)
         else:
-            self._query(self._binder.plan(node))
+            self.columns(self._binder.plan(node))
 
     def _expect(self, nodes: Iterable[Node], kinds: Iterable[DataType | None]) -> None:
         """Type those of `nodes` that are just a parameter."""
@@ -202,29 +208,50 @@ class _Compiler(QueryCompiler):
             if node is not None and node.key == "placeholder":
                 self._inference.assign(node.value, kind)
 
-    def _values(self, values: plan.Values, need: Need) -> Query:
-        query = super()._values(values, need)
-        for row in values.node.expressions:
-            self._expect(row.expressions, _types_of(query))
-        return query
+    def _over_inputs(self, term: Expr, typer: ExpressionTyper, wanted: DataType | None) -> Expr:
+        expression = super()._over_inputs(term, typer, wanted)
+        self._inference.visit(expression, {name: each.column for name, each in typer.inputs.items()}, wanted)
+        return expression
 
-    def _set_operation(self, operation: plan.SetOperation) -> Query:
-        query = super()._set_operation(operation)
-        self._expect_outputs(operation.node, _types_of(query))
-        return query
+    def _infer(self, term: Expr, wanted: DataType | None) -> None:
+        self._over_inputs(term, ExpressionTyper(self.values), wanted)
 
-    def _expect_outputs(self, query: Node, kinds: Sequence[DataType | None]) -> None:
-        pending = [query]
-        while pending:
-            node = pending.pop()
-            if node.key != "select":
-                pending += filter(None, (node.this, node.expression))
-            elif not any(each.is_star for each in node.expressions):
-                self._expect(node.expressions, kinds)
+    def comparison(self, subquery: plan.Subquery) -> list[tuple[DataType, DataType]]:
+        for term in subquery.tested:
+            self.column(term)
+        for term, kind in zip(subquery.tested, _types_of(self.columns(subquery.query)), strict=True):
+            self._infer(term, kind)
+        return super().comparison(subquery)
+
+    def _leaf(self, leaf: plan.Leaf) -> Sequence[TypedColumn]:
+        columns = super()._leaf(leaf)
+        if isinstance(leaf, plan.Values):
+            for row in leaf.rows:
+                self._expect_terms(row, _types_of(columns))
+        elif isinstance(leaf, plan.SetOperation):
+            for each in leaf.operands:
+                self._expect_outputs(each, _types_of(columns))
+        return columns
+
+    def _expect_terms(self, terms: Iterable[Expr], kinds: Iterable[DataType | None]) -> None:
+        for term, kind in zip(terms, kinds, strict=False):
+            if isinstance(term, Placeholder):
+                self._inference.assign(term.key, kind)
+
+    def _expect_outputs(self, query: plan.Query, kinds: Sequence[DataType | None]) -> None:
+        source = query.pipeline.source
+        if project := query.pipeline.project:
+            self._expect_terms(project.terms(), kinds)
+        elif isinstance(source, plan.SubqueryScan):
+            self._expect_outputs(source.query, kinds)
+        elif isinstance(source, plan.SetOperation):
+            for each in source.operands:
+                self._expect_outputs(each, kinds)
 
     def _write(self, node: Node) -> None:
         sources = self._binder.write(node)
-        scalars, target = self.write(self._parsed, sources), sources.target
+        type_sources(self, sources)
+        target = sources.target
         if node.key != "insert":
             self._changed(node, target, sources.scope())
         else:
@@ -233,9 +260,9 @@ class _Compiler(QueryCompiler):
                 self._changed(conflict, target, sources.scope("excluded"))
         if returning := node.args.get("returning"):
             terms = self._binder.expressions(sources.scope("old", "new"))
-            scalars.select([each for item in returning.expressions for each in terms.outputs(item)])
+            self.outputs([each for item in returning.expressions for each in terms.outputs(item)])
 
-    def _changed(self, node: Node, target: plan.Table, scope: NameScope) -> None:
+    def _changed(self, node: Node, target: plan.Leaf, scope: NameScope) -> None:
         """Visit SET and WHERE."""
         for each in node.expressions:
             columns = each.columns
@@ -249,9 +276,9 @@ class _Compiler(QueryCompiler):
         if where := node.args.get("where"):
             self._stored_values(scope, [where.this], [_BOOL])
 
-    def _column_types(self, names: Sequence[Node], table: plan.Table) -> list[DataType | None]:
+    def _column_types(self, names: Sequence[Node], table: plan.Leaf) -> list[DataType | None]:
         fields = [find_field(self._parsed, name, table.fields) for name in names] or table.fields
-        return [self._context.fields[each].type if each else None for each in fields]
+        return [self.of(each).type if each else None for each in fields]
 
     def _inserted(self, source: Node, kinds: Sequence[DataType | None], scope: NameScope) -> None:
         if source and source.key == "values":
@@ -264,17 +291,18 @@ class _Compiler(QueryCompiler):
                         if isinstance(cell, Parameter):
                             self._inference.assign(cell.key, kind)
         elif source:
-            self._expect_outputs(source, kinds)
-            self._query(self._binder.subquery(source, scope))
+            query = self._binder.subquery(source, scope)
+            self._expect_outputs(query, kinds)
+            self.columns(query)
 
     def _stored_values(
         self, scope: NameScope, nodes: Sequence[Node], kinds: Sequence[DataType | None]
     ) -> None:
-        scalars, terms = ScalarCompiler(self._context, self._parsed), self._binder.expressions(scope)
+        terms = self._binder.expressions(scope)
         for node, kind in zip(nodes, kinds, strict=False):
             if node.key != "default":
-                scalars.expect(terms.expression(node), kind)
+                self._infer(terms.expression(node), kind)
 
 
-def _types_of(query: Query) -> list[DataType | None]:
-    return [None if each.constant is None else each.type for each in query.fields]
+def _types_of(columns: Sequence[TypedColumn]) -> list[DataType | None]:
+    return [None if each.constant is None else each.type for each in columns]

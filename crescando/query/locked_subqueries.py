@@ -32,12 +32,12 @@ def require_lockable(context: PlanContext, node: Node) -> None:
     """Raise `NotSupportedError` unless each locking clause in a query can lock its rows."""
     binder = QueryBinder(context.parsed, context.catalog)
     binder.plan(node)
-    for query in binder.locking:
-        if query.outer or _is_recursive(query.node):
+    for query, written in binder.locking.items():
+        if query.outer or _is_recursive(written):
             raise refusal(
                 query, "in a correlated or recursive subquery", "use a join, and name the table with OF"
             )
-        Identities(query)
+        Identities(query, is_postgres=bool(context.parsed.source))
 
 
 def _is_recursive(query: Node) -> bool:

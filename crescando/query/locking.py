@@ -109,7 +109,10 @@ class LockingQuery(SqlPlan):
         """The lock of a query that `try_submit` may send."""
         if not self._subqueries.can_lock or self._subqueries.exist:
             return
-        if not (identities := Identities(bind(context.parsed, context.catalog, node))).tables:
+        identities = Identities(
+            bind(context.parsed, context.catalog, node), is_postgres=bool(context.parsed.source)
+        )
+        if not identities.tables:
             return
         self._rows, lock = _LockedRows(context, node, identities), identities.tables[0].lock
         # Only a plan that its caller can repeat may fail with `TableChangedError` in flight.

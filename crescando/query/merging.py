@@ -22,16 +22,16 @@ from crescando.client.expressions.expression import (
     call,
     conjuncts,
     connect,
+    references,
 )
-from crescando.client.expressions.parameters import placeholders
 from crescando.errors import StatementError
-from crescando.query.describe import columns_of
 from crescando.query.expansion import NESTING_MAX, naming_errors
 from crescando.query.logical import plan, walk
 from crescando.query.translate import AGGREGATES
-from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.query.typer.operators import GenericTyping, Typing
+from crescando.schema import DataType, TableSchema
 from crescando.sql.constant import Numeral
-from crescando.sql.tree import COMPARISON_SYMBOLS, Node
+from crescando.sql.tree import COMPARISON_SYMBOLS
 
 AGGREGATE_PREFIX = "aggregate_"
 """Prefix of the calls that stand for aggregates until `GroupClauses` replaces them by columns."""
@@ -43,7 +43,7 @@ _SUM_FORMS = {"widen": "wide", "float8up": "checked"}
 
 _NULL = Literal(None)
 
-Relation = plan.Table | plan.Derived
+Relation = plan.Scan | plan.SubqueryScan
 
 
 class UnmergeableError(Exception):  # A signal, not an error.
@@ -53,7 +53,8 @@ class UnmergeableError(Exception):  # A signal, not an error.
 class Select:
     """The clauses of a query as expressions over its table's columns, or those of a part of `outer`.
 
-    Raises `UnmergeableError`, or `StatementError` for a misplaced aggregate.
+    Raises `UnmergeableError`, or `StatementError` for a misplaced aggregate. Without a `typing`, the plan
+    is typed only if it has a subquery to merge.
 
     Attributes
     ----------
@@ -67,82 +68,95 @@ class Select:
     table_name = ""
     names: Sequence[str] = ()
     view: Select | None = None
+    bounds: tuple[Expr, Expr] = _NULL, _NULL
+    has_limit = has_offset = False
 
-    def __init__(self, query: plan.Query, outer: Select | None = None) -> None:
-        if not isinstance(query, plan.Select) or query.distinct or query.qualify is not None:
+    def __init__(self, query: plan.Query, outer: Select | None = None, typing: Typing | None = None) -> None:
+        self.query, pipeline = query, query.pipeline
+        if not pipeline.project or pipeline.window_filter or (pipeline.distinct and pipeline.distinct.keys):
             raise UnmergeableError
-        self.query, self.parsed, self.node = query, query.parsed, query.node
-        self._depth: int = outer._depth + 1 if outer and outer.parsed is query.parsed else 0
-        # Nothing but DuckDB's path would report a type error in an unused WITH query.
-        is_inlined = not query.may_recurse and all(x.is_used and not x.is_materialized for x in query.common)
-        if not is_inlined or self._depth > NESTING_MAX or (outer and not query.source):
+        self._typing: Typing | None = outer.typing if outer else typing
+        self._depth: int = outer._depth + 1 if outer and query.is_nested else 0
+        has_tables = not isinstance(pipeline.source, plan.OneRow)
+        if not _can_inline(pipeline.with_) or self._depth > NESTING_MAX or (outer and not has_tables):
             raise UnmergeableError
         self._terms: dict[plan.Operand, Expr] = dict(outer._terms) if outer and query.outer else {}
-        self._input_order: list[Ordering] = []
-        if query.source:
-            self._sources(query.source)
-        self.is_distinct = query.distinct is not None
-        self.items = [(each.name, self._output(each)) for each in query.outputs]
+        self.order_by: list[Ordering] = []
+        if has_tables:
+            self._sources(pipeline.source)
+        self.is_distinct = pipeline.distinct is not None
+        self.items = [(each.name, self._output(each)) for each in pipeline.outputs]
         view = self.view
         self.where: Expr | None = None if view is None else view.where
         self.group_by: list[Expr]
         self.having: Expr | None
         if view is not None and view.is_grouped:
-            self._filter_groups(view, self._clause(query.where))
+            self._filter_groups(view, self._condition(pipeline.row_filter))
         else:
-            if query.where is not None:
-                self._where(query.where)
-            self.group_by = [] if query.group is None else self._group_by(query.group)
-            self.having = self._clause(query.having)
-        self.order_by = [Ordering(self.term(x.term), x.is_descending, x.are_nulls_first) for x in query.order]
-        self.order_by = self.order_by or self._input_order
-        self.bounds = self._row_count(query.offset), self._row_count(query.limit)
-        self.has_limit, self.has_offset = query.limit is not None, query.offset is not None
-        self._refuse_negative_positions()
-        self.is_grouped: bool = bool(self.group_by) or self.having is not None or query.has_aggregates
-        if view is not None:
-            self.is_grouped |= view.is_grouped
-            if view.has_limit or view.has_offset:
-                self.bounds, self.has_limit, self.has_offset = view.bounds, view.has_limit, view.has_offset
+            if pipeline.row_filter:
+                self._where(pipeline.row_filter)
+            self.group_by = self._group_by(pipeline.aggregate) if pipeline.aggregate else []
+            self.having = self._condition(pipeline.group_filter)
+        if pipeline.sort:
+            self.order_by = walk.with_keys(pipeline.sort.keys, self.term)
+        if limit := pipeline.limit:
+            self.bounds = self._row_count(limit.offset), self._row_count(limit.count)
+            self.has_limit, self.has_offset = limit.count is not None, limit.offset is not None
+        elif view is not None:
+            self.bounds, self.has_limit, self.has_offset = view.bounds, view.has_limit, view.has_offset
+        if query.negative_position:
+            location, problem = query.negative_position
+            raise location.error(problem, "42P10")
+        self.is_grouped: bool = pipeline.aggregate is not None or (view is not None and view.is_grouped)
 
-    def _sources(self, source: plan.Source) -> None:
-        """Give each field of the FROM clause its expression."""
-        if self.query.has_subqueries:
-            raise UnmergeableError
+    @property
+    def typing(self) -> Typing:
+        """The types of the plan, which all its parts share."""
+        if self._typing is None:
+            self._typing = GenericTyping()
+        return self._typing
+
+    def _sources(self, source: plan.Operator) -> None:
+        """Give each field of the source its expression."""
         item = self._relation(source)
-        if item.query is not None:
-            inner = self._inner(item, item.query)
+        if self.query.subqueries:
+            raise UnmergeableError
+        if isinstance(item, plan.SubqueryScan):
+            inner = self._inner(item)
             self._merge(item, inner)
             self.schema = inner.schema
-        elif isinstance(item, plan.Table):
+        else:
             self.schema = item.schema  # Its fields need no entries.
 
-    def _relation(self, item: plan.Source) -> Relation:
-        """Return an item of FROM that can be read or merged."""
-        if isinstance(item, plan.Table) and not (item.relation or item.n_aliases):
-            name, names = item.schema.name, item.columns
-        elif isinstance(item, plan.Derived) and not (item.is_lateral or item.query.outer):
-            name, names = item.fields[0].label or "subquery", item.query.names
+    def _relation(self, item: plan.Operator) -> Relation:
+        """Return a leaf that can be read or merged."""
+        if isinstance(item, plan.Scan) and not (item.is_served or item.rows or item.n_aliases):
+            name, names = item.schema.name, item.names
+        elif isinstance(item, plan.SubqueryScan) and not (
+            item.is_lateral or item.query.outer or item.n_aliases
+        ):
+            name = item.view.name if item.view else item.fields[0].label or "subquery"
+            names = item.query.names
         else:
             raise UnmergeableError
         if not self.names:
             self.table_name, self.names = name, names
         return item
 
-    def _inner(self, item: Relation, query: plan.Query) -> Self:
+    def _inner(self, item: plan.SubqueryScan) -> Self:
         """Return the clauses of an item's query."""
-        with naming_errors(item.schema) if isinstance(item, plan.Table) else nullcontext():
-            inner = type(self)(query, self)
+        with naming_errors(item.view) if item.view else nullcontext():
+            inner = type(self)(item.query, self)
         if inner.is_distinct and not inner.is_grouped:
             inner.group_by, inner.is_grouped, inner.is_distinct = [x for _, x in inner.items], True, False
         return inner
 
-    def _merge(self, item: Relation, inner: Select) -> None:
+    def _merge(self, item: plan.SubqueryScan, inner: Select) -> None:
         """Take over the clauses of an item's query, or raise `UnmergeableError`."""
-        query = self.query
-        is_alone = query.source is item and not query.has_subqueries
-        is_plain = is_alone and _keeps_rows(query)
-        is_projection = is_plain and query.where is None and not query.has_tail
+        pipeline = self.query.pipeline
+        is_alone = pipeline.source is item and not self.query.subqueries
+        is_plain = is_alone and not pipeline.combines_rows
+        is_projection = is_plain and not (pipeline.row_filter or pipeline.sort or pipeline.limit)
         if (
             inner.is_distinct
             or (inner.is_grouped and not is_plain)
@@ -150,35 +164,40 @@ class Select:
         ):
             raise UnmergeableError
         self._define(item, [term for _, term in inner.items])
-        if _keeps_rows(query) and walk.items(query.source)[0] is item:
-            self._input_order = inner.order_by
+        if not pipeline.combines_rows and walk.leaves(pipeline.source)[0] is item:
+            self.order_by = inner.order_by
         if is_alone:
             self.view = inner
 
-    def _define(self, item: Relation, outputs: Sequence[Expr]) -> list[Expr]:
+    def _define(self, item: plan.SubqueryScan, outputs: Sequence[Expr]) -> list[Expr]:
         """Replace the fields of an item with the outputs of its query, and return those as they are used."""
         if not all(map(_is_small, outputs)):
             raise UnmergeableError
-        columns = item.schema.columns if isinstance(item, plan.Table) else _fixed_columns(item.query)
-        used = terms = [_typed(term, each.type) for each, term in zip(columns, outputs, strict=True)]
-        if isinstance(item, plan.Table):
-            named = dict(zip(item.schema.column_names, terms, strict=True))
-            used = [named[each] for each in item.columns]
-        self._terms.update(zip(item.fields, used, strict=True))
+        kinds = [each.type for each in item.view.columns] if item.view else self._fixed_types(item.query)
+        terms = [_typed(term, kind) for term, kind in zip(outputs, kinds, strict=True)]
+        self._terms.update((field, terms[at]) for field, at in zip(item.fields, item.positions, strict=True))
         return terms
+
+    def _fixed_types(self, query: plan.Query) -> list[DataType]:
+        """Return the types of a subquery's columns, unless they depend on parameters or it is invalid."""
+        outputs = [each.term for each in query.pipeline.outputs]
+        nested = [term for each in walk.queries_in(outputs) for term in each.terms()]
+        if not walk.parameters(outputs + nested):
+            with suppress(StatementError):
+                return [each.type for each in self.typing.statement(query)]
+        raise UnmergeableError
 
     def _output(self, output: plan.Output) -> Expr:
         self._terms[output] = term = self.term(output.term)
         return term
 
-    def _clause(self, predicate: Expr | None) -> Expr | None:
-        return None if predicate is None else self.term(predicate)
+    def _condition(self, operator: plan.Filter | None) -> Expr | None:
+        return self.term(operator.condition) if operator else None
 
-    def _where(self, predicate: Expr) -> None:
-        predicate = self.term(predicate)
-        if self.query.has_aggregates and has_aggregate(predicate):
-            problem = "aggregates are not allowed in WHERE; use HAVING"
-            raise self.parsed.error(self.node.args["where"], problem, "42803")
+    def _where(self, operator: plan.Filter) -> None:
+        predicate = self.term(operator.condition)
+        if self.query.pipeline.aggregate and has_aggregate(predicate):
+            raise operator.location.error("aggregates are not allowed in WHERE; use HAVING", "42803")
         self._filter_rows(predicate)
 
     def _filter_rows(self, predicate: Expr) -> None:
@@ -211,15 +230,17 @@ class Select:
         match target := reference.target:
             case plan.Field():
                 return ColumnName(target.name)
-            case plan.Aggregate(window=None, order=[], ignores_nulls=False) if target.name in AGGREGATES:
-                return self._aggregate(target, reference.node)
+            case plan.Aggregation(window=None, order=[], ignores_nulls=False) if target.name in AGGREGATES:
+                return self._aggregate(target, reference.location)
             case plan.Invocation(name) if name in CLOCKS:
                 return call(name)
-            case plan.Invocation(name) if name in DRAWS and not self.names and self.query.where is None:
+            case plan.Invocation(name) if (
+                name in DRAWS and not self.names and not self.query.pipeline.row_filter
+            ):
                 return call(name)
         raise UnmergeableError
 
-    def _aggregate(self, target: plan.Aggregate, node: Node) -> Expr:
+    def _aggregate(self, target: plan.Aggregation, location: plan.Location) -> Expr:
         name, term = target.name, self.term(target.arguments[0]) if target.arguments else Literal(1)
         if name in ("sum", "avg"):
             if target.is_distinct:
@@ -231,29 +252,35 @@ class Select:
         if target.filter is not None:
             term = call("case", self.term(target.filter), term, None)
         if has_aggregate(term):
-            raise self.parsed.error(node, "aggregates cannot be nested", "42803")
+            raise location.error("aggregates cannot be nested", "42803")
         return aggregate(name, term)
 
-    def _group_by(self, items: Sequence[Expr | plan.GroupingSet]) -> list[Expr]:
-        if not items:
+    def _group_by(self, groups: plan.Aggregate) -> list[Expr]:
+        if not groups.has_keys:
+            return []
+        if groups.infers_keys:
             return [term for _, term in self.items if not has_aggregate(term)]
-        rows = (x.items if isinstance(x, plan.GroupingSet) and x.kind == "tuple" else [x] for x in items)
+        rows = (
+            x.items if isinstance(x, plan.GroupingSet) and x.kind == "tuple" else [x] for x in groups.keys
+        )
         listed = [each for row in rows for each in row]
         keys = [self.term(each) for each in listed if isinstance(each, Expr)]
         if not keys or len(keys) < len(listed):
             raise UnmergeableError
         if any(map(has_aggregate, keys)):
             problem = "GROUP BY takes one or more expressions without aggregates"
-            raise self.parsed.error(self.node.args["group"], problem, "42803")
+            raise groups.location.error(problem, "42803")
         return keys
 
-    def _refuse_negative_positions(self) -> None:
-        """The binder must accept these, because DuckDB's path has always read them as constants."""
-        for clause in filter(None, map(self.node.args.get, ("group", "order"))):
-            for key in (x.this if x.key == "ordered" else x for x in clause.expressions):
-                if key.key == "neg" and key.this.key == "literal" and type(n := key.this.value) is int:
-                    problem = f"{clause.key.upper()} BY position {-n} is not an output column"
-                    raise self.parsed.error(key, f"{problem}; use 1 to {len(self.items)}", "42P10")
+    def ungrouped_use(self, column: str) -> plan.Location:
+        """Return where a column is first used above the groups, for an error."""
+        pipeline = self.query.pipeline
+        for operator in filter(None, (pipeline.project, pipeline.group_filter, pipeline.sort)):
+            for use in (each for term in operator.terms() for each in references(term)):
+                match use:
+                    case plan.Reference(target=plan.Field(name)) if name == column:
+                        return use.location
+        return self.query.location
 
     def _row_count(self, term: Expr | None) -> Expr:
         def operand(reference: plan.Reference) -> Expr:
@@ -261,31 +288,17 @@ class Select:
                 raise UnmergeableError
             if not isinstance(reference.target, plan.Invocation):
                 problem = "LIMIT and OFFSET cannot use a column or an aggregate; use a subquery"
-                raise self.parsed.error(reference.node, problem, "42P10")
+                raise reference.location.error(problem, "42P10")
             return self._known(reference)
 
         return _NULL if term is None else plan.substituted(term, operand)
 
 
-def _keeps_rows(query: plan.Select) -> bool:
-    """Return whether a SELECT neither groups its rows nor removes duplicates."""
-    return not query.has_aggregates and all(x is None for x in (query.distinct, query.group, query.having))
-
-
-def _fixed_columns(query: plan.Query) -> Sequence[ColumnDef]:
-    """Return the columns of a subquery, unless their types depend on parameters or it is invalid."""
-    if _has_added_parameters(query):
-        raise UnmergeableError
-    if not any(each.key == "placeholder" for output in query.node.expressions for each in output.walk()):
-        with suppress(StatementError):
-            return columns_of(query)
-    raise UnmergeableError
-
-
-def _has_added_parameters(query: plan.Query) -> bool:
-    """Return whether a rewrite has added a filter whose parameter the query's own statement lacks."""
-    filters = [x.where for x in walk.queries(query) if isinstance(x, plan.Select) and x.where is not None]
-    return not set(query.parsed.keys).issuperset(placeholders(filters))
+def _can_inline(clause: plan.With | None) -> bool:
+    if clause is None:
+        return True
+    # Nothing but DuckDB's path would report a type error in an unused WITH query.
+    return not clause.may_recurse and all(x.is_used and not x.is_materialized for x in clause.tables)
 
 
 def _typed(term: Expr, kind: DataType) -> Expr:

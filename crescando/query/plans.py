@@ -118,7 +118,6 @@ class RequestPlan(SqlPlan):
 
     def __init__(self, context: PlanContext, node: Node) -> None:
         super().__init__(context)
-        self._names = _input_names(node) if node.key == "select" else set()
         self._home, self._statement = context.dispatcher, context.parsed.source or context.parsed.text
         # Trees are large and rarely needed again, so a cached plan keeps only that of a subquery.
         self._node = None if node is context.parsed.tree else node
@@ -142,28 +141,9 @@ class RequestPlan(SqlPlan):
         binding.is_for_one_version = self.is_exact or (self.is_write and self.schema.has_rules)
         return binding
 
-    def guard_names(self) -> Self:
-        """See `SqlPlan.guard_names`."""
-        # Any name that is not exactly a column's stands for an alias, or for a column in another case.
-        if not self._names.issubset(self.schema.column_names):
-            self._binding.is_for_one_version = True
-        return super().guard_names()
-
     def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, Finish[Any] | None]:
         """See `Rebindable.rebind`."""
         raise NotImplementedError
-
-
-def _input_names(select: Node) -> set[str]:
-    """Return the names in a query that refer to a column if one exists."""
-    aliases = {each.alias for each in select.expressions if each.key == "alias"}
-    return {
-        each.name
-        for each in select.walk()
-        if each.key == "column"
-        and each.this.key == "identifier"
-        and not (each.parent.key == "ordered" and each.name in aliases and not each.table)
-    }
 
 
 class Binding:

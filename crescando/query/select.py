@@ -12,7 +12,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, Self
 
 import numpy as np
 
@@ -48,6 +48,7 @@ from crescando.protocol.result_block import TupleBlock
 from crescando.query import analytic
 from crescando.query.analytic.extracts import system_columns
 from crescando.query.logical.binder import bind
+from crescando.query.logical.copying import copied
 from crescando.query.logical.plan import Query
 from crescando.query.merging import AGGREGATE_PREFIX, Select, UnmergeableError, aggregate, is_aggregate
 from crescando.query.plans import (
@@ -63,7 +64,6 @@ from crescando.query.rewrite.normalize import normalize
 from crescando.query.running import StatementHandle, StatementRun
 from crescando.query.sequence_functions import has_sequence_call
 from crescando.query.sequence_outputs import SequenceOutputs, can_postpone
-from crescando.query.translate import AGGREGATES
 from crescando.schema import DataType, TableSchema
 from crescando.sql.constant import INT64_MAX
 from crescando.sql.information_schema import is_system_table
@@ -84,25 +84,48 @@ def normalized(context: PlanContext, node: Node) -> Query:
 def plan_query(context: PlanContext, node: Node) -> SqlPlan:
     """Plan a query as one read if its logical plan matches that, or else for DuckDB."""
     query = normalized(context, node)
+    if read := _as_read(context, query, node):
+        return read
+    if has_sequence_call(node) and can_postpone(node):
+        return SequenceOutputs(context, node, plan_query)
+    return AnalyticPlan(context, query, node)
+
+
+def plan_bound(context: PlanContext, query: Query) -> SqlPlan:
+    """Like `plan_query`, for a part of a bound statement. After DDL, it raises `TableChangedError`."""
+    context, query = replace(context, is_exact=True), copied(query)
+    if context.dispatcher.execution == "auto":
+        normalize(query)
+    return _as_read(context, query, context.parsed.tree) or AnalyticPlan(context, query)
+
+
+def _as_read(context: PlanContext, query: Query, node: Node) -> SqlPlan | None:
     if context.dispatcher.execution == "auto":
         with suppress(UnmergeableError):
             select = Select(query)
             if not select.names:
                 return _ConstantQuery(context, select)
-            return (_SystemQuery if is_system_table(select.schema) else TableQuery)(context, node, select)
-    if has_sequence_call(node) and can_postpone(node):
-        return SequenceOutputs(context, node, plan_query)
-    return AnalyticPlan(context, query)
+            if is_system_table(select.schema):
+                return _SystemQuery(context, select)
+            return TableQuery(context, node, select)
+    return None
 
 
 class AnalyticPlan(SqlPlan):
-    """A query that DuckDB executes."""
+    """A query that DuckDB executes. After DDL it binds its `node` again, if it has one."""
 
     needs_duckdb = True
 
-    def __init__(self, context: PlanContext, logical: Query) -> None:
+    def __init__(self, context: PlanContext, logical: Query, node: Node | None = None) -> None:
         super().__init__(context)
-        self.logical, self._query = logical, analytic.AnalyticQuery(logical, context.catalog)
+
+        def rebind(catalog: Catalog) -> Query:
+            if node is None:
+                raise TableChangedError
+            return bind(context.parsed, catalog, node)
+
+        self.logical = logical
+        self._query = analytic.AnalyticQuery(logical, context.catalog, self.keys, rebind)
 
     def run(self, run: StatementRun, params: Params) -> Answer:
         cancellation = run.track(analytic.Cancellation())
@@ -110,10 +133,6 @@ class AnalyticPlan(SqlPlan):
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         return self._query.explain(run.dispatcher, params)
-
-
-def _sees_rows(node: Node) -> bool:
-    return node.key in ("where", "group") or (node.key == "function" and node.this in AGGREGATES)
 
 
 def row_bounds(terms: tuple[Expr, Expr], values: ParamValues) -> tuple[int, int | None]:
@@ -141,11 +160,11 @@ class GroupClauses:
         if not select.names:
             self.keys = {}
         self._spellings = set(map(repr, self.keys.values()))
-        if select.is_distinct:
+        if select.is_distinct and (sort := select.query.pipeline.sort):
             shown = set(map(repr, outputs))
             if not all(_depends_on(each.term, shown) for each in select.order_by):
                 problem = "with SELECT DISTINCT, ORDER BY can only use output columns"
-                raise select.parsed.error(select.node.args["order"], problem, "42P10")
+                raise sort.location.error(problem, "42P10")
         self.outputs = [self._over_groups(term, select) for term in outputs]
         self.having = None if select.having is None else self._over_groups(select.having, select)
         self.order = [
@@ -182,14 +201,9 @@ class GroupClauses:
         if isinstance(term, ColumnName):
             key = select.primary_key(term.name)
             if not key or any(identity_of(ColumnName(each)) not in self.keys for each in key):
-                uses = (
-                    x
-                    for x in select.node.walk(prune=_sees_rows)
-                    if x.key == "column" and x.name.lower() == term.name.lower()
-                )
                 shown = repr(term.name) + (f" below view {select.table_name!r}" if select.view else "")
                 problem = f"column {shown} must appear in GROUP BY or be used in an aggregate"
-                raise select.parsed.error(next(uses, select.node), problem, "42803")
+                raise select.ungrouped_use(term.name).error(problem, "42803")
             self.keys[name] = term  # The primary key determines it.
             return self._over_groups(term, select)
         if not (isinstance(term, Call) and is_aggregate(term)):
@@ -281,6 +295,7 @@ class TableQuery(RequestPlan):
         super().__init__(context, node)
         select = select or Select(normalized(context, node))
         self.schema, self._bounds = select.schema, select.bounds
+        self._names = select.query.column_names
         self._groups = groups = GroupClauses(select) if select.is_grouped or select.is_distinct else None
         is_fixed = all(isinstance(term, Literal) for term in select.bounds)
         offset, limit = row_bounds(select.bounds, ParamValues()) if is_fixed else (0, None)
@@ -303,6 +318,13 @@ class TableQuery(RequestPlan):
         # Usually all parameters belong to the request, and one function builds every result.
         is_fixed = is_fixed and set(self._binding.keys) == set(self.keys)
         self._finish = self._finisher(ParamValues(), offset, limit) if is_fixed else None
+
+    def guard_names(self) -> Self:
+        """See `SqlPlan.guard_names`."""
+        # Any name that is not exactly a column's stands for an alias, or for a column in another case.
+        if not self._names.issubset(self.schema.column_names):
+            self._binding.is_for_one_version = True
+        return self
 
     def _rows_template(self, select: Select) -> Template:
         self._n_outputs = len(select.items)
@@ -373,7 +395,7 @@ def rows_needed(offset: int, limit: int | None) -> int:
 class _SystemQuery(SqlPlan):
     """A SELECT on one table of ``information_schema``, evaluated in the client on a fresh catalog."""
 
-    def __init__(self, context: PlanContext, node: Node, select: Select) -> None:
+    def __init__(self, context: PlanContext, select: Select) -> None:
         super().__init__(context)
         self._select = select
         self._groups = groups = GroupClauses(select) if select.is_grouped or select.is_distinct else None

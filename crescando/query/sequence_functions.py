@@ -52,17 +52,6 @@ def routine_of(parsed: Parsed, call: Node) -> Routine:
     return _ROUTINES[call.this]
 
 
-def require_no_interleaving(parsed: Parsed, call: Node) -> None:
-    """Refuse to read the value that each row has just taken, since DuckDB evaluates column by column."""
-    query = call
-    while query.parent and query.key != "select":
-        query = query.parent
-    takes_values = any(x.key == "function" and x.this == "nextval" for x in query.walk())
-    if call.this in ("currval", "lastval") and query.args.get("from_") and takes_values:
-        message = f"{call.this}() is not supported with this use of nextval(); select nextval() in a subquery"
-        raise parsed.unsupported(call, message)
-
-
 def _routine(name: str) -> Routine:
     def body(functions: SequenceFunctions, strings: Sequence[str | None]) -> Any:
         return functions.evaluate([(name, strings)])[0]

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from crescando.client.alteration.views import renamed_columns, views_on
 from crescando.client.execution.dispatcher import Catalog
 from crescando.errors import Refused, RefusedError, StatementError
-from crescando.query.view_renaming import compiled, with_source_renamed
+from crescando.query.view_renaming import typed_columns, with_source_renamed
 from crescando.schema import DataType, TableSchema
 
 
@@ -51,7 +51,7 @@ def _renamed(view: TableSchema, catalog: Catalog, old: TableSchema, new: TableSc
 def _redeclared(view: TableSchema, before: Catalog, after: Catalog) -> TableSchema:
     """Update the declared types that a view has taken from its sources."""
     try:
-        fields = compiled(view, before).fields, compiled(after[view.name], after).fields
+        fields = typed_columns(view, before), typed_columns(after[view.name], after)
     except StatementError:  # The catalog refuses a change that breaks the view.
         return after[view.name]
     columns = (

@@ -7,7 +7,7 @@ generates all names, so an edit is correct if the query compiles to the same pro
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -23,6 +23,7 @@ from crescando.query.expansion import ViewCatalog, opened, visible_names
 from crescando.query.logical.binder import QueryBinder, bind
 from crescando.query.logical.plan import Field
 from crescando.query.translate import output_name
+from crescando.query.typer import TypedColumn, Typing
 from crescando.schema import TableSchema
 from crescando.sql.lexer import Scanner
 from crescando.sql.parser import SCHEMAS, parse, quote_name
@@ -38,6 +39,12 @@ def compiled(view: TableSchema, catalog: Catalog) -> Program:
     """Compile a view's own query, in which other views count as tables."""
     with opened(view, catalog) as (parsed, visible):
         return QueryCompiler({}).program(bind(parsed, visible, expands_views=False))
+
+
+def typed_columns(view: TableSchema, catalog: Catalog) -> Sequence[TypedColumn]:
+    """Like `compiled`, for only the types of its columns."""
+    with opened(view, catalog) as (parsed, visible):
+        return Typing({}).statement(bind(parsed, visible, expands_views=False))
 
 
 def with_source_renamed(

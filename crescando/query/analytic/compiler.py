@@ -1,4 +1,4 @@
-"""Types a logical plan and compiles it into DuckDB's SQL, for `query`.
+"""Compiles a typed plan into DuckDB's SQL, for `query`.
 
 All names are generated: ``t0`` is an extract (the rows fetched from one table), ``r1`` a relation and ``c2``
 a column. `scalars` compiles the expressions.
@@ -13,14 +13,12 @@ from itertools import count
 from typing import Any, NamedTuple, cast
 
 from crescando.catalog.constraints import ViewSource
-from crescando.client.expressions.expression import Expr
+from crescando.client.expressions.expression import Expr, Ordering
 from crescando.client.expressions.parameters import Value
 from crescando.engine.functions.floats import DUCKDB_FAILURE
 from crescando.engine.statement.functions import Cause
-from crescando.errors import TypeMismatchError
 from crescando.query.analytic import row_order
 from crescando.query.analytic.cancellation import Cancellation
-from crescando.query.analytic.common_types import shared_field, shared_type
 from crescando.query.analytic.draws import is_random
 from crescando.query.analytic.extracts import TableExtract
 from crescando.query.analytic.fields import (
@@ -36,12 +34,12 @@ from crescando.query.analytic.scalars import CompileContext, ScalarCompiler
 from crescando.query.analytic.terms import Bindings, bounded
 from crescando.query.expansion import naming_errors
 from crescando.query.logical import plan, walk
-from crescando.query.logical.binder import WriteSources, check_width, too_deep
-from crescando.schema import DataType
-from crescando.sql.aggregates import aggregate_of
+from crescando.query.logical.limits import too_deep
+from crescando.query.typer import TypedColumn, Typing
+from crescando.schema import DataType, TableSchema
 from crescando.sql.information_schema import is_system_table
 from crescando.sql.routines import SystemSession
-from crescando.sql.tree import GROUPINGS, Parsed
+from crescando.sql.tree import GROUPINGS
 
 _ROWS_MAX = 1 << 62
 """DuckDB's largest LIMIT."""
@@ -68,6 +66,7 @@ class Program(NamedTuple):
     """The generated names of the columns of each fragment and extract."""
     names: list[str]
     """The user's name for each generated column, for error messages."""
+    typing: Typing
 
     @property
     def is_repeatable(self) -> bool:
@@ -79,19 +78,21 @@ class QueryCompiler:
     """Compiles one plan for one set of parameter values. If its views count as tables, it must not be run.
 
     `fragments` has the columns of the queries that storage runs. Their results are the first inputs.
-    For `uses_guards`, see `guards`.
+    For `uses_guards`, see `guards`, and for `earlier`, `Typing`.
     """
 
     def __init__(
         self,
         values: Mapping[int | str, Value],
         cancellation: Cancellation | None = None,
-        fragments: Mapping[plan.Query, Sequence[CompiledField]] | None = None,
+        fragments: Mapping[plan.Query, Sequence[TypedColumn]] | None = None,
         *,
         uses_guards: bool = False,
+        earlier: Typing | None = None,
     ) -> None:
         self._cancellation = cancellation or Cancellation()
-        self._context = CompileContext(values, Pushdown(values), self._query, uses_guards=uses_guards)
+        self._typing = Typing(values, fragments, earlier)
+        self._context = CompileContext(self._typing, Pushdown(values), self._query, uses_guards=uses_guards)
         self._relations = (f"r{n}" for n in count())
         self._session: SystemSession | None = None
         self._names: list[str] = []
@@ -102,16 +103,17 @@ class QueryCompiler:
         self._positional: list[tuple[TableScan, Sequence[str]]] = []
         """The columns that aliases name by their position."""
         self._fragments = {
-            query: Query(f"SELECT * FROM t{n}", [x._replace(sql=self._column(x.name)) for x in columns])
+            query: Query(f"SELECT * FROM t{n}", [CompiledField.of(x, self._column(x.name)) for x in columns])
             for n, (query, columns) in enumerate((fragments or {}).items())
         }
 
     def program(self, query: plan.Query) -> Program:
         """Compile a query, or raise `StatementError`."""
+        self._typing.statement(query)
         try:
             sql, fields, *_ = self._query(query, Need.SORTED)
         except RecursionError:
-            raise too_deep(query.parsed, query.node) from None
+            raise too_deep(query.location) from None
         bindings, extracts = self._context.bindings, self._context.pushdown.extracts()
         parameters = {name: bindings.values[name] for name in re.findall(r"\$(p\d+)", sql)}
         inputs = [[field.sql for field in each.fields] for each in self._fragments.values()]
@@ -119,15 +121,9 @@ class QueryCompiler:
             [self._stored[each.schema.id, each.schema.name][name] for name in each.columns]
             for each in extracts
         ]
-        return Program(sql, fields, parameters, bindings, self._session, extracts, inputs, self._names)
-
-    def write(self, parsed: Parsed, sources: WriteSources) -> ScalarCompiler:
-        """Compile the tables of a write, and return the compiler of its expressions."""
-        for each in sources.common:
-            self._common_table(each)
-        for item in filter(None, (sources.target, sources.other)):
-            self._item(item, parsed)
-        return ScalarCompiler(self._context, parsed)
+        return Program(
+            sql, fields, parameters, bindings, self._session, extracts, inputs, self._names, self._typing
+        )
 
     def sources(self, query: plan.Query) -> tuple[ViewSource, ...]:
         """Return the tables that a query reads, and the columns on which it depends."""
@@ -153,17 +149,18 @@ class QueryCompiler:
             return self._numbered(self._query(query, Need.SORTED))
         if query in self._fragments:
             return self._fragments[query]
-        common = ", ".join(map(self._common_table, query.common))
-        common = common and f"WITH {'RECURSIVE ' * query.may_recurse}{common} "
-        match query:
-            case plan.Select():
-                body = self._select(query, need)
-            case plan.SetOperation():
-                body = self._set_operation(query)
-            case plan.Values():
-                body = self._values(query, need)
-            case plan.Enclosed():
-                body = self._enclosed(query, need)
+        pipeline, common = query.pipeline, ""
+        if clause := pipeline.with_:
+            keyword = "WITH RECURSIVE" if clause.may_recurse else "WITH"
+            common = f"{keyword} {', '.join(map(self._common_table, clause.tables))} "
+        if pipeline.project:
+            body = self._select(query, need)
+        elif isinstance(query.root, plan.SetOperation):
+            body = self._set_operation(query.root)
+        elif isinstance(query.root, plan.Values):
+            body = self._values(query.root, need)
+        else:
+            body = self._enclosed(query, cast(plan.SubqueryScan, pipeline.source), need)
         return Query(bounded(common + body.sql), body.fields, order=body.order)
 
     def _numbered(self, query: Query) -> Query:
@@ -177,14 +174,15 @@ class QueryCompiler:
         named = [each._replace(sql=self._column("position")) for each in keys]
         return "".join(f", {a.sql} AS {b.sql}" for a, b in zip(keys, named, strict=True)), named
 
-    def _enclosed(self, query: plan.Enclosed, need: Need) -> Query:
-        if not (query.common or query.has_tail):
-            return self._query(query.source.query, need)
+    def _enclosed(self, query: plan.Query, scan: plan.SubqueryScan, need: Need) -> Query:
+        """Compile a query that at most sorts and limits another."""
+        if query.root is scan:
+            return self._query(scan.query, need)
         inner_need = Need.KEYS if query.outer else Need.SORTED
-        inner = self._query(query.source.query, Need.NOTHING if query.order else inner_need)
-        source = self._aliased(f"({inner.sql})", inner.fields, query.source.fields, inner.order)
-        scalars = ScalarCompiler(self._context, query.parsed)
-        scalars.select(query.outputs)
+        inner = self._query(scan.query, Need.NOTHING if query.pipeline.sort else inner_need)
+        source = self._aliased(f"({inner.sql})", inner.fields, scan.fields, inner.order)
+        scalars = ScalarCompiler(self._context)
+        scalars.outputs = list(source.tables[0])
         columns = ", ".join(each.sql for each in source.tables[0])
         hidden, order = self._hidden(self._exported_order(query, scalars, source.order, need))
         sql = f"SELECT {columns}{hidden} FROM {source.sql}{self._tail(query, scalars, source.order)}"
@@ -195,7 +193,7 @@ class QueryCompiler:
     ) -> list[SortKey]:
         if need is not Need.KEYS:
             return []
-        keys = [*scalars.sort_keys(query.order), *implied]
+        keys = [*scalars.sort_keys(_order(query)), *implied]
         return [] if any(is_random(each.sql) for each in keys) else keys
 
     def _common_table(self, table: plan.CommonTable) -> str:
@@ -210,20 +208,15 @@ class QueryCompiler:
         return f"{relation} AS {hint}({query.sql})"
 
     def _recursive(self, table: plan.CommonTable, relation: str) -> Query:
-        """Compile a recursive query, widening its columns until they hold the results of its step."""
-        union = cast(plan.SetOperation, table.query)
+        union = cast(plan.SetOperation, table.query.root)
         start = self._query(union.operands[0])
-        fields = _shared(union, [start.fields])
-        while True:
-            self._common[table] = known = Query(relation, fields)
-            step = self._query(union.operands[1])
-            if (fields := _shared(union, [known.fields, step.fields])) == known.fields:
-                first, later = (
-                    self._context.projected(each, [x.type for x in fields]) for each in (start, step)
-                )
-                if union.operators[0] == "UNION" and any(each.type.descriptor.canonical for each in fields):
-                    return Query(self._recursion_by_keys(known, first, later), fields)
-                return Query(f"{first} {union.operators[0]} {later}", fields)
+        fields = _named_like(start, self._typing.common_table(table))
+        self._common[table] = known = Query(relation, fields)
+        step = self._query(union.operands[1])
+        first, later = (self._context.projected(each, [x.type for x in fields]) for each in (start, step))
+        if union.operators[0] == "UNION" and any(each.type.descriptor.canonical for each in fields):
+            return Query(self._recursion_by_keys(known, first, later), fields)
+        return Query(f"{first} {union.operators[0]} {later}", fields)
 
     def _recursion_by_keys(self, table: Query, start: str, step: str) -> str:
         """Return a recursive UNION that also discards other spellings of the rows that it has."""
@@ -239,7 +232,7 @@ class QueryCompiler:
 
     def _set_operation(self, operation: plan.SetOperation) -> Query:
         queries = list(map(self._query, operation.operands))
-        fields = _shared(operation, [each.fields for each in queries])
+        fields = _named_like(queries[0], list(map(self._typing.of, operation.fields)))
         sql, *others = (self._context.projected(each, [f.type for f in fields]) for each in queries)
         for words, other, query in zip(operation.operators, others, queries[1:], strict=True):
             operator = f" {words} "
@@ -261,13 +254,10 @@ class QueryCompiler:
         )
         return bounded(f"(SELECT b.* FROM ({rows}) AS a JOIN ({distinct} {left.sql}) AS b ON {same})")
 
-    def _values(self, query: plan.Values, need: Need) -> Query:
-        scalars = ScalarCompiler(self._context, query.parsed)
-        rows = [list(map(scalars.value, row)) for row in query.rows]
-        fields = [
-            each._replace(name=name, sql=self._column(name))
-            for name, each in zip(query.names, _shared(query, rows), strict=True)
-        ]
+    def _values(self, values: plan.Values, need: Need) -> Query:
+        scalars = ScalarCompiler(self._context)
+        rows = [list(map(scalars.value, row)) for row in values.rows]
+        fields = [CompiledField.of(self._typing.of(each), self._column(each.name)) for each in values.fields]
         kinds = [each.type for each in fields]
         items = [", ".join(map(self._context.coerced, row, kinds)) for row in rows]
         names, order = [each.sql for each in fields], []
@@ -278,23 +268,23 @@ class QueryCompiler:
         listed, alias = ", ".join(f"({x})" for x in items), f"{next(self._relations)}({', '.join(names)})"
         return Query(f"SELECT * FROM (VALUES {listed}) AS {alias}", fields, order=order)
 
-    # The clauses of SELECT.
-    def _select(self, query: plan.Select, need: Need, *, is_transparent: bool = False) -> Query:
+    # The operators that become one SELECT.
+    def _select(self, query: plan.Query, need: Need, *, is_transparent: bool = False) -> Query:
         """Compile a SELECT. The caller's filters can reach the tables of one that `is_transparent`."""
-        check_width(query.parsed, query.outputs)
-        input_need = row_order.input_need(query, need)
-        source = self._joins(query.source, query.parsed, input_need) if query.source else FromItem()
-        scalars, bindings = ScalarCompiler(self._context, query.parsed), self._context.bindings
-        scalars.names_lists = input_need is Need.KEYS and query.source is None
+        pipeline, input_need = query.pipeline, row_order.input_need(query, need)
+        source = self._joins(pipeline.source, input_need)
+        scalars, bindings = ScalarCompiler(self._context), self._context.bindings
+        scalars.names_lists = input_need is Need.KEYS and isinstance(pipeline.source, plan.OneRow)
         if source.order:
             scalars.input_order = dict.fromkeys(row_order.sensitive_calls(query), source.order)
         sql, fields = self._select_list(query, scalars, is_transparent)
         implied = _implied_order(query, source, scalars)
-        sorted_by = implied if need is Need.SORTED or query.has_tail else []
+        sorted_by = implied if need is Need.SORTED or pipeline.sort or pipeline.limit else []
         rows = self._rows(query, source, scalars)
         rest, grouped = self._after_groups(query, scalars, sorted_by), dict[str, str]()
-        if query.group is not None:  # Last, because it depends on the columns that the other clauses use.
-            rows += f" GROUP BY {self._group(query.group, source, scalars, grouped)}"
+        # GROUP BY comes last, because it depends on the columns that the other clauses use.
+        if pipeline.aggregate and pipeline.aggregate.has_keys:
+            rows += f" GROUP BY {self._group(pipeline.aggregate.keys, source, scalars, grouped)}"
         with bindings.grouping(bindings.grouped | grouped):
             if grouped:
                 sql, fields = self._select_list(query, scalars, is_transparent)
@@ -303,13 +293,13 @@ class QueryCompiler:
         sql += hidden + rows + rest
         if scalars.has_checked_window_key:  # In all clauses, so that they still match GROUP BY.
             sql = sql.replace(DUCKDB_FAILURE, _STABLE_FAILURE)
-        if query.node.parent and any(each.is_destructive for each in bindings.routines):
+        if query.is_nested and any(each.is_destructive for each in bindings.routines):
             # DuckDB omits the calls of unused outputs. This condition uses all, and is always true.
             used = f"length(CAST(hash({', '.join(each.sql for each in fields)}) AS VARCHAR)) > 0"
             return Query(f"SELECT * FROM ({sql}) WHERE {used}", fields, order=order)
         return Query(sql, fields, source.scans if is_transparent else (), order)
 
-    def _rows(self, query: plan.Select, source: FromItem, scalars: ScalarCompiler) -> str:
+    def _rows(self, query: plan.Query, source: FromItem, scalars: ScalarCompiler) -> str:
         """Return the clauses FROM and WHERE."""
         sql = source.sql and f" FROM {source.sql}"
         if scalars.names_lists and scalars.unnested:
@@ -318,33 +308,34 @@ class QueryCompiler:
         conditions = []
         if guard := self._context.guards.get(query):
             conditions.append(guard)
-        if query.where is not None:
-            conditions.append(scalars.condition(query.where, source.scans))
+        if row_filter := query.pipeline.row_filter:
+            conditions.append(scalars.condition(row_filter.condition, source.scans))
         return f"{sql} WHERE {' AND '.join(conditions)}" if conditions else sql
 
     def _select_list(
-        self, query: plan.Select, scalars: ScalarCompiler, is_transparent: bool
+        self, query: plan.Query, scalars: ScalarCompiler, is_transparent: bool
     ) -> tuple[str, list[CompiledField]]:
-        outputs = scalars.select(query.outputs, _constant_keys(query))
+        pipeline = query.pipeline
+        outputs = scalars.select(pipeline.outputs, _constant_keys(query))
         fields = [
             each._replace(sql=self._column(each.name), origin=each.origin if is_transparent else None)
             for each in outputs
         ]
         sql = "SELECT "
-        if query.distinct is not None:
-            keys = ", ".join(self._key(scalars, each) for each in query.distinct)
+        if pipeline.distinct:
+            keys = ", ".join(self._key(scalars, each) for each in pipeline.distinct.keys)
             if not keys and any(each.type.descriptor.canonical for each in outputs):
                 keys = ", ".join(self._compared(each, outputs) for each in outputs)
             sql += f"DISTINCT ON ({keys}) " if keys else "DISTINCT "
-        if (guard := self._context.guards.get(query)) and query.has_aggregates and query.group is None:
+        if (guard := self._context.guards.get(query)) and pipeline.calls and not _has_group_keys(query):
             # This query has a row even if the guard rejects all its input.
             outputs = [each._replace(sql=f"CASE WHEN {guard} THEN {each.sql} END") for each in outputs]
         sql += ", ".join(f"{a.sql} AS {b.sql}" for a, b in zip(outputs, fields, strict=True))
         return sql, fields
 
-    def _after_groups(self, query: plan.Select, scalars: ScalarCompiler, implied: Sequence[SortKey]) -> str:
-        filters = {"HAVING": query.having, "QUALIFY": query.qualify}
-        sql = "".join(f" {word} {scalars.condition(x)}" for word, x in filters.items() if x is not None)
+    def _after_groups(self, query: plan.Query, scalars: ScalarCompiler, implied: Sequence[SortKey]) -> str:
+        filters = {"HAVING": query.pipeline.group_filter, "QUALIFY": query.pipeline.window_filter}
+        sql = "".join(f" {word} {scalars.condition(x.condition)}" for word, x in filters.items() if x)
         return sql + self._tail(query, scalars, implied)
 
     def _key(self, scalars: ScalarCompiler, term: Expr) -> str:
@@ -409,20 +400,26 @@ class QueryCompiler:
         return ", ".join(dict.fromkeys(keys))
 
     def _tail(self, query: plan.Query, scalars: ScalarCompiler, implied: Sequence[SortKey]) -> str:
-        counts = [(x, y) for x, y in (("LIMIT", query.limit), ("OFFSET", query.offset)) if y is not None]
-        sql = order_by([*scalars.sort_keys(query.order, partial(self._key, scalars)), *implied])
-        if sql and counts:  # Pages must not overlap where the keys tie.
+        sql = order_by([*scalars.sort_keys(_order(query), partial(self._key, scalars)), *implied])
+        if (limit := query.pipeline.limit) is None:
+            return sql
+        if sql:  # Pages must not overlap where the keys tie.
             sql += "".join(f", {n + 1} NULLS FIRST" for n in range(len(scalars.outputs)))
-        return sql + "".join(f" {word} {_count(query, word, scalars.value(term))}" for word, term in counts)
+        for word, term in (("LIMIT", limit.count), ("OFFSET", limit.offset)):
+            if term is not None:
+                sql += f" {word} {_count(scalars.value(term))}"
+        return sql
 
-    # FROM.
-    def _item(self, item: plan.Source, parsed: Parsed, need: Need = Need.NOTHING) -> FromItem:
+    # Leaves and joins.
+    def _item(self, item: plan.Operator, need: Need) -> FromItem:
         match item:
-            case plan.Table():
-                return self._view(item, item.query, need) if item.query else self._scan(item)
-            case plan.Derived(common=plan.CommonTable() as table):
-                if table not in self._common:  # Only a part of the statement is being typed.
-                    self._common_table(table)
+            case plan.OneRow():
+                return FromItem()
+            case plan.Scan():
+                return self._scan(item)
+            case plan.SubqueryScan(view=TableSchema() as view):
+                return self._view(item, view, need)
+            case plan.SubqueryScan(common=plan.CommonTable() as table):
                 query = self._common[table]
                 if (
                     need is Need.KEYS
@@ -433,59 +430,47 @@ class QueryCompiler:
                     query = self._numbered(Query(f"SELECT * FROM {query.sql}", query.fields))
                     return self._aliased(f"({query.sql})", query.fields, item.fields, query.order)
                 return self._aliased(query.sql, query.fields, item.fields)
-            case plan.Derived():
+            case plan.SubqueryScan():
                 query = self._query(item.query, need)
                 return self._aliased(
                     "LATERAL " * item.is_lateral + f"({query.sql})", query.fields, item.fields, query.order
                 )
             case plan.Series():
-                return self._series(item, parsed, need)
-        source = self._joins(item, parsed, need)
+                return self._series(item, need)
+        source = self._joins(item, need)
         return source._replace(sql=f"({source.sql})")
 
-    def _scan(self, table: plan.Table) -> FromItem:
+    def _scan(self, table: plan.Scan) -> FromItem:
         schema = table.schema
-        if table.relation:
-            self._session = self._context.session(table.relation)
+        if table.is_served:
+            self._session = self._context.session(table.session)
         if (key := (schema.id, schema.name)) not in self._stored:
             self._stored[key] = {name: self._column(name) for name in schema.column_names}
-        scan, stored, columns = TableScan(schema), self._stored[key], {x.name: x for x in schema.columns}
+        scan, stored = TableScan(schema), self._stored[key]
         values = [
-            CompiledField(
-                x.name,
-                stored[x.name],
-                x.type,
-                (scan, x.name),
-                declared=x.declared,
-                is_normalised=x.is_normalised,
-            )
-            for x in map(columns.__getitem__, table.columns)
+            CompiledField.of(self._typing.of(field), stored[name], (scan, name))
+            for field, name in zip(table.fields, table.names, strict=True)
         ]
-        self._positional.append((scan, table.columns[: table.n_aliases]))
+        self._positional.append((scan, table.names[: table.n_aliases]))
         source = self._aliased(
             f"t{len(self._fragments) + self._context.pushdown.add(scan)}", values, table.fields
         )
         return source._replace(scans=(scan,))
 
-    def _view(self, view: plan.Table, query: plan.Query, need: Need) -> FromItem:
-        with naming_errors(view.schema):
+    def _view(self, scan: plan.SubqueryScan, view: TableSchema, need: Need) -> FromItem:
+        query = scan.query
+        with naming_errors(view):
             is_opaque = query in self._fragments or (need is Need.KEYS and row_order.is_ordered(query))
-            if isinstance(query, plan.Select) and not is_opaque and _only_filters(query):
+            if not is_opaque and _only_filters(query):
                 inner = self._select(query, need, is_transparent=True)
             else:
                 inner = self._query(query, need)
             sql = f"({bounded(inner.sql)})"
-        named = {  # A view of an earlier release has recorded no declared types.
-            x.name: each._replace(declared=x.declared or each.declared)
-            for x, each in zip(view.schema.columns, inner.fields, strict=True)
-        }
-        source = self._aliased(sql, [named[x] for x in view.columns], view.fields, inner.order)
+        source = self._aliased(sql, [inner.fields[at] for at in scan.positions], scan.fields, inner.order)
         return source._replace(scans=inner.scans)
 
-    def _series(self, series: plan.Series, parsed: Parsed, need: Need) -> FromItem:
-        bounds = list(map(ScalarCompiler(self._context, parsed).value, series.bounds))
-        if len(bounds) not in (2, 3) or not all(each.type.is_integer for each in bounds):
-            raise TypeMismatchError("generate_series() takes integers: start, stop and optionally step")
+    def _series(self, series: plan.Series, need: Need) -> FromItem:
+        bounds = list(map(ScalarCompiler(self._context).value, series.bounds))
         value = CompiledField("", self._column(series.fields[0].name), DataType.INT64)
         source = self._aliased(f"generate_series({', '.join(b.sql for b in bounds)})", [value], series.fields)
         if need is Need.KEYS and not _is_long_series(bounds):
@@ -504,60 +489,65 @@ class QueryCompiler:
     ) -> FromItem:
         """Name a relation, whose `values` become those of `fields`."""
         relation = next(self._relations)
-        visible = {x: y.seen_as(x.name, f"{relation}.{y.sql}") for x, y in zip(fields, values, strict=True)}
+        visible = {
+            x: CompiledField.of(self._typing.of(x), f"{relation}.{y.sql}", y.origin)
+            for x, y in zip(fields, values, strict=True)
+        }
         self._context.fields.update(visible.items())
         keys = [each._replace(sql=f"{relation}.{each.sql}") for each in order]
         return FromItem(f"{sql} AS {relation}", (list(visible.values()),), order=keys)
 
-    def _joins(self, source: plan.Source, parsed: Parsed, need: Need) -> FromItem:
-        if not isinstance(source, plan.Joins):
-            return self._item(source, parsed, need)
-        before, left = FromItem(), self._item(source.first, parsed, need)  # `before` ends at the last comma.
-        for join in source.joins:
-            right = self._item(join.item, parsed, need)
+    def _joins(self, source: plan.Operator, need: Need) -> FromItem:
+        joins = []  # Iterative, since a chain may be hundreds long.
+        while isinstance(source, plan.Join):
+            joins.append(source)
+            source = source.left
+        left = self._item(source, need)
+        for join in reversed(joins):
             if join.side == plan.COMMA:
-                before, left = before.joined(",", left), right
-            else:
-                left = self._join(join, left, right, ScalarCompiler(self._context, parsed))
-        return before.joined(",", left)
+                left = left.joined(",", self._joins(join.right, need))
+                continue
+            if isinstance(join.left, plan.Join) and join.left.side == plan.COMMA:
+                left = left._replace(sql=f"({left.sql})")
+            left = self._join(join, left, self._item(join.right, need))
+        return left
 
-    def _join(self, join: plan.Join, left: FromItem, right: FromItem, scalars: ScalarCompiler) -> FromItem:
+    def _join(self, join: plan.Join, left: FromItem, right: FromItem) -> FromItem:
         side, fields = join.side, self._context.fields
         both = left.joined(f" {side} JOIN", right)
         # The condition removes no rows from the preserved side of an outer join.
         filtered = {"INNER": both.scans, "LEFT": right.scans, "RIGHT": left.scans, "FULL": ()}[side]
-        conditions = [] if join.on is None else [scalars.condition(join.on, filtered)]
-        for a, b, merged in join.using:
-            pair = fields[a].use(), fields[b].use()
-            conditions.append(scalars.equality(*pair, filtered))
-            if side == "FULL":
-                kind = shared_type(pair, "USING")
-                listed = ", ".join(self._context.coerced(each, kind) for each in pair)
-                fields[merged] = CompiledField(merged.name, f"coalesce({listed})", kind)
+        condition = "TRUE" if join.on is None else ScalarCompiler(self._context).condition(join.on, filtered)
+        for each in join.merged:
+            column = self._typing.of(each.field)
+            listed = ", ".join(self._context.coerced(fields[x], column.type) for x in (each.left, each.right))
+            fields[each.field] = CompiledField.of(column, f"coalesce({listed})")
         for scan in {"INNER": (), "FULL": both.scans}.get(side, filtered):
             scan.is_nullable = True
-        return both._replace(sql=f"{both.sql} ON {' AND '.join(conditions) or 'TRUE'}")
+        return both._replace(sql=f"{both.sql} ON {condition}")
 
 
-def _implied_order(query: plan.Select, source: FromItem, scalars: ScalarCompiler) -> list[SortKey]:
+def _implied_order(query: plan.Query, source: FromItem, scalars: ScalarCompiler) -> list[SortKey]:
     """Return the keys that order a query's rows beyond its ORDER BY, once its outputs are compiled."""
     if (source.order or scalars.names_lists) and row_order.passes_order(query):
         return [*source.order, *scalars.element_order()]
-    is_page = query.limit is not None or query.offset is not None
-    if query.order and is_page and query.distinct is None and query.group is None:
+    pipeline = query.pipeline
+    if pipeline.sort and pipeline.limit and not (pipeline.distinct or _has_group_keys(query)):
         return scalars.element_order()  # Ties would otherwise be broken by the values of the elements.
     return []
 
 
-def _constant_keys(query: plan.Select) -> list[plan.Output]:
+def _constant_keys(query: plan.Query) -> list[plan.Output]:
     """Return the constant outputs that grouping sets name, unless ``grouping()`` must find a constant."""
-    keys = walk.group_keys([each for each in query.group or () if isinstance(each, plan.GroupingSet)])
+    if (groups := query.pipeline.aggregate) is None:
+        return []
+    keys = plan.group_keys(groups.sets)
     named = [x.target for x in keys if isinstance(x, plan.Reference) and isinstance(x.target, plan.Output)]
-    constants = [each for each in named if not walk.operands([each.term])]
+    constants = [each for each in named if not plan.operands([each.term])]
     if not constants:
         return []
-    tested = [term for each in walk.aggregates(query) if each.name == "grouping" for term in each.arguments]
-    return constants if all(walk.operands([each]) for each in tested) else []
+    tested = [term for each in groups.calls if each.name == "grouping" for term in each.arguments]
+    return constants if all(plan.operands([each]) for each in tested) else []
 
 
 def _is_long_series(bounds: Sequence[CompiledField]) -> bool:
@@ -567,24 +557,29 @@ def _is_long_series(bounds: Sequence[CompiledField]) -> bool:
     return False
 
 
-def _shared(query: plan.Query, rows: Sequence[Sequence[CompiledField]]) -> list[CompiledField]:
-    """Return the columns of the first row, with types that hold those of all rows."""
-    return [shared_field(each, query.node.key.upper()) for each in zip(*rows, strict=True)]
+def _order(query: plan.Query) -> Sequence[Ordering]:
+    return query.pipeline.sort.keys if query.pipeline.sort else ()
 
 
-def _count(query: plan.Query, word: str, value: CompiledField) -> str:
-    if not value.type.is_integer or (isinstance(value.constant, int) and value.constant < 0):
-        raise query.parsed.error(query.node.args[word.lower()], f"{word} must be a non-negative integer")
+def _has_group_keys(query: plan.Query) -> bool:
+    return query.pipeline.aggregate is not None and query.pipeline.aggregate.has_keys
+
+
+def _named_like(first: Query, columns: Sequence[TypedColumn]) -> list[CompiledField]:
+    """Return the columns of a set operation, which have the generated names of its first operand."""
+    return [CompiledField.of(column, each.sql) for column, each in zip(columns, first.fields, strict=True)]
+
+
+def _count(value: CompiledField) -> str:
     return str(min(value.constant, _ROWS_MAX)) if isinstance(value.constant, int) else value.sql
 
 
-def _only_filters(query: plan.Select) -> bool:
+def _only_filters(query: plan.Query) -> bool:
     """Return whether a query only joins, filters and projects."""
-    clauses = query.distinct, query.group, query.having, query.qualify
-    if query.common or query.has_tail or any(each is not None for each in clauses):
-        return False
     # An aggregate in a subquery can belong to this query.
-    return not any(aggregate_of(each) for output in query.outputs for each in output.node.walk())
+    inner = walk.queries_in(each.term for each in query.pipeline.outputs)
+    has_aggregate = any(isinstance(x, plan.Aggregation) for each in inner for x in each.operands)
+    return query.pipeline.only_filters and not has_aggregate
 
 
 def _position(value: CompiledField, outputs: Sequence[CompiledField]) -> str:

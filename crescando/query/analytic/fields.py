@@ -8,7 +8,8 @@ from typing import NamedTuple
 from crescando.client.expressions.parameters import UNBOUND, Value
 from crescando.query.analytic.pushdown import Origin, TableScan
 from crescando.query.analytic.terms import sql_type
-from crescando.schema import DIGITS_MAX, DataType
+from crescando.query.typer import TypedColumn
+from crescando.schema import DataType
 
 
 class CompiledField(NamedTuple):
@@ -19,26 +20,18 @@ class CompiledField(NamedTuple):
     type: DataType
     origin: Origin | None = None
     constant: Value = UNBOUND
-    """The value of a bare constant, whose type still adapts to the values that it is combined with."""
-    literal_scale: int | None = None
-    """For a float64 computed only from decimal literals, the scale at which `exact` recovers a decimal."""
-    declared: str = ""
-    """The `ColumnDef.declared` of the table's column that this is."""
-    is_normalised: bool = False
+    """See `TypedColumn.constant`."""
 
-    def exact(self) -> CompiledField:
-        """Return a column of decimal literals as a decimal, and any other unchanged."""
-        if self.literal_scale is None or self.constant is not UNBOUND:
+    @staticmethod
+    def of(column: TypedColumn, sql: str, origin: Origin | None = None) -> CompiledField:
+        """Return a typed column with its SQL."""
+        return CompiledField(column.name, sql, column.type, origin, column.constant)
+
+    def cast(self, kind: DataType) -> CompiledField:
+        """Return the value in the type that `TypedColumn.exact` has chosen."""
+        if kind is self.type:
             return self
-        kind = DataType.decimal(DIGITS_MAX, self.literal_scale)
         return CompiledField(self.name, f"CAST({self.sql} AS {sql_type(kind)})", kind)
-
-    def seen_as(self, name: str, sql: str) -> CompiledField:
-        """Return an output as the enclosing query sees it.
-
-        Constants other than NULL become ordinary columns, since an outer join could replace them with NULL.
-        """
-        return self._replace(name=name, sql=sql, constant=None if self.constant is None else UNBOUND)
 
     def use(self) -> CompiledField:
         """Mark the source column, if any, as one that its table scan must fetch."""

@@ -33,7 +33,7 @@ def subquery_guards(expression: Expr, row_filter: Expr | None) -> dict[plan.Refe
 
 
 def _has_subquery(term: Expr) -> bool:
-    return any(isinstance(each, plan.Subquery) for each in walk.operands([term]))
+    return any(isinstance(each, plan.Subquery) for each in plan.operands([term]))
 
 
 def _argument_guards(op: str, args: Sequence[Expr], position: int) -> list[Expr]:

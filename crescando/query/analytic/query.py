@@ -9,7 +9,7 @@ import atexit
 import os
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future, wait
 from contextlib import suppress
 from functools import partial
@@ -38,10 +38,11 @@ from crescando.query.analytic.compiler import Program, QueryCompiler
 from crescando.query.analytic.database import database
 from crescando.query.analytic.extracts import ExtractFetch, TableExtract, system_columns
 from crescando.query.analytic.shared_extracts import SharedExtracts
-from crescando.query.logical.binder import bind
+from crescando.query.logical import walk
 from crescando.query.logical.plan import Query
 from crescando.query.running import PlannedFor, verified
 from crescando.query.sequence_functions import FUNCTIONS_KEY, SequenceFunctions
+from crescando.query.typer import Typing
 from crescando.sql.clock import carried
 from crescando.sql.information_schema import is_system_table
 from crescando.sql.routines import is_urgent
@@ -93,7 +94,7 @@ _threads = _QueryThreads()
 
 def _given_rows(query: Query, program: Program, position: Position) -> dict[TableExtract, list[Answer]]:
     """Return the extracts of the relations that carry their own rows."""
-    given = {x.value.name: x.args.get("rows") for x in query.node.walk() if x.key == "relation"}
+    given = {each.schema.name: each.rows for each in walk.scans(query)}
     return {
         each: [Answer.of(position, each.columns, [rows[name] for name in each.columns])]
         for each in program.extracts
@@ -140,11 +141,14 @@ def _guarded_on_error(use: Callable[[Program], T], program: Program, guarded: Ca
 class AnalyticQuery:
     """A query for DuckDB, given its plan for `catalog`.
 
-    It is compiled at each execution, because its types depend on the parameters.
+    `keys` are its parameters, and `rebind` returns its plan for another catalog.
     """
 
-    def __init__(self, query: Query, catalog: Catalog) -> None:
-        self._parsed, self._bound = query.parsed, (query, catalog)
+    def __init__(
+        self, query: Query, catalog: Catalog, keys: Sequence[int | str], rebind: Callable[[Catalog], Query]
+    ) -> None:
+        self._bound, self._keys, self._rebind = (query, catalog), keys, rebind
+        self._typing: Typing | None = None
 
     def run(
         self,
@@ -171,7 +175,7 @@ class AnalyticQuery:
                 fetched[0][0].position if fetched else Position(0),
                 dict(zip(stored, fetched, strict=True)),
             )
-            if self._parsed.locks:
+            if len(stored) < len(program.extracts):
                 known.update(_given_rows(self._bound[0], program, position))
             catalog = dispatcher.backend.catalog()
             pages = [
@@ -214,7 +218,7 @@ class AnalyticQuery:
     ) -> T:
         """Compile and use the query; start again if a table changes in between."""
         functions: Any = SequenceFunctions(dispatcher, seconds, cancellation.check)
-        values = {**bindings(self._parsed.keys, params), FUNCTIONS_KEY: functions}
+        values = {**bindings(self._keys, params), FUNCTIONS_KEY: functions}
 
         def current() -> Catalog:
             refreshing = ControlHandle(dispatcher, dispatcher.backend.refresh_catalog(), len, "the catalog")
@@ -233,9 +237,10 @@ class AnalyticQuery:
         while True:
             query, known = self._bound
             if catalog is not known:
-                query = query if catalog == known else bind(self._parsed, catalog, query.node)
+                query = query if catalog == known else self._rebind(catalog)
                 self._bound = query, catalog
-            program = QueryCompiler(values, cancellation).program(query)
+            program = QueryCompiler(values, cancellation, earlier=self._typing).program(query)
+            self._typing = program.typing
             try:
                 return _guarded_on_error(use, program, partial(guarded, query))
             except (*SCHEMA_ERRORS, SchemaChanged, TableChangedError) as error:

@@ -12,7 +12,6 @@ from typing import Any
 from weakref import WeakValueDictionary
 
 from crescando.errors import CrescandoError
-from crescando.sql.tree import Node
 
 NAMES = {False: "routine", True: "volatile routine"}
 """The names of `dispatch` in DuckDB, by whether the routine is volatile."""
@@ -42,21 +41,3 @@ def dispatch(key: int, arguments: list[str | None]) -> str | None:
         call.failure = error
         raise RuntimeError(f"routine {key} failed") from None
     return None if result is None else str(result)
-
-
-def may_discard_rows(call: Node) -> bool:
-    """Return whether DuckDB could evaluate a call for more rows than PostgreSQL does."""
-    if not any(each.key == "column" for each in call.walk(lambda each: each.key == "select")):
-        return False
-    node, is_output = call, False
-    while (query := node.parent) is not None:
-        if query.key in ("and", "or") or any(map(query.args.get, ("limit", "offset", "filter"))):
-            return True
-        if query.key == "select" and node.arg_key == "expressions":
-            is_output = True
-        elif query.key == "select":
-            is_filtered = node.key != "with" and any(map(query.args.get, ("where", "joins", "having")))
-            if is_filtered or not is_output:
-                return True
-        node = query
-    return False

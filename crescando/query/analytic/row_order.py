@@ -29,87 +29,79 @@ class Need(Enum):
 
 def is_ordered(query: plan.Query) -> bool:
     """Return whether the rows of a query have a defined order."""
-    if query.order or isinstance(query, plan.Values):
+    pipeline = query.pipeline
+    if pipeline.sort or isinstance(pipeline.source, plan.Values):
         return True
-    if isinstance(query, plan.Select):
+    if pipeline.project:
         return _has_ordered_input(query) and passes_order(query)
-    return isinstance(query, plan.Enclosed) and is_ordered(query.source.query)
+    return isinstance(pipeline.source, plan.SubqueryScan) and is_ordered(pipeline.source.query)
 
 
-def _has_ordered_input(query: plan.Select) -> bool:
-    if query.source is None:
+def _has_ordered_input(query: plan.Query) -> bool:
+    first, *others = walk.leaves(query.root)
+    if isinstance(first, plan.OneRow):
         return "unnest" in invocations(query)
-    first, *others = walk.items(query.source)
-    is_nested_loop = all(map(_is_lateral, others))
+    is_nested_loop = all(map(walk.is_dependent, others))
     if isinstance(first, plan.Series):
         return is_nested_loop
-    if first.query is None or (isinstance(first, plan.Derived) and _is_recursive(first)):
+    if not isinstance(first, plan.SubqueryScan) or (first.common and first.common.is_recursive):
         return False
-    return bool(first.query.order) or (is_nested_loop and is_ordered(first.query))
+    return bool(first.query.pipeline.sort) or (is_nested_loop and is_ordered(first.query))
 
 
-def _is_recursive(item: plan.Derived) -> bool:
-    return item.common is not None and item.common.is_recursive
-
-
-def _is_lateral(item: walk.Item) -> bool:
-    if isinstance(item, plan.Series):
-        return bool(walk.fields(item.bounds))
-    return item.query is not None and bool(item.query.outer)
-
-
-def invocations(query: plan.Select) -> set[str]:
+def invocations(query: plan.Query) -> set[str]:
     """Return the names of the invocations in a query's own clauses."""
-    return {each.name for each in walk.operands(walk.terms(query)) if isinstance(each, plan.Invocation)}
+    return {each.name for each in query.operands if isinstance(each, plan.Invocation)}
 
 
-def passes_order(query: plan.Select) -> bool:
+def passes_order(query: plan.Query) -> bool:
     """Return whether a query returns its rows in the order of its input."""
-    if query.order or query.distinct is not None or walk.is_grouped(query):
+    if query.pipeline.sort or query.pipeline.distinct or query.pipeline.aggregate:
         return False
     # An aggregate in a subquery can belong to this query, and then groups it.
-    for subquery in walk.subqueries(query):
+    for subquery in query.subqueries:
         if subquery.query.outer and any(map(_has_outer_aggregate, walk.queries(subquery.query))):
             return False
-    return not any(x.window and (x.window.partition or x.window.order) for x in walk.aggregates(query))
+    return not any(x.window and (x.window.partition or x.window.order) for x in query.pipeline.calls)
 
 
 def _has_outer_aggregate(query: plan.Query) -> bool:
-    return any(_belongs_outside(each, query) for each in walk.aggregates(query))
+    return any(_belongs_outside(each, query) for each in query.operands if isinstance(each, plan.Aggregation))
 
 
-def _belongs_outside(call: plan.Aggregate, query: plan.Query) -> bool:
-    fields = walk.fields(walk.arguments(call))
+def _belongs_outside(call: plan.Aggregation, query: plan.Query) -> bool:
+    fields = walk.fields(plan.arguments(call))
     return bool(fields) and fields <= walk.fields(query.outer)
 
 
-def sensitive_calls(query: plan.Select) -> list[plan.Aggregate]:
+def sensitive_calls(query: plan.Query) -> list[plan.Aggregation]:
     """Return the aggregates and window functions whose result depends on the order of the input."""
-    calls = walk.aggregates(query)
-    if not walk.is_grouped(query):
+    calls = query.pipeline.calls
+    if not query.pipeline.aggregate:
         return [x for x in calls if x.name in _POSITIONAL and x.window and not x.window.order]
     collecting = (x for x in calls if x.name in _COLLECTING and not (x.window or x.order or x.is_distinct))
     return [each for each in collecting if not _belongs_outside(each, query)]
 
 
-def input_need(query: plan.Select, need: Need) -> Need:
+def input_need(query: plan.Query, need: Need) -> Need:
     """Return what a query needs of its input, given what its reader needs."""
     if not _has_ordered_input(query):
         return Need.NOTHING
-    is_observed = (need is not Need.NOTHING or query.has_tail) and passes_order(query)
+    is_observed = (need is not Need.NOTHING or query.pipeline.limit) and passes_order(query)
     if not (is_observed or sensitive_calls(query)):
         return Need.NOTHING
-    if query.limit is not None and not invocations(query) <= _WITHOUT_EFFECT:
+    limit = query.pipeline.limit
+    if limit and limit.count is not None and not invocations(query) <= _WITHOUT_EFFECT:
         return Need.SORTED  # A sort would also make these calls for the rows beyond the limit.
     return Need.KEYS if _runs_as_join(query) else Need.SORTED
 
 
-def _runs_as_join(query: plan.Select) -> bool:
-    if query.outer or isinstance(query.source, plan.Joins):
+def _runs_as_join(query: plan.Query) -> bool:
+    if query.outer or isinstance(query.pipeline.source, plan.Join):
         return True
-    if query.source is None:
+    if isinstance(query.pipeline.source, plan.OneRow):
         return False
-    return bool(walk.subqueries(query)) or any(map(_may_have_long_list, walk.terms(query)))
+    return bool(query.subqueries) or any(map(_may_have_long_list, query.terms()))
 
 
 def _may_have_long_list(term: Expr) -> bool:

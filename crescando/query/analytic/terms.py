@@ -21,15 +21,13 @@ from crescando.engine.statement.functions import TEMPORAL
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.errors import StatementError
 from crescando.query.analytic.routines import NAMES, RoutineCall
+from crescando.query.typer.columns import FLOAT_DIGITS as FLOAT_DIGITS
 from crescando.schema import DIGITS_MAX, DataType
 from crescando.sql.routines import Routine
 from crescando.sql.tree import COMPARISON_SYMBOLS
 
 SQL_MAX = 4 << 20
 """Characters of generated SQL. Operators that repeat an operand double it at each level of nesting."""
-
-FLOAT_DIGITS = 15
-"""A float64 distinguishes all decimals of this many digits."""
 
 LIST_MAX = 32
 """A longer IN list is one parameter."""

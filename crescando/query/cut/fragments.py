@@ -7,13 +7,13 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
-from crescando.query.analytic.fields import CompiledField
 from crescando.query.joins.binding import ASSUMED_ROWS, JoinTemplate
 from crescando.query.joins.query import JoinQuery, tables_of
 from crescando.query.logical import plan
 from crescando.query.merging import Select, UnmergeableError
 from crescando.query.plans import ParamValues, PlanContext
 from crescando.query.select import TableQuery
+from crescando.query.typer import TypedColumn, Typing
 from crescando.schema import TableSchema
 
 Read = TableQuery | JoinTemplate
@@ -32,7 +32,7 @@ class Fragment:
     """A read, and the columns that the remainder expects of it."""
 
     read: Read
-    columns: Sequence[CompiledField]
+    columns: Sequence[TypedColumn]
     key_lists: Sequence[KeyList] = ()
 
     @property
@@ -41,16 +41,16 @@ class Fragment:
         return [self.read.schema] if isinstance(self.read, TableQuery) else list(self.read.schemas.values())
 
 
-def read_of(context: PlanContext, query: plan.Query, values: ParamValues) -> tuple[Read, Select]:
+def read_of(context: PlanContext, query: plan.Query, typing: Typing) -> tuple[Read, Select]:
     """Return the read of a query with its merged clauses, or raise one of the errors of `JoinQuery`."""
     with suppress(UnmergeableError):
-        select = Select(query)
+        select = Select(query, typing=typing)
         if select.names:
-            single = TableQuery(replace(context, is_exact=True), query.node, select)
-            single.bind(ParamValues(values))
+            single = TableQuery(replace(context, is_exact=True), context.parsed.tree, select)
+            single.bind(ParamValues(typing.values))
             return single, select
-    template = JoinTemplate(JoinQuery(query))
-    template.bind(ParamValues(values), dict.fromkeys(template.schemas, ASSUMED_ROWS))
+    template = JoinTemplate(JoinQuery(query, typing=typing))
+    template.bind(ParamValues(typing.values), dict.fromkeys(template.schemas, ASSUMED_ROWS))
     return template, template.query
 
 

@@ -14,7 +14,7 @@ from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.draws import DRAWS
 from crescando.client.expressions.expression import CLOCKS, Literal, identity_of
-from crescando.client.expressions.parameters import NOW, placeholders
+from crescando.client.expressions.parameters import NOW
 from crescando.errors import ReadFailedError, StatementError, counted
 from crescando.query.analytic import Cancellation
 from crescando.query.analytic.compiler import Program, QueryCompiler
@@ -27,10 +27,11 @@ from crescando.query.joins.binding import JoinTemplate
 from crescando.query.joins.plan import FALLBACK_ERRORS, SharedJoin, has_duckdb, join_lines
 from crescando.query.joins.query import JoinQuery, UnshareableError
 from crescando.query.logical import plan, walk
+from crescando.query.logical.copying import copied
 from crescando.query.merging import UnmergeableError
 from crescando.query.plans import ParamValues, PlanContext, SqlPlan, indented, measured
 from crescando.query.running import StatementRun
-from crescando.query.select import AnalyticPlan, normalized, plan_query
+from crescando.query.select import AnalyticPlan, plan_bound, plan_query
 from crescando.sql.clock import CLOCK, current_time
 from crescando.sql.constant import Numeral
 from crescando.sql.information_schema import is_system_table
@@ -44,9 +45,9 @@ _REPEATABLE = {*CLOCKS, *DRAWS, "unnest"}
 """The invocations that have no effect, so that a query can start again after its cut has failed."""
 
 
-def plan_select(context: PlanContext) -> SqlPlan:
-    """Plan a query as one read, as a shared join, or else with a remainder."""
-    whole = plan_query(context, context.parsed.tree)
+def plan_select(context: PlanContext, query: plan.Query | None = None) -> SqlPlan:
+    """Plan a statement, or a bound part of it, as one read, as a shared join, or else with a remainder."""
+    whole = plan_bound(context, query) if query else plan_query(context, context.parsed.tree)
     if not isinstance(whole, AnalyticPlan) or context.dispatcher.execution != "auto":
         return whole
     with suppress(UnshareableError, UnmergeableError, StatementError):
@@ -57,12 +58,10 @@ def plan_select(context: PlanContext) -> SqlPlan:
 
 
 def _can_cut(root: plan.Query) -> bool:
-    queries = walk.queries(root)
-    tables = [x for each in queries for x in walk.items(walk.source_of(each)) if isinstance(x, plan.Table)]
-    if not tables or any(each.relation or is_system_table(each.schema) for each in tables):
+    tables = walk.scans(root)
+    if not tables or any(each.is_served or is_system_table(each.schema) for each in tables):
         return False
-    operands = walk.operands(term for each in queries for term in walk.terms(each))
-    return all(each.name in _REPEATABLE for each in operands if isinstance(each, plan.Invocation))
+    return all(each.name in _REPEATABLE for each in walk.invocations(root))
 
 
 def _type_key(value: object) -> tuple[type, object]:
@@ -74,13 +73,13 @@ def _type_key(value: object) -> tuple[type, object]:
 class _Cut:
     """The fragments and the remainder of a query, with the remainder's recent programs."""
 
-    def __init__(self, context: PlanContext, values: ParamValues) -> None:
-        self._root, cutter = normalized(context, context.parsed.tree), Cutter(context, values)
+    def __init__(self, context: PlanContext, query: plan.Query, values: ParamValues) -> None:
+        self._root, cutter = copied(query), Cutter(context, values)
         cutter.cut(self._root)
-        self.fragments = cutter.fragments
-        terms = [term for each in cutter.remainder for term in walk.terms(each)]
-        operands = walk.operands(terms)
-        self._parameters = placeholders([*terms, *(x for each in operands for x in walk.arguments(each))])
+        self.fragments, self._typing = cutter.fragments, cutter.typing
+        terms = [term for each in cutter.remainder for term in each.terms()]
+        operands = plan.operands(terms)
+        self._parameters = walk.parameters(terms)
         # A program contains the time, and the seed of its random values.
         self._is_reusable = all(x.name == "unnest" for x in operands if isinstance(x, plan.Invocation))
         self._programs: dict[Hashable, Program] = {}
@@ -90,7 +89,7 @@ class _Cut:
         key = tuple(identity_of(Literal(values[each])) for each in self._parameters)
         if (program := self._programs.get(key)) is None:
             inputs = {query: fragment.columns for query, fragment in self.fragments.items()}
-            program = QueryCompiler(values, fragments=inputs).program(self._root)
+            program = QueryCompiler(values, fragments=inputs, earlier=self._typing).program(self._root)
             if self._is_reusable:
                 self._programs = dict([*self._programs.items(), (key, program)][-_PROGRAMS_MAX:])
         return program
@@ -161,7 +160,7 @@ class CutPlan(SqlPlan):
         values = ParamValues({**self.values(params), NOW.key: current_time()})
         key = tuple(map(_type_key, values.values()))
         if (cut := self._cuts.get(key)) is None:
-            cut = _Cut(self._context, values)
+            cut = _Cut(self._context, self.uncut.logical, values)
             self._cuts = {**self._cuts, key: cut} if len(self._cuts) < PLANS_MAX else {key: cut}
         if not cut.fragments:
             raise UnshareableError

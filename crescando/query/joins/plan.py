@@ -73,7 +73,7 @@ class SharedJoin(SqlPlan):
         if self._analytic is None:
             parsed = parsed_from(self._source)
             self._analytic = AnalyticPlan(
-                PlanContext(self._home, parsed, self.catalog), bind(parsed, self.catalog)
+                PlanContext(self._home, parsed, self.catalog), bind(parsed, self.catalog), parsed.tree
             )
         return self._analytic
 

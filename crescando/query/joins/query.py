@@ -25,9 +25,10 @@ from crescando.client.expressions.expression import (
     with_columns,
 )
 from crescando.engine.statement.relations import RELATIONS_MAX, JoinKind
-from crescando.query.logical import plan
-from crescando.query.merging import Relation, Select, UnmergeableError, aggregate, has_aggregate, is_aggregate
+from crescando.query.logical import plan, walk
+from crescando.query.merging import Select, UnmergeableError, aggregate, has_aggregate, is_aggregate
 from crescando.query.select import GroupClauses
+from crescando.query.typer import Typing
 from crescando.schema import TableSchema
 from crescando.sql.information_schema import is_system_table
 
@@ -95,13 +96,15 @@ class JoinQuery(Select):
         Whether a subquery is among the outputs.
     """
 
-    def __init__(self, query: plan.Query, outer: JoinQuery | None = None) -> None:
+    def __init__(
+        self, query: plan.Query, outer: JoinQuery | None = None, typing: Typing | None = None
+    ) -> None:
         self.tables: list[JoinTable] = []
         self.conditions: list[Expr] = []
         self.all_tables: list[JoinTable] = [] if outer is None else outer.all_tables
         self.has_output_subquery = False
         self._uncorrelated: list[Expr] = []
-        super().__init__(query, outer)
+        super().__init__(query, outer, typing)
         if outer is None and (len(self.all_tables) < 2 or not self.names):
             raise UnshareableError
         if outer is not None:
@@ -126,17 +129,17 @@ class JoinQuery(Select):
         self.tables.append(table)
         return table
 
-    def _table(self, source: plan.Source, kind: JoinKind) -> None:
+    def _table(self, source: plan.Operator, kind: JoinKind) -> None:
         item = self._relation(source)
-        if item.query is not None:
-            self._view(item, self._inner(item, item.query), kind)
-        elif isinstance(item, plan.Table) and not is_system_table(item.schema):
+        if isinstance(item, plan.SubqueryScan):
+            self._view(item, self._inner(item), kind)
+        elif not is_system_table(item.schema):
             number = self._add(item.schema, kind).number
             self._terms.update((each, ColumnName(f"{number}.{each.name}")) for each in item.fields)
         else:
             raise UnshareableError
 
-    def _view(self, item: Relation, query: JoinQuery, kind: JoinKind) -> None:
+    def _view(self, item: plan.SubqueryScan, query: JoinQuery, kind: JoinKind) -> None:
         """Add a view, a WITH query or a subquery of FROM."""
         if kind == "inner":
             with suppress(UnmergeableError):
@@ -194,17 +197,13 @@ class JoinQuery(Select):
             )
         return table, list(map(renamed, groups.outputs))
 
-    def _sources(self, source: plan.Source) -> None:
-        source = source if isinstance(source, plan.Joins) else plan.Joins(source, ())
-        self._table(source.first, "inner")
-        for join in source.joins:
-            if join.side in ("RIGHT", "FULL") or join.is_natural:
-                raise UnshareableError
-            is_left = join.side == "LEFT"
-            self._table(join.item, "left" if is_left else "inner")
-            conditions = self.tables[-1].conditions if is_left else self.conditions
-            conditions += (self._terms[a] == self._terms[b] for a, b, _ in join.using)
-            conditions += () if join.on is None else self._conjuncts(join.on)
+    def _sources(self, source: plan.Operator) -> None:
+        if (steps := walk.join_steps(source)) is None:
+            raise UnshareableError
+        for step in steps:
+            self._table(step.item, "left" if step.is_left else "inner")
+            conditions = self.tables[-1].conditions if step.is_left else self.conditions
+            conditions += [each for condition in step.conditions for each in self._conjuncts(condition)]
 
     def _conjuncts(self, predicate: Expr) -> Sequence[Expr]:
         whole = self.term(predicate)
@@ -215,8 +214,8 @@ class JoinQuery(Select):
     def _filter_rows(self, predicate: Expr) -> None:
         self.conditions.append(predicate)
 
-    def _where(self, predicate: Expr) -> None:
-        for each in conjuncts(predicate):
+    def _where(self, operator: plan.Filter) -> None:
+        for each in conjuncts(operator.condition):
             is_negated = isinstance(each, Call) and each.op == "not"
             match each.children()[0] if is_negated else each:
                 case plan.Reference(target=plan.Subquery("EXISTS") as test):
@@ -274,7 +273,7 @@ class JoinQuery(Select):
         n_tables, term = len(self.tables), super()._output(output)
         if len(self.tables) > n_tables:
             self.has_output_subquery = True
-            if output.node.key != "alias":
+            if not output.has_alias:
                 raise UnshareableError  # The name would come from the subquery.
         return term
 

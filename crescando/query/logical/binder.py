@@ -5,34 +5,45 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple, cast
 
+from msgspec.structs import replace
+
 from crescando.client.execution.dispatcher import Catalog
-from crescando.client.expressions.expression import Literal
-from crescando.errors import SqlError, UnknownColumnError, counted
+from crescando.client.expressions.expression import Literal, Ordering
+from crescando.errors import UnknownColumnError, counted
 from crescando.query.expansion import ViewCatalog, opened, visible_names
 from crescando.query.extras import has_duckdb
-from crescando.query.logical.expressions import ExpressionBinder
+from crescando.query.logical import walk
+from crescando.query.logical.expressions import ExpressionBinder, NodeLocation, Use, session_key
+from crescando.query.logical.limits import check_width, too_deep
 from crescando.query.logical.locked_tables import Identities
 from crescando.query.logical.plan import (
     COMMA,
+    Aggregate,
     CommonTable,
-    Derived,
-    Enclosed,
+    Distinct,
     Field,
+    Filter,
     Join,
-    Joins,
+    Limit,
+    Merged,
+    OneRow,
+    Operator,
     Output,
+    Project,
     Query,
     Reference,
-    Select,
+    Scan,
     Series,
     SetOperation,
-    Source,
-    Table,
+    Sort,
+    SubqueryScan,
     Values,
+    Window,
+    With,
 )
 from crescando.query.logical.scope import Names, NameScope, find_field
 from crescando.query.translate import check_args, label_of, name_of, named_table
-from crescando.schema import COLUMNS_MAX, TableSchema
+from crescando.schema import TableSchema
 from crescando.sql.aggregates import aggregate_of
 from crescando.sql.tree import SET_OPERATIONS, Node, Parsed, RowLock
 
@@ -45,15 +56,15 @@ _CLAUSES = {
     **dict.fromkeys(("subquery", "paren"), ("this",)),
 }
 
-_Item = tuple[Source, Names]
+_Item = tuple[Operator, Names]
 
 
 class WriteSources(NamedTuple):
     """What the expressions of a write can read."""
 
     common: Sequence[CommonTable]
-    target: Table
-    other: Source | None
+    target: Scan
+    other: Operator | None
     """The items of FROM or USING."""
     outer: NameScope
     """The scope of the rows to insert, which has only the WITH queries."""
@@ -70,18 +81,6 @@ def bind(parsed: Parsed, catalog: Catalog, node: Node | None = None, *, expands_
     return QueryBinder(parsed, catalog, expands_views=expands_views).plan(node or parsed.tree)
 
 
-def too_deep(parsed: Parsed, node: Node) -> SqlError:
-    """Return the error for a query that exhausts the stack."""
-    return parsed.error(node, "the query is nested too deeply; simplify it", "54001")
-
-
-def check_width(parsed: Parsed, outputs: Sequence[Output]) -> None:
-    """Refuse more than `COLUMNS_MAX` outputs."""
-    if len(outputs) > COLUMNS_MAX:
-        problem = f"a query can return at most {COLUMNS_MAX} columns"
-        raise parsed.error(outputs[COLUMNS_MAX].node, problem, "54011")
-
-
 class QueryBinder:
     """Binds one statement or view for one catalog. Unless it `expands_views`, they count as tables.
 
@@ -89,29 +88,36 @@ class QueryBinder:
     ----------
     tables : dict
         What each table name has resolved to.
-    uses : list of Reference
+    uses : list of Use
         The uses of fields so far.
-    locking : list of Query
-        The queries so far that have a locking clause.
+    locking : dict
+        The queries so far that have a locking clause, with their nodes.
     """
 
     def __init__(self, parsed: Parsed, catalog: Catalog, *, expands_views: bool = True) -> None:
         self._parsed, self._catalog, self._expands_views = parsed, catalog, expands_views
         self._n_items = 0
         self._views: dict[str, Query] = {}
-        self.tables: dict[Node, Table] = {}
-        self.uses: list[Reference] = []
-        self.locking: list[Query] = []
+        self.tables: dict[Node, Scan] = {}
+        self.uses: list[Use] = []
+        self.locking: dict[Query, Node] = {}
+        self._column_names: set[str] = set()
+        self._outer_uses: dict[Query, list[Use]] = {}
+
+    def at(self, node: Node | None) -> NodeLocation:
+        """Return the location of a node."""
+        return NodeLocation(self._parsed, node)
 
     def plan(self, node: Node) -> Query:
         """Bind a query that no other encloses."""
         try:
             query = self._query(node, NameScope(self._parsed))
+            query.column_names = frozenset(self._column_names)
             if isinstance(node.value, RowLock) and node.value.selects_identities:
-                return Identities(query).query
+                return Identities(query, is_postgres=bool(self._parsed.source)).query
             return query
         except RecursionError:
-            raise too_deep(self._parsed, node) from None
+            raise too_deep(self.at(node)) from None
 
     def write(self, node: Node) -> WriteSources:
         """Bind the tables of an INSERT, UPDATE or DELETE."""
@@ -120,11 +126,11 @@ class QueryBinder:
         if sources := node.args.get("sources"):
             other, further = self._item(sources, outer.over(names))
             names = names.joined(further)
-        return WriteSources(common, cast(Table, target), other, outer, names)
+        return WriteSources(common, cast(Scan, target), other, outer, names)
 
     def expressions(self, scope: NameScope) -> ExpressionBinder:
         """Return the binder for the expressions of a scope."""
-        return ExpressionBinder(scope, self.subquery, self.uses)
+        return ExpressionBinder(scope, self.subquery, self.uses, self._column_names)
 
     def subquery(self, node: Node, scope: NameScope, *handled: str) -> Query:
         """Bind a query without its own parentheses. The caller takes care of the arguments `handled`."""
@@ -143,7 +149,6 @@ class QueryBinder:
         self._only(node, *_CLAUSES[node.key], *_AROUND, *handled)
         n_items, n_uses, clause = self._n_items, len(self.uses), node.args.get("with_")
         common, scope = self._with(clause, scope)
-        query: Query
         if node.key == "select":
             query = self._select(node, scope)
         elif node.key in ("subquery", "paren"):
@@ -152,13 +157,16 @@ class QueryBinder:
             query = self._values(node, scope) if node.key == "values" else self._set_operation(node, scope)
             query = self._enclosed(node, query, scope) if any(map(node.args.get, _AROUND)) else query
         if clause:
-            query.common, query.may_recurse = common, bool(clause.args.get("recursive"))
+            query.rewrite(With(query.root, common, bool(clause.args.get("recursive"))))
         if n_items:
-            uses = dict.fromkeys(self.uses[n_uses:])
-            query.outer = [each for each in uses if cast(Field, each.target).item <= n_items]
+            uses = [each for each in dict.fromkeys(self.uses[n_uses:]) if each.target.item <= n_items]
+            self._outer_uses[query], query.outer = uses, [each.reference for each in uses]
         if isinstance(node.value, RowLock):
-            self.locking.append(query)
+            self.locking[query], query.lock = node, node.value
         return query
+
+    def _as_query(self, root: Operator, node: Node) -> Query:
+        return Query(root, self.at(node), is_nested=node.parent is not None)
 
     def _with(self, node: Node | None, outer: NameScope) -> tuple[list[CommonTable], NameScope]:
         if not node:
@@ -205,14 +213,15 @@ class QueryBinder:
     def _combined(self, chain: Sequence[Node], operands: Sequence[Query]) -> Query:
         self._require_one_width(chain[-1], (len(each.names) for each in operands))
         operators = [each.key.upper() + ("" if each.args.get("distinct") else " ALL") for each in chain]
-        return SetOperation(operands, operators, parsed=self._parsed, node=chain[-1], names=operands[0].names)
+        fields = Names.of("", operands[0].names).fields
+        return self._as_query(SetOperation(fields, operands, operators), chain[-1])
 
     def _values(self, node: Node, scope: NameScope) -> Query:
         terms = self.expressions(scope.over(Names()))
         rows = [terms.listed(row.expressions) for row in node.expressions]
         self._require_one_width(node, map(len, rows))
         names = [f"column{n + 1}" for n in range(len(rows[0]))]
-        return Values(rows, parsed=self._parsed, node=node, names=names)
+        return self._as_query(Values(Names.of("", names).fields, rows), node)
 
     def _require_one_width(self, node: Node, widths: Iterable[int]) -> None:
         if len(found := set(widths)) != 1 or 0 in found:
@@ -221,37 +230,64 @@ class QueryBinder:
 
     def _enclosed(self, node: Node, inner: Query, outer: NameScope) -> Query:
         scope = outer.over(self._names(inner.names, None))
-        source = Derived(scope.source.fields, inner)
-        scope.outputs += (Output(each.name, Reference(each, node), node) for each in source.fields)
-        query = Enclosed(source, scope.outputs, parsed=self._parsed, node=node, names=inner.names)
-        _add_tail(query, self.expressions(scope))
-        return query
+        source, location = SubqueryScan.of(inner, scope.source.fields), self.at(node)
+        scope.outputs += (Output(each.name, Reference(each, location), location) for each in source.fields)
+        terms = self.expressions(scope)
+        order = walk.with_keys(terms.order(node.args.get("order"), terms.sort_key), walk.without_aliases)
+        return self._as_query(self._sorted_and_limited(source, node, order, terms), node)
 
-    def _select(self, node: Node, outer: NameScope) -> Select:
-        args, source, names = node.args, None, Names()
+    def _select(self, node: Node, outer: NameScope) -> Query:
+        root: Operator = OneRow(())
+        args, names = node.args, Names()
         if args.get("from_"):
-            source, names = self._joins(self._item(args["from_"].this, outer), args.get("joins"), outer)
+            root, names = self._joins(self._item(args["from_"].this, outer), args.get("joins"), outer)
         scope = NameScope(self._parsed, outer, names, windows=args.get("windows") or ())
         terms, outputs = self.expressions(scope), scope.outputs
         for item in node.expressions:
             if not item.is_star:
                 outputs += terms.outputs(item)
             elif _ignores_outputs(node) and scope.star(item):
-                outputs.append(Output("", Literal(True), item))
+                outputs.append(Output("", Literal(True), self.at(item)))
             else:
                 outputs += terms.outputs(item)
-                check_width(self._parsed, outputs)  # Nested stars can double the width at each level.
-        query = Select(source, outputs, parsed=self._parsed, node=node, names=[x.name for x in outputs])
-        if distinct := args.get("distinct"):
-            on = distinct.args.get("on")
-            query.distinct = list(map(terms.sort_key, on.expressions if on else ()))
-        query.where = terms.clause(node, "where")
-        if group := args.get("group"):
-            query.group = list(map(terms.group_key, group.expressions))
-        query.having, query.qualify = terms.clause(node, "having"), terms.clause(node, "qualify")
-        _add_tail(query, terms)
-        query.has_aggregates, query.has_subqueries = terms.has_aggregates, terms.has_subqueries
+                check_width(outputs)  # Nested stars can double the width at each level.
+        # Any clause can add a call, so all are bound before the operators are stacked.
+        distinct, group = args.get("distinct"), args.get("group")
+        on = distinct.args.get("on") if distinct else None
+        distinct_keys = list(map(terms.sort_key, on.expressions)) if on else []
+        where = terms.clause(node, "where")
+        keys = list(map(terms.group_key, group.expressions)) if group else []
+        having, qualify = terms.clause(node, "having"), terms.clause(node, "qualify")
+        order = terms.order(args.get("order"), terms.sort_key)
+        aggregates = [each for each in terms.calls if not each.window]
+        windows = [each for each in terms.calls if each.window]
+
+        if where is not None:
+            root = Filter(root, where, self.at(args["where"]))
+        if group or aggregates or having is not None:
+            root = Aggregate(root, keys, aggregates, self.at(group or node), bool(group) and not keys)
+        if having is not None:
+            root = Filter(root, having, self.at(args["having"]))
+        if windows or qualify is not None:
+            root = Window(root, windows)
+        if qualify is not None:
+            root = Filter(root, qualify, self.at(args["qualify"]))
+        root = Project(root, outputs)
+        if distinct:
+            root = Distinct(root, distinct_keys)
+        query = self._as_query(self._sorted_and_limited(root, node, order, terms), node)
+        query.negative_position = terms.negative_position
         return query
+
+    def _sorted_and_limited(
+        self, root: Operator, node: Node, order: Sequence[Ordering], terms: ExpressionBinder
+    ) -> Operator:
+        if order:
+            root = Sort(root, order, self.at(node.args["order"]))
+        count, offset = terms.clause(node, "limit"), terms.clause(node, "offset")
+        if count is None and offset is None:
+            return root
+        return Limit(root, count, offset, self.at(node.args.get("limit")), self.at(node.args.get("offset")))
 
     # FROM.
     def _item(self, node: Node, outer: NameScope, lateral: NameScope | None = None) -> _Item:
@@ -272,26 +308,30 @@ class QueryBinder:
             else:
                 query = self.subquery(node, outer, "alias", "joins")
             names = self._names(query.names, alias)
-            _link(names.fields, query, range(len(query.names)))
-            item = Derived(names.fields, query, is_lateral=is_lateral), names
+            scan = SubqueryScan(names.fields, query, range(len(names.fields)), is_lateral=is_lateral)
+            item = _linked(scan), names
         return self._joins(item, node.args.get("joins"), outer)
 
     def _table(self, node: Node, scope: NameScope) -> _Item:
         alias, relation = node.args.get("alias"), node.this if node.this.key == "relation" else None
         if not (relation or node.args.get("db")) and (common := scope.common_table(node.this)):
             common.is_used, names = True, self._names(common.names, alias, node.name)
-            _link(names.fields, common.query, range(len(common.names)))
-            self.uses += common.query.outer
-            return Derived(names.fields, common.query, common), names
+            self.uses += self._outer_uses.get(common.query, ())
+            scan = SubqueryScan(names.fields, common.query, range(len(names.fields)), common=common)
+            return _linked(scan), names
         schema = relation.value if relation else named_table(self._parsed, node, self._catalog)
         columns = visible_names(schema, self._catalog)
         query = self._view(schema) if schema.view and self._expands_views else None
         names = self._names(columns, alias, label_of(schema), schema.name)
+        n_aliases = len(alias.columns) if alias else 0
         if query:
-            _link(names.fields, query, map(schema.column_names.index, columns))
-        if relation and "rows" in relation.args:  # It needs no session.
-            relation = None
-        table = Table(names.fields, schema, columns, len(alias.columns) if alias else 0, query, relation)
+            positions = list(map(schema.column_names.index, columns))
+            return _linked(SubqueryScan(names.fields, query, positions, schema, n_aliases)), names
+        table = Scan(names.fields, schema, columns, n_aliases)
+        if relation and "rows" in relation.args:
+            table = replace(table, rows=relation.args["rows"])
+        elif relation:
+            table = replace(table, is_served=True, session=session_key(relation))
         self.tables[node] = table
         return table, names
 
@@ -325,34 +365,41 @@ class QueryBinder:
     def _joins(self, first: _Item, nodes: Sequence[Node] | None, outer: NameScope) -> _Item:
         if not nodes:
             return first
-        before, left, joins = Names(), first[1], []  # `before` has the items before the last comma.
+        # A comma binds less tightly than JOIN. `listed` and `before` have the items before the last one.
+        listed: list[Operator] = []
+        before, left = Names(), first
         for node in nodes:
-            seen = before.joined(left)
-            item, right = self._item(node.this, outer, outer.over(seen))
+            seen = before.joined(left[1])
+            right = self._item(node.this, outer, outer.over(seen))
             if node.is_comma:
-                before, left, join = seen, right, Join(item, COMMA)
+                listed.append(left[0])
+                before, left = seen, right
             else:
-                join, left = self._join(node, item, left, right, outer.over(before))
-            joins.append(join)
-        return Joins(first[0], joins), before.joined(left)
+                left = self._join(node, left, right, outer.over(before))
+        source, *others = *listed, left[0]
+        for each in others:
+            source = Join(source, each, COMMA)
+        return source, before.joined(left[1])
 
-    def _join(
-        self, node: Node, item: Source, left: Names, right: Names, outer: NameScope
-    ) -> tuple[Join, Names]:
+    def _join(self, node: Node, first: _Item, second: _Item, outer: NameScope) -> _Item:
+        (source, left), (item, right) = first, second
         side, on, is_natural = node.text("side") or "INNER", node.args.get("on"), bool(node.text("method"))
         n_conditions = sum(map(bool, (on, node.args.get("using"), is_natural)))
         if n_conditions > 1 or (side != "INNER" and not n_conditions):
             raise self._parsed.error(node, "the join needs exactly one of ON, USING and NATURAL")
         both = left.joined(right)
         if on:
-            return Join(item, side, self.expressions(outer.over(both)).expression(on)), both
+            return Join(source, item, side, self.expressions(outer.over(both)).expression(on)), both
         using = [
             (a, b, Field(a.name, None, b.item) if side == "FULL" else b if side == "RIGHT" else a)
             for a, b in self._equated(node, left, right)
         ]
         others = (each for each in both.fields if not any(each in fields for fields in using))
         names = Names((*(merged for *_, merged in using), *others), both.tables)
-        return Join(item, side, None, using, is_natural), names
+        location = self.at(node)
+        equalities = [Reference(a, location) == Reference(b, location) for a, b, _ in using]
+        merged = list(map(Merged._make, using)) if side == "FULL" else []
+        return Join(source, item, side, walk.conjunction(equalities), merged), names
 
     def _equated(self, join: Node, left: Names, right: Names) -> list[tuple[Field, Field]]:
         """Return the columns that USING or NATURAL equates."""
@@ -372,17 +419,12 @@ class QueryBinder:
         return pairs
 
 
-def _link(fields: Sequence[Field], query: Query, positions: Iterable[int]) -> None:
-    """Record which output of its item's query each field is."""
-    if isinstance(query, Select):
-        for field, at in zip(fields, positions, strict=True):
-            field.definition = query.outputs[at]
-
-
-def _add_tail(query: Query, terms: ExpressionBinder) -> None:
-    node = query.node
-    query.order = terms.order(node.args.get("order"), terms.sort_key)
-    query.limit, query.offset = terms.clause(node, "limit"), terms.clause(node, "offset")
+def _linked(scan: SubqueryScan) -> SubqueryScan:
+    """Record which output of its query each field of a scan is."""
+    if outputs := scan.query.pipeline.outputs:
+        for field, at in zip(scan.fields, scan.positions, strict=True):
+            field.definition = outputs[at]
+    return scan
 
 
 def _ignores_outputs(select: Node) -> bool:

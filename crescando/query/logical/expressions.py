@@ -5,41 +5,91 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from msgspec import Struct
+
 from crescando.client.expressions.draws import DRAWS
 from crescando.client.expressions.expression import CLOCKS, Call, Expr, Literal, Ordering
-from crescando.errors import counted
+from crescando.errors import NotSupportedError, SqlError, counted
 from crescando.query.logical.plan import (
-    Aggregate,
+    Aggregation,
     Field,
     Frame,
     GroupingSet,
     Invocation,
+    Operand,
     Output,
+    Over,
     Query,
     Reference,
     Subquery,
-    Window,
 )
+from crescando.query.logical.refusals import routine_refusal, sequence_refusal
 from crescando.query.logical.scope import NameScope, find
 from crescando.query.sequence_functions import is_sequence_call, routine_of
 from crescando.query.translate import StatementTranslator, is_constant_query, output_name
 from crescando.sql.aggregates import AGGREGATES, ARRAY_OF_ROWS, SIGNATURES
-from crescando.sql.tree import COMPARISONS, GROUPINGS, QUERIES, Node
+from crescando.sql.tree import COMPARISONS, GROUPINGS, QUERIES, Node, Parsed
 
 _CLAUSES = ("over", "filter", "within")
 _HINTS = {"min": "; use least() for several", "max": "; use greatest() for several"}
 
 
-class ExpressionBinder(StatementTranslator):
-    """Binds expressions. It binds their subqueries with `query`, and adds each use of a field to `uses`."""
+class NodeLocation(Struct, eq=False):
+    """A `plan.Location`. Finding the offset takes a walk, so that is left until there is an error."""
 
-    has_aggregates = has_subqueries = False
+    _parsed: Parsed
+    _node: Node | None
+
+    def error(self, message: str, sqlstate: str = "42601") -> SqlError:
+        """See `Location.error`."""
+        return self._parsed.error(self._node, message, sqlstate)
+
+    def unsupported(self, message: str) -> NotSupportedError:
+        """See `Location.unsupported`."""
+        return self._parsed.unsupported(self._node, message)
+
+
+class Use(Struct, eq=False):
+    """A name or ``*`` that has resolved to a field."""
+
+    target: Field
+    node: Node
+    reference: Reference
+
+
+def session_key(node: Node) -> int | str | None:
+    """Return the parameter that has the session of a server's routine or relation."""
+    placeholder = node.args.get("session")
+    return placeholder.value if placeholder else None
+
+
+class ExpressionBinder(StatementTranslator):
+    """Binds expressions, and their subqueries with `query`. It adds to `uses` and to `Query.column_names`.
+
+    Attributes
+    ----------
+    calls : list of Aggregation
+        The aggregates and window functions so far.
+    negative_position : tuple or None
+        See `Query.negative_position`.
+    """
+
+    negative_position: tuple[NodeLocation, str] | None = None
 
     def __init__(
-        self, scope: NameScope, query: Callable[[Node, NameScope], Query], uses: list[Reference]
+        self,
+        scope: NameScope,
+        query: Callable[[Node, NameScope], Query],
+        uses: list[Use],
+        column_names: set[str],
     ) -> None:
         super().__init__(scope.parsed)
-        self.scope, self._query, self._uses = scope, query, uses
+        self.scope, self._query = scope, query
+        self._uses, self._column_names = uses, column_names
+        self.calls: list[Aggregation] = []
+
+    def _reference(self, target: Operand, node: Node) -> Reference:
+        return Reference(target, NodeLocation(self.parsed, node))
 
     def expression(self, node: Node) -> Expr:
         """Return a node as an expression over `Reference` objects, or raise `StatementError`."""
@@ -49,7 +99,9 @@ class ExpressionBinder(StatementTranslator):
         if key == "function":
             return self._call(node)
         if key == "routine":
-            return Reference(Invocation(key, self.listed(node.expressions)), node)
+            arguments = self.listed(node.expressions)
+            call = Invocation(key, arguments, node.value, session_key(node), refusal=routine_refusal(node))
+            return self._reference(call, node)
         if key in QUERIES and not is_constant_query(node):
             return self._subquery("VALUE", node)
         if key == "exists":
@@ -71,16 +123,20 @@ class ExpressionBinder(StatementTranslator):
 
     def outputs(self, item: Node) -> list[Output]:
         """Bind an item of a SELECT or RETURNING list."""
+        location = NodeLocation(self.parsed, item)
         if item.is_star:
-            return [Output(each.name, self._use(each, item), item) for each in self.scope.star(item)]
+            return [Output(each.name, self._use(each, item), location) for each in self.scope.star(item)]
         term = self.expression(item.unalias())
         named = term.target if item.key == "column" and isinstance(term, Reference) else None
-        return [Output(named.name if isinstance(named, (Field, Output)) else output_name(item), term, item)]
+        name = named.name if isinstance(named, (Field, Output)) else output_name(item)
+        return [Output(name, term, location, item.key == "alias")]
 
     def sort_key(self, node: Node) -> Expr:
         """Bind a key of ORDER BY or DISTINCT ON, where an output name takes precedence over a column."""
         output = self.scope.output(node.this) if node.key == "column" and not node.table else None
-        return Reference(output, node) if output else self._key(node, "ORDER BY")
+        if output and not (output.has_alias and output.name == node.name):
+            self._column_names.add(node.name)
+        return self._reference(output, node) if output else self._key(node, "ORDER BY")
 
     def group_key(self, node: Node) -> Expr | GroupingSet:
         """Bind an item of GROUP BY."""
@@ -99,52 +155,62 @@ class ExpressionBinder(StatementTranslator):
     def _key(self, node: Node, clause: str) -> Expr:
         """Bind a key, in which an integer is an output position."""
         term, outputs = self.expression(node), self.scope.outputs
+        is_negative = node.key == "neg" and node.this.key == "literal" and type(node.this.value) is int
+        if is_negative and node.parent.key in ("group", "ordered") and not self.negative_position:
+            problem = f"{clause} position {-node.this.value} is not an output column; use 1 to {len(outputs)}"
+            self.negative_position = NodeLocation(self.parsed, node), problem
         if node.key != "literal" or not isinstance(term, Literal) or type(term.value) is not int:
             return term
         if not 1 <= term.value <= len(outputs):
             problem = f"{clause} position {term.value} is not an output column; use 1 to {len(outputs)}"
             raise self._error(node, problem, "42P10")
-        return Reference(outputs[term.value - 1], node)
+        return self._reference(outputs[term.value - 1], node)
 
     def _use(self, field: Field, node: Node) -> Expr:
-        self._uses.append(reference := Reference(field, node))
+        reference = self._reference(field, node)
+        self._uses.append(Use(field, node, reference))
         return reference
 
     def _column(self, node: Node) -> Expr:
         found = self.scope.column(node)
+        self._column_names.add(node.name)
         if isinstance(found, Field):
             return self._use(found, node)
         # The alias of a string can be an argument that must be a literal, such as the unit of date_trunc.
         if found and isinstance(found.term, Literal) and type(found.term.value) is str:
-            return found.term if node.parent.key == "function" else Reference(found, node)
-        return Reference(found or Invocation(node.name.lower()), node)
+            return found.term if node.parent.key == "function" else self._reference(found, node)
+        return self._reference(found or Invocation(node.name.lower()), node)
 
     def _subquery(self, form: str, node: Node, tested: Node | None = None) -> Expr:
         operands = self.listed(tested.expressions if tested.key == "tuple" else [tested]) if tested else []
         query, width = self._query(node, self.scope), len(operands) if tested else 1
         if form != "EXISTS" and len(query.names) != width:
             raise self._error(node, f"the subquery must return {counted(width, 'column')}")
-        self.has_subqueries = True
-        return Reference(Subquery(form, query, operands), node)
+        return self._reference(Subquery(form, query, operands), node)
 
     def _call(self, node: Node) -> Expr:
         name = node.this
         if name in SIGNATURES or any(map(node.args.get, _CLAUSES)):
-            return Reference(self._aggregate(node), node)
+            self.calls.append(aggregation := self._aggregate(node))
+            return self._reference(aggregation, node)
         if name == "generate_series":
             raise self.parsed.unsupported(node, "generate_series() is not supported outside FROM")
         if name in ("unnest", ARRAY_OF_ROWS) and len(node.expressions) != 1:
             raise self._error(node, f"wrong number of arguments for {name}()", "42883")
         if name == ARRAY_OF_ROWS:
             return self._subquery("ARRAY", node.expressions[0])
-        if name == "unnest" or (is_sequence_call(node) and routine_of(self.parsed, node)):
-            return Reference(Invocation(name, self.listed(node.expressions)), node)
+        if is_sequence_call(node):
+            routine, arguments = routine_of(self.parsed, node), self.listed(node.expressions)
+            call = Invocation(name, arguments, routine, call_site=node.start, refusal=sequence_refusal(node))
+            return self._reference(call, node)
+        if name == "unnest":
+            return self._reference(Invocation(name, self.listed(node.expressions)), node)
         term = super().expression(node)
         if isinstance(term, Call) and (term.op in CLOCKS or term.op in DRAWS):
-            return Reference(Invocation(term.op), node)
+            return self._reference(Invocation(term.op), node)
         return term
 
-    def _aggregate(self, node: Node) -> Aggregate:
+    def _aggregate(self, node: Node) -> Aggregation:
         name, nodes, args = node.this, node.expressions, node.args
         if (entry := SIGNATURES.get(name)) is None:
             known = ", ".join(sorted(SIGNATURES))
@@ -164,8 +230,8 @@ class ExpressionBinder(StatementTranslator):
             if name in AGGREGATES:
                 raise self._error(node, f"{name}() takes one argument{_HINTS.get(name, '')}", "42883")
             raise self._error(node, f"wrong number of arguments for {name}()", "42883")
-        self.has_aggregates, keys = True, self.order(within)
-        return Aggregate(
+        keys = self.order(within)
+        return Aggregation(
             name,
             [*(each.term for each in keys), *self.listed(nodes)],
             is_distinct,
@@ -176,7 +242,7 @@ class ExpressionBinder(StatementTranslator):
             args.get("nulls") == "ignore nulls",
         )
 
-    def _window(self, node: Node) -> Window:
+    def _window(self, node: Node) -> Over:
         parts: dict[str, Any] = {}
         windows = self.scope.windows
         while True:
@@ -192,7 +258,7 @@ class ExpressionBinder(StatementTranslator):
                 raise self._error(base, f"there is no window {base.name!r}", "42704")
             node, windows = windows[n], windows[:n]
         keys, order = self.listed(parts.get("partition_by", ())), self.order(parts.get("order"))
-        return Window(keys, order, self._frame(parts["frame"]) if "frame" in parts else None)
+        return Over(keys, order, self._frame(parts["frame"]) if "frame" in parts else None)
 
     def _frame(self, node: Node) -> Frame:
         ends = node.args["low"], node.args["high"]

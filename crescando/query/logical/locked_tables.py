@@ -11,19 +11,21 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from crescando.errors import NotSupportedError
+from crescando.query.logical import walk
 from crescando.query.logical.plan import (
-    COMMA,
-    Derived,
-    Enclosed,
     Field,
-    Joins,
+    Join,
+    Leaf,
+    OneRow,
+    Operator,
     Output,
+    Project,
     Query,
     Reference,
-    Select,
+    Scan,
     SetOperation,
-    Source,
-    Table,
+    SubqueryScan,
+    Values,
 )
 from crescando.query.logical.volatility import is_repeatable
 from crescando.schema import ColumnDef, TableSchema
@@ -44,7 +46,8 @@ class LockedTable(NamedTuple):
 
 def refusal(query: Query, place: str, fix: str) -> NotSupportedError:
     """Return the error for a query whose locking clause cannot be executed."""
-    return query.parsed.unsupported(query.node, f"{query.node.value.sql} is not supported {place}; {fix}")
+    assert query.lock is not None
+    return query.location.unsupported(f"{query.lock.sql} is not supported {place}; {fix}")
 
 
 class Identities:
@@ -61,55 +64,61 @@ class Identities:
         If false, they are whole rows, so that a change can be detected without running the query again.
     """
 
-    def __init__(self, query: Query) -> None:
+    def __init__(self, query: Query, *, is_postgres: bool) -> None:
+        assert query.lock is not None
+        self._is_postgres = is_postgres
         self._root, self.is_repeatable = query, is_repeatable(query)
         self.tables: list[LockedTable] = []
         self.columns: list[ColumnDef] = []
-        self._unmatched = {name.lower() for name in query.node.value.tables}
-        self.query = self._query(query, query.node.value, is_optional=False)
+        self._unmatched = {name.lower() for name in query.lock.tables}
+        self.query = self._query(query, query.lock, is_optional=False)
         if self._unmatched:
             name = min(self._unmatched)
-            if query.parsed.source:
-                problem = f'relation "{name}" in {query.node.value.sql} clause not found in FROM clause'
-                raise query.parsed.error(query.node, problem, "42P01")
+            if is_postgres:
+                problem = f'relation "{name}" in {query.lock.sql} clause not found in FROM clause'
+                raise query.location.error(problem, "42P01")
             raise refusal(query, f"for {name!r}", "name an item of FROM")
 
     def _query(self, query: Query, lock: RowLock, *, is_optional: bool) -> Query:
         start, fix = len(self.columns), "lock the rows in a query of their own"
-        if isinstance(query, SetOperation):
-            for each in query.operands:
+        pipeline = query.pipeline
+        if isinstance(query.root, SetOperation):
+            for each in query.root.operands:
                 self._query(each, lock, is_optional=is_optional)
             if self.columns[start:]:
                 raise refusal(self._root, "with UNION, INTERSECT or EXCEPT", fix)
-        if not isinstance(query, Select | Enclosed) or query.source is None:
+        if isinstance(pipeline.source, SetOperation | Values | OneRow):
             return query
-        if query is not self._root and isinstance(own := query.node.value, RowLock):
+        if query is not self._root and isinstance(own := query.lock, RowLock):
             if own.clauses or own.tables or own.strength < lock.strength:
                 raise refusal(self._root, "above a subquery with a different locking clause", "remove one")
             return query
-        source: Source
-        if isinstance(query, Enclosed):
-            source, fields = self._through(query.source, query.source.query, lock, is_optional=is_optional)
+        source = pipeline.source
+        if not pipeline.project and isinstance(source, SubqueryScan):
+            source, fields = self._through(source, lock, is_optional=is_optional)
         else:
-            source, fields = self._source(query.source, lock, is_optional=is_optional)
-            if fields and combines_rows(query):
+            source, fields = self._source(source, lock, is_optional=is_optional)
+            if fields and pipeline.combines_rows:
                 raise refusal(self._root, "with DISTINCT, GROUP BY or an aggregate", fix)
-        names = [each.name for each in self.columns[start:]]
-        added = [Output(x, Reference(y, query.node), query.node) for x, y in zip(names, fields, strict=True)]
-        return replace(query, source=source, outputs=[*query.outputs, *added], names=[*query.names, *names])
+        root = query.root
+        if project := pipeline.project:
+            pairs = zip(self.columns[start:], fields, strict=True)
+            added = [Output(x.name, Reference(y, query.location), query.location) for x, y in pairs]
+            root = walk.replaced(root, project, Project(project.input, [*project.outputs, *added]))
+        return query.with_root(walk.replaced(root, pipeline.source, source))
 
-    def _source(self, source: Source, clause: RowLock, *, is_optional: bool) -> tuple[Source, list[Field]]:
+    def _source(
+        self, source: Operator, clause: RowLock, *, is_optional: bool
+    ) -> tuple[Operator, list[Field]]:
         """Return an item of FROM that provides the identities, and their fields."""
-        if isinstance(source, Joins):
-            is_optional |= any(each.side in ("RIGHT", "FULL") for each in source.joins)
-            first, fields = self._source(source.first, clause, is_optional=is_optional)
-            joins = []
-            for join in source.joins:
-                is_outer = join.side not in ("INNER", COMMA)
-                item, further = self._source(join.item, clause, is_optional=is_optional or is_outer)
-                joins.append(replace(join, item=item))
-                fields += further
-            return Joins(first, joins), fields
+        if isinstance(source, Join):
+            is_optional |= source.side in ("RIGHT", "FULL")
+            left, fields = self._source(source.left, clause, is_optional=is_optional)
+            right, further = self._source(
+                source.right, clause, is_optional=is_optional or source.side == "LEFT"
+            )
+            return replace(source, left=left, right=right), fields + further
+        assert isinstance(source, Leaf)
         label = source.fields[0].label or ""
         is_named = label.lower() in map(str.lower, clause.tables)
         if is_named:
@@ -117,41 +126,36 @@ class Identities:
         if (lock := clause.of(label)) is None:
             return source, []
         match source:
-            case Table(query=Query() as inner) | Derived(query=inner, common=None):
-                return self._through(source, inner, lock, is_optional=is_optional)
-            case Derived() if is_named or not self._root.parsed.source:
+            case SubqueryScan(common=None):
+                return self._through(source, lock, is_optional=is_optional)
+            case SubqueryScan() if is_named or not self._is_postgres:
                 raise refusal(self._root, "for a WITH query", "move the clause into that query")
-            case Table() if not is_system_table(source.schema):
+            case Scan() if not is_system_table(source.schema):
                 names = identity_columns(source.schema)
                 if not self.is_repeatable:
-                    names = tuple(dict.fromkeys((*names, *source.columns)))
+                    names = tuple(dict.fromkeys((*names, *source.names)))
                 self.tables.append(LockedTable(source.schema, lock, is_optional, names))
                 return self._table(source, names)
         return source, []
 
-    def _table(self, table: Table, names: tuple[str, ...]) -> tuple[Table, list[Field]]:
+    def _table(self, table: Scan, names: tuple[str, ...]) -> tuple[Scan, list[Field]]:
         schema, first = table.schema, table.fields[0]
-        fields = dict(zip(table.columns, table.fields, strict=True))
+        fields = dict(zip(table.names, table.fields, strict=True))
         for name in names:
             fields.setdefault(name, Field(name, first.label, first.item))  # A view may not use the column.
             output = f"\0identity {len(self.columns)} {schema.name}.{name}"
             self.columns.append(ColumnDef(output, schema.column(name).type))
-        table = replace(table, fields=list(fields.values()), columns=list(fields))
+        table = replace(table, fields=list(fields.values()), names=list(fields))
         return table, [fields[name] for name in names]
 
     def _through(
-        self, item: Table | Derived, query: Query, lock: RowLock, *, is_optional: bool
-    ) -> tuple[Source, list[Field]]:
+        self, item: SubqueryScan, lock: RowLock, *, is_optional: bool
+    ) -> tuple[Operator, list[Field]]:
         start, first = len(self.columns), item.fields[0]
-        query = self._query(query, lock, is_optional=is_optional)
+        query = self._query(item.query, lock, is_optional=is_optional)
         added = self.columns[start:]
         fields = [Field(each.name, first.label, first.item) for each in added]
-        if isinstance(item, Table):
-            view = replace(item.schema, columns=(*item.schema.columns, *added))
-            item = replace(item, schema=view, columns=[*item.columns, *(each.name for each in added)])
-        return replace(item, query=query, fields=[*item.fields, *fields]), fields
-
-
-def combines_rows(select: Select) -> bool:
-    """Return whether a row of the result can stand for several rows of FROM."""
-    return select.has_aggregates or any(x is not None for x in (select.distinct, select.group, select.having))
+        if item.view:
+            item = replace(item, view=replace(item.view, columns=(*item.view.columns, *added)))
+        positions = [*item.positions, *range(len(item.query.names), len(query.names))]
+        return replace(item, query=query, fields=[*item.fields, *fields], positions=positions), fields

@@ -1,16 +1,17 @@
-"""The nodes of a logical plan.
+"""The operators of a logical plan, and the columns that connect them.
 
-An expression is an `Expr` whose columns are all `Reference` objects. An executor replaces those with its own
-operands through `substituted`. Types can depend on the values of parameters, so the expression binder
-assigns them afterwards. The uses of a view or WITH query share its plan, which nothing may change.
+A column is an object that one operator defines; its name is only a label. An expression is an `Expr` whose
+columns are all `Reference` objects, which an executor replaces with its own operands through `substituted`.
+`query.typer` gives each column its type. Operators are immutable: a rewrite gives a `Query` a new root.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import NamedTuple
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import NamedTuple, Protocol, Self, TypeVar
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from crescando.client.expressions.exact import fold
 from crescando.client.expressions.expression import (
@@ -23,13 +24,26 @@ from crescando.client.expressions.expression import (
     connect,
     identity_of,
 )
+from crescando.engine.statement.shape import Column as ColumnValues
+from crescando.errors import NotSupportedError, SqlError
 from crescando.schema import TableSchema
-from crescando.sql.tree import Node, Parsed
+from crescando.sql.routines import Routine
+from crescando.sql.tree import RowLock
+
+
+class Location(Protocol):
+    """A place in a statement or view. This is all that a plan keeps of the syntax."""
+
+    def error(self, message: str, sqlstate: str = "42601") -> SqlError:
+        """Return an error with a caret here."""
+
+    def unsupported(self, message: str) -> NotSupportedError:
+        """Return the error for a missing feature, with a caret here."""
 
 
 # Operands.
 class Field(Struct, eq=False):
-    """A column of a FROM item. Items are numbered in the order in which they are bound."""
+    """A column of a leaf operator, its *item*. Items are numbered in the order in which they are bound."""
 
     name: str
     label: str | None
@@ -42,11 +56,12 @@ class Field(Struct, eq=False):
 
 
 class Output(Struct, eq=False):
-    """An item of a SELECT or RETURNING list, or one column of ``*``."""
+    """A column of a `Project`. To the operators below that, it stands for its expression."""
 
     name: str
     term: Expr
-    node: Node
+    location: Location
+    has_alias: bool = False
 
     def __repr__(self) -> str:
         return f"{self.name}@{id(self)}"
@@ -60,7 +75,7 @@ class Frame(NamedTuple):
     exclusion: str
 
 
-class Window(NamedTuple):
+class Over(NamedTuple):
     """An OVER clause, with the clauses of the named windows that it extends."""
 
     partition: Sequence[Expr]
@@ -68,8 +83,8 @@ class Window(NamedTuple):
     frame: Frame | None
 
 
-class Aggregate(Struct, eq=False):
-    """A call of an aggregate or window function. The sort key of WITHIN GROUP is its first argument."""
+class Aggregation(Struct, eq=False):
+    """A column of an `Aggregate` or a `Window`. The sort key of WITHIN GROUP is its first argument."""
 
     name: str
     arguments: Sequence[Expr]
@@ -77,7 +92,7 @@ class Aggregate(Struct, eq=False):
     filter: Expr | None
     order: Sequence[Ordering]
     within: Sequence[Ordering]
-    window: Window | None
+    window: Over | None
     ignores_nulls: bool
 
 
@@ -86,6 +101,14 @@ class Invocation(Struct, eq=False):
 
     name: str
     arguments: Sequence[Expr] = ()
+    routine: Routine | None = None
+    """The function of a routine or a sequence call. The `name` of the former is "routine"."""
+    session: int | str | None = None
+    """The parameter that has the routine's session."""
+    call_site: int = -1
+    """Equal for the copies of one sequence call, which take a single value."""
+    refusal: str = ""
+    """The error for a call that DuckDB would make for the wrong rows, or in the wrong order."""
 
 
 class Subquery(Struct, eq=False):
@@ -99,16 +122,16 @@ class Subquery(Struct, eq=False):
         return f"{self.form}@{id(self)}"
 
 
-Operand = Field | Output | Aggregate | Invocation | Subquery
+Operand = Field | Output | Aggregation | Invocation | Subquery
 
 
 class Reference(ColumnName):
     """A use of an operand. One that an expression repeats, as BETWEEN does, is still a single use."""
 
-    __slots__ = ("node", "target")
+    __slots__ = ("location", "target")
 
-    def __init__(self, target: Operand, node: Node) -> None:
-        self.name, self.target, self.node = "", target, node
+    def __init__(self, target: Operand, location: Location) -> None:
+        self.name, self.target, self.location = "", target, location
         self.depth = self.size = 1
 
     def __repr__(self) -> str:
@@ -129,15 +152,15 @@ def meaning_of(output: Output) -> str:
                 return f"{items} {identity_of(term)}"
 
 
-def substituted(term: Expr, replace: Callable[[Reference], Expr]) -> Expr:
+def substituted(term: Expr, replacement: Callable[[Reference], Expr]) -> Expr:
     """Return an expression as if the replacement of each reference had been written in its place."""
     if type(term) is Reference:
-        return replace(term)
+        return replacement(term)
     if type(term) is InList:
-        return InList(substituted(term.term, replace), term.values)
+        return InList(substituted(term.term, replacement), term.values)
     if type(term) is not Call:
         return term
-    op, args = term.op, [substituted(each, replace) for each in term.args]
+    op, args = term.op, [substituted(each, replacement) for each in term.args]
     if op in ("and", "or"):
         return connect(op, *args)
     match args:
@@ -148,20 +171,93 @@ def substituted(term: Expr, replace: Callable[[Reference], Expr]) -> Expr:
     return Call(op, tuple(args), term.target)
 
 
-# The items of FROM.
-class Table(Struct, eq=False):
-    """A stored or system table, or a view."""
+def arguments(operand: Operand) -> Sequence[Expr]:
+    """Return the expressions that an operand evaluates in its own query."""
+    if isinstance(operand, Field):
+        return []
+    if isinstance(operand, Invocation):
+        return operand.arguments
+    if isinstance(operand, Subquery):
+        return [*operand.tested, *operand.query.outer]
+    if isinstance(operand, Output):
+        return [operand.term]
+    found = [*operand.arguments, operand.filter, *(each.term for each in operand.order)]
+    if window := operand.window:
+        found += [*window.partition, *(each.term for each in window.order)]
+        if window.frame:
+            found += (offset for offset, _ in window.frame.bounds)
+    return [each for each in found if each is not None]
+
+
+def operands(expressions: Iterable[Expr]) -> list[Operand]:
+    """Return the operands of expressions, with those of their `arguments`."""
+    found: dict[Operand, None] = {}
+    pending = list(expressions)[::-1]
+    while pending:
+        term = pending.pop()
+        if not isinstance(term, Reference):
+            pending += reversed(term.children())
+        elif term.target not in found:
+            found[term.target] = None
+            pending += reversed(arguments(term.target))
+    return list(found)
+
+
+class GroupingSet(NamedTuple):
+    """A key of an `Aggregate` that lists others. `kind` is a key of `tree.GROUPINGS`."""
+
+    kind: str
+    items: Sequence[Expr | GroupingSet]
+
+
+def group_keys(items: Sequence[Expr | GroupingSet]) -> list[Expr]:
+    """Return the expressions of all grouping sets."""
+    keys = []
+    for each in items:
+        keys += group_keys(each.items) if isinstance(each, GroupingSet) else [each]
+    return keys
+
+
+# Operators.
+class Operator(Struct, eq=False, frozen=True):
+    """Produces rows."""
+
+    def columns(self) -> Sequence[Field | Output]:
+        """Return the columns of its rows, without those that an `Aggregate` or a `Window` adds."""
+        raise NotImplementedError
+
+    def terms(self) -> Sequence[Expr]:
+        """Return its own expressions."""
+        return ()
+
+
+class Leaf(Operator, frozen=True):
+    """An operator without an input in its own query."""
 
     fields: Sequence[Field]
+
+    def columns(self) -> Sequence[Field]:
+        return self.fields
+
+
+class OneRow(Leaf, frozen=True):
+    """The input of a query without tables. It has no fields."""
+
+
+class Scan(Leaf, frozen=True):
+    """Reads a stored or system table, or a view that counts as a table."""
+
     schema: TableSchema
-    columns: Sequence[str]
-    """The column behind each field."""
-    n_aliases: int
+    names: Sequence[str]
+    """The table's column behind each field."""
+    n_aliases: int = 0
     """The number of fields that an alias has named by their position."""
-    query: Query | None = None
-    """That of a view, unless views count as tables."""
-    relation: Node | None = None
-    """For a server's relation, the node that has the parameter of its session."""
+    is_served: bool = False
+    """Whether a server supplies the rows."""
+    session: int | str | None = None
+    """The parameter that has that server's session."""
+    rows: Mapping[str, ColumnValues] | None = None
+    """The rows of a table that exists only in this plan."""
 
 
 class CommonTable(Struct, eq=False):
@@ -174,107 +270,295 @@ class CommonTable(Struct, eq=False):
     is_used: bool = False
 
 
-class Derived(Struct, eq=False):
-    """A subquery, or a use of a WITH query."""
+class SubqueryScan(Leaf, frozen=True):
+    """Reads a subquery, a view or a WITH query. Each use has fields of its own, but they share the query."""
 
-    fields: Sequence[Field]
     query: Query
+    positions: Sequence[int]
+    """The query's column behind each field."""
+    view: TableSchema | None = None
+    n_aliases: int = 0
+    """For a view, as in `Scan`."""
     common: CommonTable | None = None
     is_lateral: bool = False
 
+    @classmethod
+    def of(cls, query: Query, fields: Sequence[Field] | None = None) -> Self:
+        """Return a scan of all columns of a query, by default as new fields."""
+        fields = fields or [Field(name, "", 0) for name in query.names]
+        return cls(fields, query, range(len(fields)))
 
-class Series(Struct, eq=False):
+
+class Series(Leaf, frozen=True):
     """A call of ``generate_series``."""
 
-    fields: Sequence[Field]
     bounds: Sequence[Expr]
 
-
-COMMA = ","
-"""The side of a join that is written as a comma, which binds less tightly than the others."""
-
-
-class Join(Struct, eq=False):
-    """Joins an item to those before it. `side` is INNER, LEFT, RIGHT, FULL or `COMMA`."""
-
-    item: Source
-    side: str
-    on: Expr | None = None
-    using: Sequence[tuple[Field, Field, Field]] = ()
-    """The left, the right and the merged column of each name."""
-    is_natural: bool = False
+    def terms(self) -> Sequence[Expr]:
+        return self.bounds
 
 
-class Joins(Struct, eq=False):
-    """Several items."""
+class Values(Leaf, frozen=True):
+    """A list of rows. It is the root of its query."""
 
-    first: Source
-    joins: Sequence[Join]
+    rows: Sequence[Sequence[Expr]]
 
-
-Source = Table | Derived | Series | Joins
-
-
-# Queries.
-class Query(Struct, eq=False, kw_only=True):
-    """What all queries have. Only a `Select` or an `Enclosed` has clauses."""
-
-    parsed: Parsed
-    """The statement or view that contains it."""
-    node: Node
-    names: Sequence[str]
-    outer: Sequence[Reference] = ()
-    """Its uses of the columns of enclosing queries, at any depth."""
-    common: Sequence[CommonTable] = ()
-    may_recurse: bool = False
-    order: Sequence[Ordering] = ()
-    limit: Expr | None = None
-    offset: Expr | None = None
-
-    @property
-    def has_tail(self) -> bool:
-        """Whether it has ORDER BY, LIMIT or OFFSET."""
-        return bool(self.order) or self.limit is not None or self.offset is not None
+    def terms(self) -> Sequence[Expr]:
+        return [term for row in self.rows for term in row]
 
 
-class GroupingSet(NamedTuple):
-    """An item of GROUP BY that lists others. `kind` is a key of `tree.GROUPINGS`."""
-
-    kind: str
-    items: Sequence[Expr | GroupingSet]
-
-
-class Select(Query, eq=False):
-    """A SELECT. A key that names an output, or gives its position, refers to that `Output`."""
-
-    source: Source | None
-    outputs: Sequence[Output]
-    distinct: Sequence[Expr] | None = None
-    """The keys of DISTINCT ON, which are none for plain DISTINCT."""
-    where: Expr | None = None
-    group: Sequence[Expr | GroupingSet] | None = None
-    """Empty for GROUP BY ALL."""
-    having: Expr | None = None
-    qualify: Expr | None = None
-    has_aggregates: bool = False
-    has_subqueries: bool = False
-
-
-class SetOperation(Query, eq=False):
-    """A chain of operators such as UNION ALL, which apply from left to right."""
+class SetOperation(Leaf, frozen=True):
+    """Combines queries from left to right, by `operators` such as UNION ALL. It is the root of its query."""
 
     operands: Sequence[Query]
     operators: Sequence[str]
 
 
-class Values(Query, eq=False):
-    """A list of rows."""
-
-    rows: Sequence[Sequence[Expr]]
+COMMA = ","
+"""The side of a cross join in which the conditions of the right input can read the left one."""
 
 
-class Enclosed(Query, eq=False):
-    """A query in parentheses, or the clauses around one that is not a SELECT."""
+class Merged(NamedTuple):
+    """A column of USING in a full join, which has the value of whichever side is not NULL."""
 
-    source: Derived
+    left: Field
+    right: Field
+    field: Field
+
+
+class Join(Operator, frozen=True):
+    """Joins leaves or other joins. `side` is INNER, LEFT, RIGHT, FULL or `COMMA`."""
+
+    left: Operator
+    right: Operator
+    side: str
+    on: Expr | None = None
+    merged: Sequence[Merged] = ()
+
+    def columns(self) -> Sequence[Field | Output]:
+        return [*self.left.columns(), *self.right.columns(), *(each.field for each in self.merged)]
+
+    def terms(self) -> Sequence[Expr]:
+        return [] if self.on is None else [self.on]
+
+
+class Unary(Operator, frozen=True):
+    """An operator with one input."""
+
+    input: Operator
+
+    def columns(self) -> Sequence[Field | Output]:
+        return self.input.columns()
+
+
+class Filter(Unary, frozen=True):
+    """Keeps the rows for which a condition is true."""
+
+    condition: Expr
+    location: Location
+
+    def terms(self) -> Sequence[Expr]:
+        return [self.condition]
+
+
+class Aggregate(Unary, frozen=True):
+    """Returns one row per group. The operators above it can use its keys and its calls."""
+
+    keys: Sequence[Expr | GroupingSet]
+    calls: Sequence[Aggregation]
+    location: Location
+    infers_keys: bool = False
+    """Whether the keys are the outputs without aggregates, as in GROUP BY ALL."""
+
+    def terms(self) -> Sequence[Expr]:
+        return group_keys(self.keys)
+
+    @property
+    def has_keys(self) -> bool:
+        """Whether it has a GROUP BY clause."""
+        return bool(self.keys) or self.infers_keys
+
+    @property
+    def sets(self) -> list[GroupingSet]:
+        """The keys that are grouping sets."""
+        return [each for each in self.keys if isinstance(each, GroupingSet)]
+
+
+class Window(Unary, frozen=True):
+    """Adds the results of window functions to each row."""
+
+    calls: Sequence[Aggregation]
+
+
+class Project(Unary, frozen=True):
+    """Computes the columns of a query. The keys of a `Distinct` or `Sort` above it can also use its input."""
+
     outputs: Sequence[Output]
+
+    def columns(self) -> Sequence[Output]:
+        return self.outputs
+
+    def terms(self) -> Sequence[Expr]:
+        return [each.term for each in self.outputs]
+
+
+class Distinct(Unary, frozen=True):
+    """Removes duplicate rows or, given keys, keeps the row of each key that the `Sort` above puts first."""
+
+    keys: Sequence[Expr] = ()
+
+    def terms(self) -> Sequence[Expr]:
+        return self.keys
+
+
+class Sort(Unary, frozen=True):
+    """Orders the rows."""
+
+    keys: Sequence[Ordering]
+    location: Location
+
+    def terms(self) -> Sequence[Expr]:
+        return [each.term for each in self.keys]
+
+
+class Limit(Unary, frozen=True):
+    """Skips `offset` rows, and returns the next `count`. At least one of the two is given."""
+
+    count: Expr | None
+    offset: Expr | None
+    count_location: Location
+    offset_location: Location
+
+    def terms(self) -> Sequence[Expr]:
+        return [each for each in (self.count, self.offset) if each is not None]
+
+
+class With(Unary, frozen=True):
+    """Defines WITH queries for its input."""
+
+    tables: Sequence[CommonTable]
+    may_recurse: bool = False
+
+
+def operators(root: Operator) -> list[Operator]:
+    """Return the operators of one query, each after its inputs, and from left to right."""
+    found, pending = [], [root]
+    while pending:
+        found.append(operator := pending.pop())
+        if isinstance(operator, Unary):
+            pending.append(operator.input)
+        elif isinstance(operator, Join):
+            pending += operator.left, operator.right
+    return found[::-1]
+
+
+# Queries.
+_U = TypeVar("_U", bound=Unary)
+
+
+class Pipeline:
+    """Finds the operators of a query by their role, for the executors, which run them in one step.
+
+    They must be stacked in this order; any other needs a `SubqueryScan` in between. Without a `project`,
+    the `source` is another query, which is at most sorted and limited.
+    """
+
+    def __init__(self, root: Operator) -> None:
+        self.source = root
+        self.with_ = self._take(With)
+        self.limit = self._take(Limit)
+        self.sort = self._take(Sort)
+        self.distinct = self._take(Distinct)
+        self.project = self._take(Project)
+        self.window_filter = self._take(Filter, above=Window)
+        self.window = self._take(Window)
+        self.group_filter = self._take(Filter, above=Aggregate)
+        self.aggregate = self._take(Aggregate)
+        self.row_filter = self._take(Filter)
+        if isinstance(self.source, Unary):
+            raise TypeError(f"a {type(self.source).__name__} in this place needs a query of its own")
+
+    def _take(self, kind: type[_U], above: type[Operator] = Operator) -> _U | None:
+        operator = self.source
+        if type(operator) is not kind or not isinstance(operator.input, above):
+            return None
+        self.source = operator.input
+        return operator
+
+    @property
+    def outputs(self) -> Sequence[Output]:
+        """The columns that it computes."""
+        return self.project.outputs if self.project else ()
+
+    @property
+    def calls(self) -> list[Aggregation]:
+        """Its aggregates and window functions."""
+        return [call for each in (self.aggregate, self.window) if each for call in each.calls]
+
+    @property
+    def combines_rows(self) -> bool:
+        """Whether a row of the result can depend on several rows of the source."""
+        return bool(self.aggregate or self.window or self.distinct)
+
+    @property
+    def only_filters(self) -> bool:
+        """Whether it does no more than join, filter and project."""
+        return bool(self.project) and not (self.combines_rows or self.sort or self.limit or self.with_)
+
+
+class Query(Struct, eq=False):
+    """A subtree that is used as a whole: a statement, a subquery, a view or a WITH query."""
+
+    root: Operator
+    location: Location
+    outer: Sequence[Reference] = ()
+    """Its uses of the columns of enclosing queries, at any depth."""
+    is_nested: bool = False
+    """Whether it is only a part of its statement or view."""
+    lock: RowLock | None = None
+    negative_position: tuple[Location, str] | None = None
+    """The error that a read reports for a key such as -1. DuckDB's path takes the key as a constant."""
+    column_names: frozenset[str] = frozenset()
+    """For the outermost query, the names that would refer to a column of exactly that name."""
+    _pipeline: Pipeline | None = None
+    _operands: Sequence[Operand] | None = None
+
+    def __repr__(self) -> str:
+        return f"query@{id(self)}"
+
+    def rewrite(self, root: Operator) -> None:
+        """Replace the operators for all uses of the query."""
+        if root is not self.root:
+            self.root, self._pipeline, self._operands = root, None, None
+
+    def with_root(self, root: Operator) -> Query:
+        """Return a copy with other operators."""
+        return replace(self, root=root, _pipeline=None, _operands=None)
+
+    @property
+    def names(self) -> list[str]:
+        """The names of its columns."""
+        return [each.name for each in self.root.columns()]
+
+    @property
+    def pipeline(self) -> Pipeline:
+        """Its operators by role."""
+        if self._pipeline is None:
+            self._pipeline = Pipeline(self.root)
+        return self._pipeline
+
+    def terms(self) -> list[Expr]:
+        """Return the expressions of its own operators."""
+        return [term for each in reversed(operators(self.root)) for term in each.terms()]
+
+    @property
+    def operands(self) -> Sequence[Operand]:
+        """The operands of its `terms`."""
+        if self._operands is None:
+            self._operands = operands(self.terms())
+        return self._operands
+
+    @property
+    def subqueries(self) -> list[Subquery]:
+        """The subqueries among its `operands`."""
+        return [each for each in self.operands if type(each) is Subquery]

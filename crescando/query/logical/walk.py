@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -18,40 +19,98 @@ from crescando.client.expressions.expression import (
     connect,
     with_children,
 )
+from crescando.client.expressions.parameters import placeholders
 from crescando.query.logical import plan
 from crescando.sql.tree import COMPARISON_SYMBOLS
 
 Convert = Callable[[Expr], Expr]
-Item = plan.Table | plan.Derived | plan.Series
 GroupItem = Expr | plan.GroupingSet
 
 
-def items(source: plan.Source | None) -> list[Item]:
-    """Return the tables, subqueries and functions of a FROM clause."""
-    if isinstance(source, plan.Joins):
-        return [*items(source.first), *(item for join in source.joins for item in items(join.item))]
-    return [] if source is None else [source]
+def leaves(root: plan.Operator) -> list[plan.Leaf]:
+    """Return the leaves of one query, from left to right."""
+    return [each for each in plan.operators(root) if isinstance(each, plan.Leaf)]
 
 
-def with_own_items(source: plan.Source) -> plan.Source:
-    """Return a copy of a FROM clause, whose items can be changed without affecting other queries."""
-    if not isinstance(source, plan.Joins):
-        return replace(source)
-    joins = [replace(each, item=with_own_items(each.item)) for each in source.joins]
-    return plan.Joins(with_own_items(source.first), joins)
+def scans(root: plan.Query) -> list[plan.Scan]:
+    """Return the scans of tables at any depth."""
+    return [leaf for each in queries(root) for leaf in leaves(each.root) if isinstance(leaf, plan.Scan)]
 
 
-def source_of(query: plan.Query) -> plan.Source | None:
-    """Return the FROM clause of any query."""
-    return query.source if isinstance(query, plan.Select | plan.Enclosed) else None
+def transformed(root: plan.Operator, convert: Callable[[plan.Operator], plan.Operator]) -> plan.Operator:
+    """Convert the operators of one query, each after its inputs. Unchanged subtrees keep their identity."""
+    done: list[plan.Operator] = []
+    for operator in plan.operators(root):
+        if isinstance(operator, plan.Unary):
+            if (source := done.pop()) is not operator.input:
+                operator = replace(operator, input=source)
+        elif isinstance(operator, plan.Join):
+            right, left = done.pop(), done.pop()
+            if left is not operator.left or right is not operator.right:
+                operator = replace(operator, left=left, right=right)
+        done.append(convert(operator))
+    return done[0]
 
 
-def group_keys(group: Sequence[GroupItem] | None) -> list[Expr]:
-    """Return the expressions of a GROUP BY clause, from all its grouping sets."""
-    keys = []
-    for each in group or ():
-        keys += group_keys(each.items) if isinstance(each, plan.GroupingSet) else [each]
-    return keys
+def replaced(root: plan.Operator, old: plan.Operator, new: plan.Operator) -> plan.Operator:
+    """Return a tree in which one subtree is replaced."""
+    return transformed(root, lambda each: new if each is old else each)
+
+
+def filtered(source: plan.Operator, tests: Sequence[Expr], location: plan.Location) -> plan.Operator:
+    """Return the rows that pass all tests. Adjacent filters become one."""
+    if not tests:
+        return source
+    if isinstance(source, plan.Filter):
+        return replace(source, condition=connect("and", source.condition, *tests))
+    return plan.Filter(source, connect("and", *tests), location)
+
+
+def with_row_filter(query: plan.Query, tests: Sequence[Expr]) -> plan.Operator:
+    """Return the operators of a query with further conditions on the rows of its source."""
+    rows = query.pipeline.row_filter or query.pipeline.source
+    return replaced(query.root, rows, filtered(rows, tests, query.location))
+
+
+def tests_of(operator: plan.Filter | plan.Join | None) -> list[Expr]:
+    """Return the conjuncts of a filter or join, if there is one."""
+    return [each for term in operator.terms() for each in conjuncts(term)] if operator else []
+
+
+class JoinStep(NamedTuple):
+    """Joins an operator to the result of the steps before it."""
+
+    item: plan.Operator
+    is_left: bool
+    conditions: Sequence[Expr]
+
+
+def join_steps(source: plan.Operator) -> list[JoinStep] | None:
+    """Return inner and left joins as a sequence; None if a right or full join prevents that."""
+    steps: list[JoinStep] = []
+    while isinstance(source, plan.Join):
+        if source.side in ("INNER", "LEFT"):
+            steps.append(JoinStep(source.right, source.side == "LEFT", tests_of(source)))
+        elif source.side == plan.COMMA and (further := join_steps(source.right)):
+            steps += reversed(further)
+        else:
+            return None
+        source = source.left
+    return [JoinStep(source, False, ()), *reversed(steps)]
+
+
+def joined(source: plan.Operator, steps: Iterable[JoinStep]) -> plan.Operator:
+    """Apply join steps to a source."""
+    for each in steps:
+        source = plan.Join(
+            source, each.item, "LEFT" if each.is_left else "INNER", conjunction(each.conditions)
+        )
+    return source
+
+
+def is_dependent(leaf: plan.Leaf) -> bool:
+    """Return whether a leaf may read the leaves to its left."""
+    return bool(leaf.query.outer if isinstance(leaf, plan.SubqueryScan) else fields(leaf.terms()))
 
 
 def conditions(predicate: Expr | None) -> list[Expr]:
@@ -64,116 +123,65 @@ def conjunction(parts: Sequence[Expr]) -> Expr | None:
     return connect("and", *parts) if parts else None
 
 
-def _source_terms(source: plan.Source | None, query: plan.Query) -> Iterator[Expr | None]:
-    if isinstance(source, plan.Series):
-        yield from source.bounds
-    elif isinstance(source, plan.Joins):
-        yield from _source_terms(source.first, query)
-        for join in source.joins:
-            yield from _source_terms(join.item, query)
-            yield join.on
-            yield from (plan.Reference(field, query.node) for fields in join.using for field in fields)
-
-
-def terms(query: plan.Query) -> list[Expr]:
-    """Return the expressions of a query's own clauses."""
-    found = [*(each.term for each in query.order), query.limit, query.offset]
-    if isinstance(query, plan.Values):
-        found += (term for row in query.rows for term in row)
-    if isinstance(query, plan.Select | plan.Enclosed):
-        found += (each.term for each in query.outputs)
-    if isinstance(query, plan.Select):
-        found += [query.where, query.having, query.qualify, *(query.distinct or ())]
-        found += [*group_keys(query.group), *_source_terms(query.source, query)]
-    return [each for each in found if each is not None]
-
-
-def arguments(operand: plan.Operand) -> Sequence[Expr]:
-    """Return the expressions that an operand evaluates in its own query."""
-    if isinstance(operand, plan.Invocation):
-        return operand.arguments
-    if isinstance(operand, plan.Subquery):
-        return [*operand.tested, *operand.query.outer]
-    if isinstance(operand, plan.Output):
-        return [operand.term]
-    if isinstance(operand, plan.Field):
-        return []
-    found = [*operand.arguments, operand.filter, *(each.term for each in operand.order)]
-    if window := operand.window:
-        found += [*window.partition, *(each.term for each in window.order)]
-        if window.frame:
-            found += (offset for offset, _ in window.frame.bounds)
-    return [each for each in found if each is not None]
-
-
-def operands(expressions: Iterable[Expr]) -> list[plan.Operand]:
-    """Return the operands of expressions, with those of their `arguments`."""
-    found: dict[plan.Operand, None] = {}
-    pending = list(expressions)[::-1]
-    while pending:
-        term = pending.pop()
-        if not isinstance(term, plan.Reference):
-            pending += reversed(term.children())
-        elif term.target not in found:
-            found[term.target] = None
-            pending += reversed(arguments(term.target))
-    return list(found)
-
-
 def fields(expressions: Iterable[Expr]) -> set[plan.Field]:
     """Return the columns that expressions read, also in their correlated subqueries."""
-    return {each for each in operands(expressions) if isinstance(each, plan.Field)}
-
-
-def aggregates(query: plan.Query) -> list[plan.Aggregate]:
-    """Return the aggregates and window functions in a query's own clauses."""
-    return [each for each in operands(terms(query)) if isinstance(each, plan.Aggregate)]
-
-
-def subqueries(query: plan.Query) -> list[plan.Subquery]:
-    """Return the subqueries in a query's own clauses."""
-    return [each for each in operands(terms(query)) if isinstance(each, plan.Subquery)]
+    return {each for each in plan.operands(expressions) if isinstance(each, plan.Field)}
 
 
 def children(query: plan.Query) -> list[plan.Query]:
     """Return the queries whose rows a query reads directly."""
-    if isinstance(query, plan.SetOperation):
-        return list(query.operands)
-    found = []
-    for item in items(source_of(query)):
-        if isinstance(item, plan.Derived) and item.common:
-            found.append(item.common.query)
-        elif not isinstance(item, plan.Series) and item.query:
-            found.append(item.query)
-    return found + [each.query for each in subqueries(query)]
+    found: list[plan.Query] = []
+    for leaf in leaves(query.pipeline.source):
+        if isinstance(leaf, plan.SetOperation):
+            found += leaf.operands
+        elif isinstance(leaf, plan.SubqueryScan):
+            found.append(leaf.common.query if leaf.common else leaf.query)
+    return found + [each.query for each in query.subqueries]
+
+
+def common_tables(query: plan.Query) -> Sequence[plan.CommonTable]:
+    """Return the WITH queries that a query defines."""
+    return query.root.tables if isinstance(query.root, plan.With) else ()
 
 
 def queries(root: plan.Query) -> list[plan.Query]:
     """Return a query and all that it reads or defines, each once and after a query that uses it."""
     found, seen = [root], {root}
     for query in found:
-        for child in (*children(query), *(each.query for each in query.common)):
+        for child in children(query) + [each.query for each in common_tables(query)]:
             if child not in seen:
                 seen.add(child)
                 found.append(child)
     return found
 
 
-def is_grouped(query: plan.Select) -> bool:
-    """Return whether a query combines rows into groups."""
-    has_clause = query.group is not None or query.having is not None
-    return has_clause or any(each.window is None for each in aggregates(query))
+def invocations(root: plan.Query) -> list[plan.Invocation]:
+    """Return the invocations at any depth."""
+    return [x for each in queries(root) for x in each.operands if isinstance(x, plan.Invocation)]
 
 
-def has_constant_in_sets(query: plan.Select) -> bool:
+def parameters(terms: Sequence[Expr]) -> tuple[int | str, ...]:
+    """Return the parameters of expressions, without those inside their subqueries."""
+    return placeholders([*terms, *(x for each in plan.operands(terms) for x in plan.arguments(each))])
+
+
+def queries_in(terms: Iterable[Expr]) -> list[plan.Query]:
+    """Return the queries that expressions read, at any depth."""
+    return [
+        x for each in plan.operands(terms) if isinstance(each, plan.Subquery) for x in queries(each.query)
+    ]
+
+
+def has_constant_in_sets(query: plan.Query) -> bool:
     """Return whether a grouping set has a constant key. Only its alias distinguishes it from an equal one."""
-    sets = [each for each in query.group or () if isinstance(each, plan.GroupingSet)]
-    return any(not fields([key]) for key in group_keys(sets))
+    groups = query.pipeline.aggregate
+    return groups is not None and any(not fields([key]) for key in plan.group_keys(groups.sets))
 
 
 def has_variable_bounds(query: plan.Query) -> bool:
     """Return whether LIMIT or OFFSET is more than an expression of constants."""
-    return bool(operands(each for each in (query.limit, query.offset) if each is not None))
+    limit = query.pipeline.limit
+    return limit is not None and bool(plan.operands(limit.terms()))
 
 
 def is_clock(operand: plan.Operand) -> bool:
@@ -183,13 +191,12 @@ def is_clock(operand: plan.Operand) -> bool:
 
 def has_invocation(query: plan.Query) -> bool:
     """Return whether a query, at any depth, has a call that may be volatile or return several rows."""
-    used = operands(term for each in queries(query) for term in terms(each))
-    return any(isinstance(each, plan.Invocation) and not is_clock(each) for each in used)
+    return not all(map(is_clock, invocations(query)))
 
 
 def is_scalar(term: Expr) -> bool:
     """Return whether an expression depends only on the columns of one row."""
-    return all(isinstance(each, plan.Field | plan.Output) or is_clock(each) for each in operands([term]))
+    return all(isinstance(each, plan.Field | plan.Output) or is_clock(each) for each in plan.operands([term]))
 
 
 def is_self_typed(term: Expr) -> bool:
@@ -234,14 +241,14 @@ def with_arguments(term: Expr, convert: Convert) -> Expr:
         target = replace(target, tested=list(map(convert, target.tested)))
     elif isinstance(target, plan.Invocation):
         target = replace(target, arguments=list(map(convert, target.arguments)))
-    elif isinstance(target, plan.Aggregate):
+    elif isinstance(target, plan.Aggregation):
         if window := target.window:
             partition = list(map(convert, window.partition))
             if frame := window.frame:
                 frame = frame._replace(
                     bounds=[(optional(convert, offset), side) for offset, side in frame.bounds]
                 )
-            window = plan.Window(partition, with_keys(window.order, convert), frame)
+            window = plan.Over(partition, with_keys(window.order, convert), frame)
         target = replace(
             target,
             arguments=list(map(convert, target.arguments)),
@@ -250,7 +257,29 @@ def with_arguments(term: Expr, convert: Convert) -> Expr:
             within=with_keys(target.within, convert),
             window=window,
         )
-    return plan.Reference(target, term.node)
+    return plan.Reference(target, term.location)
+
+
+def with_terms(operator: plan.Operator, convert: Convert) -> plan.Operator:
+    """Convert the expressions of any operator but a `Project`, whose columns would become other ones."""
+    changes: dict[str, object] = {}
+    match operator:
+        case plan.Series():
+            changes["bounds"] = list(map(convert, operator.bounds))
+        case plan.Values():
+            changes["rows"] = [list(map(convert, row)) for row in operator.rows]
+        case plan.Join():
+            changes["on"] = optional(convert, operator.on)
+        case plan.Filter():
+            changes["condition"] = convert(operator.condition)
+        case plan.Aggregate() | plan.Distinct():
+            changes["keys"] = with_group_keys(operator.keys, convert)
+        case plan.Sort():
+            changes["keys"] = with_keys(operator.keys, convert)
+        case plan.Limit():
+            changes["count"] = optional(convert, operator.count)
+            changes["offset"] = optional(convert, operator.offset)
+    return replace(operator, **changes)
 
 
 def without_aliases(term: Expr) -> Expr:
@@ -260,30 +289,53 @@ def without_aliases(term: Expr) -> Expr:
     return with_arguments(term, without_aliases)
 
 
-def with_results(query: plan.Select, convert: Convert) -> plan.Select:
-    """Copy a query, and convert the expressions that follow HAVING. `convert` sees no aliases."""
-    outputs = {each: replace(each, term=convert(without_aliases(each.term))) for each in query.outputs}
+def with_results(query: plan.Query, source: plan.Operator, convert: Convert) -> plan.Operator:
+    """Move the operators that follow a query's groups, or else its filtered rows, onto another source.
+
+    `convert` adapts their expressions, and sees no aliases.
+    """
+    pipeline = query.pipeline
+    outputs = {each: replace(each, term=convert(without_aliases(each.term))) for each in pipeline.outputs}
+    old = pipeline.group_filter or pipeline.aggregate or pipeline.row_filter or pipeline.source
 
     def key(term: Expr) -> Expr:
         if isinstance(term, plan.Reference) and isinstance(term.target, plan.Output):
-            return plan.Reference(outputs[term.target], term.node)
+            return plan.Reference(outputs[term.target], term.location)
         return convert(without_aliases(term))
 
-    return replace(
-        query,
-        outputs=list(outputs.values()),
-        distinct=query.distinct and list(map(key, query.distinct)),
-        qualify=optional(key, query.qualify),
-        order=with_keys(query.order, key),
-    )
+    def moved(operator: plan.Operator) -> plan.Operator:
+        if operator is old or not isinstance(operator, plan.Unary):
+            return source
+        below = moved(operator.input)
+        if isinstance(operator, plan.Project):
+            return plan.Project(below, list(outputs.values()))
+        return with_terms(replace(operator, input=below), key)
+
+    return moved(query.root)
+
+
+def with_groups(query: plan.Query, source: plan.Operator, convert: Convert) -> plan.Operator:
+    """Like `with_results`, for the `Aggregate` of a query and the filter of its groups, if it has them."""
+    for operator in filter(None, (query.pipeline.aggregate, query.pipeline.group_filter)):
+        source = with_terms(replace(operator, input=source), lambda each: convert(without_aliases(each)))
+    return source
+
+
+def with_calls(root: plan.Operator) -> plan.Operator:
+    """Make the `Aggregate` and the `Window` of a rewritten query compute the calls that it now uses."""
+    used = plan.operands(term for each in plan.operators(root) for term in each.terms())
+    calls = [each for each in used if isinstance(each, plan.Aggregation)]
+
+    def updated(operator: plan.Operator) -> plan.Operator:
+        if isinstance(operator, plan.Aggregate):
+            return replace(operator, calls=[each for each in calls if not each.window])
+        if isinstance(operator, plan.Window):
+            return replace(operator, calls=[each for each in calls if each.window])
+        return operator
+
+    return transformed(root, updated)
 
 
 def as_field(term: Expr) -> plan.Field | None:
     """Return the column that is a whole expression."""
     return term.target if isinstance(term, plan.Reference) and isinstance(term.target, plan.Field) else None
-
-
-def overwrite(query: plan.Select, equivalent: plan.Select) -> None:
-    """Replace a query for all its uses."""
-    for name in plan.Select.__struct_fields__:
-        setattr(query, name, getattr(equivalent, name))

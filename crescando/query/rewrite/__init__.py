@@ -1,5 +1,5 @@
 """Rewrites a logical plan into an equivalent one of which storage can run more.
 
 `normalize` has the rules that apply to every query. `query.cut` applies the others where storage cannot run
-a query whole: `pushdown` moves filters and columns, and `splits` divides one SELECT into two.
+a query whole: `pushdown` moves filters and columns, and `splits` divides one query into two.
 """

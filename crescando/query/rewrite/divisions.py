@@ -1,4 +1,4 @@
-"""Chooses the tables and conditions of a SELECT that can move into a subquery, for `splits`."""
+"""Chooses the tables and conditions of a query that can move into a subquery, for `splits`."""
 
 from __future__ import annotations
 
@@ -10,37 +10,38 @@ from crescando.query.logical import plan, walk
 
 
 class Division(NamedTuple):
-    """FROM and WHERE in two parts. The rows of the lower part are joined and filtered by the upper one."""
+    """Joins and their filter in two parts. The upper one joins and filters the rows of the lower one."""
 
-    source: plan.Source
+    source: plan.Operator
     lower_conditions: Sequence[Expr]
-    upper_joins: Sequence[plan.Join] = ()
+    upper_joins: Sequence[walk.JoinStep] = ()
     upper_conditions: Sequence[Expr] = ()
 
     @property
     def fields(self) -> set[plan.Field]:
         """The columns of the lower part."""
-        return {field for item in walk.items(self.source) for field in item.fields}
+        return {field for item in walk.leaves(self.source) for field in item.fields}
 
 
-def divisions(query: plan.Select) -> Iterator[Division]:
+def divisions(query: plan.Query) -> Iterator[Division]:
     """Yield the divisions of a query, beginning with the largest lower part."""
-    if query.source is None:
+    source = query.pipeline.source
+    if isinstance(source, plan.OneRow):
         return
-    conditions = list(map(walk.without_aliases, walk.conditions(query.where)))
-    yield Division(query.source, conditions)
+    conditions = list(map(walk.without_aliases, walk.tests_of(query.pipeline.row_filter)))
+    yield Division(source, conditions)
     if not all(map(walk.is_scalar, conditions)):
-        yield _with_conditions(query.source, (), conditions)
-    if isinstance(query.source, plan.Joins) and (division := _tables_first(query, query.source, conditions)):
+        yield _with_conditions(source, (), conditions)
+    if division := _tables_first(walk.join_steps(source) or (), conditions):
         yield division
 
 
 def _with_conditions(
-    source: plan.Source, upper_joins: Sequence[plan.Join], conditions: Sequence[Expr]
+    source: plan.Operator, upper_joins: Sequence[walk.JoinStep], conditions: Sequence[Expr]
 ) -> Division:
     known, lower, upper = Division(source, ()).fields, [], []
     for each in conditions:
-        is_correlated = any(isinstance(x, plan.Subquery) and x.query.outer for x in walk.operands([each]))
+        is_correlated = any(isinstance(x, plan.Subquery) and x.query.outer for x in plan.operands([each]))
         if (walk.is_scalar(each) or is_correlated) and walk.fields([each]) <= known:
             lower.append(each)
         else:
@@ -48,28 +49,24 @@ def _with_conditions(
     return Division(source, lower, upper_joins, upper)
 
 
-def _tables_first(query: plan.Select, source: plan.Joins, where: Sequence[Expr]) -> Division | None:
+def _tables_first(steps: Sequence[walk.JoinStep], where: Sequence[Expr]) -> Division | None:
     """Join the stored tables before the subqueries. In a chain, inner and left joins allow that."""
-    lower: list[plan.Join] = []
+    lower: list[walk.JoinStep] = []
     upper, known, conditions = [], set[plan.Field](), list(where)
-    for join in (plan.Join(source.first, "INNER"), *source.joins):
-        if join.side in ("RIGHT", "FULL") or isinstance(join.item, plan.Joins):
+    for step in steps:
+        if not isinstance(item := step.item, plan.Leaf):
             return None
-        on = walk.conditions(join.on)
-        on += (plan.Reference(a, query.node) == plan.Reference(b, query.node) for a, b, _ in join.using)
-        is_lower = isinstance(join.item, plan.Table) and join.item.query is None
-        if join.side == "LEFT":
-            is_lower = is_lower and bool(lower) and walk.fields(on) <= known.union(join.item.fields)
-            moved = plan.Join(join.item, "LEFT", walk.conjunction(on))
+        is_lower = isinstance(item, plan.Scan)
+        if step.is_left:
+            is_lower = is_lower and bool(lower) and walk.fields(step.conditions) <= known.union(item.fields)
         else:
-            conditions += on
-            moved = plan.Join(join.item, "INNER")
+            conditions += step.conditions
+            step = step._replace(conditions=())
         if is_lower:
-            lower.append(moved)
-            known.update(join.item.fields)
+            lower.append(step)
+            known.update(item.fields)
         else:
-            upper.append(moved)
+            upper.append(step)
     if not (lower and upper):
         return None
-    first, *others = lower
-    return _with_conditions(plan.Joins(first.item, others) if others else first.item, upper, conditions)
+    return _with_conditions(walk.joined(lower[0].item, lower[1:]), upper, conditions)

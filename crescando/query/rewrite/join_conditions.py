@@ -1,24 +1,18 @@
-"""Rules that derive more from the conditions of a chain of joins. Each changes one SELECT in place."""
+"""Rules that derive more from the conditions of joins. Each takes the operator above the joins."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
+
+from msgspec.structs import replace
 
 from crescando.client.expressions.expression import Call, Expr, InList, Literal, Placeholder
 from crescando.query.logical import plan, walk
+from crescando.schema import DataType
 from crescando.sql.tree import COMPARISON_SYMBOLS
 
 _STRICT = {*COMPARISON_SYMBOLS, "like", "ilike"}
 """Tests that are not true if an operand is NULL."""
-
-
-def _chain(query: plan.Select) -> Sequence[plan.Join]:
-    """Return the joins of a query, unless one of them can replace earlier rows with NULL."""
-    if not isinstance(query.source, plan.Joins) or any(
-        x.side in ("RIGHT", "FULL") for x in query.source.joins
-    ):
-        return ()
-    return query.source.joins
 
 
 def _required(conditions: Iterable[Expr]) -> set[plan.Field | None]:
@@ -27,44 +21,60 @@ def _required(conditions: Iterable[Expr]) -> set[plan.Field | None]:
     return {walk.as_field(operand) for test in tests for operand in test.children()}
 
 
-def make_joins_inner(query: plan.Select) -> None:
+def _own_conditions(operator: plan.Unary) -> list[Expr]:
+    return walk.tests_of(operator) if isinstance(operator, plan.Filter) else []
+
+
+def make_joins_inner(operator: plan.Unary) -> plan.Unary:
     """A left join whose rows without a match a later condition rejects is an inner join."""
-    later = walk.conditions(query.where)
-    for join in reversed(_chain(query)):
-        if join.side == "LEFT":
-            fields = (field for item in walk.items(join.item) for field in item.fields)
-            if not _required(later).isdisjoint(fields):
-                join.side = "INNER"
-        if join.side == "INNER":
-            later += walk.conditions(join.on)
+    if not any(isinstance(each, plan.Join) and each.side == "LEFT" for each in plan.operators(operator)):
+        return operator
+    return replace(operator, input=_inner(operator.input, _required(_own_conditions(operator))))
 
 
-def copy_constants_across_joins(query: plan.Select) -> None:
+def _inner(join: plan.Operator, required: set[plan.Field | None]) -> plan.Operator:
+    if not isinstance(join, plan.Join) or join.side in ("RIGHT", "FULL"):
+        return join
+    if join.side == "LEFT" and required.isdisjoint(join.right.columns()):
+        return replace(join, left=_inner(join.left, required))
+    required = required | _required(walk.tests_of(join))
+    side = "INNER" if join.side == "LEFT" else join.side
+    return plan.Join(_inner(join.left, required), _inner(join.right, required), side, join.on)
+
+
+def copy_constants_across_joins(operator: plan.Unary) -> plan.Operator:
     """``a = b AND b = 7`` implies ``a = 7``, which filters the other table before the join."""
-    if not (joins := _chain(query)):
-        return
-    where, constants = walk.conditions(query.where), {}
-    pairs = [(a, b) for join in joins if join.side == "INNER" for a, b, _ in join.using]
-    for condition in (
-        *where,
-        *(x for join in joins if join.side == "INNER" for x in walk.conditions(join.on)),
-    ):
+    if (steps := walk.join_steps(operator.input)) is None:
+        return operator
+    constants: dict[plan.Operand, Expr] = {}
+    pairs = []
+    for condition in _own_conditions(operator) + [
+        x for each in steps if not each.is_left for x in each.conditions
+    ]:
         match condition:
-            case Call(op="=", args=(plan.Reference(target=plan.Field() as field), other)):
-                if isinstance(other, Literal | Placeholder):
-                    constants[field] = other
-                elif partner := walk.as_field(other):
-                    pairs.append((field, partner))
-    integers = {
-        field: kind
-        for item in walk.items(query.source)
-        if isinstance(item, plan.Table)
-        for field, name in zip(item.fields, item.columns, strict=True)
-        if (kind := item.schema.column(name).type).is_integer
-    }
-    for known, other_field in (*pairs, *((b, a) for a, b in reversed(pairs))):
-        has_one_type = known in integers and integers[known] is integers.get(other_field)
-        if has_one_type and known in constants and other_field not in constants:
-            constants[other_field] = constants[known]
-            where.append(plan.Reference(other_field, query.node) == constants[known])
-    query.where = walk.conjunction(where)
+            case Call(op="=", args=(plan.Reference() as column, Literal() | Placeholder() as constant)):
+                constants[column.target] = constant
+            case Call(op="=", args=(plan.Reference() as column, plan.Reference() as partner)):
+                pairs.append((column, partner))
+    added, integers = [], _integer_columns(operator) if constants else {}
+    for known, other in (*pairs, *((b, a) for a, b in reversed(pairs))):
+        has_one_type = known.target in integers and integers[known.target] is integers.get(other.target)
+        if has_one_type and known.target in constants and other.target not in constants:
+            constants[other.target] = constants[known.target]
+            added.append(other == constants[known.target])
+    if not added:
+        return operator
+    if isinstance(operator, plan.Filter):
+        return walk.filtered(operator, added, operator.location)
+    return replace(operator, input=walk.filtered(operator.input, added, pairs[0][0].location))
+
+
+def _integer_columns(root: plan.Operator) -> dict[plan.Operand, DataType]:
+    """Return the types that the catalog records, which hold for all parameters."""
+    kinds: dict[plan.Operand, DataType] = {}
+    for leaf in walk.leaves(root):
+        if isinstance(leaf, plan.Scan):
+            kinds.update(zip(leaf.fields, (leaf.schema.column(x).type for x in leaf.names), strict=True))
+        elif isinstance(leaf, plan.SubqueryScan) and leaf.view:
+            kinds.update(zip(leaf.fields, (leaf.view.columns[x].type for x in leaf.positions), strict=True))
+    return {field: kind for field, kind in kinds.items() if kind.is_integer}

@@ -1,12 +1,17 @@
-"""Rules that remove forms without a meaning of their own. Each changes one SELECT in place."""
+"""Rules that remove forms without a meaning of their own.
+
+A rule takes an operator, whose inputs have been rewritten, and returns its replacement. A rule for an operand
+changes it in place, since expressions refer to it.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Any
 
 from msgspec.structs import replace
 
-from crescando.client.expressions.expression import Call, Expr, Literal, call, connect
+from crescando.client.expressions.expression import Call, Expr, Literal, call, connect, references
 from crescando.query.logical import plan, walk
 from crescando.query.rewrite.join_conditions import copy_constants_across_joins, make_joins_inner
 from crescando.sql.aggregates import AGGREGATES
@@ -17,121 +22,112 @@ _EXTREMES = {"bool_and": "min", "every": "min", "bool_or": "max"}
 def normalize(root: plan.Query) -> None:
     """Apply all rules, from the innermost query outwards."""
     for query in reversed(walk.queries(root)):
-        if isinstance(query, plan.Select):
-            for rule in RULES:
-                rule(query)
+        for operand in query.operands:
+            for rule in RULES.get(type(operand), ()):
+                rule(operand)
+        query.rewrite(walk.transformed(query.root, _rewritten))
+
+
+def _rewritten(operator: plan.Operator) -> plan.Operator:
+    for rule in RULES.get(type(operator), ()):
+        operator = rule(operator)
+    if isinstance(operator, plan.Unary) and isinstance(operator.input, plan.Join):
+        return copy_constants_across_joins(make_joins_inner(operator))
+    return operator
 
 
 def unwrapped(query: plan.Query) -> plan.Query:
     """Return a query without its redundant parentheses."""
-    while isinstance(query, plan.Enclosed) and not (query.has_tail or query.common):
-        query = query.source.query
+    while isinstance(query.root, plan.SubqueryScan):
+        query = query.root.query
     return query
 
 
-def remove_parentheses(query: plan.Select) -> None:
+def remove_parentheses(subquery: plan.Subquery) -> None:
     """``((SELECT ...))`` is ``(SELECT ...)``."""
-    for item in walk.items(query.source):
-        if isinstance(item, plan.Derived):
-            item.query = unwrapped(item.query)
-    if query.has_subqueries:
-        for subquery in walk.subqueries(query):
-            subquery.query = unwrapped(subquery.query)
+    subquery.query = unwrapped(subquery.query)
 
 
-def fold_subqueries_without_tables(query: plan.Select) -> None:
+def skip_nested_scans(scan: plan.SubqueryScan) -> plan.SubqueryScan:
+    """``FROM ((SELECT ...))`` is ``FROM (SELECT ...)``."""
+    inner = unwrapped(scan.query)
+    return scan if scan.view or inner is scan.query else replace(scan, query=inner)
+
+
+def fold_subqueries_without_tables(operator: plan.Filter) -> plan.Filter:
     """``WHERE at < (SELECT now())`` is ``WHERE at < now()``."""
-
-    def folded(reference: plan.Reference) -> Expr:
-        match reference.target:
-            case plan.Subquery("VALUE", plan.Select(source=None, group=None, common=[]) as inner):
-                value, *clauses = walk.terms(inner)
-                if not clauses and not inner.outer and walk.is_scalar(value) and _has_own_type(value):
-                    return value
-        return reference
-
-    if query.has_subqueries and query.where is not None:
-        query.where = plan.substituted(query.where, folded)
-        query.has_subqueries = bool(walk.subqueries(query))
+    values: dict[plan.Operand, Expr] = {}
+    for use in references(operator.condition):
+        match use:
+            case plan.Reference(
+                target=plan.Subquery("VALUE", plan.Query(plan.Project(plan.OneRow(), [output])))
+            ):
+                value = output.term
+                if not walk.fields([value]) and walk.is_scalar(value) and _has_own_type(value):
+                    values[use.target] = value
+    if not values:
+        return operator
+    return replace(
+        operator, condition=plan.substituted(operator.condition, lambda x: values.get(x.target, x))
+    )
 
 
 def _has_own_type(value: Expr) -> bool:
     """A subquery keeps a constant from taking the type of its neighbours, which casts and times never do."""
     is_cast = isinstance(value, Call) and value.op == "cast"
-    return (is_cast or any(map(walk.is_clock, walk.operands([value])))) and walk.is_self_typed(value)
+    return (is_cast or any(map(walk.is_clock, plan.operands([value])))) and walk.is_self_typed(value)
 
 
-def drop_clauses_of_tests(query: plan.Select) -> None:
+def drop_clauses_of_tests(subquery: plan.Subquery) -> None:
     """EXISTS ignores a positive LIMIT. Without a limit, neither it nor IN depends on the order."""
-    if not query.has_subqueries:
+    inner = subquery.query
+    if subquery.form in ("VALUE", "ARRAY") or walk.has_invocation(inner):
         return
-    for subquery in walk.subqueries(query):
-        inner = subquery.query
-        if subquery.form in ("VALUE", "ARRAY") or inner.offset is not None or walk.has_invocation(inner):
-            continue
-        match subquery.form, inner.limit:
-            case "EXISTS", Literal(value=count) if type(count) is int and count > 0:
-                inner.limit = None
-        if _is_only_sorted(inner):
-            inner.order = ()
+    match inner.pipeline.limit:
+        case plan.Limit(count=Literal(value=count), offset=None) as limit:
+            if subquery.form == "EXISTS" and type(count) is int and count > 0:
+                inner.rewrite(walk.replaced(inner.root, limit, limit.input))
+    inner.rewrite(_unsorted(inner))
 
 
-def drop_order_below_groups(query: plan.Select) -> None:
+def drop_order_below_groups(groups: plan.Aggregate) -> plan.Operator:
     """The order of a subquery's rows has no effect on counts, sums and extremes."""
-    for item in walk.items(query.source):
-        if isinstance(item, plan.Series) or item.query is None or not _is_only_sorted(item.query):
-            continue
-        if walk.is_grouped(query) and all(each.name in AGGREGATES for each in walk.aggregates(query)):
-            item.query = replace(item.query, order=())  # Other uses of a view keep its order.
+
+    def unsorted(scan: plan.Operator) -> plan.Operator:
+        if isinstance(scan, plan.SubqueryScan) and (root := _unsorted(scan.query)) is not scan.query.root:
+            return replace(scan, query=scan.query.with_root(root))  # Other uses of a view keep its order.
+        return scan
+
+    return walk.transformed(groups, unsorted) if all(x.name in AGGREGATES for x in groups.calls) else groups
 
 
-def _is_only_sorted(query: plan.Query) -> bool:
-    """Return whether a query has an ORDER BY that does not choose or add rows."""
-    if not query.order or query.limit is not None or query.offset is not None:
-        return False
-    if isinstance(query, plan.Select) and query.distinct:
-        return False
-    keys = (each.term for each in query.order)
-    return all(isinstance(x, plan.Reference) and isinstance(x.target, plan.Field | plan.Output) for x in keys)
+def _unsorted(query: plan.Query) -> plan.Operator:
+    """Return the operators of a query without its `Sort`, unless that chooses or adds rows."""
+    sort, distinct = query.pipeline.sort, query.pipeline.distinct
+    if not sort or query.pipeline.limit or (distinct and distinct.keys):
+        return query.root
+    for key in sort.terms():
+        if not (isinstance(key, plan.Reference) and isinstance(key.target, plan.Field | plan.Output)):
+            return query.root
+    return walk.replaced(query.root, sort, sort.input)
 
 
-def flatten_joins(query: plan.Select) -> None:
-    """Remove the parentheses of joins, and turn a first RIGHT JOIN into a LEFT JOIN."""
-    if isinstance(query.source, plan.Joins) and not any(map(is_dependent, walk.items(query.source))):
-        query.source = _flattened(query.source)
+def flip_joins(join: plan.Join) -> plan.Join:
+    """Turn a first RIGHT JOIN into a LEFT JOIN, and begin with a join in parentheses."""
+    gains = join.side == "RIGHT" or (join.side == "INNER" and isinstance(join.right, plan.Join))
+    if not gains or isinstance(join.left, plan.Join) or any(map(walk.is_dependent, walk.leaves(join))):
+        return join
+    return plan.Join(join.right, join.left, "LEFT" if join.side == "RIGHT" else "INNER", join.on)
 
 
-def is_dependent(item: walk.Item) -> bool:
-    """Return whether an item of FROM may read the items before it."""
-    if isinstance(item, plan.Series):
-        return bool(walk.fields(item.bounds))
-    return isinstance(item, plan.Derived) and bool(item.query.outer)
-
-
-def _flattened(source: plan.Source) -> plan.Source:
-    if not isinstance(source, plan.Joins):
-        return source
-    first = _flattened(source.first)
-    joins = [replace(each, item=_flattened(each.item), is_natural=False) for each in source.joins]
-    head = joins[0]
-    if head.side == "RIGHT" or (head.side == "INNER" and isinstance(head.item, plan.Joins)):
-        side = "LEFT" if head.side == "RIGHT" else "INNER"
-        first, joins[0] = head.item, replace(head, item=first, side=side)
-    if isinstance(first, plan.Joins) and all(each.side != plan.COMMA for each in first.joins):
-        return plan.Joins(first.first, [*first.joins, *joins])
-    return plan.Joins(first, joins)
-
-
-def drop_null_matches(query: plan.Select) -> None:
+def drop_null_matches(join: plan.Join) -> plan.Join:
     """``ON a = b OR a IS NULL AND b IS NULL`` is ``ON a = b`` if the joined table's ``b`` is NOT NULL."""
-    if not isinstance(query.source, plan.Joins):
-        return
-    for join in query.source.joins:
-        table = join.item
-        if isinstance(table, plan.Table) and not (table.schema.view or table.relation):
-            pairs = zip(table.fields, table.columns, strict=True)
-            required = {field for field, name in pairs if not table.schema.column(name).nullable}
-            join.on = walk.conjunction([_without_nulls(x, required) for x in walk.conditions(join.on)])
+    table = join.right
+    if join.on is None or not isinstance(table, plan.Scan) or table.schema.view or table.is_served:
+        return join
+    not_null = {each.name for each in table.schema.columns if not each.nullable}
+    required = {field for field, name in zip(table.fields, table.names, strict=True) if name in not_null}
+    return replace(join, on=walk.conjunction([_without_nulls(x, required) for x in walk.tests_of(join)]))
 
 
 def _without_nulls(condition: Expr, required: set[plan.Field]) -> Expr:
@@ -153,24 +149,18 @@ def _without_nulls(condition: Expr, required: set[plan.Field]) -> Expr:
     return condition
 
 
-def lower_boolean_aggregates(query: plan.Select) -> None:
+def lower_boolean_aggregates(aggregate: plan.Aggregation) -> None:
     """``bool_and`` and ``bool_or`` are ``min`` and ``max``, which storage computes."""
-    if not query.has_aggregates:
-        return
-    for each in walk.aggregates(query):
-        if each.name in _EXTREMES and each.window is None:
-            # The conjunction still requires a Boolean.
-            each.name, each.arguments = _EXTREMES[each.name], [call("and", each.arguments[0], True)]
+    if aggregate.name in _EXTREMES and aggregate.window is None:
+        aggregate.name = _EXTREMES[aggregate.name]
+        aggregate.arguments = [call("and", aggregate.arguments[0], True)]  # This still requires a Boolean.
 
 
-RULES: tuple[Callable[[plan.Select], None], ...] = (
-    remove_parentheses,
-    fold_subqueries_without_tables,
-    lower_boolean_aggregates,
-    drop_clauses_of_tests,
-    drop_order_below_groups,
-    flatten_joins,
-    drop_null_matches,
-    make_joins_inner,
-    copy_constants_across_joins,
-)
+RULES: dict[type, list[Callable[[Any], Any]]] = {
+    plan.Subquery: [remove_parentheses, drop_clauses_of_tests],
+    plan.Aggregation: [lower_boolean_aggregates],
+    plan.SubqueryScan: [skip_nested_scans],
+    plan.Join: [flip_joins, drop_null_matches],
+    plan.Filter: [fold_subqueries_without_tables],
+    plan.Aggregate: [drop_order_below_groups],
+}

@@ -1,4 +1,4 @@
-"""Rules that let a subquery produce fewer rows and columns. Each changes one SELECT in place.
+"""Rules that let a subquery produce fewer rows and columns. Each rewrites one query.
 
 The uses of a view share its plan, so a rule gives its own use a copy. Queries that are `fixed` stay.
 """
@@ -14,27 +14,18 @@ from crescando.query.logical import plan, walk
 from crescando.sql.tree import COMPARISON_SYMBOLS
 
 
-def _subselects(
-    query: plan.Select, fixed: Container[plan.Query] = ()
-) -> Iterator[tuple[plan.Table | plan.Derived, plan.Select]]:
-    """Yield the views and subqueries of FROM that a rule may change, with their queries."""
-    if query.source is not None:
-        query.source = walk.with_own_items(query.source)
-    for item in walk.items(query.source):
-        if isinstance(item, plan.Series) or (isinstance(item, plan.Derived) and item.common):
-            continue
-        inner = item.query
-        if isinstance(inner, plan.Select) and not (
-            inner.outer or inner in fixed or walk.has_invocation(inner)
-        ):
-            yield item, inner
+def _changeable_scans(query: plan.Query, fixed: Container[plan.Query] = ()) -> Iterator[plan.SubqueryScan]:
+    """Yield the scans of views and subqueries that a rule may change."""
+    for scan in walk.leaves(query.root):
+        if isinstance(scan, plan.SubqueryScan) and not scan.common:
+            inner = scan.query
+            if inner.pipeline.project and not (inner.outer or inner in fixed or walk.has_invocation(inner)):
+                yield scan
 
 
-def _definitions(item: plan.Table | plan.Derived, inner: plan.Select) -> dict[plan.Field, Expr]:
-    outputs = inner.outputs
-    if isinstance(item, plan.Table):
-        outputs = [outputs[item.schema.column_names.index(name)] for name in item.columns]
-    return {field: walk.without_aliases(x.term) for field, x in zip(item.fields, outputs, strict=True)}
+def _definitions(scan: plan.SubqueryScan) -> dict[plan.Field, Expr]:
+    outputs = [scan.query.pipeline.outputs[at] for at in scan.positions]
+    return {field: walk.without_aliases(x.term) for field, x in zip(scan.fields, outputs, strict=True)}
 
 
 def _inlined(term: Expr, definitions: dict[plan.Field, Expr]) -> Expr:
@@ -43,118 +34,113 @@ def _inlined(term: Expr, definitions: dict[plan.Field, Expr]) -> Expr:
     return walk.with_arguments(term, lambda each: _inlined(each, definitions))
 
 
-def merge_subquery(query: plan.Select) -> bool:
+def merge_subquery(query: plan.Query) -> bool:
     """Replace a lone subquery that only joins, filters and computes with its tables, if there is one."""
-    found = next(_subselects(query), None)
-    if found is None or found[0] is not query.source or query.has_subqueries or walk.has_invocation(query):
+    scan = next(_changeable_scans(query), None)
+    if scan is None or scan is not query.pipeline.source or query.subqueries or walk.has_invocation(query):
         return False
-    item, inner = found
-    if inner.has_aggregates or inner.has_tail or inner.common or walk.is_grouped(inner):
+    inner, groups = scan.query.pipeline, query.pipeline.aggregate
+    if not inner.only_filters or walk.has_variable_bounds(query):
         return False
-    if inner.distinct is not None or inner.qualify is not None or walk.has_variable_bounds(query):
-        return False
-    definitions = _definitions(item, inner)
+    definitions = _definitions(scan)
     if not all(
         walk.is_scalar(x) and walk.fields([x]) and walk.is_self_typed(x) for x in definitions.values()
     ):
         return False
     if walk.has_constant_in_sets(query):
         return False
-    if _has_grouping_sets(query) and _keys_share_a_column(query, definitions):
+    if groups and groups.sets and _keys_share_a_column(groups, definitions):
         return False  # Two keys could become one expression, although a set makes only one of them NULL.
 
     def merged(term: Expr) -> Expr:
         return _inlined(walk.without_aliases(term), definitions)
 
     filters = [
-        *map(walk.without_aliases, walk.conditions(inner.where)),
-        *map(merged, walk.conditions(query.where)),
+        *map(walk.without_aliases, walk.tests_of(inner.row_filter)),
+        *map(merged, walk.tests_of(query.pipeline.row_filter)),
     ]
-    walk.overwrite(query, walk.with_results(query, merged))
-    query.source, query.where, query.has_subqueries = (
-        inner.source,
-        walk.conjunction(filters),
-        inner.has_subqueries,
-    )
-    query.group = query.group and walk.with_group_keys(query.group, merged)
-    query.having = walk.optional(merged, query.having)
+    source = walk.with_groups(query, walk.filtered(inner.source, filters, query.location), merged)
+    query.rewrite(walk.with_calls(walk.with_results(query, source, merged)))
     return True
 
 
-def _has_grouping_sets(query: plan.Select) -> bool:
-    return any(isinstance(each, plan.GroupingSet) for each in query.group or ())
-
-
-def _keys_share_a_column(query: plan.Select, definitions: dict[plan.Field, Expr]) -> bool:
-    keys = walk.fields(walk.group_keys(query.group))
+def _keys_share_a_column(groups: plan.Aggregate, definitions: dict[plan.Field, Expr]) -> bool:
+    keys = walk.fields(groups.terms())
     columns = [column for key in keys & definitions.keys() for column in walk.fields([definitions[key]])]
     return len(set(columns)) < len(columns)
 
 
-def push_filters(query: plan.Select, fixed: Container[plan.Query]) -> None:
+def push_filters(query: plan.Query, fixed: Container[plan.Query]) -> None:
     """Repeat the comparison of a subquery's column with constants inside that subquery.
 
     A comparison rejects NULL, so the rows that an outer join adds instead do not pass the original.
     """
-    for item, inner in _subselects(query, fixed):
-        definitions, pushed = _definitions(item, inner), []
-        for condition in walk.conditions(query.where):
+    for scan in _changeable_scans(query, fixed):
+        inner, definitions, pushed = scan.query, _definitions(scan), []
+        for condition in walk.tests_of(query.pipeline.row_filter):
             field = _compared_field(condition)
             if field is not None and field in definitions and _can_filter_by(inner, definitions[field]):
                 pushed.append(_inlined(condition, definitions))
         if pushed:
-            item.query = replace(inner, where=walk.conjunction([*walk.conditions(inner.where), *pushed]))
+            filtered = inner.with_root(walk.with_row_filter(inner, pushed))
+            query.rewrite(walk.replaced(query.root, scan, replace(scan, query=filtered)))
 
 
 def _compared_field(condition: Expr) -> plan.Field | None:
     if isinstance(condition, InList) or (isinstance(condition, Call) and condition.op in COMPARISON_SYMBOLS):
-        match [side for side in condition.children() if not all(map(walk.is_clock, walk.operands([side])))]:
+        match [side for side in condition.children() if not all(map(walk.is_clock, plan.operands([side])))]:
             case [plan.Reference(target=plan.Field() as field)]:
                 return field
     return None
 
 
-def _can_filter_by(query: plan.Select, output: Expr) -> bool:
+def _can_filter_by(query: plan.Query, output: Expr) -> bool:
     """Return whether removing the input rows with one value of a column removes just those output rows."""
-    field = walk.as_field(output)
-    if field is None or query.limit is not None or query.offset is not None:
+    field, pipeline = walk.as_field(output), query.pipeline
+    if field is None or pipeline.limit or (pipeline.aggregate and pipeline.aggregate.sets):
         return False
-    if _has_grouping_sets(query):
-        return False
-    partitions = [each.window.partition for each in walk.aggregates(query) if each.window]
-    if query.distinct:
-        partitions.append(query.distinct)
+    partitions = [each.window.partition for each in pipeline.calls if each.window]
+    if pipeline.distinct and pipeline.distinct.keys:
+        partitions.append(pipeline.distinct.keys)
     return all(field in map(walk.as_field, map(walk.without_aliases, keys)) for keys in partitions)
 
 
-def prune_columns(query: plan.Select, fixed: Container[plan.Query]) -> None:
+def prune_columns(query: plan.Query, fixed: Container[plan.Query]) -> None:
     """Replace the outputs of a subquery that nothing reads with a constant."""
-    used = walk.fields(walk.terms(query))
-    for other in walk.items(query.source):
-        if isinstance(other, plan.Derived):
+    used = set(query.operands)
+    for other in walk.leaves(query.root):
+        if isinstance(other, plan.SubqueryScan):
             used |= walk.fields(other.query.outer)
-    for item, inner in _subselects(query, fixed):
-        if inner.distinct is not None or inner.limit is not None or inner.offset is not None:
+    for scan in _changeable_scans(query, fixed):
+        inner, project = scan.query, scan.query.pipeline.project
+        if inner.pipeline.distinct or inner.pipeline.limit:
             continue  # All outputs take part in choosing the rows.
-        if walk.is_grouped(inner) or isinstance(item, plan.Table):
+        if project is None or inner.pipeline.aggregate or scan.view:
             continue
-        aliased = walk.operands(walk.terms(inner))
-        outputs = [
-            output
-            if field in used or output in aliased or not walk.is_scalar(output.term)
-            else replace(output, term=Literal(True))
-            for field, output in zip(item.fields, inner.outputs, strict=True)
-        ]
-        item.query = replace(inner, outputs=outputs)
+        fields, outputs = list(scan.fields), list(project.outputs)
+        for at, output in enumerate(project.outputs):
+            if fields[at] not in used and output not in inner.operands and walk.is_scalar(output.term):
+                # The constant has another type, so it must be another column.
+                fields[at], outputs[at] = replace(fields[at]), replace(output, term=Literal(True))
+        pruned = inner.with_root(walk.replaced(inner.root, project, plan.Project(project.input, outputs)))
+        query.rewrite(walk.replaced(query.root, scan, replace(scan, fields=fields, query=pruned)))
 
 
-def reduce_tested_rows(query: plan.Select) -> None:
+def reduce_tested_rows(query: plan.Query) -> None:
     """An uncorrelated EXISTS needs only one row, and IN, ANY and ALL need each value only once."""
-    for subquery in walk.subqueries(query):
-        inner = subquery.query
-        if not isinstance(inner, plan.Select) or inner.outer or inner.has_tail or walk.has_invocation(inner):
+    for subquery in query.subqueries:
+        inner, pipeline = subquery.query, subquery.query.pipeline
+        if (
+            not pipeline.project
+            or inner.outer
+            or pipeline.sort
+            or pipeline.limit
+            or walk.has_invocation(inner)
+        ):
             continue
+        rows = pipeline.distinct or pipeline.project
         if subquery.form == "EXISTS":
-            inner.limit = Literal(1)
-        elif subquery.tested and inner.distinct is None and not walk.is_grouped(inner):
-            inner.distinct = []
+            first = plan.Limit(rows, Literal(1), None, inner.location, inner.location)
+            inner.rewrite(walk.replaced(inner.root, rows, first))
+        elif subquery.tested and not (pipeline.distinct or pipeline.aggregate):
+            inner.rewrite(walk.replaced(inner.root, rows, plan.Distinct(rows)))

@@ -11,6 +11,7 @@ EXISTS = "SELECT id FROM shops s WHERE EXISTS (SELECT 1 FROM sales WHERE shop = 
 
 CASES = {
     normalize.remove_parentheses: ["SELECT count(*) FROM shops WHERE id IN (((SELECT shop FROM sales)))"],
+    normalize.skip_nested_scans: ["SELECT count(*) FROM (((SELECT shop FROM sales))) q"],
     normalize.fold_subqueries_without_tables: [
         "SELECT count(*) FROM sales WHERE DATE '2020-01-01' + id < (SELECT current_date - 3)",
     ],
@@ -24,10 +25,9 @@ CASES = {
     normalize.drop_order_below_groups: [
         "SELECT n, count(*) FROM (SELECT shop, count(*) AS n FROM sales GROUP BY 1 ORDER BY 1) q GROUP BY n",
     ],
-    normalize.flatten_joins: [
+    normalize.flip_joins: [
         "SELECT region, count(price) FROM sales RIGHT JOIN shops s ON s.id = shop GROUP BY 1",
         "SELECT * FROM sales RIGHT JOIN shops USING (id)",
-        "SELECT count(*) FROM ((sales a JOIN shops s ON s.id = a.shop) JOIN refunds r ON r.shop = s.id)",
         "SELECT count(*) FROM refunds r JOIN (sales a LEFT JOIN shops s ON s.id = a.shop) ON r.shop = a.id",
     ],
     normalize.drop_null_matches: [
@@ -42,7 +42,8 @@ def test_a_rule_moves_its_queries_into_storage(store, rule, monkeypatch):
     for query in CASES[rule]:
         assert Counter(in_storage(store, query)) == Counter(in_duckdb(store, query)), query
 
-    monkeypatch.setattr(normalize, "RULES", [each for each in normalize.RULES if each is not rule])
+    for kind, rules in normalize.RULES.items():
+        monkeypatch.setitem(normalize.RULES, kind, [each for each in rules if each is not rule])
     for query in CASES[rule]:
         assert store.sql(f"EXPLAIN {query}").rows()[0][0].startswith("DuckDB"), query
 

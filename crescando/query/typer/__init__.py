@@ -1,0 +1,10 @@
+"""Assigns a type to each column and expression of a plan, for the values of its parameters.
+
+`operators.Typing` visits the plan. It types the scalar `expressions` with the expression binder, and
+`columns` has the rules for values that must share a type.
+"""
+
+from crescando.query.typer.columns import TypedColumn
+from crescando.query.typer.operators import Typing
+
+__all__ = ["TypedColumn", "Typing"]
