@@ -132,6 +132,9 @@ class _Recorder:
         for name in ("sql", "execute"):
             method = noting(getattr(duckdb.DuckDBPyConnection, name))
             stack.enter_context(patch.object(duckdb.DuckDBPyConnection, name, method))
+        # A kept program runs without new SQL.
+        fetch = noting(duckdb.DuckDBPyRelation.to_arrow_reader)
+        stack.enter_context(patch.object(duckdb.DuckDBPyRelation, "to_arrow_reader", fetch))
         is_served = self.dialect == "postgres"
         self.store = stack.enter_context(crescando.open(timeout_s=TIMEOUT_S, atomic_statements=is_served))
         self.store.sql("WITH started AS (SELECT 1) SELECT * FROM started")

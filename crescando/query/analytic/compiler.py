@@ -35,7 +35,7 @@ from crescando.query.analytic.terms import Bindings, bounded
 from crescando.query.expansion import naming_errors
 from crescando.query.logical import plan, walk
 from crescando.query.logical.limits import too_deep
-from crescando.query.typer import TypedColumn, Typing
+from crescando.query.typer import KeptTypes, TypedColumn, Typing
 from crescando.schema import DataType, TableSchema
 from crescando.sql.information_schema import is_system_table
 from crescando.sql.routines import SystemSession
@@ -66,7 +66,6 @@ class Program(NamedTuple):
     """The generated names of the columns of each fragment and extract."""
     names: list[str]
     """The user's name for each generated column, for error messages."""
-    typing: Typing
 
     @property
     def is_repeatable(self) -> bool:
@@ -88,10 +87,11 @@ class QueryCompiler:
         fragments: Mapping[plan.Query, Sequence[TypedColumn]] | None = None,
         *,
         uses_guards: bool = False,
-        earlier: Typing | None = None,
+        earlier: KeptTypes | None = None,
     ) -> None:
         self._cancellation = cancellation or Cancellation()
         self._typing = Typing(values, fragments, earlier)
+        self.kept_types = self._typing.kept
         self._context = CompileContext(self._typing, Pushdown(values), self._query, uses_guards=uses_guards)
         self._relations = (f"r{n}" for n in count())
         self._session: SystemSession | None = None
@@ -121,9 +121,7 @@ class QueryCompiler:
             [self._stored[each.schema.id, each.schema.name][name] for name in each.columns]
             for each in extracts
         ]
-        return Program(
-            sql, fields, parameters, bindings, self._session, extracts, inputs, self._names, self._typing
-        )
+        return Program(sql, fields, parameters, bindings, self._session, extracts, inputs, self._names)
 
     def sources(self, query: plan.Query) -> tuple[ViewSource, ...]:
         """Return the tables that a query reads, and the columns on which it depends."""

@@ -37,12 +37,12 @@ from crescando.query.analytic.cancellation import Cancellation
 from crescando.query.analytic.compiler import Program, QueryCompiler
 from crescando.query.analytic.database import database
 from crescando.query.analytic.extracts import ExtractFetch, TableExtract, system_columns
+from crescando.query.analytic.programs import Programs
 from crescando.query.analytic.shared_extracts import SharedExtracts
 from crescando.query.logical import walk
 from crescando.query.logical.plan import Query
 from crescando.query.running import PlannedFor, verified
 from crescando.query.sequence_functions import FUNCTIONS_KEY, SequenceFunctions
-from crescando.query.typer import Typing
 from crescando.sql.clock import carried
 from crescando.sql.information_schema import is_system_table
 from crescando.sql.routines import is_urgent
@@ -148,7 +148,7 @@ class AnalyticQuery:
         self, query: Query, catalog: Catalog, keys: Sequence[int | str], rebind: Callable[[Catalog], Query]
     ) -> None:
         self._bound, self._keys, self._rebind = (query, catalog), keys, rebind
-        self._typing: Typing | None = None
+        self._programs: Programs | None = None
 
     def run(
         self,
@@ -239,8 +239,10 @@ class AnalyticQuery:
             if catalog is not known:
                 query = query if catalog == known else self._rebind(catalog)
                 self._bound = query, catalog
-            program = QueryCompiler(values, cancellation, earlier=self._typing).program(query)
-            self._typing = program.typing
+            programs = self._programs
+            if programs is None or programs.root is not query:
+                programs = self._programs = Programs(query, walk.queries(query))
+            program = programs.get(values, cancellation)
             try:
                 return _guarded_on_error(use, program, partial(guarded, query))
             except (*SCHEMA_ERRORS, SchemaChanged, TableChangedError) as error:

@@ -13,12 +13,13 @@ from crescando.client.binder.template import PLANS_MAX, Params
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.draws import DRAWS
-from crescando.client.expressions.expression import CLOCKS, Literal, identity_of
+from crescando.client.expressions.expression import CLOCKS
 from crescando.client.expressions.parameters import NOW
 from crescando.errors import ReadFailedError, StatementError, counted
 from crescando.query.analytic import Cancellation
-from crescando.query.analytic.compiler import Program, QueryCompiler
+from crescando.query.analytic.compiler import Program
 from crescando.query.analytic.database import database
+from crescando.query.analytic.programs import Programs
 from crescando.query.analytic.query import run_interruptibly
 from crescando.query.cut.cutter import Cutter
 from crescando.query.cut.fragments import Fragment
@@ -38,8 +39,6 @@ from crescando.sql.information_schema import is_system_table
 from crescando.transactions.dispatcher import TransactionDispatcher
 
 _OUT_OF_MEMORY = "53200"
-
-_PROGRAMS_MAX = 16
 
 _REPEATABLE = {*CLOCKS, *DRAWS, "unnest"}
 """The invocations that have no effect, so that a query can start again after its cut has failed."""
@@ -74,25 +73,11 @@ class _Cut:
     """The fragments and the remainder of a query, with the remainder's recent programs."""
 
     def __init__(self, context: PlanContext, query: plan.Query, values: ParamValues) -> None:
-        self._root, cutter = copied(query), Cutter(context, values)
-        cutter.cut(self._root)
-        self.fragments, self._typing = cutter.fragments, cutter.typing
-        terms = [term for each in cutter.remainder for term in each.terms()]
-        operands = plan.operands(terms)
-        self._parameters = walk.parameters(terms)
-        # A program contains the time, and the seed of its random values.
-        self._is_reusable = all(x.name == "unnest" for x in operands if isinstance(x, plan.Invocation))
-        self._programs: dict[Hashable, Program] = {}
-
-    def program(self, values: ParamValues) -> Program:
-        """Return the remainder's program, which does not depend on the constants of the fragments."""
-        key = tuple(identity_of(Literal(values[each])) for each in self._parameters)
-        if (program := self._programs.get(key)) is None:
-            inputs = {query: fragment.columns for query, fragment in self.fragments.items()}
-            program = QueryCompiler(values, fragments=inputs, earlier=self._typing).program(self._root)
-            if self._is_reusable:
-                self._programs = dict([*self._programs.items(), (key, program)][-_PROGRAMS_MAX:])
-        return program
+        root, cutter = copied(query), Cutter(context, values)
+        cutter.cut(root)
+        self.fragments = cutter.fragments
+        inputs = {each: fragment.columns for each, fragment in self.fragments.items()}
+        self.programs = Programs(root, cutter.remainder, inputs, cutter.typing.kept)
 
 
 class _Execution(NamedTuple):
@@ -164,7 +149,7 @@ class CutPlan(SqlPlan):
             self._cuts = {**self._cuts, key: cut} if len(self._cuts) < PLANS_MAX else {key: cut}
         if not cut.fragments:
             raise UnshareableError
-        return _Execution(cut.fragments, cut.program(values), values)
+        return _Execution(cut.fragments, cut.programs.get(values), values)
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the fragments, the extracts and the remainder."""

@@ -8,7 +8,7 @@ columns are all `Reference` objects, which an executor replaces with its own ope
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import NamedTuple, Protocol, Self, TypeVar
+from typing import NamedTuple, Protocol, Self
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -109,6 +109,9 @@ class Invocation(Struct, eq=False):
     """Equal for the copies of one sequence call, which take a single value."""
     refusal: str = ""
     """The error for a call that DuckDB would make for the wrong rows, or in the wrong order."""
+
+    def __repr__(self) -> str:
+        return f"{self.routine.name if self.routine else self.name}{list(self.arguments)}"
 
 
 class Subquery(Struct, eq=False):
@@ -453,7 +456,19 @@ def operators(root: Operator) -> list[Operator]:
 
 
 # Queries.
-_U = TypeVar("_U", bound=Unary)
+_ROLES: Sequence[tuple[str, type[Unary], type[Operator]]] = (
+    ("with_", With, Operator),
+    ("limit", Limit, Operator),
+    ("sort", Sort, Operator),
+    ("distinct", Distinct, Operator),
+    ("project", Project, Operator),
+    ("window_filter", Filter, Window),
+    ("window", Window, Operator),
+    ("group_filter", Filter, Aggregate),
+    ("aggregate", Aggregate, Operator),
+    ("row_filter", Filter, Operator),
+)
+"""The attributes of a `Pipeline` from the top, with the kinds of each operator and its input."""
 
 
 class Pipeline:
@@ -463,27 +478,25 @@ class Pipeline:
     the `source` is another query, which is at most sorted and limited.
     """
 
-    def __init__(self, root: Operator) -> None:
-        self.source = root
-        self.with_ = self._take(With)
-        self.limit = self._take(Limit)
-        self.sort = self._take(Sort)
-        self.distinct = self._take(Distinct)
-        self.project = self._take(Project)
-        self.window_filter = self._take(Filter, above=Window)
-        self.window = self._take(Window)
-        self.group_filter = self._take(Filter, above=Aggregate)
-        self.aggregate = self._take(Aggregate)
-        self.row_filter = self._take(Filter)
-        if isinstance(self.source, Unary):
-            raise TypeError(f"a {type(self.source).__name__} in this place needs a query of its own")
+    with_: With | None = None
+    limit: Limit | None = None
+    sort: Sort | None = None
+    distinct: Distinct | None = None
+    project: Project | None = None
+    window_filter: Filter | None = None
+    window: Window | None = None
+    group_filter: Filter | None = None
+    aggregate: Aggregate | None = None
+    row_filter: Filter | None = None
 
-    def _take(self, kind: type[_U], above: type[Operator] = Operator) -> _U | None:
-        operator = self.source
-        if type(operator) is not kind or not isinstance(operator.input, above):
-            return None
-        self.source = operator.input
-        return operator
+    def __init__(self, root: Operator) -> None:
+        for role, kind, input_kind in _ROLES:
+            if type(root) is kind and isinstance(root.input, input_kind):
+                setattr(self, role, root)
+                root = root.input
+        if isinstance(root, Unary):
+            raise TypeError(f"a {type(root).__name__} in this place needs a query of its own")
+        self.source = root
 
     @property
     def outputs(self) -> Sequence[Output]:

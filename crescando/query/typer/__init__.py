@@ -5,6 +5,6 @@
 """
 
 from crescando.query.typer.columns import TypedColumn
-from crescando.query.typer.operators import Typing
+from crescando.query.typer.operators import KeptTypes, Typing
 
-__all__ = ["TypedColumn", "Typing"]
+__all__ = ["KeptTypes", "TypedColumn", "Typing"]

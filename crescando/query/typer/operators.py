@@ -36,6 +36,17 @@ class TypedCall(NamedTuple):
     result: DataType
 
 
+_Expressions = dict[tuple[int, DataType | None], tuple[Expr, TypedExpression]]
+"""By identity, since ``==`` builds an expression. Each entry keeps its expression alive."""
+
+
+class KeptTypes(NamedTuple):
+    """What a `Typing` leaves for later executions. It omits the parameters, which can include a session."""
+
+    parameters: Mapping[int | str, type]
+    expressions: _Expressions
+
+
 class Typing:
     """The types of one plan for some parameter values. Each part is typed once, when it is first needed.
 
@@ -47,19 +58,18 @@ class Typing:
         self,
         values: Mapping[int | str, Value],
         known: Mapping[plan.Query, Columns] | None = None,
-        earlier: Typing | None = None,
+        earlier: KeptTypes | None = None,
     ) -> None:
         self.values, self._now = values, current_time()
         self._queries = dict(known or {})
         self._tables: dict[plan.CommonTable, Columns] = {}
         self._operands: dict[plan.Operand, TypedColumn] = {}
         self._calls: dict[plan.Aggregation, TypedCall] = {}
-        # By identity, since == builds an expression. Each entry keeps its expression alive.
-        self._expressions: dict[tuple[int, DataType | None], tuple[Expr, TypedExpression]] = {}
-        self._parameter_types: dict[int | str, type] = {key: type(value) for key, value in values.items()}
-        self._earlier: Mapping[tuple[int, DataType | None], tuple[Expr, TypedExpression]] = {}
-        if earlier is not None and earlier._parameter_types == self._parameter_types:
-            self._earlier, self._slot_values = earlier._expressions, {NOW.key: self._now, **values}
+        self._expressions: _Expressions = {}
+        self.kept = KeptTypes({key: type(value) for key, value in values.items()}, self._expressions)
+        self._earlier: _Expressions = {}
+        if earlier is not None and earlier.parameters == self.kept.parameters:
+            self._earlier, self._slot_values = earlier.expressions, {NOW.key: self._now, **values}
 
     # Operators.
     def statement(self, query: plan.Query) -> Columns:
