@@ -525,10 +525,19 @@ class Executor:
         if self._transaction is not None:
             self._transaction.rollback()
 
+    def _cached(self, key: Hashable) -> Any:
+        """Return an entry of the statement cache, if any, and make it the last to be evicted."""
+        cache = self._dispatcher.statements
+        if (entry := cache.get(key)) is not None:
+            try:
+                cache.move_to_end(key)
+            except KeyError:  # Another thread has just evicted it.
+                return None
+        return entry
+
     def _lookup(self, text: Source, catalog: Catalog, is_exact: bool) -> SqlPlan | Parsed:
         """Return the cached plan, or else the parsed statement."""
-        cache = self._dispatcher.statements
-        plan: SqlPlan | None = cache.get(_key(text, is_exact)) if isinstance(text, Source) else None
+        plan: SqlPlan | None = self._cached(_key(text, is_exact)) if isinstance(text, Source) else None
         if plan is None or (plan.catalog is not catalog and plan.catalog != catalog):
             return self._lifted(text, catalog, is_exact) or parsed_from(text)
         plan.catalog = catalog
@@ -540,7 +549,7 @@ class Executor:
         if lifted is None:
             return None
         key = "lifted", _key(lifted[0], is_exact)
-        entry: _SharedEntry | None = self._dispatcher.statements.get(key)
+        entry: _SharedEntry | None = self._cached(key)
         if entry is None or (entry.catalog is not catalog and entry.catalog != catalog):
             self._dispatcher.cache(key, entry := _SharedEntry(catalog))
             # The first statement runs as written, so one whose constants never change is parsed only once.

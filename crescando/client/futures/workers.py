@@ -1,4 +1,4 @@
-"""Worker threads that exist only while they have work.
+"""Worker threads that exist only while they have work, unless a server keeps `SPARES`.
 
 `ThreadPoolExecutor` refuses work once the main thread has returned, although other threads may still use a
 store, and it keeps idle threads for every session and transaction.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import atexit
+import os
 import threading
 import time
 from collections import deque
@@ -17,22 +18,82 @@ from concurrent.futures import Future
 # Libraries that SQL loads on first use import this module, which fails after the main thread has returned.
 from concurrent.futures import thread as _thread  # noqa: F401
 from contextlib import contextmanager
+from queue import SimpleQueue
 from typing import Any, TypeVar
 
 T = TypeVar("T")
 
 _EXIT_WAIT_S = 2.0
 
+SPARES_MAX = 32
+
 
 class _Worker(threading.Thread):
     """A thread of a `WorkerPool`."""
 
-    pool: WorkerPool
+    def __init__(self, pool: WorkerPool) -> None:
+        super().__init__(name=pool.name, daemon=pool.is_daemon)
+        self.pool = pool
+        self.assignments: SimpleQueue[WorkerPool | None] = SimpleQueue()
+
+    def run(self) -> None:
+        self.pool.work()
+        while self.daemon and SPARES.add(self):
+            self.name = "crescando-spare"
+            if (pool := self.assignments.get()) is None:
+                return
+            self.pool, self.name = pool, pool.name
+            pool.work()
+
+
+class _Spares:
+    """Idle daemon threads that any pool can take. Starting a thread blocks the caller until it runs."""
+
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        """Forget all threads, which a forked process does not have."""
+        self._lock, self._idle, self._owners = threading.Lock(), list[_Worker](), set[object]()
+
+    def keep_for(self, owner: object) -> None:
+        """Keep threads after their work, until `release`."""
+        with self._lock:
+            self._owners.add(owner)
+
+    def release(self, owner: object = None) -> None:
+        """Remove an owner, or else all of them, and end the idle threads."""
+        with self._lock:
+            self._owners = set() if owner is None else self._owners - {owner}
+            while self._idle:
+                self._idle.pop().assignments.put(None)
+
+    def add(self, worker: _Worker) -> bool:
+        """Keep a thread; return False if it must end instead."""
+        with self._lock:
+            if not self._owners or len(self._idle) >= SPARES_MAX:
+                return False
+            self._idle.append(worker)
+            return True
+
+    def assign(self, pool: WorkerPool) -> bool:
+        """Have an idle thread work for a pool; return False if there is none."""
+        with self._lock:
+            if not self._idle:
+                return False
+            self._idle.pop().assignments.put(pool)
+            return True
+
+
+SPARES = _Spares()
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=SPARES.reset)
 
 
 @atexit.register  # It runs after the handlers that close stores and cancel their work.
 def _join_workers() -> None:
     """Let cancelled work end. A daemon thread that is still in C++ code at exit aborts the process."""
+    SPARES.release()
     end_s = time.monotonic() + _EXIT_WAIT_S
     for each in threading.enumerate():
         if isinstance(each, _Worker) and each.is_alive():
@@ -43,7 +104,7 @@ class WorkerPool:
     """Runs functions in submission order, in up to `size` threads. It is thread-safe."""
 
     def __init__(self, size: int, name: str, *, is_daemon: bool = False) -> None:
-        self._size, self._name, self._is_daemon = size, name, is_daemon
+        self._size, self.name, self.is_daemon = size, name, is_daemon
         self._lock = threading.Lock()
         self._waiting: deque[tuple[Future[Any], Callable[[], Any]]] = deque()
         self._n_threads = 0
@@ -66,14 +127,15 @@ class WorkerPool:
             if self._n_threads >= self._size or not self._waiting:
                 return
             self._n_threads += 1
-        worker = _Worker(target=self._work, name=self._name, daemon=self._is_daemon)
-        worker.pool = self
+        if self.is_daemon and SPARES.assign(self):
+            return
         try:
-            worker.start()
+            _Worker(self).start()
         except RuntimeError:  # From Python 3.12, an exit handler cannot start threads.
-            self._work()
+            self.work()
 
-    def _work(self) -> None:
+    def work(self) -> None:
+        """Run the waiting functions, as one of the pool's threads."""
         while True:
             with self._lock:
                 if not self._waiting or self._n_threads > self._size:

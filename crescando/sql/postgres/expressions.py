@@ -104,7 +104,8 @@ class Expressions(ABC):
                     if not alias:
                         raise unsupported("*", "Qualify it with its table.", position_of(node))
                     return self.scope.row(alias, position_of(node))
-                return self.scope.column(alias, node.name, position_of(node))
+                start = min([each.start for each in node.args.values() if each])
+                return self.scope.column(alias, node.name, start + 1 or position_of(node))
             case "number":
                 return values.number(Literal(self.inputs, node.value, node.start))
             case "string":

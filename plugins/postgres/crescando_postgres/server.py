@@ -26,6 +26,7 @@ from crescando_postgres.turns import Turns
 
 if TYPE_CHECKING:
     import crescando
+from crescando.client.futures.workers import SPARES
 
 _log = logging.getLogger(__name__)
 
@@ -111,6 +112,7 @@ class Server:
         sockets = self.endpoint.bind()
         self._check()
         self._monitor.watch()
+        SPARES.keep_for(self)
         for each in sockets:
             self._listeners.append(
                 await loop.create_server(lambda: Connection(self), sock=each, backlog=BACKLOG)
@@ -154,6 +156,7 @@ class Server:
             self._timer.cancel()
             self._timer = None
         self._monitor.stop()
+        SPARES.release(self)
         while self._listeners:
             self._listeners.pop().close()
         self.endpoint.close()

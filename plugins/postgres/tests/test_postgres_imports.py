@@ -10,7 +10,10 @@ import crescando
 
 CATALOG = "access constraints names namespaces originals sequences user_types"
 DEFINITIONS = "errors schema"
-SERVICES = "client.data.arrow cluster.service_monitor mirror nodes.server.systemd transactions.lock_listing"
+SERVICES = (
+    "client.data.arrow client.futures.workers cluster.service_monitor mirror nodes.server.systemd "
+    "transactions.lock_listing"
+)
 PUBLIC_MODULES = {f"crescando.{name}" for name in f"{DEFINITIONS} {SERVICES}".split()}
 PUBLIC_MODULES |= {f"crescando.catalog.{name}" for name in CATALOG.split()}
 FRONT_END = ("crescando.sql.", "crescando.datatypes.", "crescando.engine.functions.")

@@ -9,6 +9,8 @@ import postgres_cases as cases
 import pytest
 from test_postgres_dialect import _differences, _is_equal, _outcome, ours, referee  # noqa: F401
 
+import crescando
+from crescando.client.execution import dispatcher
 from crescando.query import executor
 from crescando.sql.postgres import statements, translator, variants
 from tests.scale import scaled
@@ -158,6 +160,17 @@ def test_new_shapes_do_not_evict_those_in_use(both, server, calls, monkeypatch):
     assert calls["translations"] == 108
     cache.translate("SELECT id AS new0 FROM hits WHERE id = 1", schemas)
     assert calls["translations"] == 109
+
+
+def test_new_plans_do_not_evict_those_in_use(calls, monkeypatch):
+    monkeypatch.setattr(dispatcher, "STATEMENTS_MAX", 10)
+    with crescando.open(dialect="postgres") as store:
+        store.sql("CREATE TABLE t (id int PRIMARY KEY)")
+        calls.clear()
+        for n in range(30):
+            store.sql(f"SELECT id FROM t WHERE id > {n}")
+            store.sql(f"SELECT id AS new{n} FROM t")
+    assert calls["plans"] == 30 + 2
 
 
 MOMENTS = ("2024-03-10", "2024-11-03", "2018-11-04", "2018-02-18", "2011-12-31", "1970-01-01", "1968-04-01")

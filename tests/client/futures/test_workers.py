@@ -1,7 +1,11 @@
-"""Worker threads at the end of a program."""
+"""The reuse of worker threads, and their end."""
 
 import subprocess
 import sys
+import threading
+from concurrent.futures import Future
+
+from crescando.client.futures.workers import SPARES, WorkerPool
 
 PROGRAM = """
 import time
@@ -22,3 +26,23 @@ def test_a_daemon_worker_in_native_code_does_not_abort_the_exit():
     done = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, timeout=60)
 
     assert (done.returncode, done.stdout, done.stderr) == (0, "finished\n", "")
+
+
+def test_pools_reuse_threads_until_their_owner_releases_them():
+    def thread_of(name):
+        WorkerPool(1, name, is_daemon=True).submit(future := Future(), threading.current_thread)
+        thread = future.result(30)
+        for _ in range(3000):
+            if thread.name != name:
+                break
+            thread.join(0.01)
+        return thread
+
+    SPARES.keep_for(owner := object())
+    try:
+        thread = thread_of("first")
+        assert thread_of("second") is thread
+    finally:
+        SPARES.release(owner)
+    thread.join(30)
+    assert not thread.is_alive()

@@ -15,6 +15,7 @@ from crescando.errors import TableChangedError
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.parser.copy import Copy
 from crescando.sql.postgres.statements import Translated
+from crescando.sql.recent import RecentCache
 from crescando_postgres.access.checks import SEQUENCE_CALLS, Check
 from crescando_postgres.access.privileges import Rights, denied, of_database, of_entry, of_sequence
 from crescando_postgres.access.roles import MAIN, READ_ONLY, Catalog, roles_of
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
 
 Definitions = Mapping[str, TableSchema | None]
 
-_APPROVALS_MAX = 256
+_APPROVALS_MAX = 1024
 
 
 class _SequenceRights(Rights):
@@ -60,7 +61,7 @@ class Guard:
     def __init__(self, store: crescando.Session, root: crescando.Session, settings: Settings) -> None:
         self._store, self._root, self._settings = store, root, settings
         self._latest: tuple[Catalog, Catalog, Rights] | None = None
-        self._approvals: dict[int, tuple[Definitions, Definitions]] = {}
+        self._approvals: RecentCache[tuple[Definitions, Definitions]] = RecentCache(_APPROVALS_MAX)
         """By the identity of `Translated.used`, which statements share if only their literals differ."""
         self._written = ""
         self._sequence_rights: _SequenceRights | None = None
@@ -110,7 +111,7 @@ class Guard:
         own, committed, latest = self._store.schemas(), self._root.schemas(), self._latest
         oid = self.role
         if latest is None or latest[0] is not own or latest[1] is not committed or latest[2].oid != oid:
-            self._approvals = {}
+            self._approvals = RecentCache(_APPROVALS_MAX)
             latest = self._latest = own, committed, Rights(_with_current_access(own, committed), oid)
         return latest[2]
 
@@ -127,10 +128,9 @@ class Guard:
             raise TableChangedError
         check.statement(translated)
         further = {name: own.get(name) for name in check.consulted - used.keys()}
-        if len(self._approvals) >= _APPROVALS_MAX:
-            self._approvals.clear()
-        approval = self._approvals[id(used)] = used, {**used, **further} if further else used
-        return approval[1]
+        approved = {**used, **further} if further else used
+        self._approvals.put(id(used), (used, approved))
+        return approved
 
     def _check_call(self, function: str, name: str) -> None:
         """Check a call in a worker. Only these functions can have a computed name."""

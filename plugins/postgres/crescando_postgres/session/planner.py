@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
 from functools import lru_cache, partial
 from itertools import zip_longest
 
@@ -14,8 +13,8 @@ from crescando.errors import CrescandoError
 from crescando.sql.postgres.diagnosis import Diagnosis
 from crescando.sql.postgres.resolver import NoTemporarySchemaError
 from crescando.sql.postgres.translator import Translator
+from crescando.sql.recent import RecentCache
 from crescando.sql.scripts import Piece
-from crescando.sql.search_path import SearchPath
 from crescando_postgres.access.lease import Lease
 from crescando_postgres.activity.backends import Backends
 from crescando_postgres.catalog import CATALOG, Snapshots
@@ -49,7 +48,7 @@ class Shared:
         self.databases, self.backends = Databases(store), Backends(store)
         self.lease = Lease(store)
         self.translator, self.snapshots = Translator(CATALOG), Snapshots()
-        self.prepared: OrderedDict[tuple[str, tuple[int, ...], str, SearchPath], Plan] = OrderedDict()
+        self.prepared = RecentCache[Plan](CACHED_PLANS)
 
 
 class Planner:
@@ -123,7 +122,6 @@ class Planner:
         """Return a plan with the types of all parameters and fields. 0 declares no type."""
         if (plan := self.prepared(text, declared)) is not None:
             return plan
-        cache = self._shared.prepared
         given = tuple(0 if oid == oids.UNKNOWN else oid for oid in declared)
         plan = await self.translate(text, given)
         known = _merged(given, plan.parameter_oids)
@@ -134,9 +132,7 @@ class Planner:
                 known = (await self.prepare(plan.command.text, given)).parameter_oids
         plan.parameter_oids, plan.is_prepared = tuple(oid or oids.TEXT for oid in known), True
         if len(text) + len(declared) <= SHORT_LENGTH and plan.translated.kind != "ddl":
-            cache[text, declared, plan.zone, plan.path] = plan
-            if len(cache) > CACHED_PLANS:
-                cache.popitem(last=False)
+            self._shared.prepared.put((text, declared, plan.zone, plan.path), plan)
         return plan
 
     async def may_be_outdated(self, plan: Plan, error: PgError) -> bool:

@@ -7,15 +7,14 @@ from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from itertools import repeat
 from operator import add, call
-from types import NoneType
 from typing import Any
 
 from crescando import Answer
-from crescando.sql.postgres import oids
 from crescando.sql.postgres.fields import Field
 from crescando.sql.postgres.inputs import DESCRIBED
 from crescando_postgres.types import vectors
 from crescando_postgres.types.encoding import Encoder, encoder
+from crescando_postgres.types.lists import encode_list
 from crescando_postgres.types.stored import rows_of, stays_stored
 
 VECTOR_ROWS_MIN = 256
@@ -47,7 +46,7 @@ def data_rows(
     if n_rows < VECTOR_ROWS_MIN or is_reversed or not fields:
         encoders, needs_stored = _encoders(tuple(fields), tuple(formats), zone)
         rows = rows_of(answer) if needs_stored else answer.rows()
-        return _encoded(rows[::-1] if is_reversed else rows, fields, encoders)
+        return _encoded(rows[::-1] if is_reversed else rows, fields, formats, zone, encoders)
     are_binary = _are_binary(len(fields), formats)
     columns = map(vectors.encode_column, answer.by_column(), fields, are_binary, repeat(zone))
     return vectors.framed(b"D", vectors.tuples(list(columns)))
@@ -57,33 +56,35 @@ def data_rows_of(
     rows: Sequence[Sequence[Any]], fields: Sequence[Field], formats: Sequence[int], zone: str = ""
 ) -> bytes:
     """Return the DataRow messages for rows of Python values."""
-    return _encoded(rows, fields, _encoders(tuple(fields), tuple(formats), zone)[0])
+    return _encoded(rows, fields, formats, zone, _encoders(tuple(fields), tuple(formats), zone)[0])
 
 
-def _encoded(rows: Sequence[Sequence[Any]], fields: Sequence[Field], encoders: list[Encoder]) -> bytes:
+def _encoded(
+    rows: Sequence[Sequence[Any]],
+    fields: Sequence[Field],
+    formats: Sequence[int],
+    zone: str,
+    encoders: list[Encoder],
+) -> bytes:
     width, n_rows = len(encoders), len(rows)
-    if n_rows == 1 and None not in rows[0]:
-        cells = list(map(call, encoders, rows[0]))
-        body = b"".join(map(add, map(_length, map(len, cells)), cells))
+    if n_rows == 1:
+        if None in rows[0]:
+            cells = [None if x is None else encode(x) for encode, x in zip(encoders, rows[0], strict=True)]
+        else:
+            cells = list(map(call, encoders, rows[0]))
+        body = b"".join(_with_lengths(cells))
         return _header(b"D", len(body) + 6, width) + body
     if not (width and n_rows):
         return _header(b"D", 6, 0) * n_rows
-    bodies = list(map(b"".join, zip(*map(_cells, encoders, fields, zip(*rows, strict=True)), strict=True)))
+    columns = map(encode_list, zip(*rows, strict=True), fields, _are_binary(width, formats), repeat(zone))
+    bodies = list(map(b"".join, zip(*map(_with_lengths, columns), strict=True)))
     headers = map(_header, repeat(b"D"), map((6).__add__, map(len, bodies)), repeat(width))
     return b"".join(map(add, headers, bodies))
 
 
-def _cells(encode: Encoder, field: Field, values: tuple[Any, ...]) -> Iterable[bytes]:
-    """Encode a column, with the length before each value. Strings need no Python call per value."""
-    kinds = set(map(type, values))
-    if NoneType in kinds:
-        return [_NULL if value is None else _length(len(data := encode(value))) + data for value in values]
-    if kinds != {str} or field.oid not in (oids.TEXT, oids.VARCHAR, oids.BPCHAR):
-        cells = list(map(encode, values))
-    elif field.oid == oids.BPCHAR:
-        cells = list(map(str.encode, map(str.ljust, values, repeat(field.typmod - oids.HEADER))))
-    else:
-        cells = list(map(str.encode, values))
+def _with_lengths(cells: list[Any]) -> Iterable[bytes]:
+    if None in cells:
+        return [_NULL if each is None else _length(len(each)) + each for each in cells]
     return map(add, map(_length, map(len, cells)), cells)
 
 

@@ -15,7 +15,7 @@ from crescando.sql.postgres import oids
 from crescando.sql.postgres.fields import Field
 from crescando.sql.postgres.inputs.invalid import out_of_range
 from crescando.sql.postgres.instants import localized
-from crescando_postgres.types.encoding import encoder
+from crescando_postgres.types.lists import encode_list
 from crescando_postgres.types.stored import fits_arrow, reader
 
 BYTES = pa.large_binary()
@@ -27,9 +27,8 @@ _FLOATS = {oids.FLOAT4: (pa.float32(), 1e6), oids.FLOAT8: (pa.float64(), 1e10)}
 
 
 def encode_values(values: Iterable[Any], field: Field, is_binary: bool, zone: str) -> pa.Array:
-    """Encode Python values one by one; return an array of `BYTES`."""
-    encode = encoder(field.oid, field.typmod, is_binary, zone)
-    return pa.array([None if each is None else encode(each) for each in values], BYTES)
+    """Encode Python values; return an array of `BYTES`."""
+    return pa.array(encode_list(list(values), field, is_binary, zone), BYTES)
 
 
 def encode_column(column: Answer, field: Field, is_binary: bool, zone: str) -> pa.Array:
