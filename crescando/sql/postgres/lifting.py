@@ -14,7 +14,7 @@ from crescando.schema import DataType
 from crescando.sql.aggregates import SIGNATURES
 from crescando.sql.postgres.bound_values import Inputs, is_draw
 from crescando.sql.postgres.literals import cast_node
-from crescando.sql.tree import COMPARISONS, WRITES, Node
+from crescando.sql.tree import COMPARISONS, QUERIES, WRITES, Node
 
 _CONDITIONS = ("where", "on", "limit", "offset")
 _TYPING = frozenset({"cast", "in", "between", "nullsafeeq", "nullsafeneq", *COMPARISONS})
@@ -29,6 +29,16 @@ def constant_in(node: Node) -> tuple[object, DataType | None]:
     if node.key == "cast" and node.this.key == "literal":
         return node.this.value, node.args["to"].value
     return None, None
+
+
+def _is_join_key(equality: Node) -> bool:
+    """Return whether the sides read different tables. A shared join cannot have a parameter in its key."""
+
+    def qualifiers(side: Node) -> set[str]:
+        return {each.table for each in side.walk(lambda x: x.key in QUERIES) if each.key == "column"}
+
+    left, right = qualifiers(equality.this), qualifiers(equality.expression)
+    return bool(left and right) and left != right
 
 
 class Places:
@@ -89,7 +99,7 @@ class Places:
                 self._fixed.update(each.start for each in node.expressions if each.key == "slot")
         elif node.key in WRITES or node.key in ("rollup", "cube", "groupingsets", "routine"):
             self._keeps_outputs = True
-        elif node.key == "frame":
+        elif node.key == "frame" or (node.key == "eq" and _is_join_key(node)):
             self._fixed.update(each.start for each in node.parts())
         elif node.key == "exists" and (limit := node.this.args.get("limit")):
             self._fixed.update(each.start for each in limit.parts())

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from crescando.errors import PostgresError
 from crescando.schema import DataType
+from crescando.sql.constant import Numeral
 from crescando.sql.lexicon import NUMERAL, STRING
 from crescando.sql.postgres.bound_values import Inspection, is_same_constant, rendered
 from crescando.sql.postgres.lifting import constant_in
@@ -158,12 +159,8 @@ class Lifted:
                     self._ties.append((first, index))
                 for slot in places.slots.get(start, ()):
                     value, _ = constant_in(self._template.rendered[slot])
-                    identity = (
-                        (source, type(value), str(getattr(value, "exact", value)))
-                        if start in varying
-                        else slot
-                    )
-                    self._add(index, [slot], value, identity)
+                    spelled = source, repr(value.exact if isinstance(value, Numeral) else value)
+                    self._add(index, [slot], value, spelled if start in varying else slot)
             else:
                 self._pinned.append(index)
 

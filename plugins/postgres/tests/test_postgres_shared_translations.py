@@ -33,7 +33,7 @@ SHARED = (
     "SELECT id / {n}, count(*) FILTER (WHERE tag = 't{n}') FROM hits GROUP BY 1 HAVING id / {n} > 0 ORDER BY 1",
     "SELECT sum((doc ->> 't{n}')::int), sum(price * 0.{n}) FROM hits",
     "SELECT id FROM hits WHERE id IN ({numbers}) OR tag NOT IN ({tags}) AND day in({days}) ORDER BY id",
-    "SELECT count(*) FROM hits a JOIN hits b ON b.id = a.id + {n} WHERE b.tag IN ({tags})",
+    "SELECT count(*) FROM hits a JOIN hits b ON b.id = a.id + 1 WHERE b.tag IN ({tags})",
     "SELECT d, n FROM generate_series('{day}'::timestamp, '2024-04-01', '{n} days') d "
     "LEFT JOIN (SELECT day, count(*) n FROM hits GROUP BY 1) s ON day = d ORDER BY 1",
     "SELECT x, n FROM (VALUES ('t{n}'), ('none')) v (x) LEFT JOIN (SELECT tag, count(*) n FROM hits GROUP BY 1) s ON tag = x ORDER BY 1",
