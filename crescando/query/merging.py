@@ -182,7 +182,7 @@ class Select:
         """Return the types of a subquery's columns, unless they depend on parameters or it is invalid."""
         outputs = [each.term for each in query.pipeline.outputs]
         nested = [term for each in walk.queries_in(outputs) for term in each.terms()]
-        if not walk.parameters(outputs + nested):
+        if not any(map(_is_typed_by_parameter, outputs + nested)):
             with suppress(StatementError):
                 return [each.type for each in self.typing.statement(query)]
         raise UnmergeableError
@@ -299,6 +299,18 @@ def _can_inline(clause: plan.With | None) -> bool:
         return True
     # Nothing but DuckDB's path would report a type error in an unused WITH query.
     return not clause.may_recurse and all(x.is_used and not x.is_materialized for x in clause.tables)
+
+
+def _is_typed_by_parameter(term: Expr) -> bool:
+    """Return whether an expression has a parameter outside its casts and comparisons."""
+    if isinstance(term, InList):
+        return False
+    if isinstance(term, Call):
+        is_fixed = term.op == "cast" or term.op in COMPARISON_SYMBOLS
+        return not is_fixed and any(map(_is_typed_by_parameter, term.args))
+    if isinstance(term, plan.Reference):
+        return any(map(_is_typed_by_parameter, plan.arguments(term.target)))
+    return bool(walk.parameters([term]))
 
 
 def _typed(term: Expr, kind: DataType) -> Expr:

@@ -101,6 +101,21 @@ def test_other_constants_need_no_translation_or_plan(both, calls, template):
     assert not +calls
 
 
+@pytest.mark.parametrize("template", SHARED)
+def test_a_shared_plan_takes_the_path_of_the_statement_as_written(both, monkeypatch, template):
+    plans, plan = [], executor.plan_statement
+
+    def recorded(*arguments):
+        plans.append(plan(*arguments))
+        return plans[-1]
+
+    monkeypatch.setattr(executor, "plan_statement", recorded)
+    for n in (11, 12, 13):
+        both[0].execute(filled(template, n) + " OFFSET 0")
+    assert type(plans[-1]) is type(plans[0])
+    assert plans[-1].keys
+
+
 def related(template):
     """Return statements whose literals first vary together, and then apart."""
     rng = Random(template)
