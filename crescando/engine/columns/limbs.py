@@ -191,6 +191,19 @@ def exceeds(x: Limbs, n_digits: int) -> Mask:
     return leading(absolute(x)[0])[0] > n_digits
 
 
+def to_matrix(x: Limbs, n_rows: int) -> I64:
+    """Return a matrix with a row for each limb, as kernels take it."""
+    matrix = np.empty((len(x), n_rows), np.int64)
+    for n, limb in enumerate(x):
+        matrix[n] = limb
+    return matrix
+
+
+def from_matrix(matrix: I64) -> Limbs:
+    """Invert `to_matrix`."""
+    return _trimmed(list(matrix))
+
+
 def integers(x: Limbs) -> NDArray[Any]:
     """Return an array of Python integers."""
     total = x[-1].astype(object)

@@ -29,6 +29,7 @@ from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions import wide, wide_sums
 from crescando.engine.expressions.decimals import format_decimal
 from crescando.engine.expressions.distinct import equality_keys, extreme_rows, factorise
+from crescando.engine.expressions.float_sums import nearest_floats
 from crescando.engine.expressions.unpacked import PLACES_MAX, Unpacked, unpacked
 from crescando.engine.expressions.values import (
     Value,
@@ -66,6 +67,9 @@ _ROWS_EXACT = 1 << 20
 
 _FEW_GROUPS = 32
 """Up to this many sums are finished faster with Python's integers."""
+
+_FLOAT_SPAN_MAX = 12
+"""Float sums whose limbs are further apart would need too large a table of groups by limbs."""
 
 _TABLE_ENTRIES_MIN = 1_024
 """Fewer entries are merged faster by sorting."""
@@ -515,16 +519,14 @@ def finish(states: States, n_groups: int) -> Column:
             return Column(kind, means, None if valid.all() else valid)
     if states.type.is_float:
         numbers = _float_totals(states, n_groups)
+        if states.function.endswith("avg"):
+            numbers /= np.maximum(count, 1)
     else:
-        integer_sums = _integer_totals(states, n_groups)
+        totals = _integer_totals(states, n_groups)
         if states.function == "sum":
-            return Column(kind, _check_sums(integer_sums, kind), None if valid.all() else valid)
-        numbers = None
-    if states.function.endswith("avg"):
+            return Column(kind, _check_sums(totals, kind), None if valid.all() else valid)
         divisors = [n * 10**states.type.scale for n in np.maximum(count, 1).tolist()]
-        totals = integer_sums if numbers is None else numbers.tolist()
         numbers = np.array([total / n for total, n in zip(totals, divisors, strict=True)], np.float64)
-    assert numbers is not None
     return Column(kind, numbers, None if valid.all() else valid)
 
 
@@ -634,7 +636,7 @@ def _check_sums(totals: list[int], kind: DataType) -> I64:
 
 
 def _float_totals(states: States, n_groups: int) -> NDArray[np.float64]:
-    numbers = np.array([_to_float(total) for total in _integer_totals(states, n_groups)], np.float64)
+    numbers = _finite_totals(states, n_groups)
     nan, plus, minus = (_counter(states, limb, n_groups) > 0 for limb in (_NAN, _POS_INF, _NEG_INF))
     if states.function.startswith("checked") and (np.isinf(numbers) & ~(nan | plus | minus)).any():
         raise ReadFailedError("sum overflow: the result does not fit float64", sqlstate="22003")
@@ -642,6 +644,18 @@ def _float_totals(states: States, n_groups: int) -> NDArray[np.float64]:
     numbers[minus] = -np.inf
     numbers[nan | (plus & minus)] = np.nan
     return numbers
+
+
+def _finite_totals(states: States, n_groups: int) -> NDArray[np.float64]:
+    rows = (states.limb < _COUNT).nonzero()[0]
+    limbs = states.limb[rows]
+    high = int(limbs.max(initial=0))
+    low = int(limbs.min(initial=high))
+    if n_groups <= _FEW_GROUPS or high - low > _FLOAT_SPAN_MAX:
+        return np.array([_to_float(total) for total in _integer_totals(states, n_groups)], np.float64)
+    digits = np.zeros((high - low + 1, n_groups), np.int64)
+    digits[limbs - low, states.group[rows]] = states.digit[rows]
+    return nearest_floats(digits, _LIMB * low - FLOAT_SCALE)
 
 
 def _to_float(total: int) -> float:

@@ -5,8 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 import numpy as np
+from numpy.typing import NDArray
 
 from crescando.engine.columns import limbs
+from crescando.engine.columns.scaled import Mask
 from crescando.engine.expressions.unpacked import Unpacked, decoded
 from crescando.engine.expressions.values import to_column
 from crescando.engine.statement.shape import Column
@@ -17,22 +19,41 @@ _WORD = 1 << 32
 
 def to_decimal128(pa: Any, column: Column) -> Any:
     """Return a column of a sized type as an Arrow array."""
-    kind, strings = pa.decimal128(column.type.precision, column.type.scale), column.strings
+    kind, strings = column.type, column.strings
     if not len(strings):
-        return pa.nulls(len(column), kind)
-    *lower, top = decoded(strings.heap, strings.starts, strings.lengths).at_scale(kind.scale)
+        return pa.nulls(len(column), kind.descriptor.arrow(pa))
+    words = _words(decoded(strings.heap, strings.starts, strings.lengths), kind.scale)
+    return _array(pa, kind, words.take(column.values, axis=0, mode="clip"), column.valid)
+
+
+def write_decimal128(pa: Any, value: Unpacked) -> Any:
+    """Like `to_decimal128`, for a value."""
+    return _array(pa, value.type, _words(value, value.type.scale), value.valid)
+
+
+def _words(value: Unpacked, scale: int) -> NDArray[np.uint32]:
+    *lower, top = value.at_scale(scale)
     words = np.stack([top, top >> 63], axis=1).view(np.uint32)
     for carry in reversed(lower):
         for n in range(4):
             words[:, n] = total = words[:, n].astype(np.int64) * limbs.BASE + carry
             carry = total >> 32
-    bits = None if column.valid is None else pa.py_buffer(np.packbits(column.valid, bitorder="little"))
-    data = pa.py_buffer(words.take(column.values, axis=0, mode="clip"))
-    return pa.Array.from_buffers(kind, len(column), [bits, data])
+    return words
+
+
+def _array(pa: Any, kind: DataType, words: NDArray[np.uint32], valid: Mask | None) -> Any:
+    bits = None if valid is None else pa.py_buffer(np.packbits(valid, bitorder="little"))
+    return pa.Array.from_buffers(kind.descriptor.arrow(pa), len(words), [bits, pa.py_buffer(words)])
 
 
 def from_decimal128(array: Any, kind: DataType) -> Column | None:
     """Return an Arrow array with the scale of `kind` as a column; None if a value has too many digits."""
+    value = read_decimal128(array, kind)
+    return None if value is None else to_column(value)
+
+
+def read_decimal128(array: Any, kind: DataType) -> Unpacked | None:
+    """Like `from_decimal128`, as a value."""
     halves = np.frombuffer(array.buffers()[1] or b"", np.int64, 2 * len(array), 16 * array.offset).reshape(
         -1, 2
     )
@@ -45,4 +66,4 @@ def from_decimal128(array: Any, kind: DataType) -> Column | None:
             units = limbs.add(limbs.multiply(units, [np.full(1, _WORD)]), [word & (_WORD - 1)])
     if limbs.exceeds(units, kind.precision).any():
         return None
-    return to_column(Unpacked(kind, units, kind.scale, None, valid))
+    return Unpacked(kind, units, kind.scale, None, valid)

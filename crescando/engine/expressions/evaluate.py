@@ -34,6 +34,7 @@ from crescando.engine.expressions.frame import Frame
 from crescando.engine.expressions.fused import ROWS_MIN
 from crescando.engine.expressions.in_list import is_member
 from crescando.engine.expressions.row_hash import hash_rows
+from crescando.engine.expressions.slices import read_numbers
 from crescando.engine.expressions.strings import format_value, parse_string
 from crescando.engine.expressions.unpacked import Unpacked, unpacked
 from crescando.engine.expressions.values import (
@@ -47,7 +48,7 @@ from crescando.engine.expressions.values import (
     recode,
 )
 from crescando.engine.functions import FUNCTIONS
-from crescando.engine.functions.vectors import cached, map_distinct, on_columns
+from crescando.engine.functions.vectors import cached, completed, map_distinct, on_columns
 from crescando.engine.statement.functions import LOOKUP, Cause
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.schema import DataType
@@ -55,7 +56,7 @@ from crescando.schema import DataType
 BOOL = DataType.BOOL
 
 _PRINTED_ROWS_MIN = 256
-"""Fewer integers are cast to strings one by one."""
+"""Fewer numbers are cast to strings one by one."""
 
 
 def evaluate(term: Term, frame: Frame) -> Value:
@@ -327,15 +328,20 @@ def _wide_strings(values: Sequence[Value]) -> Value:
     return found or map_distinct(lambda x: format_value(x, values[0].type), values, DataType.STRING)
 
 
+def _parsed(target: DataType, values: Sequence[Value]) -> Value:
+    found = read_numbers(target, values[0])
+    return completed(found, lambda x: parse_string(x, target), values, target)
+
+
 def _cast(term: Apply, values: list[Value]) -> Value:
     value, target = values[0], term.type
     if value.type is target:
         return value
     if value.type is DataType.STRING:
-        return _by_value(term, values, lambda x: parse_string(x, target))
-    if target is DataType.STRING and value.type.is_wide_decimal and not value.type.scale:
+        return _mapped(values, cached(term.op, partial(_parsed, target), values, target))
+    if target is DataType.STRING and value.type.is_wide_decimal:
         return _mapped(values, cached(term.op, _wide_strings, values, target))
-    if target is DataType.STRING and value.type.is_integer and len(value.data) >= _PRINTED_ROWS_MIN:
+    if target is DataType.STRING and value.type.is_exact and len(value.data) >= _PRINTED_ROWS_MIN:
         rows, index = factorise([value.data.astype(np.int64)])
         return _mapped(values, _wide_strings([Value(value.type, value.data[rows])]).take(index))
     if target is DataType.STRING:

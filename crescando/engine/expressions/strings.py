@@ -91,13 +91,16 @@ def concatenate_strings(
 ) -> tuple[Dictionary, I64, Errors | None]:
     """Concatenate strings, once per distinct pair. A result above `STRING_LENGTH_MAX` is an OVERFLOW."""
     a, b = np.broadcast_arrays(left_codes.astype(np.int64), right_codes.astype(np.int64))
-    pairs, index = np.unique(a * len(right) + b, return_inverse=True)
+    pairs, index = distinct_codes(a * len(right) + b, len(left) * len(right))
+    heads, tails = left.take(pairs // len(right)), right.take(pairs % len(right))
+    long = heads.lengths + tails.lengths > STRING_LENGTH_MAX
+    for pair in long.nonzero()[0].tolist():  # The limit counts code points.
+        long[pair] = len(heads[pair]) + len(tails[pair]) > STRING_LENGTH_MAX
+    alternating = np.arange(2 * len(pairs)).reshape(2, -1).T.ravel()
+    halves = StringArray.join([heads, tails]).take(alternating, np.repeat(~long, 2))
     target = Dictionary(binary=left.binary)
-    empty: Any = b"" if left.binary else ""
-    operands = list(zip(left.decode(pairs // len(right)), right.decode(pairs % len(right)), strict=True))
-    long = np.array([len(head) + len(tail) > STRING_LENGTH_MAX for head, tail in operands], np.bool_)
-    joined = (empty if over else head + tail for (head, tail), over in zip(operands, long, strict=True))
-    codes = target.intern(joined)[index]
+    target.reserve(len(pairs))
+    codes = target.intern_array(StringArray(halves.heap, halves.offsets[::2], left.binary))[index]
     return target, codes, errors_where(long[index], Cause.OVERFLOW)
 
 

@@ -15,12 +15,14 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.datatypes.vardecimal import POSITIVE, UNROUNDED, VARDECIMAL, ZERO, pack, scale_of, unpack
+from crescando.engine import kernels
 from crescando.engine.columns import limbs
 from crescando.engine.columns.dictionary import Dictionary, Lineage
 from crescando.engine.columns.limbs import BASE, Limbs
 from crescando.engine.columns.scaled import I64, POWERS, UNITS_MAX, Mask
-from crescando.engine.columns.string_heap import StringArray, offsets_of
+from crescando.engine.columns.string_heap import StringArray, offsets_of, shrink_offsets
 from crescando.engine.expressions.values import Errors, Value, broadcast_array, distinct_codes, interned
+from crescando.engine.statement.shape import Column
 from crescando.schema import DIGITS_MAX, DataType
 
 PLACES_MAX = 54
@@ -78,6 +80,16 @@ class Unpacked(Value):
     def at_scale(self, scale: int) -> Limbs:
         """Return the units of another scale, rounded down."""
         return limbs.shifted(self.units, scale - self.scale)
+
+    def for_kernels(self) -> tuple[I64, Mask, int, I64]:
+        """Return the magnitudes, signs, common scale and own scales; see `kernels.decimals_compiled`."""
+        sizes, is_negative = limbs.absolute(self.units)
+        scales = np.full(self.n_rows, self.row_scales, np.int64)
+        return limbs.to_matrix(sizes, self.n_rows), is_negative, self.scale, scales
+
+    def column(self) -> Column:
+        """Like `to_column`, but faster, since equal numbers do not share an entry of the dictionary."""
+        return Column(self.type, np.arange(self.n_rows, dtype=np.int32), self.valid, _packed(self))
 
     def rough_keys(self) -> I64:
         """Return integers that may tie but never misorder the numbers."""
@@ -160,6 +172,21 @@ def _words(heap: NDArray[np.uint8], starts: I64, dtype: str) -> I64:
 
 def decoded(heap: NDArray[np.uint8], starts: I64, lengths: I64) -> Unpacked:
     """Read stored values. An empty one becomes 0, and an irregular one NULL."""
+    if compiled := kernels.compiled("decimals"):
+        matrix, is_negative, scale, scales, is_regular = compiled.unpack(heap, starts, lengths, PLACES_MAX)
+        units = limbs.from_matrix(matrix)
+    else:
+        units, is_negative, scale, scales, is_regular = _fields(heap, starts, lengths)
+    return Unpacked(
+        VARDECIMAL,
+        limbs.negated(units, is_negative),
+        scale,
+        None if (scales == scale).all() else scales.astype(np.int16),
+        None if is_regular.all() else is_regular,
+    )
+
+
+def _fields(heap: NDArray[np.uint8], starts: I64, lengths: I64) -> tuple[Limbs, Mask, int, I64, Mask]:
     heads = np.where(lengths, _words(heap, starts, ">u2"), ZERO)
     signs = (heads - ZERO) >> 63
     positions = np.where(heads == ZERO, 0, ((heads ^ signs) & 0xFFFF) - POSITIVE)
@@ -175,14 +202,7 @@ def decoded(heap: NDArray[np.uint8], starts: I64, lengths: I64) -> Unpacked:
         units = [groups[0] // POWERS.take(-places, mode="clip")]
     else:
         units = limbs.shifted_rows([x for each in groups[::-1] for x in (each % BASE, each // BASE)], places)
-    scales = np.where(n_groups, scales, scale).astype(np.int16)
-    return Unpacked(
-        VARDECIMAL,
-        limbs.negated(units, signs < 0),
-        scale,
-        None if (scales == scale).all() else scales,
-        None if is_regular.all() else is_regular,
-    )
+    return units, signs < 0, scale, np.where(n_groups, scales, scale), is_regular
 
 
 def _distinct(value: Unpacked) -> tuple[Unpacked, I64 | None]:
@@ -213,6 +233,9 @@ def _distinct(value: Unpacked) -> tuple[Unpacked, I64 | None]:
 
 
 def _packed(value: Unpacked) -> StringArray:
+    if compiled := kernels.compiled("decimals"):
+        heap, offsets = compiled.pack(*value.for_kernels())
+        return StringArray(heap, shrink_offsets(offsets), True)
     n_rows, scales = value.n_rows, np.broadcast_to(value.row_scales, value.n_rows)
     if n_rows <= _FEW_ROWS:
         pairs = zip(limbs.integers(value.units).tolist(), scales.tolist(), strict=True)

@@ -6,14 +6,14 @@ evaluator also applies the NULLs and errors of the arguments.
 
 from __future__ import annotations
 
-from binascii import hexlify
 from collections.abc import Callable
 from decimal import ROUND_CEILING, ROUND_DOWN, ROUND_FLOOR, ROUND_HALF_UP
-from functools import partial
+from functools import partial, reduce
 
 import numpy as np
 
 from crescando.datatypes.vardecimal import VARDECIMAL
+from crescando.engine import kernels
 from crescando.engine.columns import limbs
 from crescando.engine.columns.limbs import Limbs
 from crescando.engine.columns.scaled import I64, POWERS, Mask, product_error, to_floats
@@ -21,7 +21,7 @@ from crescando.engine.columns.string_heap import StringArray, offsets_of
 from crescando.engine.expressions.casts import convert
 from crescando.engine.expressions.unpacked import PLACES_MAX, Unpacked, unpacked
 from crescando.engine.expressions.values import Value, errors_where, interned, merge_errors
-from crescando.engine.expressions.wide_scalars import KEY_MAX, KEY_SCALE, PART_BIAS, QUOTIENT_DIGITS
+from crescando.engine.expressions.wide_scalars import KEY_MAX, KEY_SCALE, QUOTIENT_DIGITS
 from crescando.engine.statement.functions import Cause
 from crescando.schema import DIGITS_MAX, DataType
 
@@ -84,7 +84,7 @@ def _rounded(x: Unpacked, scale: int, rounding: str) -> Limbs:
     return limbs.negated(limbs.shifted(tenths, -1), flips)
 
 
-def _integer_strings(kind: DataType, x: Unpacked) -> Value:
+def _integer_strings(x: Unpacked) -> StringArray:
     """Print numbers of scale 0, from a matrix with a column for the sign and one for each digit."""
     sizes, is_negative = limbs.absolute(x.units)
     powers = POWERS[: limbs.DIGITS][::-1]
@@ -92,13 +92,23 @@ def _integer_strings(kind: DataType, x: Unpacked) -> Value:
     characters = np.hstack([np.full((x.n_rows, 1), ord("-"), np.uint8), np.hstack(digits) + ord("0")])
     is_shown = np.logical_or.accumulate(characters > ord("0"), axis=1)
     is_shown[:, 0], is_shown[:, -1] = is_negative, True
-    dictionary, codes = interned(StringArray(characters[is_shown], offsets_of(is_shown.sum(axis=1))), kind)
+    return StringArray(characters[is_shown], offsets_of(is_shown.sum(axis=1)))
+
+
+def _printed(kind: DataType, x: Unpacked) -> Value | None:
+    if compiled := kernels.compiled("decimals"):
+        strings = StringArray(*compiled.print_decimals(*x.for_kernels()))
+    elif x.scale:
+        return None
+    else:
+        strings = _integer_strings(x)
+    dictionary, codes = interned(strings, kind)
     return Value(kind, codes, dictionary=dictionary)
 
 
 def _cast(kind: DataType, x: Unpacked) -> Value | None:
     if kind is DataType.STRING:
-        return None if x.scale else _integer_strings(kind, x)
+        return _printed(kind, x)
     if kind is VARDECIMAL:
         return Unpacked(kind, x.units, x.scale, x.scales)
     if kind.is_float:
@@ -154,14 +164,48 @@ def _leading(units: Limbs, scale: int) -> tuple[I64, I64]:
 
 def _divide(kind: DataType, x: Unpacked, y: Unpacked) -> Unpacked:
     (a, a_sign), (b, b_sign) = limbs.absolute(x.units), limbs.absolute(limbs.carried(y.units))
-    (m, p), (n, q) = _leading(a, x.scale), _leading(b, y.scale)
-    scales = np.maximum(QUOTIENT_DIGITS - 4 * (m - n - (p <= q)), np.maximum(x.row_scales, y.row_scales))
-    scale = int(scales.max(initial=0)) + 1
-    truncated = limbs.divide(limbs.shifted(a, scale - x.scale + y.scale), b)
-    units = limbs.negated(limbs.rounded_rows(truncated, scale - scales), a_sign != b_sign)
-    return Unpacked(
-        kind, units, scale, scales, None, errors_where(limbs.sign(b) == 0, Cause.DIVISION_BY_ZERO)
-    )
+    scales = np.maximum(x.row_scales, y.row_scales)
+    if compiled := kernels.compiled("decimals"):
+        n_rows = y.n_rows if x.n_rows == 1 else x.n_rows
+        operands = limbs.to_matrix(a, n_rows), x.scale, limbs.to_matrix(b, n_rows), y.scale
+        matrix, scale, scales = compiled.quotients(
+            *operands, np.full(n_rows, scales, np.int64), QUOTIENT_DIGITS
+        )
+        sizes = limbs.from_matrix(matrix)
+    else:
+        (m, p), (n, q) = _leading(a, x.scale), _leading(b, y.scale)
+        scales = np.maximum(QUOTIENT_DIGITS - 4 * (m - n - (p <= q)), scales)
+        scale = int(scales.max(initial=0)) + 1
+        truncated = limbs.divide(limbs.shifted(a, scale - x.scale + y.scale), b)
+        sizes = limbs.rounded_rows(truncated, scale - scales)
+    error = errors_where(limbs.sign(b) == 0, Cause.DIVISION_BY_ZERO)
+    return Unpacked(kind, limbs.negated(sizes, a_sign != b_sign), scale, scales, None, error)
+
+
+def _square_roots(x: Unpacked) -> Limbs:
+    """Return the roots of non-negative numbers, rounded to their own scales."""
+    if compiled := kernels.compiled("decimals"):
+        squares, _, scale, scales = x.for_kernels()
+        return limbs.from_matrix(compiled.square_roots(squares, scale, scales))
+    roots = limbs.square_root(limbs.shifted(x.units, x.scale + 2))
+    return limbs.shifted(limbs.rounded_rows(roots, x.scale + 1 - x.row_scales), -1)
+
+
+def _sqrt(kind: DataType, x: Unpacked) -> Value:
+    sizes, is_negative = limbs.absolute(x.units)
+    scales = np.maximum(QUOTIENT_DIGITS - 1 - 2 * _leading(sizes, x.scale)[0], x.row_scales)
+    scale = int(scales.max(initial=0))
+    roots = _square_roots(Unpacked(kind, limbs.shifted(sizes, scale - x.scale), scale, scales))
+    return Unpacked(kind, roots, scale, scales, None, errors_where(is_negative, Cause.INVALID_POWER))
+
+
+def _power(kind: DataType, x: Unpacked, y: Unpacked) -> Value | None:
+    """Raise to a small constant power, if the result needs no rounding."""
+    exponent = _constant(y) if len(y.units) == 1 and not y.scale else None
+    if exponent not in (2, 3, 4) or x.scale * exponent > QUOTIENT_DIGITS or len(x.units) > 1:
+        return None
+    units = reduce(limbs.multiply, [x.units] * exponent)
+    return Unpacked(kind, limbs.shifted(units, QUOTIENT_DIGITS - x.scale * exponent), QUOTIENT_DIGITS)
 
 
 def rounded_quotient(op: str, values: list[Value]) -> Value | None:
@@ -213,9 +257,7 @@ def _variance(
     is_positive = limbs.sign(spread.units) > 0
     units, scale = limbs.chosen(is_positive, variance.units, _ZERO), variance.scale
     if takes_root:
-        # The common scale of quotients has a digit to spare, which decides the rounding.
-        roots = limbs.square_root(limbs.shifted(units, scale))
-        units = limbs.rounded_rows(roots, scale - variance.row_scales)
+        units = _square_roots(Unpacked(kind, units, scale, variance.scales))
     return Unpacked(kind, units, scale, variance.row_scales * is_positive, limbs.sign(degrees) > 0)
 
 
@@ -226,9 +268,21 @@ def _constant(x: Unpacked) -> int | None:
 
 def _round(rounding: str, kind: DataType, x: Unpacked, places: Unpacked | None = None) -> Value | None:
     n = 0 if places is None else _constant(places)
+    if n is None and places is not None:
+        return _round_rows(rounding, kind, x, places.units[0])
     if n is None or abs(n) > PLACES_MAX:
         return None
     return Unpacked(kind, limbs.shifted(_rounded(x, n, rounding), max(-n, 0)), max(n, 0))
+
+
+def _round_rows(rounding: str, kind: DataType, x: Unpacked, places: I64) -> Value | None:
+    """Round to places that differ by row."""
+    if not len(places) or places.min() < -PLACES_MAX or places.max() > PLACES_MAX:
+        return None
+    units, scale = _ZERO, int(places.max(initial=0))
+    for n in np.unique(places).tolist():
+        units = limbs.chosen(places == n, limbs.shifted(_rounded(x, n, rounding), scale - n), units)
+    return Unpacked(kind, units, scale, np.maximum(places, 0))
 
 
 def _fit(kind: DataType, x: Unpacked, precision: Unpacked, scale: Unpacked) -> Value | None:
@@ -253,20 +307,6 @@ def _key(kind: DataType, x: Unpacked) -> Value:
     return Value(kind, np.clip(keys[0], -KEY_MAX, KEY_MAX))
 
 
-def _parts(kind: DataType, x: Unpacked) -> Value | None:
-    if x.scale > 2 * DIGITS_MAX or limbs.exceeds(x.units, x.scale + DIGITS_MAX).any():
-        return None
-    sizes, is_negative = limbs.absolute(x.units)
-    digits = limbs.spread(limbs.shifted(sizes, 2 * DIGITS_MAX - x.scale)) + _ZERO * 5
-    parts, signs = np.empty((x.n_rows, 4), np.int64), np.where(is_negative, -1, 1)
-    for n in range(3):
-        parts[:, 2 - n] = (digits[2 * n + 1] * limbs.BASE + digits[2 * n]) * signs
-    parts[:, 3] = x.row_scales
-    heap = np.frombuffer(bytearray(hexlify((parts + PART_BIAS).astype(">i8").tobytes())), np.uint8)
-    dictionary, codes = interned(StringArray(heap, offsets_of(np.full(x.n_rows, 64))), kind)
-    return Value(kind, codes, dictionary=dictionary)
-
-
 def chosen(where: Mask, x: Unpacked, y: Unpacked) -> Unpacked:
     """Like ``np.where``, without NULLs and errors."""
     scales = None if x.type.precision else np.where(where, x.row_scales, y.row_scales)
@@ -288,9 +328,10 @@ OPERATORS: dict[str, Callable[..., Value | None]] = {
     "numeric_abs": lambda kind, x: Unpacked(kind, limbs.absolute(x.units)[0], x.scale, x.scales),
     "numeric_sign": lambda kind, x: Unpacked(kind, [limbs.sign(x.units)], 0),
     **{op: partial(_round, rounding) for op, rounding in ROUNDINGS.items()},
+    "numeric_sqrt": _sqrt,
+    "numeric_power": _power,
     "numeric_variance": _variance,
     "numeric_compare": lambda kind, x, y: Value(kind, limbs.sign(limbs.add(*_aligned(x, y), np.subtract))),
     "numeric_fit": _fit,
     "numeric_key": _key,
-    "numeric_parts": _parts,
 }

@@ -5,6 +5,9 @@ from __future__ import annotations
 BYTES_PER_CALL = 256
 """A string argument of this size counts as a further call."""
 
+KERNEL_BYTES_PER_CALL = 1_024
+"""A kernel parses or hashes this much in the time of a call."""
+
 
 class _Work:
     calls = 0

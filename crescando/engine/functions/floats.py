@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 import operator
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -15,6 +16,7 @@ import numpy as np
 from crescando.datatypes.elements import from_string
 from crescando.datatypes.floats import float4_text, float8_text, parse_float
 from crescando.engine.expressions.arithmetic import Checked
+from crescando.engine.expressions.slices import read_numbers
 from crescando.engine.expressions.values import Value, errors_where, merge_errors
 from crescando.engine.functions.registry import define
 from crescando.engine.functions.vectors import Computed
@@ -130,6 +132,8 @@ define("mathematics", "float8out", "cast: float8 -> text", can_fail=False)(float
 define("mathematics", "float4out", "cast: float4 -> text", can_fail=False)(
     lambda x: float4_text(float(_reals(np.float64(x))[0]))
 )
-define("mathematics", "float8in", "cast: text -> float8")(lambda s: parse_float(s, is_real=False))
+define("mathematics", "float8in", "cast: text -> float8", vector=partial(read_numbers, DataType.FLOAT64))(
+    lambda s: parse_float(s, is_real=False)
+)
 define("mathematics", "float4in", "cast: text -> float4")(lambda s: parse_float(s, is_real=True))
 define("mathematics", "boolin", "cast: text -> bool")(lambda s: from_string(DataType.BOOL, s))

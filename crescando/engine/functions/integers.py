@@ -8,10 +8,14 @@ from typing import Any
 
 import numpy as np
 
+from crescando.engine import kernels
 from crescando.engine.expressions.arithmetic import Checked
+from crescando.engine.expressions.slices import Incomplete, distinct_slices
 from crescando.engine.expressions.values import Value
 from crescando.engine.functions.registry import define
+from crescando.engine.kernels.digits import read_hex
 from crescando.engine.statement.functions import Cause
+from crescando.schema import DataType
 
 _HEXADECIMAL, _BINARY = "[xX][0-9a-fA-F]*", "[bB]?[01]*"
 _UNSIGNED_SQL = (
@@ -23,7 +27,19 @@ _UNSIGNED_SQL = (
 _SIGNED_SQL = f"CAST(xor(CAST({_UNSIGNED_SQL} AS UBIGINT), {1 << 63}::HUGEINT) - {1 << 63} AS BIGINT)"
 
 
-@define("mathematics", "leading_bits", "_: text -> int8", duckdb=f"invoke(lambda s: {_SIGNED_SQL}, {{}})")
+def _hexadecimal_bits(strings: Value) -> Incomplete:
+    slices, index = distinct_slices(strings)
+    bits, is_read = kernels.selected(read_hex)(*slices)
+    return Incomplete(Value(DataType.INT64, bits[index]), ~is_read[index])
+
+
+@define(
+    "mathematics",
+    "leading_bits",
+    "_: text -> int8",
+    vector=_hexadecimal_bits,
+    duckdb=f"invoke(lambda s: {_SIGNED_SQL}, {{}})",
+)
 def _leading_bits(string: str) -> int | Cause:
     """The first 64 bits of a bit string such as `x1f` or `b101`, padded with zeros, in two's complement."""
     if re.fullmatch(_HEXADECIMAL, string):

@@ -2,27 +2,24 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 from crescando.datatypes import json, uuids
+from crescando.engine.functions.json_vectors import TYPES, array_lengths, extracted, numbers, type_names
+from crescando.engine.functions.json_vectors import index_of as index_of
 from crescando.engine.functions.registry import define
 
 Path = Sequence[str | None]
 
-_TYPES = {"{": "object", "[": "array", '"': "string", "t": "boolean", "f": "boolean", "n": "null"}
+_TEXT = partial(extracted, as_text=True)
+_JSONB_TEXT = partial(extracted, as_text=True, is_jsonb=True)
 
 
 def for_both(line: str) -> tuple[str, str]:
     """Return a signature for ``json``, and the same for ``jsonb``."""
     return line, line.replace("json", "jsonb")
-
-
-def index_of(step: str) -> int | None:
-    """Return the array index that a step of a path denotes, if any."""
-    found = re.fullmatch(r"\s*+([-+]?)(?=\d)0*+(\d{0,10})", step, re.ASCII)
-    return index if found and -(1 << 31) <= (index := int(f"{found[1]}0{found[2]}")) < 1 << 31 else None
 
 
 @define("json", "json_input", "cast: text -> json")
@@ -56,32 +53,32 @@ def _jsonb_text(value: str | None) -> str | None:
     return json.unquoted(value) if value[0] in '"tfn' else json.normalized(value)
 
 
-@define("json", "json_get", "->: json text -> json", "->: json int4 -> json")
+@define("json", "json_get", "->: json text -> json", "->: json int4 -> json", vector=extracted)
 def _get(document: str, key: str | int) -> str | None:
     """A field, or an element counted from 0; a negative index counts from the end."""
     return _member(json.top_level(document), key)
 
 
-@define("json", "jsonb_get", "->: jsonb text -> jsonb", "->: jsonb int4 -> jsonb")
+@define("json", "jsonb_get", "->: jsonb text -> jsonb", "->: jsonb int4 -> jsonb", vector=extracted)
 def _jsonb_get(document: str, key: str | int) -> str | None:
     """A field or element. A scalar counts as an array of one element."""
     container = json.top_level(document)
     return document.strip(json.SPACE) if container is None and key in (0, -1) else _member(container, key)
 
 
-@define("json", "json_get_text", "->>: json text -> text", "->>: json int4 -> text")
+@define("json", "json_get_text", "->>: json text -> text", "->>: json int4 -> text", vector=_TEXT)
 def _get_text(document: str, key: str | int) -> str | None:
     """A field or element as a string."""
     return (value := _get(document, key)) and json.unquoted(value)
 
 
-@define("json", "jsonb_get_text", "->>: jsonb text -> text", "->>: jsonb int4 -> text")
+@define("json", "jsonb_get_text", "->>: jsonb text -> text", "->>: jsonb int4 -> text", vector=_JSONB_TEXT)
 def _jsonb_get_text(document: str, key: str | int) -> str | None:
     """A field or element as a string."""
     return _jsonb_text(_jsonb_get(document, key))
 
 
-@define("json", "json_at", *for_both("#>: json _text -> json"))
+@define("json", "json_at", *for_both("#>: json _text -> json"), vector=extracted)
 def _at(document: str, path: Path) -> str | None:
     """The value at a path; also `json[b]_extract_path` and subscripts."""
     if None in path:
@@ -96,7 +93,7 @@ def _at(document: str, path: Path) -> str | None:
     return document.strip(json.SPACE)
 
 
-@define("json", "json_text_at", "#>>: json _text -> text")
+@define("json", "json_text_at", "#>>: json _text -> text", vector=_TEXT)
 def _text_at(document: str, path: Path) -> str | None:
     """The value at a path as a string; also `json_extract_path_text`."""
     if (value := _at(document, path)) is None:
@@ -104,19 +101,19 @@ def _text_at(document: str, path: Path) -> str | None:
     return json.unquoted(token) if (token := value.lstrip(json.SPACE))[0] in '"n' else value
 
 
-@define("json", "jsonb_text_at", "#>>: jsonb _text -> text")
+@define("json", "jsonb_text_at", "#>>: jsonb _text -> text", vector=_JSONB_TEXT)
 def _jsonb_text_at(document: str, path: Path) -> str | None:
     """The value at a path as a string; also `jsonb_extract_path_text`."""
     return _jsonb_text(_at(document.lstrip(json.SPACE), path))
 
 
-@define("json", "json_typeof", *for_both("json_typeof: json -> text"))
+@define("json", "json_typeof", *for_both("json_typeof: json -> text"), vector=type_names)
 def _typeof(document: str) -> str:
     """`object`, `array`, `string`, `number`, `boolean` or `null`."""
-    return _TYPES.get(json.checked(document).lstrip(json.SPACE)[0], "number")
+    return TYPES.get(json.checked(document).lstrip(json.SPACE)[0], "number")
 
 
-@define("json", "jsonb_scalar", "_: jsonb text -> text")
+@define("json", "jsonb_scalar", "_: jsonb text -> text", vector=numbers)
 def _scalar(document: str, kind: str) -> str:
     """The text form of a value that must have this JSON type, for a cast."""
     if _typeof(document) != kind:
@@ -124,7 +121,7 @@ def _scalar(document: str, kind: str) -> str:
     return json.normalized(document)
 
 
-@define("json", "json_array_length", *for_both("json_array_length: json -> int4"))
+@define("json", "json_array_length", *for_both("json_array_length: json -> int4"), vector=array_lengths)
 def _length(document: str) -> int:
     """The number of elements of an array."""
     return len(json.parts(document, "["))

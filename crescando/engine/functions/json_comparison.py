@@ -11,6 +11,7 @@ from typing import Any
 from crescando.datatypes import json
 from crescando.datatypes.registry import DataError
 from crescando.engine.functions.json_signatures import containing
+from crescando.engine.functions.json_vectors import has_key
 from crescando.engine.functions.registry import define
 
 COMPARISONS_MAX = 1_000_000
@@ -120,7 +121,7 @@ def _strings(document: str) -> Container[str]:
     return {each for each in (tree if type(tree) is list else [tree]) if type(each) is str}
 
 
-@define("json", "jsonb_exists", "? jsonb_exists: jsonb text -> bool")
+@define("json", "jsonb_exists", "? jsonb_exists: jsonb text -> bool", vector=has_key)
 def _exists(document: str, key: str) -> bool:
     """Whether the string is a key or element at the top level."""
     return key in _strings(document)

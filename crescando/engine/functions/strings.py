@@ -13,13 +13,17 @@ from typing import Any
 
 import numpy as np
 
+from crescando.engine import kernels
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.sort_keys import I64
+from crescando.engine.columns.string_heap import StringArray
 from crescando.engine.expressions import case, strings
 from crescando.engine.expressions.patterns import like_matcher
-from crescando.engine.expressions.values import Errors, Value
+from crescando.engine.expressions.slices import Incomplete, distinct_slices
+from crescando.engine.expressions.values import Errors, Value, interned
 from crescando.engine.functions.registry import Function, register, takes
-from crescando.engine.functions.vectors import Computed
+from crescando.engine.functions.vectors import Computed, constant_of
+from crescando.engine.kernels.digits import md5_digits
 from crescando.engine.statement.functions import STRING_LENGTH_MAX, Cause
 from crescando.schema import DataType
 
@@ -68,6 +72,13 @@ def _concat_columns(left: Value, right: Value) -> Computed:
     return _encoded(
         *strings.concatenate_strings(left.get_dictionary(), left.data, right.get_dictionary(), right.data)
     )
+
+
+def _md5_column(value: Value) -> Value:
+    slices, index = distinct_slices(value)
+    digits = kernels.selected(md5_digits)(*slices)
+    dictionary, codes = interned(StringArray(digits, np.arange(0, len(digits) + 1, 32)), STRING)
+    return Value(STRING, codes[index], dictionary=dictionary)
 
 
 def _substr(string: str, start: int, count: int | None = None) -> str | Cause:
@@ -122,10 +133,23 @@ def _case_mapping(name: str, description: str, scalar: Callable[[str], str]) -> 
     )  # fmt: skip
 
 
+def _untrimmed(value: Value, characters: Value | None = None) -> Incomplete | None:
+    """Return the strings that have nothing to trim, as is usual before a cast."""
+    if (removed := " " if characters is None else constant_of(characters)) is None:
+        return None
+    heap, starts, lengths = value.get_dictionary().slices(value.data)
+    is_removed = np.zeros(256, np.bool_)
+    is_removed[np.frombuffer(removed.encode(), np.uint8)] = True
+    first, last = (heap.take(at, mode="clip") for at in (starts, starts + lengths - 1))
+    is_declined = (is_removed[first] | is_removed[last]) & (lengths > 0)
+    return Incomplete(Value(STRING, value.data, dictionary=value.dictionary), is_declined)
+
+
 def _trimming(name: str, description: str, strip: Callable[[str, str], str], *aliases: str) -> Function:
     return Function(
         name, "s[, t]", description, takes(STRING, STRING, returns=STRING, optional=1),
         lambda s, t=" ": strip(s, t), names=(name, *aliases), postgres=(name, *aliases), can_fail=False,
+        vector=_untrimmed,
         # By default DuckDB removes other kinds of space too.
         duckdb=lambda types: name + ("({}, ' ')" if len(types) == 1 else "({all})"),
     )  # fmt: skip
@@ -200,7 +224,7 @@ register(
     Function(
         "md5", "s", "The MD5 hash of the UTF-8 encoding, in hexadecimal.", takes(STRING, returns=STRING),
         lambda s: hashlib.md5(s.encode(errors="surrogatepass"), usedforsecurity=False).hexdigest(),
-        postgres=("md5",), can_fail=False, size=lambda s: s * 0 + 32, duckdb="md5({all})",
+        postgres=("md5",), can_fail=False, size=lambda s: s * 0 + 32, duckdb="md5({all})", vector=_md5_column,
     ),
     Function(
         "repeat", "s, n", "`n` copies; empty unless `n` is positive.", takes(STRING, INTEGER, returns=STRING),

@@ -14,7 +14,15 @@ from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.casts import convert
-from crescando.engine.expressions.values import Errors, Value, as_integers, distinct_codes, new_dictionary
+from crescando.engine.expressions.slices import Incomplete
+from crescando.engine.expressions.values import (
+    Errors,
+    Value,
+    as_integers,
+    concatenate,
+    distinct_codes,
+    new_dictionary,
+)
 from crescando.engine.expressions.work import BYTES_PER_CALL, WORK
 from crescando.engine.functions import cache
 from crescando.engine.functions.registry import FUNCTIONS, Function
@@ -22,7 +30,12 @@ from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Apply
 from crescando.schema import DataType
 
-Computed = Value | tuple[NDArray[Any], Errors | None] | tuple[NDArray[Any], Errors | None, Dictionary | None]
+Computed = (
+    Value
+    | Incomplete
+    | tuple[NDArray[Any], Errors | None]
+    | tuple[NDArray[Any], Errors | None, Dictionary | None]
+)
 """A `Value`, or its data, errors and dictionary; arbitrary where an argument decides the result."""
 
 _IN_KERNELS = frozenset({"like", "ilike", "length", "fit_length"})
@@ -87,10 +100,41 @@ def _computed(function: Function, kind: DataType, values: Sequence[Value]) -> Va
             convert(x, to) if to is DataType.FLOAT64 else x for x, to in zip(values, wanted, strict=True)
         ]
     found: Computed | None = None if function.vector is None else function.vector(*values)
-    if found is None:
+    if found is None or isinstance(found, Incomplete):
         scalar = function.on_values([value.type for value in values])
-        return map_distinct(scalar, values, kind, accepts_null=function.accepts_null)
+        return completed(found, scalar, values, kind, accepts_null=function.accepts_null)
     return found if isinstance(found, Value) else Value(kind, found[0], None, *found[1:])
+
+
+def completed(
+    found: Incomplete | None,
+    function: Callable[..., Any],
+    values: Sequence[Value],
+    kind: DataType,
+    *,
+    accepts_null: bool = False,
+) -> Value:
+    """Apply `map_distinct` to the rows that a vectorised function has declined, or else to all."""
+    if found is None or found.is_declined.all():
+        return map_distinct(function, values, kind, accepts_null=accepts_null)
+    n_rows = len(found.is_declined)
+    rows = (found.is_declined & (accepts_null | values[0].known())).nonzero()[0]
+    if not len(rows):
+        return found.value
+    arguments = [each.broadcast(n_rows).take(rows) for each in values]
+    others = map_distinct(function, arguments, kind, accepts_null=accepts_null)
+    index = np.arange(n_rows)
+    index[rows] = n_rows + np.arange(len(rows))
+    return concatenate([found.value, others], [n_rows, len(rows)]).take(index)
+
+
+def constant_of(value: Value) -> Any:
+    """Return an argument as `Function.scalar` receives it; None if it is NULL or differs between rows."""
+    if not len(value.data) or not _is_uniform(value):
+        return None
+    [stored] = _arguments(value, value.known(), np.zeros(1, np.int64))
+    unpack = value.type.descriptor.unpack
+    return unpack(stored) if unpack and stored is not None else stored
 
 
 def map_distinct(

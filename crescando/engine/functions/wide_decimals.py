@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Callable
 from decimal import ROUND_CEILING, ROUND_DOWN, ROUND_FLOOR, ROUND_HALF_UP, Decimal
 from functools import partial, reduce
@@ -33,7 +32,6 @@ from crescando.engine.statement.functions import Cause, Types, type_error, widen
 from crescando.schema import DIGITS_MAX, DataType
 
 _FAMILY, _INT = "wide decimals", DataType.INT64
-_INTEGERS = re.compile(rf"(?:-?[0-9]{{1,{PLACES_MAX}}}+(?: |\Z))++")
 
 
 def _add(
@@ -128,7 +126,7 @@ _add(
     "numeric_key", "An integer that compares with short constants as the number does; see `KEY_SCALE`.", _key,
     result=_INT, names=(), can_fail=False, duckdb=_key_sql,
 )
-_add("numeric_parts", "A form in which DuckDB can sum a number.", _parts, result=DataType.STRING, names=())
+_add("numeric_parts", "Groups of the digits, in hexadecimal.", _parts, result=DataType.STRING, names=())
 # fmt: on
 
 
@@ -141,9 +139,6 @@ def _fit(x: Decimal, precision: int, scale: int) -> Decimal | Cause:
 @define(_FAMILY, "numeric_total", "_: text bool text int8 -> numeric", names=())
 def _total(numbers: str, is_distinct: bool, parts: str, scale: int) -> Decimal | Cause | None:
     """Adds a list of numbers to sums of `numeric_parts` that have a scale; NULL if both lists are empty."""
-    if is_distinct and not parts and not scale and _INTEGERS.fullmatch(numbers):
-        # BI tools sum millions of distinct hashes, which need no Decimal each.
-        return Decimal(sum(set(map(int, numbers.split()))))
     terms, sums = (list(map(parse, each.split())) for each in (numbers, parts))
     if any(x.is_infinite() or abs(x.adjusted()) > PLACES_MAX for x in terms + sums):
         return Cause.OVERFLOW

@@ -8,29 +8,24 @@ depends on the row order.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any
 
 from crescando.datatypes.registry import PRECISION_MAX
 from crescando.datatypes.vardecimal import VARDECIMAL
-from crescando.engine.expressions.wide_scalars import PART_BIAS
 from crescando.engine.functions.floats import DUCKDB_FAILURE
 from crescando.engine.statement.functions import aggregate_type
+from crescando.query.analytic import sums
+from crescando.query.analytic.sums import QUOTIENT as QUOTIENT
+from crescando.query.analytic.sums import quotient as quotient
 from crescando.query.analytic.terms import FLOAT_DIGITS, Bindings, Callback
-from crescando.schema import DIGITS_MAX, DataType
+from crescando.schema import DataType
 
 Aggregate = Callable[..., str]
 """Returns the SQL of an aggregate, given its name and arguments, with the clauses of the user's call."""
 
-_INT, _STRING = DataType.INT64, DataType.STRING
-
-QUOTIENT = "exact quotient"
-"""The name of `quotient` in DuckDB."""
-
-_FRACTION_BITS = 90
-"""Fractions are summed as 128-bit integers with this many bits after the point."""
+_INT = DataType.INT64
 
 _FLOAT_RANGE = "1e-11 AND 1e18"
-"""The magnitudes at which all 53 bits of a float fit that format."""
+"""The magnitudes at which all 53 bits of a float fit the integers that are summed."""
 
 _VARIANCES = {
     "corr": ("regr_sxx", "regr_syy"),
@@ -74,32 +69,25 @@ def wide_sum(
     result, counted = aggregate_type("sum", kind), bindings.key(x, kind) if is_distinct else x
     if result is not VARDECIMAL:
         total = f"CAST({call('sum', x)} AS {result.descriptor.duckdb})"
-    elif not is_distinct and x in bindings.splits and (split := bindings.splits[x]()):
+    elif is_distinct:
+        listed = call("list", bindings.converted(x, kind, VARDECIMAL))
+        total = f'"{sums.DISTINCT_TOTAL}"({listed})'
+    elif x in bindings.splits and (split := bindings.splits[x]()):
         kinds, counted = (DataType.decimal(PRECISION_MAX, split.scale), _INT), split.number
         parts = call("sum", split.number), call("max", split.own_scale)
         total = bindings.call(Callback("numeric_round", kinds, result), parts)
     else:
-        total = _sum_of_parts(x, kind, is_distinct, call, bindings)
+        total = _sum_of_parts(bindings.converted(x, kind, VARDECIMAL), call)
     if name == "sum":
         return total
     return bindings.call(Callback("div", (result, _INT), VARDECIMAL), [total, call("count", counted)])
 
 
-def _sum_of_parts(x: str, kind: DataType, is_distinct: bool, call: Aggregate, bindings: Bindings) -> str:
-    """Sum groups of digits as integers. Longer numbers, and all distinct ones, are listed in a string."""
-    if is_distinct:
-        numbers = call("string_agg", bindings.call(Callback("cast", (kind,), _STRING), [x]), "' '")
-        sums, scale = "''", "0"
-    else:
-        parts = bindings.call(Callback("numeric_parts", (kind,), _STRING), [x])
-        *groups, own_scale = (
-            f"CAST('0x' || substr({parts}, {1 + 16 * n}, 16) AS BIGINT) - {PART_BIAS}" for n in range(4)
-        )
-        listed = ", ".join(f"{call('sum', each)} || 'e-{DIGITS_MAX * n}'" for n, each in enumerate(groups))
-        sums, scale = f"concat_ws(' ', {listed})", f"coalesce({call('max', own_scale)}, 0)"
-        numbers = call("string_agg", f"substr({parts}, 65)", "''")
-    total = Callback("numeric_total", (_STRING, DataType.BOOL, _STRING, _INT), VARDECIMAL)
-    return bindings.call(total, [f"coalesce({numbers}, '')", str(is_distinct), sums, scale])
+def _sum_of_parts(x: str, call: Aggregate) -> str:
+    parts = f'("{sums.SPLIT}"({x}))'
+    totals = [call("sum", f"{parts}.{each}") for each in sums.PARTS]
+    totals += call("max", f"{parts}.scale"), call("string_agg", f"{parts}.longer")
+    return f'"{sums.TOTAL}"({", ".join(totals)})'
 
 
 def _exact_mean(total: str, count: str, scale: int) -> str:
@@ -115,21 +103,8 @@ def _float_sum(name: str, x: str, call: Aggregate) -> str:
     """Sum the whole and fractional parts as integers, so that the row order cannot affect the result."""
     fits = call("bool_and", f"{x} = 0 OR abs({x}) BETWEEN {_FLOAT_RANGE}")
     whole = call("sum", f"TRY_CAST(trunc({x}) AS BIGINT)")
-    fraction = call("sum", f"TRY_CAST(({x} - trunc({x})) * pow(2, {_FRACTION_BITS}) AS HUGEINT)")
-    exact = f'"{QUOTIENT}"(CAST({whole} AS VARCHAR), CAST({fraction} AS VARCHAR), 1)'
+    fraction = call("sum", f"TRY_CAST(({x} - trunc({x})) * pow(2, {sums.FRACTION_BITS}) AS HUGEINT)")
+    exact = f'"{sums.FLOAT_TOTAL}"({whole}, {fraction})'
     if name == "avg":
         exact += f" / {call('count', x)}"  # The engine also divides the rounded sum.
     return f"CASE WHEN {fits} THEN {exact} ELSE {call(name, x)} END"
-
-
-def quotient(totals: Any, fractions: Any, divisors: Any) -> Any:
-    """Return the floats nearest to ``(total + fraction) / divisor``, for Arrow arrays without NULLs."""
-    import pyarrow as pa
-
-    results = []
-    rows = zip(totals.to_pylist(), fractions.to_pylist(), divisors.to_pylist(), strict=True)
-    for total, fraction, divisor in rows:
-        whole, _, decimals = total.partition(".")
-        units = (int(whole + decimals) << _FRACTION_BITS) + int(fraction)
-        results.append(units / (divisor * 10 ** len(decimals) << _FRACTION_BITS))
-    return pa.array(results, pa.float64())

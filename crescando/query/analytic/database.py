@@ -11,34 +11,27 @@ import os
 import re
 import threading
 import time
-from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
-import numpy as np
-
 from crescando.client.data.answer import Answer
-from crescando.client.data.arrow import column_from_arrow
-from crescando.client.data.arrow_stored import stored_arrow
-from crescando.client.data.column_rows import ColumnRows
 from crescando.client.data.columns import null_column
 from crescando.client.futures.promise import fork_safe_lock
-from crescando.engine.expressions.decimal128 import from_decimal128, to_decimal128
-from crescando.engine.expressions.values import to_column
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import read_failed
-from crescando.engine.statement.shape import Apply, Column, ColumnRef
+from crescando.engine.statement.shape import Column
 from crescando.errors import ConfigError, CrescandoError, ReadCancelledError, ReadFailedError, StatementError
-from crescando.query.analytic import lists, routines, short_batches
+from crescando.query.analytic import lists, routines
 from crescando.query.analytic.admission import OUT_OF_MEMORY, Admission
-from crescando.query.analytic.aggregates import QUOTIENT, quotient
+from crescando.query.analytic.callbacks import evaluate_callback
 from crescando.query.analytic.cancellation import Cancellation
 from crescando.query.analytic.compiler import Program
 from crescando.query.analytic.connections import ConnectionPool, reuse_key
-from crescando.query.analytic.extracts import KeptPages, Pages
+from crescando.query.analytic.exchange import column_of, table_of
+from crescando.query.analytic.extracts import Pages
+from crescando.query.analytic.sums import HELPERS
 from crescando.query.analytic.terms import Callback, sql_type
-from crescando.schema import DIGITS_MAX, ColumnDef, DataType
 from crescando.types import Position
 
 _CONFIG: dict[str, Any] = {
@@ -57,9 +50,6 @@ MEMORY_VARIABLE = "CRESCANDO_QUERY_MEMORY"
 _SIZE = re.compile(r"(?ai)[1-9]\d{0,5}(\.\d+)? ?[MGT]i?B")
 
 _BATCH_ROWS = 1 << 14
-
-_DICTIONARY_ROWS_MIN, _DICTIONARY_USES_MIN = 4096, 8
-"""Strings are passed as a dictionary from this many rows, and this many rows per distinct string."""
 
 _COLUMN = re.compile(r'\b(?:r\d+"?\."?)?c(\d+)\b')
 
@@ -137,11 +127,13 @@ class Database:
         self._limit, self._limit_bytes = self.root.execute(
             "SELECT current_setting('memory_limit') AS size, parse_formatted_bytes(size)"
         ).fetchall()[0]
-        *arguments, result = map(self.root.sqltype, ("VARCHAR", "VARCHAR", "BIGINT", "DOUBLE"))
-        self.root.create_function(QUOTIENT, quotient, arguments, result, type="arrow")  # type: ignore[call-overload]
+        for name, helper in HELPERS.items():
+            *arguments, result = map(self.root.sqltype, (*helper.arguments, helper.result))
+            options: dict[str, Any] = {"type": "arrow", "null_handling": helper.null_handling}
+            self.root.create_function(name, helper.body, [*arguments], result, **options)
         *arguments, result = map(self.root.sqltype, ("BIGINT", "VARCHAR[]", "VARCHAR"))
         for is_volatile, name in routines.NAMES.items():
-            options: dict[str, Any] = {"null_handling": "special", "side_effects": is_volatile}
+            options = {"null_handling": "special", "side_effects": is_volatile}
             self.root.create_function(name, routines.dispatch, [*arguments], result, **options)
         self.root.execute("SET disabled_filesystems = 'LocalFileSystem'; SET lock_configuration = true")
 
@@ -153,7 +145,7 @@ class Database:
             is_repeatable=program.is_repeatable,
             is_exempt=bool(program.bindings.routines or program.session),
         )
-        return list(map(_from_arrow, result.columns, (field.type for field in program.fields)))
+        return list(map(column_of, result.columns, (field.type for field in program.fields)))
 
     def _execute(self, program: Program, tables: list[Pages], cancellation: Cancellation) -> Any:
         with _lock:
@@ -162,7 +154,7 @@ class Database:
         inputs = []
         for names, pages in zip(program.inputs, tables, strict=True):
             cancellation.check()
-            inputs.append(_table_of(names, pages))
+            inputs.append(table_of(names, pages))
         has_fragments = len(program.inputs) > len(program.extracts)
         key = reuse_key(program.sql, inputs) if has_fragments else None
         with self._connections.connection(program.sql, key) as connection:
@@ -212,7 +204,7 @@ class Database:
 
     def _register(self, callback: Callback) -> None:
         def function(*arrays: Any) -> Any:
-            return _evaluate(callback, arrays)
+            return evaluate_callback(callback, arrays)
 
         # DuckDB takes the number of arguments from the signature.
         function.__signature__ = inspect.Signature(  # type: ignore[attr-defined]
@@ -265,76 +257,3 @@ def _interrupt(connection: Any, ended: threading.Event) -> None:
         while not ended.is_set() and time.monotonic() < end_s:
             connection.interrupt()
             ended.wait(_INTERRUPT_S)
-
-
-def _table_of(names: Sequence[str], pages: Pages) -> Any:
-    """Return an extract as an Arrow table. One that is kept is converted only once."""
-    import pyarrow as pa
-
-    known = pages.arrow if isinstance(pages, KeptPages) else []
-    if not known:
-        columns = zip(*(page._columns for page in pages), strict=True)
-        converters = [_to_dictionary if _is_repetitive(each) else _to_array for each in columns]
-        parts = []
-        for page in pages:
-            arrays = [convert(each) for convert, each in zip(converters, page._columns, strict=True)]
-            parts.append(pa.Table.from_arrays(arrays, list(names)))
-        known[:] = [pa.concat_tables(parts, promote_options="permissive")]
-    return known[0].rename_columns(list(names))
-
-
-def _is_repetitive(pages: Sequence[Column]) -> bool:
-    n_rows = sum(map(len, pages))
-    if n_rows < _DICTIONARY_ROWS_MIN or not pages[0].type.is_textual or pages[0].type.precision:
-        return False
-    sizes = [len(each.strings) for each in pages]
-    return all(sizes) and n_rows >= _DICTIONARY_USES_MIN * sum(sizes)
-
-
-def _to_dictionary(column: Column) -> Any:
-    import pyarrow as pa
-
-    strings = Column(column.type, np.arange(len(column.strings), dtype=np.int32), None, column.strings)
-    codes = pa.array(column.values, pa.int32(), mask=None if column.valid is None else ~column.valid)
-    return pa.DictionaryArray.from_arrays(codes, _to_array(strings))
-
-
-def _to_array(column: Column) -> Any:
-    import pyarrow as pa
-
-    if column.type.precision > DIGITS_MAX:
-        return to_decimal128(pa, column)
-    return stored_arrow(pa, Column(_passed_as(column.type), column.values, column.valid, column.dictionary))
-
-
-def _passed_as(kind: DataType) -> DataType:
-    """Return the type with the same stored form in which DuckDB sees these values."""
-    if kind.is_packed:
-        return DataType.BYTES
-    return DataType.TIMESTAMP_NTZ if kind.is_timestamp else kind
-
-
-def _from_arrow(chunks: Any, kind: DataType) -> Column:
-    if kind.precision > DIGITS_MAX:
-        if (found := from_decimal128(chunks.combine_chunks(), kind)) is None:
-            raise ReadFailedError(f"overflow: a result does not fit {kind.value}", sqlstate="22003")
-        return found
-    column = column_from_arrow(chunks.combine_chunks(), ColumnDef("result", _passed_as(kind)))
-    return Column(kind, column.values, column.valid, column.dictionary)
-
-
-def _evaluate(callback: Callback, arrays: Sequence[Any]) -> Any:
-    op, kinds, result = callback
-    if op == lists.TO_LIST:
-        return lists.to_lists(arrays[0], kinds[0], _passed_as(result))
-    if op in lists.OPERATORS:
-        return lists.from_lists(
-            arrays[0], result, lambda x: _from_arrow(x, kinds[0]).to_list(), is_distinct=op != lists.FROM_LIST
-        )
-    term = Apply(op, tuple(map(ColumnRef, range(len(kinds)), kinds)), result)
-    if short_batches.applies(term, len(arrays[0])):
-        return short_batches.evaluate(term, arrays)
-    value = ColumnRows(list(map(_from_arrow, arrays, kinds)), len(arrays[0])).evaluated(term)
-    if value.error is not None and value.error.any():
-        raise ReadFailedError(f"{Cause(int(value.error[value.error > 0].min())).message} in {op}")
-    return _to_array(to_column(value))

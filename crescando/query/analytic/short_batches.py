@@ -1,7 +1,7 @@
 """Evaluates a callback on a few exact numbers with the scalar evaluator.
 
 A window returns a short batch for each group of partitions. On those, the fixed cost of the vectorised
-arithmetic of wide decimals far exceeds the work.
+arithmetic of wide decimals exceeds the work.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from crescando.engine.statement.shape import Apply
 from crescando.errors import ReadFailedError
 from crescando.schema import DataType
 
-ROWS_MAX = 64
+ROWS_MAX = 16
 
 
 def applies(term: Apply, n_rows: int) -> bool:

@@ -11,11 +11,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from decimal import Decimal
 from functools import partial
 from typing import Any, NamedTuple, TypeGuard
 
-from crescando.datatypes.vardecimal import VARDECIMAL, scale_of, unpack
+from crescando.datatypes.vardecimal import VARDECIMAL, pack, scale_of, unpack
 from crescando.engine.expressions.python_values import python_value
+from crescando.engine.expressions.wide_scalars import KEY_MAX, KEY_SCALE
 from crescando.engine.functions import FUNCTIONS
 from crescando.engine.statement.functions import TEMPORAL
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
@@ -316,6 +318,9 @@ class TermWriter:
 
     def _comparison(self, term: Apply) -> str:
         kinds = [arg.type for arg in term.args]
+        if numbers := self._compared_vardecimals(term):
+            left, right = (self._bindings.key(each, VARDECIMAL) for each in numbers)
+            return f"({left} {term.op} {right})"
         if kinds[0] is kinds[1] and kinds[0] in _KEY_ENDS and any(map(_is_canonical, term.args)):
             left, right = map(self._key, term.args)
             return f"({left} {term.op} {right})"
@@ -329,6 +334,20 @@ class TermWriter:
         if term.op == "=":
             return f"({plain} AND {exact})"
         return f"CASE WHEN {left} = {right} THEN {exact} ELSE {plain} END"
+
+    def _compared_vardecimals(self, term: Apply) -> list[str] | None:
+        """Return the numbers that the binder compares through an integer, which would need a callback."""
+        call, bound = term.args
+        if not (isinstance(call, Apply) and isinstance(bound, Parameter) and bound.type.is_integer):
+            return None
+        if (key := self._stored[bound.index]) is None or any(x.type is not VARDECIMAL for x in call.args):
+            return None
+        if call.op == "numeric_compare" and key == 0:
+            return list(map(self.write, call.args))
+        if call.op == "numeric_key" and key % 2 == 0 and abs(key) < KEY_MAX:
+            number = pack(Decimal(f"{key // 2}e-{KEY_SCALE}"))
+            return [self.write(call.args[0]), self._bindings.constant(VARDECIMAL, number)]
+        return None
 
     def _key(self, term: Term) -> str:
         spelled = term.args[0] if _is_canonical(term) else term

@@ -66,28 +66,34 @@ def random_term(rng, columns, n_rows, depth):
         kind = rng.choice([VARDECIMAL, VARDECIMAL, MONEY, WIDEST, PRICE, INT, *FLOATS])
         return apply("widen", column(kind, numbers(rng, kind, n_rows)))
 
-    match rng.randrange(7):
+    match rng.randrange(8):
         case 0:
             ops = ["neg", "canonical", *(f"numeric_{x}" for x in ("abs", "sign", "floor", "ceil", "key"))]
             return apply(rng.choice(ops), inner())
         case 1:
-            places = column(INT, [rng.choice([-20, -1, 0, 1, 2, 3, 25])] * n_rows)
+            places = column(
+                INT, rng.choices(rng.sample([-20, -1, 0, 1, 2, 3, 25], rng.choice([1, 3])), k=n_rows)
+            )
             return apply(rng.choice(["numeric_round", "numeric_trunc"]), inner(), places)
         case 2:
             return apply("cast", inner(), target=rng.choice([MONEY, WIDEST, PRICE, INT, *FLOATS]))
         case 3:
             branches = (apply("cast", inner(), target=VARDECIMAL) for _ in range(2))
             return apply(rng.choice(["coalesce", "greatest", "least"]), *branches)
+        case 4:
+            x = apply("cast", inner(), target=VARDECIMAL)
+            exponent = column(VARDECIMAL, [Decimal(rng.choice([2, 3]))] * n_rows)
+            return rng.choice([apply("numeric_sqrt", x), apply("numeric_power", x, exponent)])
     return apply(rng.choice(["+", "-", "*", "div", "div", "%", "numeric_compare"]), inner(), inner())
 
 
-def test_columns_give_the_results_of_single_values():
+def test_columns_give_the_results_of_single_values(kernel_set):
     for seed in range(scaled(300, 10_000)):
         rng, columns = Random(seed), []
         n_rows = rng.choice([0, 1, 3, 24, 24])
         term = random_term(rng, columns, n_rows, rng.randrange(3))
-        if seed % 8 == 0:
-            term = Apply("numeric_parts", (term,), DataType.STRING)
+        if seed % 8 == 1:
+            term = Apply("cast", (term,), DataType.STRING)
         value = ColumnRows(columns, n_rows).evaluated(term)
         found = to_column(value).to_list()
         for row in [] if value.error is None else value.error.nonzero()[0]:
@@ -97,7 +103,7 @@ def test_columns_give_the_results_of_single_values():
 
 
 @pytest.mark.parametrize("kind", [MONEY, WIDEST])
-def test_arrow_round_trip(kind):
+def test_arrow_round_trip(kind, kernel_set):
     for seed in range(20):
         values = numbers(Random(seed), kind, 30)
         column = column_from_list(values, ColumnDef("x", kind))

@@ -13,7 +13,7 @@ import pytest
 
 import crescando
 from crescando.errors import DeadlineError, ReadCancelledError, StatementError
-from crescando.query.analytic import database, extracts
+from crescando.query.analytic import database, exchange, extracts
 from tests.sql.paths import in_duckdb
 
 ENDLESS = "SELECT count(*) FROM generate_series(1, 1000000000000000) n WHERE n % 7 = 3"
@@ -217,7 +217,7 @@ def test_repeated_strings_are_passed_as_a_dictionary(store):
     words = ["", None, "a string of more than twelve bytes", "é", "z"] * 2000
     store.sql("CREATE TABLE words (id INT PRIMARY KEY, word TEXT, nothing TEXT)")
     store.table("words").insert(pa.table({"id": range(len(words)), "word": words})).result()
-    passed = database._table_of(["word"], [store.sql("SELECT word FROM words")])
+    passed = exchange.table_of(["word"], [store.sql("SELECT word FROM words")])
     assert pa.types.is_dictionary(passed["word"].type)
 
     for query in (

@@ -1,0 +1,39 @@
+"""Rounds exact sums of floats, given as digits in base 2**32."""
+
+from __future__ import annotations
+
+import numpy as np
+
+from crescando.engine.columns.scaled import F64, I64
+
+_BITS = 32
+_MASK = (1 << _BITS) - 1
+
+
+def _carry(digits: I64) -> None:
+    for place in range(len(digits) - 1):
+        digits[place + 1] += digits[place] >> _BITS
+        digits[place] &= _MASK
+
+
+def nearest_floats(sums: I64, exponent: int) -> F64:
+    """Return the float nearest to each column of a matrix, whose row n counts ``2**(exponent + 32 * n)``.
+
+    The entries can have any sign. A result below the normal range must be exact, as a sum of floats is.
+    """
+    digits, columns = np.zeros((len(sums) + 4, sums.shape[1]), np.int64), np.arange(sums.shape[1])
+    digits[2:-2] = sums
+    _carry(digits)
+    signs = np.where(digits[-1] < 0, -1, 1)
+    digits *= signs
+    _carry(digits)
+    is_set = digits != 0
+    top = len(digits) - 1 - is_set[::-1].argmax(axis=0)
+    first, second, third = (digits[top - n, columns] for n in range(3))
+    has_more = (is_set.argmax(axis=0) < top - 2) & (first != 0)
+    # Both halves are exact floats, so their sum is rounded once. Further digits can only break a tie.
+    high, low = (first << 16) | (second >> 16), ((second & 0xFFFF) << _BITS) | third
+    leading = (high * 2.0**48 + (low + 0.5 * has_more)) * signs
+    with np.errstate(over="ignore", under="ignore"):
+        floats: F64 = np.ldexp(leading, (exponent + _BITS * (top - 4)).astype(np.int32))
+    return floats

@@ -1,0 +1,67 @@
+"""`Slices`, the form in which kernels read the strings of a value, and the casts that read plain numbers."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import numpy as np
+
+from crescando.datatypes.vardecimal import VARDECIMAL
+from crescando.engine import kernels
+from crescando.engine.columns import limbs
+from crescando.engine.columns.scaled import POWERS
+from crescando.engine.expressions.casts import convert
+from crescando.engine.expressions.unpacked import Unpacked
+from crescando.engine.expressions.values import Value, distinct_codes
+from crescando.engine.expressions.work import KERNEL_BYTES_PER_CALL, WORK
+from crescando.engine.kernels.base import I64, U8, Mask
+from crescando.engine.kernels.digits import read_decimals
+from crescando.schema import DataType
+
+
+class Slices(NamedTuple):
+    """Strings within a heap."""
+
+    heap: U8
+    starts: I64
+    lengths: I64
+
+
+class Incomplete(NamedTuple):
+    """The result of a vectorised function that leaves some rows to the function for single values."""
+
+    value: Value
+    is_declined: Mask
+
+
+def distinct_slices(value: Value) -> tuple[Slices, I64]:
+    """Return the distinct strings of a value, and each row's index among them."""
+    dictionary = value.get_dictionary()
+    used, index = distinct_codes(value.data, len(dictionary))
+    slices = Slices(*dictionary.slices(used))
+    WORK.calls += int(slices.lengths.sum()) // KERNEL_BYTES_PER_CALL
+    return slices, index
+
+
+def read_numbers(kind: DataType, strings: Value) -> Incomplete | None:
+    """Cast strings such as ``-1.50``, on which all rules for numbers agree. Return None for other types."""
+    if not (kind.is_exact or kind in (VARDECIMAL, DataType.FLOAT64)):
+        return None
+    slices, index = distinct_slices(strings)
+    units, scales = kernels.selected(read_decimals)(*slices)
+    is_declined, scales = scales < 0, np.maximum(scales, 0)
+    value: Value
+    if kind is VARDECIMAL:
+        scale = int(scales.max(initial=0))
+        value = Unpacked(kind, limbs.multiply([units], [POWERS[scale - scales]]), scale, scales)
+    elif kind.is_float:
+        value = Value(kind, units / POWERS[scales])
+        is_declined |= np.abs(units) > 1 << 53  # It would be rounded twice.
+    elif kind.is_integer:
+        value = convert(Value(DataType.INT64, units), kind)
+        is_declined |= scales > 0
+    else:
+        shifts = np.maximum(kind.scale - scales, 0)
+        value = Value(kind, units * POWERS[shifts])
+        is_declined |= (scales > kind.scale) | (np.abs(units) >= POWERS[kind.precision - shifts])
+    return Incomplete(value.take(index), is_declined[index])

@@ -1,0 +1,163 @@
+"""The vectorised forms of `json_access`, for constant keys and paths.
+
+They need the compiled kernels, and return None without them.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from crescando.engine import kernels
+from crescando.engine.columns.string_heap import StringArray, offsets_of
+from crescando.engine.expressions.slices import Incomplete, Slices, distinct_slices
+from crescando.engine.expressions.values import Value, interned
+from crescando.engine.functions.vectors import constant_of
+from crescando.engine.kernels.base import I64, U8, Mask
+from crescando.engine.kernels.documents import DECLINED
+from crescando.engine.kernels.strings import gather_slices
+from crescando.schema import DataType
+
+TYPES = {"{": "object", "[": "array", '"': "string", "t": "boolean", "f": "boolean", "n": "null"}
+"""By the first character of a value that is not a number."""
+
+_TYPE_NAMES = StringArray.of(TYPES.get(chr(code), "number") for code in range(256))
+
+_NO_KEY = b"\xff"
+"""UTF-8 never has this byte."""
+
+_NO_INDEX = 1 << 62
+
+
+def index_of(step: str) -> int | None:
+    """Return the array index that a step of a path denotes, if any."""
+    found = re.fullmatch(r"\s*+([-+]?)(?=\d)0*+(\d{0,10})", step, re.ASCII)
+    return index if found and -(1 << 31) <= (index := int(f"{found[1]}0{found[2]}")) < 1 << 31 else None
+
+
+class _Step(NamedTuple):
+    key: str | None = None
+    position: int | None = None
+
+
+class _Documents:
+    """The distinct documents of a value, of which `descend` selects a part.
+
+    Attributes
+    ----------
+    slices : Slices
+        The selected parts, with the special lengths of `kernels.documents`.
+    openers : ndarray
+        The first byte of each document.
+    """
+
+    def __init__(self, value: Value) -> None:
+        self._kernels = kernels.compiled("documents")
+        self.slices, self._index = distinct_slices(value)
+        self.openers: U8 = self.slices.heap.take(self.slices.starts, mode="clip")
+
+    def search(self, step: _Step) -> tuple[Slices, I64]:
+        """Return a member of each part, and the number of its members."""
+        key = np.frombuffer(_NO_KEY if step.key is None else step.key.encode(), np.uint8)
+        position = _NO_INDEX if step.position is None else step.position
+        indices = np.full(len(self.openers), position)
+        if position < 0:
+            indices += self.search(_Step())[1]
+        starts, lengths, counts = self._kernels.members(*self.slices, key, indices)
+        return Slices(self.slices.heap, starts, lengths), counts
+
+    def descend(self, steps: Sequence[_Step]) -> None:
+        for step in steps:
+            self.slices = self.search(step)[0]
+
+    def check(self) -> I64:
+        """Decline the documents that are invalid or start with a space; return the numbers of members."""
+        members, counts = self.search(_Step())
+        self.decline((members.lengths == DECLINED) | (self.openers <= ord(" ")))
+        return counts
+
+    def decline(self, where: Mask) -> None:
+        self.slices.lengths[where] = DECLINED
+
+    def unquote(self, *, is_jsonb: bool) -> None:
+        self.slices = Slices(self.slices.heap, *self._kernels.as_strings(*self.slices, is_jsonb))
+
+    def result(self, value: Value) -> Incomplete:
+        """Return a value per document as a value per row."""
+        return Incomplete(value.take(self._index), (self.slices.lengths == DECLINED)[self._index])
+
+    def strings(self) -> Incomplete:
+        heap, starts, lengths = self.slices
+        valid = lengths >= 0
+        packed = kernels.selected(gather_slices)(heap, starts * valid, lengths * valid)
+        dictionary, codes = interned(StringArray(packed, offsets_of(lengths * valid)), DataType.STRING)
+        return self.result(Value(DataType.STRING, codes, valid, None, dictionary))
+
+
+def _steps(selector: Any) -> list[_Step]:
+    """Return the steps of a key, index or path; none if it is NULL or has a NULL."""
+    if isinstance(selector, str):
+        return [_Step(key=selector)]
+    if isinstance(selector, int):
+        return [_Step(position=selector)]
+    if selector is None or None in selector:
+        return []
+    return [_Step(each, index_of(each)) for each in selector]
+
+
+def extracted(
+    value: Value, selector: Value, *, as_text: bool = False, is_jsonb: bool = False
+) -> Incomplete | None:
+    """Return the member that a key, index or path selects."""
+    if not kernels.compiled("documents") or not (steps := _steps(constant_of(selector))):
+        return None
+    documents = _Documents(value)
+    if selector.type.is_integer:  # A scalar of jsonb counts as an array.
+        documents.decline((documents.openers != ord("[")) & (documents.openers != ord("{")))
+    documents.descend(steps)
+    if as_text:
+        documents.unquote(is_jsonb=is_jsonb)
+    return documents.strings()
+
+
+def has_key(value: Value, key: Value) -> Incomplete | None:
+    """Return whether objects have a key."""
+    if not kernels.compiled("documents") or not (steps := _steps(constant_of(key))):
+        return None
+    documents = _Documents(value)
+    documents.decline(documents.openers != ord("{"))
+    documents.descend(steps)
+    return documents.result(Value(DataType.BOOL, documents.slices.lengths >= 0))
+
+
+def array_lengths(value: Value) -> Incomplete | None:
+    """Return the lengths of arrays."""
+    if not kernels.compiled("documents"):
+        return None
+    documents = _Documents(value)
+    documents.decline(documents.openers != ord("["))
+    return documents.result(Value(DataType.INT64, documents.check()))
+
+
+def type_names(value: Value) -> Incomplete | None:
+    """Return the names of the documents' types."""
+    if not kernels.compiled("documents"):
+        return None
+    documents = _Documents(value)
+    documents.check()
+    dictionary, codes = interned(_TYPE_NAMES, DataType.STRING)
+    return documents.result(Value(DataType.STRING, codes[documents.openers], dictionary=dictionary))
+
+
+def numbers(value: Value, kind: Value) -> Incomplete | None:
+    """Return the text form of documents that must be numbers."""
+    if not kernels.compiled("documents") or constant_of(kind) != "number":
+        return None
+    documents = _Documents(value)
+    documents.check()
+    documents.decline(np.isin(documents.openers, list(map(ord, TYPES))))
+    documents.unquote(is_jsonb=True)
+    return documents.strings()

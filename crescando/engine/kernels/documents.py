@@ -1,0 +1,7 @@
+"""The special lengths of the slices that `documents_compiled` returns."""
+
+MISSING = -1
+"""The result is NULL."""
+
+DECLINED = -2
+"""The function for single values must decide: the document is invalid, or has a rare form."""

@@ -1,0 +1,176 @@
+"""Functions that run in kernels return what their forms for single values do, errors included."""
+
+import math
+from decimal import Decimal
+from random import Random
+
+import numpy as np
+import pytest
+
+from crescando.client.data.column_rows import ColumnRows
+from crescando.client.data.columns import column_from_list
+from crescando.datatypes import STORED_AS
+from crescando.datatypes.vardecimal import UNROUNDED, VARDECIMAL
+from crescando.engine.expressions.aggregate import Accumulator, finish
+from crescando.engine.expressions.values import Value, to_column
+from crescando.engine.scalar.terms import compile_term
+from crescando.engine.statement.functions import Cause, result_type
+from crescando.engine.statement.shape import Apply, ColumnRef
+from crescando.schema import ColumnDef, DataType
+from tests.engine.compiled import using
+from tests.engine.expressions.test_wide import INT, PRICE, numbers
+from tests.scale import scaled
+
+STRING, FLOAT, BOOL = DataType.STRING, DataType.FLOAT64, DataType.BOOL
+
+SCALARS = [
+    r"0",
+    r"-0",
+    r"-0.0",
+    r"12",
+    r"-1.50",
+    r"0.001",
+    r"1e2",
+    r"1E-2",
+    r"-3.0e+1",
+    r"true",
+    r"false",
+    r"null",
+    r'""',
+    r'"a"',
+    r'"é]"',
+    r'"a\"b"',
+    r'"\\"',
+    r'"\u00e9"',
+    r'"\n"',
+    r'"null"',
+]
+INVALID = [
+    r"01",
+    r"1.",
+    r"-",
+    r"tru",
+    r"nulll",
+    r"NaN",
+    r'"\u0000"',
+    r'"\ud800"',
+    r'"\ud83d\ude00"',
+    r'"\x"',
+    r'"\u12"',
+]
+KEYS = ["a", "a", "b", "ab", "", "0", "é", "-1"]
+
+
+def check(op, *arguments, target=None):
+    """Compare both evaluators on arguments that are pairs of a type and a list."""
+    kinds = [kind for kind, _ in arguments]
+    columns = [column_from_list(values, ColumnDef("x", kind)) for kind, values in arguments]
+    term = Apply(op, tuple(map(ColumnRef, range(len(kinds)), kinds)), result_type(op, kinds, target))
+    value = ColumnRows(columns, len(columns[0])).evaluated(term)
+    scalar = compile_term(term, {n: n for n in range(len(kinds))}, ())
+    rows = zip(*(each.to_list() for each in columns), strict=True)
+    for n, (row, result) in enumerate(zip(rows, to_column(value).to_list(), strict=True)):
+        found = Cause(value.error[n]) if value.error is not None and value.error[n] else result
+        assert repr(found) == repr(scalar(row)), (op, target, row)
+
+
+def document(rng, depth):
+    def spaced(token):
+        return rng.choice(["", "", "", " "]) + token + rng.choice(["", "", "", "\n"])
+
+    if depth == 0 or rng.random() < 0.15:
+        return spaced(rng.choice(INVALID if rng.random() < 0.03 else SCALARS))
+    members = [document(rng, rng.randrange(depth)) for _ in range(rng.randrange(5))]
+    if rng.random() < 0.4:
+        return spaced(f"[{spaced(','.join(members))}]")
+    keys = ('"' + (r"\u0061" if rng.random() < 0.02 else rng.choice(KEYS)) + '"' for _ in members)
+    return spaced(
+        "{" + spaced(",".join(f"{spaced(x)}:{y}" for x, y in zip(keys, members, strict=True))) + "}"
+    )
+
+
+def damaged(rng, string, characters):
+    if rng.random() < 0.7:
+        return string
+    at = rng.randrange(len(string) + 1)
+    return string[:at] + rng.choice(["", *characters]) + string[at + rng.randrange(2) :]
+
+
+def test_json_access():
+    with using("numba"):
+        for seed in range(scaled(30, 600)):
+            rng = Random(seed)
+            strings = [damaged(rng, document(rng, 3), '{}[],:"\\ \t\0e') for _ in range(100)]
+            strings += [None, "", *("[" * n + "]" * n for n in (64, 65, 129))]
+            documents, n = (STRING, strings), len(strings)
+            key, index = (STRING, [rng.choice([*KEYS, None])] * n), (INT, [rng.randrange(-3, 3)] * n)
+            for op in ("json_get", "jsonb_get", "json_get_text", "jsonb_get_text"):
+                check(op, documents, key)
+                check(op, documents, index)
+            for op in ("json_at", "json_text_at", "jsonb_text_at"):
+                check(
+                    op, documents, (STORED_AS["_text"], [rng.choices([*KEYS, None], k=rng.randrange(3))] * n)
+                )
+            check("json_get", documents, (STRING, rng.choices(KEYS, k=n)))
+            check("jsonb_exists", documents, key)
+            check("json_typeof", documents)
+            check("json_array_length", documents)
+            check("jsonb_scalar", documents, (STRING, ["number"] * n))
+
+
+def test_numbers_from_and_to_strings(kernel_set):
+    for seed in range(scaled(15, 300)):
+        rng = Random(seed)
+        values = numbers(rng, rng.choice([VARDECIMAL, PRICE]), rng.choice([0, 3, 100]))
+        strings = [None if x is None else damaged(rng, f"{x:f}", "-+. e0") for x in values]
+        check("float8in", (STRING, strings))
+        for target in (VARDECIMAL, PRICE, INT, DataType.INT16, FLOAT, DataType.decimal(18, 18)):
+            check("cast", (STRING, strings), target=target)
+        check("cast", (PRICE, numbers(rng, PRICE, 300)), target=STRING)
+
+
+def test_functions_of_strings(kernel_set):
+    rng = Random(0)
+    strings = [None, "é", *("".join(rng.choices("0189afAF", k=n)) for n in range(200))]
+    for op in ("trim", "ltrim", "rtrim"):
+        check(op, (STRING, strings), (STRING, ["0é"] * len(strings)))
+    check("md5", (STRING, strings))
+    check("concat", (STRING, strings), (STRING, strings[::-1]))
+    check("leading_bits", (STRING, ["b101", *(x and damaged(rng, f"x{x}", "gX é") for x in strings * 3)]))
+
+
+def test_quotients_and_roots_at_the_edge_of_a_digit(kernel_set):
+    for seed in range(scaled(10, 300)):
+        rng = Random(seed)
+        factors = [
+            [
+                Decimal(int("".join(rng.choices(rng.choice(["09", "0123456789"]), k=rng.randint(1, 26)))))
+                for _ in range(100)
+            ]
+            for _ in range(2)
+        ]
+        products = [UNROUNDED.fma(x, y, rng.randint(-1, 1)) for x, y in zip(*factors, strict=True)]
+        check("div", (VARDECIMAL, products), (VARDECIMAL, factors[0]))
+        check("numeric_sqrt", (VARDECIMAL, [UNROUNDED.fma(x, x, rng.choice([-1, 0, x])) for x in factors[0]]))
+
+
+def test_variances(kernel_set):
+    for seed in range(scaled(12, 300)):
+        rng = Random(seed)
+        sums = [(VARDECIMAL, numbers(rng, VARDECIMAL, 50)) for _ in range(2)]
+        flags = [(BOOL, [rng.random() < 0.6] * 50) for _ in range(2)]
+        check("numeric_variance", (INT, rng.choices([0, 1, 2, 7, 10**7], k=50)), *sums, *flags)
+
+
+@pytest.mark.parametrize("exponent", [-1100, -60, 0, 850])
+def test_sums_of_floats_in_many_groups_are_rounded_once(exponent):
+    rng = Random(exponent)
+    # These powers produce ties, and cancellation.
+    powers = [0, 1, 56, 57, 58, 110, 110]
+    groups = [
+        [math.ldexp(rng.choice([1, -1, rng.random()]), exponent + x) for x in rng.choices(powers, k=4)]
+        for _ in range(2_000)
+    ]
+    accumulator = Accumulator("sum", FLOAT)
+    accumulator.add(np.arange(8_000) // 4, 2_000, Value(FLOAT, np.ravel(groups)))
+    assert finish(accumulator.states(), 2_000).to_list() == list(map(math.fsum, groups))
