@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.evaluate import evaluate
-from crescando.engine.expressions.frame import Frame
+from crescando.engine.expressions.frame import Frame, RowSource
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.values import Value, from_column
 from crescando.engine.statement.shape import Column, Term
@@ -37,6 +37,25 @@ class ColumnRows:
 
     def evaluated(self, term: Term, parameters: tuple[Any, ...] = ()) -> Value:
         """Return a term's value or error on every row."""
-        with np.errstate(all="ignore"):
-            value = evaluate(term, Frame(self, Constants([[parameters]]), None, 0, Evaluator()))
-        return value.broadcast(self.n_rows)
+        return _evaluated(self, term, parameters)
+
+
+class ValueRows(NamedTuple):
+    """A `RowSource` of values by position."""
+
+    values: Sequence[Value]
+    n_rows: int
+
+    def column(self, column_id: int) -> Value:
+        """Return the values of a column."""
+        return self.values[column_id]
+
+    def evaluated(self, term: Term, parameters: tuple[Any, ...] = ()) -> Value:
+        """Return a term's value or error on every row."""
+        return _evaluated(self, term, parameters)
+
+
+def _evaluated(rows: RowSource, term: Term, parameters: tuple[Any, ...]) -> Value:
+    with np.errstate(all="ignore"):
+        value = evaluate(term, Frame(rows, Constants([[parameters]]), None, 0, Evaluator()))
+    return value.broadcast(rows.n_rows)

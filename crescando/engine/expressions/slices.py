@@ -26,6 +26,12 @@ class Slices(NamedTuple):
     starts: I64
     lengths: I64
 
+    def bytes_at(self, offsets: I64 | int) -> U8:
+        """Return a byte of each string, which is arbitrary outside of it."""
+        if not len(self.heap):
+            return np.zeros(len(self.starts), np.uint8)
+        return self.heap.take(self.starts + offsets, mode="clip")
+
 
 class Incomplete(NamedTuple):
     """The result of a vectorised function that leaves some rows to the function for single values."""

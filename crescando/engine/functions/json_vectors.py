@@ -16,7 +16,7 @@ from crescando.engine.columns.string_heap import StringArray, offsets_of
 from crescando.engine.expressions.slices import Incomplete, Slices, distinct_slices
 from crescando.engine.expressions.values import Value, interned
 from crescando.engine.functions.vectors import constant_of
-from crescando.engine.kernels.base import I64, U8, Mask
+from crescando.engine.kernels.base import I64, Mask
 from crescando.engine.kernels.documents import DECLINED
 from crescando.engine.kernels.strings import gather_slices
 from crescando.schema import DataType
@@ -57,7 +57,7 @@ class _Documents:
     def __init__(self, value: Value) -> None:
         self._kernels = kernels.compiled("documents")
         self.slices, self._index = distinct_slices(value)
-        self.openers: U8 = self.slices.heap.take(self.slices.starts, mode="clip")
+        self.openers = self.slices.bytes_at(0)
 
     def search(self, step: _Step) -> tuple[Slices, I64]:
         """Return a member of each part, and the number of its members."""

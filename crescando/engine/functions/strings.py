@@ -19,7 +19,7 @@ from crescando.engine.columns.sort_keys import I64
 from crescando.engine.columns.string_heap import StringArray
 from crescando.engine.expressions import case, strings
 from crescando.engine.expressions.patterns import like_matcher
-from crescando.engine.expressions.slices import Incomplete, distinct_slices
+from crescando.engine.expressions.slices import Incomplete, Slices, distinct_slices
 from crescando.engine.expressions.values import Errors, Value, interned
 from crescando.engine.functions.registry import Function, register, takes
 from crescando.engine.functions.vectors import Computed, constant_of
@@ -137,11 +137,11 @@ def _untrimmed(value: Value, characters: Value | None = None) -> Incomplete | No
     """Return the strings that have nothing to trim, as is usual before a cast."""
     if (removed := " " if characters is None else constant_of(characters)) is None:
         return None
-    heap, starts, lengths = value.get_dictionary().slices(value.data)
+    slices = Slices(*value.get_dictionary().slices(value.data))
     is_removed = np.zeros(256, np.bool_)
     is_removed[np.frombuffer(removed.encode(), np.uint8)] = True
-    first, last = (heap.take(at, mode="clip") for at in (starts, starts + lengths - 1))
-    is_declined = (is_removed[first] | is_removed[last]) & (lengths > 0)
+    first, last = slices.bytes_at(0), slices.bytes_at(slices.lengths - 1)
+    is_declined = (is_removed[first] | is_removed[last]) & (slices.lengths > 0)
     return Incomplete(Value(STRING, value.data, dictionary=value.dictionary), is_declined)
 
 

@@ -3,31 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import Any
 
-import numpy as np
-
-from crescando.engine.expressions.constants import Constants
-from crescando.engine.expressions.evaluate import evaluate
-from crescando.engine.expressions.frame import Frame
-from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.values import Value
+from crescando.client.data.column_rows import ValueRows
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Apply, ColumnRef
 from crescando.errors import ReadFailedError
 from crescando.query.analytic import lists, short_batches
 from crescando.query.analytic.exchange import array_of, column_of, passed_as, value_of
 from crescando.query.analytic.terms import Callback
-
-
-class _Arguments(NamedTuple):
-    """A `RowSource` of values by position."""
-
-    values: Sequence[Value]
-    n_rows: int
-
-    def column(self, column_id: int) -> Value:
-        return self.values[column_id]
 
 
 def evaluate_callback(callback: Callback, arrays: Sequence[Any]) -> Any:
@@ -42,9 +26,7 @@ def evaluate_callback(callback: Callback, arrays: Sequence[Any]) -> Any:
     term = Apply(op, tuple(map(ColumnRef, range(len(kinds)), kinds)), result)
     if short_batches.applies(term, len(arrays[0])):
         return short_batches.evaluate(term, arrays)
-    rows = _Arguments(list(map(value_of, arrays, kinds)), len(arrays[0]))
-    with np.errstate(all="ignore"):
-        value = evaluate(term, Frame(rows, Constants([[()]]), None, 0, Evaluator())).broadcast(rows.n_rows)
+    value = ValueRows(list(map(value_of, arrays, kinds)), len(arrays[0])).evaluated(term)
     if value.error is not None and value.error.any():
         raise ReadFailedError(f"{Cause(int(value.error[value.error > 0].min())).message} in {op}")
     return array_of(value)

@@ -139,6 +139,17 @@ def test_functions_of_strings(kernel_set):
     check("leading_bits", (STRING, ["b101", *(x and damaged(rng, f"x{x}", "gX é") for x in strings * 3)]))
 
 
+@pytest.mark.parametrize("strings", [[], [None], [""], [None] * 40, ["", None] * 20])
+def test_columns_without_bytes(kernel_set, strings):
+    for op in ("md5", "trim", "leading_bits", "float8in", "json_typeof", "json_array_length"):
+        check(op, (STRING, strings))
+    for op in ("concat", "jsonb_get_text", "jsonb_exists", "jsonb_scalar", "trim"):
+        check(op, (STRING, strings), (STRING, ["number"] * len(strings)))
+        check(op, (STRING, strings), (STRING, strings))
+    for target in (VARDECIMAL, PRICE, INT):
+        check("cast", (STRING, strings), target=target)
+
+
 def test_quotients_and_roots_at_the_edge_of_a_digit(kernel_set):
     for seed in range(scaled(10, 300)):
         rng = Random(seed)
