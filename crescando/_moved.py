@@ -50,13 +50,27 @@ MOVED: dict[str, tuple[str, ...]] = {
         "query",
         "analytic analytic.aggregates analytic.cancellation analytic.compiler "
         "analytic.database analytic.extracts analytic.pushdown analytic.query analytic.scalars "
-        "analytic.terms conflict correlation ddl ddl.alter ddl.changes "
+        "analytic.terms ddl ddl.alter ddl.changes "
         "ddl.create ddl.drop ddl.expressions ddl.ignored ddl.indexes "
         "ddl.rendering ddl.statements describe executor expansion inference "
-        "insert joined_writes joins joins.plan joins.query "
-        "joins.rounds joins.scheduler literals one_position plans quantified running "
+        "joins joins.plan joins.query "
+        "joins.rounds joins.scheduler literals plans running "
         "translate views writes",
     ),
+    **{
+        f"{package}.{old}": (f"query.{new}",)
+        for package in ("client.sql", "query")
+        for old, new in (
+            ("conflict", "writes.conflict"),
+            ("correlation", "logical.write_binder"),
+            ("insert", "writes.insert"),
+            ("joined_writes", "writes.joined"),
+            ("one_position", "writes.one_position"),
+            ("quantified", "writes.quantified"),
+        )
+    },
+    "query.insert_row": ("query.writes.insert_row",),
+    "query.locking": ("query.locks.query", "query.locks.rows"),
     "client.serializable.results": ("client.execution.local_rows",),
     "client.sql.analytic.scope": ("query.analytic.fields", "query.logical.scope"),
     "client.sql.analytic.common_types": ("query.typer.columns",),
@@ -452,12 +466,12 @@ RENAMED: dict[str, str] = {
     "query.logical.scope": "Scope=NameScope",
     "query.analytic.terms": "Writer=TermWriter",
     "query.executor": "LONG=CACHED_LENGTH_MAX",
-    "query.insert": "Insert=InsertPlan",
+    "query.writes.insert": "Insert=InsertPlan",
     "query.plans": "Context=PlanContext Operation=RequestPlan Plan=SqlPlan Values=ParamValues",
     "query.running": "Run=StatementRun",
     "sql.lexer": "Lexer=Scanner",
     "sql.tokens": "Cursor=TokenCursor",
-    "query.translate": "Scope=TableScope only=check_args",
+    "query.translate": "only=check_args",
     "query.writes": "Change=UpdateOrDelete Write=WritePlan",
     "client.write_batch": (
         "Draft=BatchDispatcher ROWS_TOGETHER=BATCH_ROWS_MAX StepFlight=BatchedWrite together=combine_writes"

@@ -48,12 +48,10 @@ from crescando.query.describe import ParameterTypes, describe, given_types, para
 from crescando.query.description import Description
 from crescando.query.explain import Explain
 from crescando.query.inference import infer
-from crescando.query.insert import InsertPlan
-from crescando.query.joined_writes import JoinedWrite, plan_update_or_delete
 from crescando.query.joins import JoinScheduler, SharedJoin
 from crescando.query.literals import lift
-from crescando.query.locking import LockingQuery, plan_locking
-from crescando.query.one_position import at_one_position
+from crescando.query.locks.query import LockingQuery
+from crescando.query.logical.binder import QueryBinder
 from crescando.query.plans import PlanContext, RequestPlan, SqlPlan
 from crescando.query.running import (
     COMPLETED,
@@ -65,13 +63,14 @@ from crescando.query.running import (
 )
 from crescando.query.set_constraints import set_constraints
 from crescando.query.translate import UNKNOWN_SCHEMA
-from crescando.query.writes import WritePlan
+from crescando.query.writes import JoinedWrite, RandomChange, WritePlan, plan_write
+from crescando.query.writes.one_position import at_one_position
 from crescando.schema import TableSchema
 from crescando.sql.bound import Bound, Source, parsed_from
 from crescando.sql.clock import carried
 from crescando.sql.parser.control import Control, parse_control
 from crescando.sql.routines import is_urgent
-from crescando.sql.tree import DEFINITIONS, Parsed
+from crescando.sql.tree import DEFINITIONS, WRITES, Parsed
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.mode import Mode
 from crescando.transactions.retry import finish, retrying
@@ -95,13 +94,15 @@ def plan_statement(context: PlanContext) -> SqlPlan:
     tree = context.parsed.tree
     if tree.key in DEFINITIONS:
         return plan_ddl(context)
-    if context.parsed.locks and tree.key not in ("insert", "update", "delete"):
-        return plan_locking(context, tree)
-    if tree.key in ("insert", "update", "delete"):
-        return (InsertPlan if tree.key == "insert" else plan_update_or_delete)(context, tree)
+    if tree.key in WRITES:
+        return plan_write(context)
     if tree.key not in ("select", "union", "intersect", "except", "subquery", "values"):
         raise context.parsed.error(tree, "syntax error: expected SELECT, INSERT, UPDATE or DELETE")
-    return plan_select(context)
+    binder = QueryBinder(context.parsed, context.catalog)
+    query = binder.plan(tree)
+    return (
+        LockingQuery(context, query) if binder.has_locks else plan_select(context, query, is_statement=True)
+    )
 
 
 def _validating(plan: SqlPlan, dispatcher: Dispatcher) -> AbstractContextManager[None]:
@@ -702,6 +703,8 @@ class UnbatchableError(StatementError):
 def _write_many(run: StatementRun, sets: list[Params], plan: SqlPlan) -> int:
     if isinstance(plan, _LiftedPlan):
         plan = plan.as_written(run.dispatcher)
+    if isinstance(plan, RandomChange) and not (plan.subqueries or plan.returning):
+        return sum(plan.run(run, params).affected for params in sets)
     if not isinstance(plan, WritePlan) or (batch := plan.batch(run, sets)) is None:
         raise UnbatchableError(
             "only an INSERT, UPDATE or DELETE without RETURNING or subqueries can take several sets of "

@@ -22,7 +22,7 @@ from crescando.protocol.requests import Explanations, ReadOutcome, Request
 from crescando.query.running import StatementRun
 from crescando.schema import DataType, TableSchema
 from crescando.sql.bound import parsed_from
-from crescando.sql.tree import Node, Parsed
+from crescando.sql.tree import Parsed
 
 ONE_ROW = (Column(DataType.BOOL, np.ones(1, np.bool_)),)
 """The input of expressions that have no table."""
@@ -39,6 +39,11 @@ class PlanContext:
     parsed: Parsed
     catalog: Catalog
     is_exact: bool = False
+
+    @property
+    def is_postgres(self) -> bool:
+        """Whether the statement was written in PostgreSQL's dialect."""
+        return bool(self.parsed.source)
 
 
 class ParamValues(dict[int | str, Any]):
@@ -91,13 +96,10 @@ class SqlPlan:
 
     def subplans(self) -> Collection[SqlPlan]:
         """Return the plans of a write's subqueries."""
-        subqueries = getattr(self, "subqueries", None)
-        return () if subqueries is None else subqueries.plans.values()
+        return ()
 
     def guard_names(self) -> Self:
         """Make requests stale when a new column could take over one of the statement's names."""
-        for each in self.subplans():
-            each.guard_names()
         return self
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
@@ -116,23 +118,21 @@ class RequestPlan(SqlPlan):
     schema: TableSchema
     _binding: Binding
 
-    def __init__(self, context: PlanContext, node: Node) -> None:
+    def __init__(self, context: PlanContext) -> None:
         super().__init__(context)
         self._home, self._statement = context.dispatcher, context.parsed.source or context.parsed.text
-        # Trees are large and rarely needed again, so a cached plan keeps only that of a subquery.
-        self._node = None if node is context.parsed.tree else node
 
     @property
     def schemas(self) -> Sequence[TableSchema]:
         """The schema that the plan was made for."""
         return (self.schema,)
 
-    def replanned(self, catalog: Catalog) -> Self:
-        """Return the plan for another catalog."""
+    def context_for(self, catalog: Catalog) -> PlanContext:
+        """Return the context in which to plan the statement again."""
         if self.is_exact:
             raise TableChangedError
-        parsed = parsed_from(self._statement)
-        return type(self)(PlanContext(self._home, parsed, catalog), self._node or parsed.tree).guard_names()
+        # Trees are large and rarely needed again, so a cached plan does not keep its own.
+        return PlanContext(self._home, parsed_from(self._statement), catalog)
 
     def bound(self, template: Template) -> Binding:
         """Return the binding of a template on the plan's table."""

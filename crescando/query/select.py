@@ -48,6 +48,7 @@ from crescando.protocol.result_block import TupleBlock
 from crescando.query import analytic
 from crescando.query.analytic.extracts import system_columns
 from crescando.query.logical.binder import bind
+from crescando.query.logical.building import relation_names
 from crescando.query.logical.copying import copied
 from crescando.query.logical.plan import Query
 from crescando.query.merging import AGGREGATE_PREFIX, Select, UnmergeableError, aggregate, is_aggregate
@@ -61,9 +62,9 @@ from crescando.query.plans import (
     constant,
 )
 from crescando.query.rewrite.normalize import normalize
+from crescando.query.rewrite.single_evaluation import evaluate_once
 from crescando.query.running import StatementHandle, StatementRun
-from crescando.query.sequence_functions import has_sequence_call
-from crescando.query.sequence_outputs import SequenceOutputs, can_postpone
+from crescando.query.sequence_outputs import SequenceCalls, SequenceOutputs, can_postpone
 from crescando.schema import DataType, TableSchema
 from crescando.sql.constant import INT64_MAX
 from crescando.sql.information_schema import is_system_table
@@ -73,33 +74,26 @@ from crescando.types import Position
 _LIMIT = Placeholder("\0limit")
 
 
-def normalized(context: PlanContext, node: Node) -> Query:
-    """Bind a query and, unless the session has chosen DuckDB, apply the rules of `normalize`."""
-    query = bind(context.parsed, context.catalog, node)
+def plan_query(context: PlanContext, query: Query, *, is_statement: bool) -> SqlPlan:
+    """Plan a query as one read if it matches that, or else for DuckDB.
+
+    A whole statement is rewritten in place, and bound again after DDL. A part of one is copied, and raises
+    `TableChangedError` then.
+    """
+    if can_postpone(query):
+        calls = SequenceCalls(query)
+        return SequenceOutputs(context, calls, plan_query(context, calls.input, is_statement=False))
+    if not is_statement:
+        context, query = replace(context, is_exact=True), copied(query)
+    evaluate_once(query)
     if context.dispatcher.execution == "auto":
         normalize(query)
-    return query
+    return _as_read(context, query) or AnalyticPlan(
+        context, query, context.parsed.tree if is_statement else None
+    )
 
 
-def plan_query(context: PlanContext, node: Node) -> SqlPlan:
-    """Plan a query as one read if its logical plan matches that, or else for DuckDB."""
-    query = normalized(context, node)
-    if read := _as_read(context, query, node):
-        return read
-    if has_sequence_call(node) and can_postpone(node):
-        return SequenceOutputs(context, node, plan_query)
-    return AnalyticPlan(context, query, node)
-
-
-def plan_bound(context: PlanContext, query: Query) -> SqlPlan:
-    """Like `plan_query`, for a part of a bound statement. After DDL, it raises `TableChangedError`."""
-    context, query = replace(context, is_exact=True), copied(query)
-    if context.dispatcher.execution == "auto":
-        normalize(query)
-    return _as_read(context, query, context.parsed.tree) or AnalyticPlan(context, query)
-
-
-def _as_read(context: PlanContext, query: Query, node: Node) -> SqlPlan | None:
+def _as_read(context: PlanContext, query: Query) -> SqlPlan | None:
     if context.dispatcher.execution == "auto":
         with suppress(UnmergeableError):
             select = Select(query)
@@ -107,7 +101,7 @@ def _as_read(context: PlanContext, query: Query, node: Node) -> SqlPlan | None:
                 return _ConstantQuery(context, select)
             if is_system_table(select.schema):
                 return _SystemQuery(context, select)
-            return TableQuery(context, node, select)
+            return TableQuery(context, select)
     return None
 
 
@@ -120,9 +114,12 @@ class AnalyticPlan(SqlPlan):
         super().__init__(context)
 
         def rebind(catalog: Catalog) -> Query:
-            if node is None:
+            if node is not None:
+                evaluate_once(query := bind(context.parsed, catalog, node))
+                return query
+            if any(catalog.get(name) != context.catalog.get(name) for name in relation_names(logical)):
                 raise TableChangedError
-            return bind(context.parsed, catalog, node)
+            return logical
 
         self.logical = logical
         self._query = analytic.AnalyticQuery(logical, context.catalog, self.keys, rebind)
@@ -291,9 +288,8 @@ class TableQuery(RequestPlan):
     _was_direct = False
     """Whether the latest execution completed at once, so that the next one probably needs no request."""
 
-    def __init__(self, context: PlanContext, node: Node, select: Select | None = None) -> None:
-        super().__init__(context, node)
-        select = select or Select(normalized(context, node))
+    def __init__(self, context: PlanContext, select: Select) -> None:
+        super().__init__(context)
         self.schema, self._bounds = select.schema, select.bounds
         self._names = select.query.column_names
         self._groups = groups = GroupClauses(select) if select.is_grouped or select.is_distinct else None
@@ -376,7 +372,9 @@ class TableQuery(RequestPlan):
 
     def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, Finish[Answer]]:
         with suppress(UnmergeableError):
-            new = self.replanned(catalog)
+            context = self.context_for(catalog)
+            normalize(query := bind(context.parsed, catalog))
+            new = TableQuery(context, Select(query)).guard_names()
             # A view may now read another table. The dispatcher looks up the old one for a further resend.
             if self.schema.name in catalog and not is_system_table(new.schema):
                 return new.bind(inputs)

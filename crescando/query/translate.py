@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
-from functools import cached_property
-from typing import cast
 
 from crescando.catalog.names import DATABASE, PUBLIC, SCHEMA, Namespace
 from crescando.catalog.namespaces import namespaces_of
@@ -14,7 +11,6 @@ from crescando.client.expressions.expression import (
     ColumnName,
     Expr,
     Literal,
-    call,
     resolve,
 )
 from crescando.client.expressions.translate import (
@@ -23,16 +19,13 @@ from crescando.client.expressions.translate import (
     name_of,
 )
 from crescando.errors import NotSupportedError, UnknownTableError
-from crescando.query.expansion import visible_names
-from crescando.query.logical.plan import Field
-from crescando.query.logical.scope import Names, NameScope, find_field
 from crescando.schema import TableSchema
 from crescando.sql import information_schema
 from crescando.sql.aggregates import AGGREGATES
 from crescando.sql.parser import SCHEMAS
 from crescando.sql.tree import COMPARISONS, Node, Parsed
 
-__all__ = ["AGGREGATES", "COMPARISONS", "StatementTranslator", "TableScope", "check_args", "name_of"]
+__all__ = ["AGGREGATES", "COMPARISONS", "StatementTranslator", "check_args", "name_of"]
 
 NAME_MAX = 200
 """Characters of an output name that is taken from the statement's source."""
@@ -109,82 +102,3 @@ class StatementTranslator(Translator):
         if node.key == "function" and node.this in _NAMESPACE and not node.expressions:
             return Literal(_NAMESPACE[node.this])
         return super().expression(node)
-
-
-class TableScope(StatementTranslator):
-    """Translates expressions over the table of a write, or none, in which columns have their exact names.
-
-    Attributes
-    ----------
-    label : str
-        The name that qualifies the table's columns.
-    """
-
-    def __init__(self, parsed: Parsed, catalog: Catalog, table: Node | None) -> None:
-        super().__init__(parsed)
-        self.schema = TableSchema("", (), "")
-        self.label = ""
-        if table is not None:
-            if table.key != "table" or table.this is None or table.this.key != "identifier":
-                raise parsed.error(table, "expected a table name")
-            check_args(parsed, table, "this", "db", "alias")
-            if table.args.get("alias"):
-                check_args(parsed, table.args["alias"], "this")
-            self.schema = named_table(parsed, table, catalog)
-            self.label = table.alias or label_of(self.schema)
-            is_stored = not (self.schema.view or information_schema.is_system_table(self.schema))
-            if not is_stored:
-                problem = f"writing to the view {self.schema.name!r} is not supported; write to its table"
-                raise parsed.unsupported(table, problem)
-        self.names = visible_names(self.schema, catalog)
-
-    def expression(self, node: Node) -> Expr:
-        """Return a node as an expression, or raise `StatementError`."""
-        if node.key != "column":
-            return super().expression(node)
-        found = cast(Field | None, self._scope.column(node))
-        return self.reference(found.label or "", found.name) if found else call(node.name.lower())
-
-    @cached_property
-    def _scope(self) -> NameScope:
-        items = [Names.of(each, self.names) for each in dict.fromkeys(self.qualifiers())]
-        tables = tuple(each.tables[0] for each in items)
-        return NameScope(self.parsed, source=Names(items[0].fields, tables, self.schema.name))
-
-    def qualifiers(self) -> Sequence[str]:
-        """Return the names that may precede a column."""
-        return (self.label,)
-
-    def qualifier(self, node: Node) -> str:
-        """Return the one of `qualifiers` that a column has, or an empty string."""
-        return (self._scope.table(node)[0].label or "") if node.args.get("table") else ""
-
-    def reference(self, qualifier: str, name: str) -> Expr:
-        """Return the expression for a column of the table."""
-        return ColumnName(name)
-
-    def column_name(self, identifier: Node) -> str:
-        """Return the exact name of a column of the table."""
-        if identifier.this in self.names:
-            return identifier.name
-        fields = self._scope.source.fields
-        if found := find_field(self.parsed, identifier, fields):
-            return found.name
-        raise self._scope.unknown(identifier, fields)
-
-    def clause(self, owner: Node, name: str) -> Expr | None:
-        """Return the predicate of a WHERE clause, if there is one."""
-        node = owner.args.get(name)
-        return self.expression(node.this) if node else None
-
-    def outputs(self, items: Sequence[Node]) -> list[tuple[str, Expr]]:
-        """Return the names and expressions of a RETURNING list."""
-        outputs: list[tuple[str, Expr]] = []
-        for item in items:
-            if item.is_star:
-                outputs += ((x.name, self.reference(x.label or "", x.name)) for x in self._scope.star(item))
-            elif item.key == "column":
-                outputs.append((resolve(name_of(self.parsed, item.this), self.names), self.expression(item)))
-            else:
-                outputs.append((output_name(item), self.expression(item.unalias())))
-        return outputs

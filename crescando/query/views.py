@@ -148,7 +148,7 @@ def _defined(context: PlanContext, name: str, renamed: Sequence[ViewColumn], que
 
 def _needs_duckdb(context: PlanContext) -> bool:
     """Plan a query. The compiler leaves the rules of grouping to the native planners or to DuckDB."""
-    return plan_select(context).needs_duckdb
+    return plan_select(context, bind(context.parsed, context.catalog), is_statement=True).needs_duckdb
 
 
 def is_readable(dispatcher: Dispatcher, catalog: Catalog, view: TableSchema) -> bool:

@@ -9,7 +9,7 @@ from crescando.errors import PostgresError
 from crescando.schema import DataType
 from crescando.sql.constant import Numeral
 from crescando.sql.dialects import CRESCANDO, Level
-from crescando.sql.tree import BINARY, GROUPINGS, QUERIES, SET_OPERATIONS, Node
+from crescando.sql.tree import BINARY, GROUPINGS, QUERIES, SET_OPERATIONS, Node, RowLock
 
 __all__ = ["printed", "quoted", "quoted_name"]
 
@@ -195,7 +195,10 @@ def _query(node: Node) -> str:
     if clause := node.args.get("with_"):
         ctes = _list(clause.expressions)
         prefix = _words("WITH", "RECURSIVE" * clause.args["recursive"], ctes)
-    return _words(prefix, _body(node), *(_optional(node, each) for each in ("order", "limit", "offset")))
+    tail = [_optional(node, each) for each in ("order", "limit", "offset")]
+    if isinstance(node.value, RowLock):
+        tail.append(node.value.written(quoted_name))
+    return _words(prefix, _body(node), *tail)
 
 
 def _body(node: Node) -> str:

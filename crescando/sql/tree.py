@@ -72,13 +72,22 @@ class RowLock(NamedTuple):
     tables: tuple[str, ...]
     clauses: tuple[RowLock, ...] = ()
     """The clauses as written, if it is the `combined` form of several."""
-    selects_identities: bool = False
-    """Whether the query also returns the identities of the rows to lock; only a planner sets it."""
 
     @property
     def sql(self) -> str:
         """The clause without its tables."""
         return f"FOR {self.strength.name.replace('_', ' ')} {self.wait.upper()}".rstrip()
+
+    def written(self, quote: Callable[[str], str]) -> str:
+        """Return all its clauses with their tables."""
+        words = []
+        for each in self.clauses or [self]:
+            words.append(each._replace(wait="").sql)
+            if each.tables:
+                words.append(f"OF {', '.join(map(quote, each.tables))}")
+            if each.wait:
+                words.append(each.wait.upper())
+        return " ".join(words)
 
     @staticmethod
     def combined(clauses: Sequence[RowLock]) -> RowLock:

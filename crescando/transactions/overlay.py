@@ -455,9 +455,13 @@ class Overlay:
         if request.numbered is not None and changes:
             old = {key: row for key, row, _ in changes if row is not None}
             numbers = occurrences(hash_each(self.reads.seed(), list(old.values())))
-            if any(numbers):
-                rows = [(key, (*row, n)) for (key, row), n in zip(old.items(), numbers, strict=True)]
-                return (yield from self._write_numbered(request, request.numbered, rows))
+            rows = [(key, (*row, n)) for (key, row), n in zip(old.items(), numbers, strict=True)]
+            selected = self._numbered_changes(request.numbered, rows)
+            if any(numbers) or len(selected) < len(rows):
+                result, written = self._write_result(shape, selected), {key for key, _, _ in selected}
+                kept = [(key, row, row) for key, row in old.items() if key not in written]
+                yield from self._replace_rows(request, [*selected, *kept])
+                return result
         if any(layout.indices[each.column] in layout.placing_indices for each in shape.assignments):
             return (yield from self._move(request, changes))
         for key, _, after in changes:
@@ -466,22 +470,18 @@ class Overlay:
             self.log.append(request)
         return self._write_result(shape, changes)
 
-    def _write_numbered(
-        self, request: Request, numbered: Request, rows: Sequence[tuple[Any, Values]]
-    ) -> Steps[Count]:
-        """Apply `numbered` to the rows that `request` matches, each of which ends with its `OCCURRENCE`."""
+    def _numbered_changes(self, numbered: Request, rows: Sequence[tuple[Any, Values]]) -> list[RowChange]:
+        """Evaluate `Request.numbered` on rows that each end with their `OCCURRENCE`."""
         indices = {**self.layout.indices, OCCURRENCE.column: len(self.layout.ids)}
-        assert numbered.shape.where is not None
-        is_selected = compile_term(numbered.shape.where, indices, numbered.parameters)
-        selected = [(key, row, True) for key, row in rows if is_selected(row)]
-        changes: list[RowChange] = [
+        matching: list[tuple[Any, Values, Any]] = [(key, row, True) for key, row in rows]
+        if numbered.shape.where is not None:
+            test = compile_term(numbered.shape.where, indices, numbered.parameters)
+            truths = ((key, row, test(row)) for key, row in rows)
+            matching = [each for each in truths if each[2] is True or type(each[2]) is Cause]
+        return [
             (key, row[:-1], after[:-1] if type(after) is tuple else after)
-            for key, row, after in self._changes(numbered, indices, selected)
+            for key, row, after in self._changes(numbered, indices, matching)
         ]
-        result = self._write_result(request.shape, changes)
-        kept = [(key, row[:-1], row[:-1]) for key, row in rows if not is_selected(row)]
-        yield from self._replace_rows(request, [*changes, *kept])
-        return result
 
     def _evaluate_on_keys(self, locker: Locker, update: Request) -> Steps[tuple[Request, list[RowChange]]]:
         """Like `_evaluate`, for an update whose new values decide how strongly it must lock its rows.

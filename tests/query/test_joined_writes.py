@@ -11,7 +11,7 @@ import pytest
 
 import crescando
 from crescando import errors
-from crescando.query import joined_writes
+from crescando.query.writes import JoinedWrite
 from tests.scale import scaled
 
 KEYS = {"simple": ", PRIMARY KEY (id)", "composite": ", PRIMARY KEY (g, id)", "keyless": ""}
@@ -164,14 +164,14 @@ def test_in_a_transaction_and_after_a_schema_change(store):
 
 
 def test_a_change_between_the_query_and_the_write_is_not_lost(store, monkeypatch):
-    request, changes = joined_writes.JoinedWrite._request, ["UPDATE t SET n = 100", "UPDATE u SET m = 7"]
+    request, changes = JoinedWrite._request, ["UPDATE t SET n = 100", "UPDATE u SET m = 7"]
 
     def interfering(*args):
         if changes:
             store.sql(changes.pop())
         return request(*args)
 
-    monkeypatch.setattr(joined_writes.JoinedWrite, "_request", interfering)
+    monkeypatch.setattr(JoinedWrite, "_request", interfering)
 
     assert store.sql("UPDATE t SET n = n + m FROM u WHERE w = 'x' AND id = 1 RETURNING n").rows() == [(107,)]
 

@@ -1,7 +1,7 @@
 """Single-row inserts into a table without a key, which carry a random ring position."""
 
 import crescando
-from crescando.query import insert
+from crescando.query.writes import insert
 
 
 def test_single_rows_take_the_fast_path_and_are_stored_once(tmp_path, monkeypatch):

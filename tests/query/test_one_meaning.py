@@ -145,7 +145,7 @@ def test_decimal_parameter_equals_the_float_that_it_rounds_to(store):
     [
         ("SELECT 1 FROM t a JOIN t b USING (a.id)", SqlError, "without a table name"),
         ("SELECT 1 FROM t a JOIN t b USING (id, id)", SqlError, "twice"),
-        ("DELETE FROM t WHERE (id, s) IN (SELECT id FROM t)", SqlError, "2 columns, not 1"),
+        ("DELETE FROM t WHERE (id, s) IN (SELECT id FROM t)", SqlError, "must return 2 columns"),
         ("SELECT s || f FROM t", TypeMismatchError, "cannot cast float64 to string"),
     ],
 )

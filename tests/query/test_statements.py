@@ -14,8 +14,10 @@ import pytest
 import crescando
 from crescando import errors
 from crescando.client.execution.handles import ReadHandle
-from crescando.query import executor, insert
+from crescando.query import executor
 from crescando.query.ddl import create_table_statement
+from crescando.query.writes import insert
+from crescando.query.writes.subqueries import Subqueries
 from crescando.sql.lexer import TOKENS_MAX
 
 ROWS = [(1, 10, "x"), (2, 0, None)]
@@ -263,7 +265,7 @@ def test_handles_keep_the_order_of_submission(store):
 
 
 def test_cancelled_and_timed_out_statements_write_nothing(store, monkeypatch):
-    started, release, resolved = threading.Event(), threading.Event(), insert.InsertPlan.resolved
+    started, release, resolved = threading.Event(), threading.Event(), Subqueries.results
 
     def held(*args):
         values = resolved(*args)
@@ -271,7 +273,7 @@ def test_cancelled_and_timed_out_statements_write_nothing(store, monkeypatch):
         assert release.wait(60)
         return values
 
-    monkeypatch.setattr(insert.InsertPlan, "resolved", held)
+    monkeypatch.setattr(Subqueries, "results", held)
     handles = [store.sql_nowait("INSERT INTO t (id) SELECT 3"), store.sql_nowait("DELETE FROM t")]
     assert started.wait(60)
     with pytest.raises(errors.DeadlineError):

@@ -3,8 +3,8 @@
 import pytest
 
 from crescando.client.binder import bind
-from crescando.query import writes
 from crescando.query.analytic.scalars import ScalarCompiler
+from crescando.query.writes import terms
 from tests.scale import scaled
 from tests.sql import differential, generator
 
@@ -54,7 +54,7 @@ def test_a_bug_in_duckdb_alone_is_found(paths, monkeypatch):
 
 
 def test_a_write_that_chooses_other_rows_than_its_query_is_found(paths, monkeypatch):
-    quantified = writes.quantified
-    monkeypatch.setattr(writes, "quantified", lambda *args, **options: quantified(*args, **options).is_true())
+    quantified = terms.quantified
+    monkeypatch.setattr(terms, "quantified", lambda *args, **options: quantified(*args, **options).is_true())
 
     assert "\n  duckdb: " in finds_difference(paths, [], "DELETE", " NOT IN (SELECT", "UNKNOWN RETURNING")

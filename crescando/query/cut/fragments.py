@@ -46,7 +46,7 @@ def read_of(context: PlanContext, query: plan.Query, typing: Typing) -> tuple[Re
     with suppress(UnmergeableError):
         select = Select(query, typing=typing)
         if select.names:
-            single = TableQuery(replace(context, is_exact=True), context.parsed.tree, select)
+            single = TableQuery(replace(context, is_exact=True), select)
             single.bind(ParamValues(typing.values))
             return single, select
     template = JoinTemplate(JoinQuery(query, typing=typing))

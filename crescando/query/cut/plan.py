@@ -32,7 +32,7 @@ from crescando.query.logical.copying import copied
 from crescando.query.merging import UnmergeableError
 from crescando.query.plans import ParamValues, PlanContext, SqlPlan, indented, measured
 from crescando.query.running import StatementRun
-from crescando.query.select import AnalyticPlan, plan_bound, plan_query
+from crescando.query.select import AnalyticPlan, plan_query
 from crescando.sql.clock import CLOCK, current_time
 from crescando.sql.constant import Numeral
 from crescando.sql.information_schema import is_system_table
@@ -44,9 +44,9 @@ _REPEATABLE = {*CLOCKS, *DRAWS, "unnest"}
 """The invocations that have no effect, so that a query can start again after its cut has failed."""
 
 
-def plan_select(context: PlanContext, query: plan.Query | None = None) -> SqlPlan:
+def plan_select(context: PlanContext, query: plan.Query, *, is_statement: bool) -> SqlPlan:
     """Plan a statement, or a bound part of it, as one read, as a shared join, or else with a remainder."""
-    whole = plan_bound(context, query) if query else plan_query(context, context.parsed.tree)
+    whole = plan_query(context, query, is_statement=is_statement)
     if not isinstance(whole, AnalyticPlan) or context.dispatcher.execution != "auto":
         return whole
     with suppress(UnshareableError, UnmergeableError, StatementError):

@@ -22,10 +22,13 @@ from crescando.errors import CrescandoError, Refused, RefusedError, RowsRejected
 from crescando.query.ddl import changes
 from crescando.query.ddl.elements import with_column, with_constraints
 from crescando.query.describe import describe
-from crescando.query.insert import InsertPlan
+from crescando.query.logical.binder import bind
+from crescando.query.logical.write_binder import bind_write
 from crescando.query.plans import ParamValues, PlanContext
-from crescando.query.row_source import plan_row_source
 from crescando.query.running import StatementRun, verified
+from crescando.query.writes.insert import InsertPlan
+from crescando.query.writes.row_source import plan_row_source
+from crescando.query.writes.subqueries import ROWS
 from crescando.schema import (
     COLUMNS_MAX,
     ColumnDef,
@@ -53,7 +56,9 @@ def create_table(run: StatementRun, context: PlanContext, params: ParamValues) -
         raise RefusedError(Refused.TABLE_EXISTS(table=name))
     outputs: tuple[ColumnDef, ...] = ()
     if node.expression is not None:
-        answer = plan_row_source(context, node.expression.copy()).run(run, params)
+        answer = plan_row_source(context, bind(context.parsed, context.catalog, node.expression)).run(
+            run, params
+        )
         outputs = _outputs(replace(context.parsed, tree=node.expression.copy()), answer, context.catalog)
     schema = with_initial_access(_schema(node, name, outputs, context.catalog), context.catalog, role)
     for key in schema.enforced:
@@ -176,8 +181,8 @@ def _fill(run: StatementRun, table: str, answer: Answer) -> None:
         rows = Node("select", expressions=[Node("null")])  # Stands for the answer.
         node = Node("insert", this=Node("table", this=identifier(table)), expression=rows).linked()
         context = PlanContext(run.dispatcher.home, Parsed("", node, ()), run.dispatcher.backend.catalog())
-        insert = InsertPlan(context, node)
-        insert.write(run, ParamValues(dict.fromkeys(insert.subqueries.plans, answer)))
+        results = ParamValues({ROWS: answer})
+        InsertPlan(context, bind_write(context.parsed, context.catalog), results).send(run, results)
     except BaseException as error:
         with suppress(CrescandoError):
             StatementRun(run.dispatcher, run.dispatcher.timeout_s).wait(

@@ -15,7 +15,7 @@ from crescando.query.extras import has_duckdb
 from crescando.query.logical import walk
 from crescando.query.logical.expressions import ExpressionBinder, NodeLocation, Use, session_key
 from crescando.query.logical.limits import check_width, too_deep
-from crescando.query.logical.locked_tables import Identities
+from crescando.query.logical.locks import place_clauses
 from crescando.query.logical.plan import (
     COMMA,
     Aggregate,
@@ -90,8 +90,8 @@ class QueryBinder:
         What each table name has resolved to.
     uses : list of Use
         The uses of fields so far.
-    locking : dict
-        The queries so far that have a locking clause, with their nodes.
+    has_locks : bool
+        Whether a query or view so far has a locking clause.
     """
 
     def __init__(self, parsed: Parsed, catalog: Catalog, *, expands_views: bool = True) -> None:
@@ -100,7 +100,8 @@ class QueryBinder:
         self._views: dict[str, Query] = {}
         self.tables: dict[Node, Scan] = {}
         self.uses: list[Use] = []
-        self.locking: dict[Query, Node] = {}
+        self.has_locks = False
+        self._locking: dict[Node, Query] = {}
         self._column_names: set[str] = set()
         self._outer_uses: dict[Query, list[Use]] = {}
 
@@ -113,8 +114,6 @@ class QueryBinder:
         try:
             query = self._query(node, NameScope(self._parsed))
             query.column_names = frozenset(self._column_names)
-            if isinstance(node.value, RowLock) and node.value.selects_identities:
-                return Identities(query, is_postgres=bool(self._parsed.source)).query
             return query
         except RecursionError:
             raise too_deep(self.at(node)) from None
@@ -162,7 +161,16 @@ class QueryBinder:
             uses = [each for each in dict.fromkeys(self.uses[n_uses:]) if each.target.item <= n_items]
             self._outer_uses[query], query.outer = uses, [each.reference for each in uses]
         if isinstance(node.value, RowLock):
-            self.locking[query], query.lock = node, node.value
+            self.has_locks, query.lock = True, node.value
+        if self.has_locks:
+            place_clauses(query)
+        if query.lock:  # A translation repeats some operands, which must lock their rows once.
+            copies = (
+                each
+                for other, each in self._locking.items()
+                if other.start == node.start and other.equals(node)
+            )
+            query.location, self._locking[node] = next(copies, query).location, query
         return query
 
     def _as_query(self, root: Operator, node: Node) -> Query:
@@ -328,9 +336,7 @@ class QueryBinder:
             positions = list(map(schema.column_names.index, columns))
             return _linked(SubqueryScan(names.fields, query, positions, schema, n_aliases)), names
         table = Scan(names.fields, schema, columns, n_aliases)
-        if relation and "rows" in relation.args:
-            table = replace(table, rows=relation.args["rows"])
-        elif relation:
+        if relation:
             table = replace(table, is_served=True, session=session_key(relation))
         self.tables[node] = table
         return table, names
@@ -339,7 +345,9 @@ class QueryBinder:
         # Within a view, each use counts towards the limits.
         if view.name not in self._views or isinstance(self._catalog, ViewCatalog):
             with opened(view, self._catalog) as (parsed, catalog):
-                self._views[view.name] = bind(parsed, catalog)
+                binder = QueryBinder(parsed, catalog)
+                self._views[view.name] = binder.plan(parsed.tree)
+                self.has_locks |= binder.has_locks
         return self._views[view.name]
 
     def _series(self, node: Node, alias: Node | None, scope: NameScope) -> _Item:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import cast
 
 from msgspec.structs import replace
@@ -12,32 +13,44 @@ from crescando.query.logical import plan, walk
 
 def copied(query: plan.Query) -> plan.Query:
     """Return a plan with the same fields that shares no `Query` with the given one."""
-    return _Copier().query(query)
+    return PlanCopier().query(query)
 
 
-class _Copier:
-    """Copies each shared part once."""
+class PlanCopier:
+    """Copies each shared part once, with `replacements` for some queries."""
 
-    def __init__(self) -> None:
+    converts_all_terms = False
+    """Whether `term` changes more than subqueries."""
+
+    def __init__(self, replacements: Mapping[plan.Query, plan.Query] | None = None) -> None:
+        self._replacements = replacements or {}
         self._queries: dict[plan.Query, plan.Query] = {}
         self._tables: dict[plan.CommonTable, plan.CommonTable] = {}
         self._outputs: dict[plan.Output, plan.Output] = {}
         self._references: dict[plan.Reference, Expr] = {}
 
+    def enters(self, query: plan.Query) -> bool:
+        """Return whether to copy a query, instead of sharing it."""
+        return True
+
     def query(self, query: plan.Query) -> plan.Query:
-        if query not in self._queries:
-            self._queries[query] = copy = replace(query)
-            root = walk.transformed(query.root, self._with_queries)
-            if query.subqueries:
-                root = walk.with_calls(walk.transformed(root, self._with_terms))
+        """Copy a query."""
+        if query not in self._queries and self.enters(query):
+            source = self._replacements.get(query, query)
+            self._queries[query] = copy = replace(source)
+            root = walk.transformed(source.root, self._with_queries)
+            if source.subqueries or self.converts_all_terms:
+                root = walk.with_calls(walk.transformed(root, self.with_terms))
+                copy.outer = [cast(plan.Reference, self.term(each)) for each in source.outer]
             copy.rewrite(root)
-        return self._queries[query]
+        return self._queries.get(query, query)
 
     def _table(self, table: plan.CommonTable) -> plan.CommonTable:
-        if table not in self._tables:
+        if table not in self._tables and self.enters(table.query):
             self._tables[table] = copy = replace(table)  # First, because a recursive query reads it.
             copy.query = self.query(table.query)
-        return self._tables[table]
+            copy.is_recursive &= table.query not in self._replacements
+        return self._tables.get(table, table)
 
     def _with_queries(self, operator: plan.Operator) -> plan.Operator:
         match operator:
@@ -51,21 +64,23 @@ class _Copier:
                 return replace(operator, tables=list(map(self._table, operator.tables)))
         return operator
 
-    def _with_terms(self, operator: plan.Operator) -> plan.Operator:
+    def with_terms(self, operator: plan.Operator) -> plan.Operator:
+        """Copy the expressions of one operator."""
         if isinstance(operator, plan.Project):
             return replace(operator, outputs=list(map(self._output, operator.outputs)))
-        return walk.with_terms(operator, self._term)
+        return walk.with_terms(operator, self.term)
 
     def _output(self, output: plan.Output) -> plan.Output:
         if output not in self._outputs:
-            self._outputs[output] = replace(output, term=self._term(output.term))
+            self._outputs[output] = replace(output, term=self.term(output.term))
         return self._outputs[output]
 
-    def _term(self, term: Expr) -> Expr:
+    def term(self, term: Expr) -> Expr:
+        """Copy an expression."""
         if not isinstance(term, plan.Reference):
-            return with_children(term, self._term)
+            return with_children(term, self.term)
         if term not in self._references:
-            self._references[term] = copy = cast(plan.Reference, walk.with_arguments(term, self._term))
+            self._references[term] = copy = cast(plan.Reference, walk.with_arguments(term, self.term))
             if isinstance(copy.target, plan.Output):
                 copy.target = self._output(copy.target)
             elif isinstance(copy.target, plan.Subquery):

@@ -2,13 +2,42 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from typing import TypeGuard
+
 from crescando.client.expressions.draws import DRAWS
+from crescando.client.expressions.expression import Expr
 from crescando.query.logical import plan, walk
+
+
+def uses_sequence(operand: plan.Operand) -> TypeGuard[plan.Invocation]:
+    """Return whether an operand calls ``nextval`` or a related function."""
+    return isinstance(operand, plan.Invocation) and operand.routine is not None and operand.name != "routine"
+
+
+def call_identity(call: plan.Invocation) -> object:
+    """Return a key that is equal for the copies that a translation has made of one call."""
+    return (call.name, call.call_site) if call.call_site >= 0 else call
+
+
+def has_effect(query: plan.Query) -> bool:
+    """Return whether running a query can change anything, such as a sequence."""
+    return any(each.routine and each.routine.is_volatile for each in walk.invocations(query))
 
 
 def is_volatile(query: plan.Query) -> bool:
     """Return whether a query, or a view or WITH query that it reads, calls a volatile function."""
-    return any(each.name in DRAWS or _has_effect(each) for each in walk.invocations(query))
+    return any(map(_is_volatile_call, walk.invocations(query)))
+
+
+def are_volatile(terms: Sequence[Expr]) -> bool:
+    """Like `is_volatile`, for expressions."""
+    return any(map(_is_volatile_call, all_operands(terms)))
+
+
+def all_operands(terms: Sequence[Expr]) -> list[plan.Operand]:
+    """Return the operands of expressions and of the queries that they read."""
+    return [*plan.operands(terms), *(x for each in walk.queries_in(terms) for x in each.operands)]
 
 
 def is_repeatable(query: plan.Query) -> bool:
@@ -16,13 +45,13 @@ def is_repeatable(query: plan.Query) -> bool:
 
     Random values that are only returned do not count, since those of a discarded result are never seen.
     """
-    if any(map(_has_effect, walk.invocations(query))):
+    clauses = [each for each in plan.operators(query.root) if not isinstance(each, plan.Project)]
+    if are_volatile([term for each in clauses for term in each.terms()]):
         return False
-    own = (each for each in plan.operators(query.root) if not isinstance(each, plan.Project))
-    terms = [term for each in own for term in each.terms()]
-    terms += (term for each in walk.queries(query)[1:] for term in each.terms())
-    return not any(isinstance(each, plan.Invocation) and each.name in DRAWS for each in plan.operands(terms))
+    return not has_effect(query) and not any(map(is_volatile, walk.children(query)))
 
 
-def _has_effect(call: plan.Invocation) -> bool:
-    return call.routine is not None and call.routine.is_volatile
+def _is_volatile_call(operand: plan.Operand) -> bool:
+    if not isinstance(operand, plan.Invocation):
+        return False
+    return operand.routine.is_volatile if operand.routine else operand.name in DRAWS

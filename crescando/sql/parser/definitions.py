@@ -225,11 +225,9 @@ class Parser(Alterations):
         args["expression"], node.value = self.stored_query()
         self.refuse("with check option", "with cascaded check option", "with local check option")
         has_parameters = not self.is_postgres and any(each.kind == "parameter" for each in self.tokens)
-        if has_parameters or self.locks:
+        if has_parameters:
             self.at = start
-            raise self.unsupported(
-                f"{'a parameter' if has_parameters else 'FOR UPDATE or FOR SHARE'} in a view"
-            )
+            raise self.unsupported("a parameter in a view")
 
     def _view_column(self) -> Node:
         """Read ``name [DECLARED 'string']``. The string, which is `ColumnDef.declared`, becomes the value."""

@@ -27,6 +27,7 @@ from crescando.sql.postgres.values import Derivation, Value, named, scalar
 from crescando.sql.postgres.writes import Binder
 from crescando.sql.routines import SystemSession
 from crescando.sql.tree import SET_OPERATIONS, Node
+from crescando.sql.view_locks import has_locking_view
 
 _WRITES = ("insert", "update", "delete")
 _DEFINITIONS = ("create", "alter", "drop", "truncate", "vacuum", "analyze", "analyse", "reindex", "comment")
@@ -230,6 +231,10 @@ class Statement:
         except RecursionError:
             raise _too_deep() from None
         is_explain, is_locking = self.kind == "explain", self.reader.locks
+        if views := [each for each in binder.used.values() if each and each.view]:
+            is_locking = is_locking or has_locking_view(schemas, views)
+        if tree.key != "create table" and self.kind == "ddl":
+            is_locking = False
         template = Template(
             self.text, tree, binder, is_explain=is_explain, is_analyze=self._is_analyze, is_locking=is_locking
         )

@@ -15,7 +15,7 @@ from test_postgres_dialect import referee  # noqa: F401
 from test_postgres_locks import outcome
 
 import crescando
-from crescando.query import insert
+from crescando.query.writes import insert
 from crescando.sql.parser.locks import MODES
 from crescando.transactions import table_locks
 

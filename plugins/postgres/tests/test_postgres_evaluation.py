@@ -31,6 +31,11 @@ VOLATILE = [
     "SELECT stddev_pop(nextval('s') + sum(k)) OVER w FROM keys GROUP BY k WINDOW w AS (PARTITION BY k)",
     "SELECT k, var_pop((random() * 1000)::int) OVER (PARTITION BY k) = 0 FROM keys GROUP BY k HAVING k > 1",
 ]
+CONDITIONAL = [
+    "SELECT avg(nextval('s')) FILTER (WHERE k > 1) FROM keys",
+    "SELECT avg(CASE WHEN k = 2 THEN nextval('s') ELSE 0 END) FROM keys",
+    "SELECT (SELECT nextval('s')) BETWEEN 1 AND 9",
+]
 
 
 def rows_of(connection, statement):
@@ -57,5 +62,5 @@ def test_a_row_of_nulls_is_not_a_missing_row(ours, referee):  # noqa: F811
 
 def test_a_volatile_call_is_evaluated_once_per_row(ours, referee):  # noqa: F811
     forms = ["{}", "CREATE VIEW drawn AS {}; TABLE drawn"]
-    scripts = [form.format(query) for query, form in product(VOLATILE, forms)]
+    scripts = [form.format(query) for query, form in product(VOLATILE, forms)] + CONDITIONAL
     assert_same((ours, referee), [f"CREATE SEQUENCE s; {each}; SELECT nextval('s')" for each in scripts])

@@ -21,6 +21,10 @@ CREATE TABLE tag (id int {key}, code int REFERENCES item (code) ON DELETE CASCAD
 CREATE TABLE note (id int {key}, code int REFERENCES item (code));
 CREATE VIEW amounts AS SELECT n * 2 AS twice FROM item WHERE n > 10;
 CREATE VIEW noted AS SELECT note.id, twice FROM note JOIN amounts ON twice = code * 20;
+CREATE VIEW claimed AS SELECT * FROM item FOR NO KEY UPDATE;
+CREATE VIEW next_two AS SELECT id FROM item i ORDER BY id LIMIT 2 FOR UPDATE OF i SKIP LOCKED;
+CREATE VIEW large AS SELECT id FROM claimed WHERE n > 10;
+CREATE VIEW codes AS SELECT code FROM note UNION SELECT code FROM tag;
 CREATE VIEW total AS SELECT sum(n) FROM item
 """
 RESET = """
@@ -71,6 +75,32 @@ LOCKING = [
     "UPDATE item SET code = 9 WHERE id = 3",
     "UPDATE item SET code = 9 WHERE id = 4",
     "SAVEPOINT s; UPDATE item SET n = 0; ROLLBACK TO s; UPDATE item SET n = 1 WHERE id = 2",
+]
+NESTED = [
+    "SELECT n FROM claimed WHERE id = 2",
+    "SELECT n FROM claimed WHERE id = 2 FOR {s}",
+    "SELECT count(*) FROM large",
+    "TABLE next_two",
+    "TABLE codes ORDER BY 1 FOR {s}",
+    "UPDATE note SET id = 1 FROM next_two j WHERE code = j.id",
+    "SELECT * FROM (SELECT * FROM item ORDER BY id LIMIT 1 FOR KEY SHARE) i FOR {s}",
+    "SELECT * FROM (SELECT n FROM item JOIN note USING (code) FOR SHARE OF note) i FOR {s}",
+    "SELECT id FROM item ORDER BY id LIMIT (SELECT code FROM note) FOR {s}",
+    "SELECT * FROM tag WHERE EXISTS (SELECT FROM item WHERE code = tag.code FOR {s})",
+    "SELECT * FROM tag WHERE NOT EXISTS (SELECT FROM item WHERE code = tag.code FOR {s} SKIP LOCKED)",
+    "SELECT (SELECT n FROM item i WHERE i.id = o.id + 1 FOR {s}) FROM item o WHERE n = 10 FOR SHARE",
+    "SELECT count(*), (SELECT n FROM item WHERE id = tag.code FOR {s}) FROM tag GROUP BY code",
+    "SELECT (SELECT (SELECT n FROM item WHERE id = t.id + note.code FOR {s}) FROM note) FROM tag t",
+    "SELECT (SELECT sum(n) FROM (SELECT n FROM item WHERE id < tag.code FOR {s}) i) FROM tag",
+    "SELECT (SELECT n FROM item WHERE id = tag.code ORDER BY random() LIMIT 1 FOR {s}) FROM tag",
+    "SELECT * FROM note LEFT JOIN tag t ON EXISTS (SELECT FROM item WHERE id = t.id + note.id FOR {s})",
+    "SELECT * FROM tag, LATERAL (SELECT n FROM item WHERE id > tag.id "
+    "ORDER BY n LIMIT 1 FOR {s} SKIP LOCKED) i",
+    "WITH c AS (TABLE note) SELECT (SELECT n FROM item WHERE code = c.code FOR {s} NOWAIT) FROM c",
+    """WITH RECURSIVE r (k) AS (SELECT 1 UNION ALL
+        SELECT (SELECT id FROM item WHERE id = k + 1 FOR {s}) FROM r WHERE k < 3) TABLE r""",
+    "DELETE FROM tag WHERE EXISTS (SELECT FROM item WHERE code = tag.code FOR {s})",
+    "UPDATE note SET id = (SELECT n FROM item WHERE code = note.code FOR {s}) RETURNING id",
 ]
 HOLDERS = [
     "UPDATE item SET id = 9 WHERE id = 1; INSERT INTO item VALUES (7, 7, 10)",
@@ -170,6 +200,23 @@ def test_statements_lock_the_rows_that_postgresql_locks(both):
     assert not (found := differences(both, Database.locks_of, sorted(cases))), found
 
 
+def test_views_and_correlated_subqueries_lock_their_rows(both):
+    rng = random.Random(3)
+    forms = rng.sample(NESTED, len(NESTED) if both[0].has_keys else scaled(5, len(NESTED)))
+    cases = [
+        (x.format(s=rng.choice(STRENGTHS)), rng.choice(("READ COMMITTED", "REPEATABLE READ"))) for x in forms
+    ]
+    assert not (found := differences(both, Database.locks_of, cases)), found
+    cases = [("UPDATE item SET n = n + 1 WHERE id IN (2, 3)", x.format(s="UPDATE")) for x in forms]
+    assert not (found := differences(both, Database.overlap, cases)), found
+
+
+def test_the_definition_of_a_view_shows_its_clause(both):
+    for each in both:
+        [(definition,)] = outcome(each.admin, "SELECT pg_get_viewdef('next_two')")
+        assert definition.endswith(" FOR UPDATE OF i SKIP LOCKED;")
+
+
 def test_waiters_find_the_rows_that_postgresql_finds(both):
     pairs = list(product(HOLDERS, WAITERS))
     cases = random.Random(2).sample(pairs, scaled(8, len(pairs)))
@@ -206,10 +253,6 @@ def test_a_clause_that_cannot_lock_is_refused_by_name(server):
             "SELECT count(*) FROM item FOR SHARE",
             "SELECT * FROM total FOR SHARE",
             "SELECT id FROM item UNION SELECT id FROM tag FOR SHARE",
-            "SELECT * FROM tag WHERE EXISTS (SELECT FROM item WHERE code = tag.code FOR SHARE)",
-            "DELETE FROM tag WHERE EXISTS (SELECT FROM item WHERE code = tag.code FOR SHARE)",
-            "SELECT * FROM (SELECT * FROM item LIMIT 1 FOR KEY SHARE) i FOR SHARE",
-            "CREATE VIEW locking AS SELECT * FROM item FOR SHARE",
         ):
             with pytest.raises(psycopg.errors.FeatureNotSupported, match="FOR SHARE"):
                 connection.execute(statement)

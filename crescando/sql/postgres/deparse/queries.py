@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import partial
 from itertools import count
 
 from crescando.catalog.originals import Mention
@@ -13,7 +14,7 @@ from crescando.sql.postgres.deparse.expressions import Expressions, Sql
 from crescando.sql.postgres.queries import UNNAMED
 from crescando.sql.postgres.types import type_of
 from crescando.sql.postgres.user_types import column_of
-from crescando.sql.tree import GROUPINGS, SET_OPERATIONS, Node
+from crescando.sql.tree import GROUPINGS, SET_OPERATIONS, Node, RowLock
 
 _INDENT = " " * 8
 
@@ -41,8 +42,18 @@ class Deparser(Expressions):
             sql += f"{line}  {self._order(order, self._plain_outputs(node))}"
         for word in filter(args.get, ("offset", "limit")):
             sql += f"{line} {word.upper()} {self.expression(args[word].expression)}"
+        if isinstance(node.value, RowLock):
+            sql += f"{line} {node.value.written(partial(self._locked_label, node))}"
         self.indent = outer
         return sql
+
+    def _locked_label(self, query: Node, name: str) -> str:
+        """Return the label of the item that OF names."""
+        items = self.tracer.items
+        for each in query.walk(lambda node: node.key == "select" and node is not query):
+            if each in items and (each.alias or each.name) == name:
+                return quote_ident(items[each].label)
+        return quote_ident(name)
 
     def _with(self, node: Node) -> str:
         parts, line = [], f"\n{self._margin}{_INDENT}"

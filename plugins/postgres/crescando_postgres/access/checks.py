@@ -12,6 +12,7 @@ from crescando.sql.bound import Bound, parsed_from
 from crescando.sql.parser.locks import MODES
 from crescando.sql.postgres.statements import Translated
 from crescando.sql.tree import WRITES, Node, RowLock
+from crescando.sql.view_locks import locking_queries
 from crescando_postgres.access.privileges import (
     Rights,
     Securable,
@@ -76,8 +77,13 @@ class Check:
         if entry.view and (name, letters) not in self._opened:
             self._opened.add((name, letters))
             owner = Rights(self._catalog, target.owner)
+            locked = {
+                x.name for query in locking_queries(entry.view) for x in _locked(query, query.value.tables)
+            }
             for source in entry.view_sources:
                 self._relation(source.table, letters, owner)
+                if source.table in locked:
+                    self._relation(source.table, "w", owner)
             for function, sequence in calls_in(entry.view):
                 self.call(function, sequence, owner if SEQUENCE_CALLS[function] == "r" else None)
 

@@ -17,7 +17,7 @@ from crescando.client.execution.dispatcher import Dispatcher, Rebindable, SentOp
 from crescando.client.execution.handles import read_together
 from crescando.errors import ReadFailedError, ReadLostError, TableChangedError
 from crescando.protocol.requests import ReadOutcome, Request
-from crescando.query.locking import LockingQuery
+from crescando.query.locks.query import LockingQuery
 from crescando.query.plans import SqlPlan
 from crescando.query.running import StatementRun
 

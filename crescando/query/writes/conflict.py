@@ -12,7 +12,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from crescando.catalog.constraints import Key, Unique
-from crescando.client.binder.bind import Binder
 from crescando.client.binder.template import Template
 from crescando.client.data.intake import TypedRows
 from crescando.client.execution.dispatcher import Dispatcher
@@ -21,25 +20,17 @@ from crescando.client.expressions.expression import (
     ColumnName,
     Expr,
     Placeholder,
-    conjuncts,
-    resolve,
     with_columns,
 )
 from crescando.client.expressions.functions import all_of, any_of
-from crescando.client.expressions.parameters import placeholders
-from crescando.client.expressions.parser import parse_where
-from crescando.client.expressions.translate import name_of
 from crescando.client.integrity.keys import ComputedKey
 from crescando.engine.expressions.python_values import python_value, python_values
 from crescando.engine.statement.shape import STEPS_MAX, Row
 from crescando.errors import NotSupportedError, StatementError
 from crescando.protocol.requests import Request
-from crescando.query.correlation import target_columns
 from crescando.query.plans import Binding, ParamValues
-from crescando.query.writes import WriteScope
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.constant import Constant, normalise
-from crescando.sql.tree import Node
 
 _WIDTHS: tuple[int, ...] = (1, 4, 16, 32, 72)
 """The possible numbers of rows per update. The smallest that keeps the request within `STEPS_MAX` is used."""
@@ -49,87 +40,6 @@ class Excluded(ColumnName):
     """A column of the row that was proposed for insertion."""
 
     __slots__ = ()
-
-
-class ConflictScope(WriteScope):
-    """Translates the SET and WHERE of DO UPDATE."""
-
-    def qualifiers(self) -> Sequence[str]:
-        """Return the names of the existing and the proposed row."""
-        return (self.label, "excluded")
-
-    def reference(self, qualifier: str, name: str) -> Expr:
-        """Return a column of either row."""
-        return ColumnName(name) if qualifier in ("", self.label) else Excluded(name)
-
-    def subquery(self, node: Node, *, is_exists: bool = False) -> Placeholder:
-        """See `WriteScope.subquery`."""
-        if found := target_columns(self._context, self.parsed.tree, [node]):
-            raise self.parsed.unsupported(found[0], "a correlated subquery is not supported in ON CONFLICT")
-        return super().subquery(node, is_exists=is_exists)
-
-    def arbiters(self, clause: Node | None) -> tuple[Key, ...]:
-        """Return the unique keys that an ON CONFLICT clause names, or else all keys of the table."""
-        schema, error = self.schema, self.parsed.error
-        found = [Unique(schema.primary_key, schema.key_name)] if schema.primary_key else []
-        found += (each for each in schema.enforced if isinstance(each, Unique))
-        if clause and (constraint := clause.args.get("constraint")):
-            name = resolve(name_of(self.parsed, constraint), tuple(each.name for each in found))
-            if not (found := [each for each in found if each.name == name]):
-                raise error(
-                    constraint, f"table {schema.name!r} has no enforced unique constraint {name!r}", "42704"
-                )
-        elif clause and clause.args.get("keys"):
-            found = self._inferred(clause, found)
-        if deferred := [each.name for each in found if each.is_deferred]:
-            problem = f"constraint {deferred[0]!r} is deferred and cannot decide a conflict; name another key"
-            raise error(clause, problem, "55000")
-        return tuple(dict.fromkeys(each.key for each in found))
-
-    def _inferred(self, clause: Node, keys: Sequence[Unique]) -> list[Unique]:
-        """Return the keys that have the target's expressions, and no conditions that the target lacks."""
-        targets, where = clause.args["keys"], clause.args.get("predicate")
-        wanted = {self._meaning(self._target(each)) for each in targets}
-        implied = self._conditions(self._target(where)) if where else set()
-        found: dict[tuple[frozenset[str], bool], Unique] = {}
-        for each in keys:
-            conditions = frozenset(self._conditions(parse_where(each.where)) if each.where else ())
-            if {self._meaning(parse_where(x)) for x in each.index.keys} == wanted and conditions <= implied:
-                found.setdefault((conditions, each.are_nulls_distinct), each)
-        if not found:
-            raise self.parsed.error(
-                targets[0],
-                "the target of ON CONFLICT must be the primary key or an enforced unique constraint; "
-                f"table {self.schema.name!r} has {', '.join(map(_described, keys)) or 'none'}",
-                "42P10",
-            )
-        # A key is redundant if another one applies to all its rows.
-        widest = [x for own, x in found.items() if sum(a <= own[0] and b <= own[1] for a, b in found) == 1]
-        if len(widest) > 1 and clause.expressions:
-            raise self.parsed.unsupported(
-                clause, "DO UPDATE is not supported for several partial indexes at once"
-            )
-        return widest
-
-    def _target(self, node: Node) -> Expr:
-        return parse_where(node.value) if node.key == "stored" else self.expression(node)
-
-    def _conditions(self, predicate: Expr) -> set[str]:
-        if len(parts := conjuncts(predicate)) == 1:
-            return {self._meaning(predicate)}
-        return set[str]().union(*map(self._conditions, parts))
-
-    def _meaning(self, expression: Expr) -> str:
-        """Return a string that is equal for the spellings of an expression."""
-        if placeholders([expression]):
-            return ""
-        binder = Binder(self.schema, {})
-        return repr((binder.projection(expression), [slot.stored for slot in binder.slots]))
-
-
-def _described(key: Unique) -> str:
-    parts = key.columns if key.is_on_columns else key.index.keys
-    return f"({', '.join(parts)})" + (key.where and f" WHERE {key.where}")
 
 
 class ConflictUpdate:

@@ -2,25 +2,25 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import Any
 
 from crescando.client.binder.template import Params
 from crescando.query.cut.plan import plan_select
 from crescando.query.joins.plan import SharedJoin
 from crescando.query.joins.scheduler import JoinScheduler
-from crescando.query.locking import plan_locking
+from crescando.query.locks.query import LockingQuery
+from crescando.query.logical.building import standalone
+from crescando.query.logical.locks import locking_queries
+from crescando.query.logical.plan import Query
 from crescando.query.plans import PlanContext, SqlPlan
 from crescando.query.running import StatementRun
-from crescando.query.select import AnalyticPlan
-from crescando.sql.tree import Node
 
 
-def plan_row_source(context: PlanContext, node: Node) -> SqlPlan:
+def plan_row_source(context: PlanContext, query: Query) -> SqlPlan:
     """Plan the only query of a write. Its reads cannot share a log position with those of another."""
-    plan = plan_locking(context, node)
-    if isinstance(plan, AnalyticPlan):
-        plan = plan_select(replace(context, parsed=replace(context.parsed, tree=node)))
+    if locking_queries(query):
+        return LockingQuery(context, query)
+    plan = plan_select(context, standalone(query), is_statement=False)
     return _ScheduledJoin(context, plan) if isinstance(plan, SharedJoin) else plan
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Sequence
 from typing import Any
 
@@ -40,7 +39,7 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.generated import with_generated, with_generated_rows
 from crescando.client.execution.inserts import insert_shape, load_requests
 from crescando.client.execution.outcome import WriteResult
-from crescando.client.expressions.expression import ColumnName, Placeholder
+from crescando.client.expressions.expression import ColumnName
 from crescando.client.expressions.parameters import NOW
 from crescando.client.write_batch import BATCH_ROWS_MAX
 from crescando.engine.statement.shape import Kind, Row
@@ -54,16 +53,19 @@ from crescando.errors import (
     counted,
 )
 from crescando.protocol.requests import Arbiters, Request
-from crescando.query.conflict import ConflictScope, ConflictUpdate, Excluded
-from crescando.query.insert_row import DEFAULT, SingleRow, cell_value
+from crescando.query.logical import writes
+from crescando.query.logical.write_binder import width_mismatch
+from crescando.query.logical.writes import DEFAULT, Conflict, Write
 from crescando.query.plans import ParamValues, PlanContext
 from crescando.query.running import StatementRun
 from crescando.query.sequence_functions import SequenceFunctions
-from crescando.query.writes import WritePlan, WriteScope
+from crescando.query.writes.base import WritePlan
+from crescando.query.writes.conflict import ConflictUpdate, Excluded
+from crescando.query.writes.insert_row import SingleRow, cell_value
+from crescando.query.writes.subqueries import ROWS
+from crescando.query.writes.terms import RequestTerms
 from crescando.schema import TableSchema
 from crescando.sql.clock import current_time
-from crescando.sql.lexer import Parameter
-from crescando.sql.tree import Node
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.types import NAMELESS
 
@@ -82,42 +84,34 @@ class InsertPlan(WritePlan):
 
     _arbiters: Arbiters | None = None
 
-    def prepare(self, context: PlanContext, node: Node, table: Node) -> None:
-        """Translate the statement."""
-        self.target(context, node, table)
-        scope = ConflictScope(context, table, self.subqueries)
-        listed = node.columns
-        self._targets = tuple(map(scope.column_name, listed)) or scope.names
-        name, n_uses = Counter(self._targets).most_common(1)[0]
-        if n_uses > 1:
-            raise context.parsed.error(listed[0], f"column {name!r} is named twice", "42701")
-        for column in self.schema.columns:
-            if not (column.nullable or is_generated(column) or column.name in self._targets):
-                raise TypeMismatchError(
-                    f"column {column.name!r} is NOT NULL and has no default; supply a value",
-                    sqlstate="23502",
-                    column=column.name,
-                )
-        self._kind = Kind.INSERT
-        self._columns = tuple(x for x in self.schema.columns if x.name in self._targets or is_generated(x))
+    def prepare(self, context: PlanContext, write: Write, terms: RequestTerms) -> None:
+        """See `WritePlan.prepare`."""
+        assert isinstance(write, writes.Insert)
+        self.prepare_request(context, write, terms)
+        self._kind, self._targets, self._has_query = Kind.INSERT, write.targets, write.query is not None
+        indexes = {column.name: index for index, column in enumerate(write.targets)}
+        self._columns = tuple(x for x in self.schema.columns if x.name in indexes or is_generated(x))
         self._update: ConflictUpdate | None = None
-        self._conflict(scope, node)
-        indexes = {name: index for index, name in enumerate(self._targets)}
+        if write.conflict:
+            self._conflict(write.conflict, terms)
         self._indexes = [indexes.get(column.name) for column in self._columns]
-        self._has_default = False
-        self._source(WriteScope(context, None, self.subqueries), node)
-        self._identities(node.text("overriding"))
+        self._rows = list(write.rows)
+        for at in write.computed:
+            self._rows[at] = [cell if cell is DEFAULT else terms.value(cell) for cell in write.rows[at]]
+        self._has_default = any(cell is DEFAULT for at in write.computed for cell in write.rows[at])
+        self._identities(write.overriding)
         self._numbered = {
             column: at
             for column, at in zip(self._columns, self._indexes, strict=True)
             if needs_sequence(column) and (at is None or any(row[at] is DEFAULT for row in self._rows))
         }
         """The columns whose defaults wait for a sequence, with their indexes in a row."""
-        self.is_immediate = len(self._rows) <= BATCH_ROWS_MAX and not self._numbered
+        self.is_immediate &= len(self._rows) <= BATCH_ROWS_MAX and not (self._numbered or self._has_query)
         self._bytes_max = context.dispatcher.backend.request_bytes_max
         shape = insert_shape(self._kind, self.schema, self._columns, self.returning)
         # Any schema change alters a statement that refers to columns without naming them.
-        names_all = len(listed) == len(self._columns) and not node.args.get("alternative")
+        names_all = write.are_targets_named and len(write.targets) == len(self._columns)
+        names_all &= write.conflict is None or write.conflict.action not in ("IGNORE", "REPLACE")
         names_all &= not (self.schema.has_rules or self.is_exact)
         self._shape = (
             with_name_check(shape, self.schema) if names_all else msgspec.structs.replace(shape, names=-1)
@@ -141,7 +135,7 @@ class InsertPlan(WritePlan):
         """Refuse or, with OVERRIDING USER VALUE, ignore the values that columns must not take."""
         for at, (column, index) in enumerate(zip(self._columns, self._indexes, strict=True)):
             if column.generated and index is not None:
-                if self._query is not None or any(row[index] is not DEFAULT for row in self._rows):
+                if self._has_query or any(row[index] is not DEFAULT for row in self._rows):
                     raise generated_error(self.schema, column.name)
                 self._indexes[at] = None
             if column.identity is None or index is None or overriding == "system":
@@ -149,36 +143,22 @@ class InsertPlan(WritePlan):
             if overriding == "user":
                 self._indexes[at] = None
             elif column.identity.is_always and (
-                self._query is not None or any(row[index] is not DEFAULT for row in self._rows)
+                self._has_query or any(row[index] is not DEFAULT for row in self._rows)
             ):
                 raise supplied_error(self.schema, column)
 
-    def _conflict(self, scope: ConflictScope, node: Node) -> None:
-        error, primary, clause = scope.parsed.error, self.schema.primary_key, node.args.get("conflict")
-        action = node.text("alternative").upper()
-        if action not in ("", "IGNORE", "REPLACE") or (action and clause):
-            raise scope.parsed.unsupported(
-                None, f"INSERT OR {action}{' with ON CONFLICT' if clause else ''} is not supported"
-            )
-        if clause:
-            action = "DO UPDATE" if clause.expressions else "DO NOTHING"
-        if not action:
-            return
-        keys, self.checks_skipped_rows = scope.arbiters(clause), action != "IGNORE"  # As in SQLite.
+    def _conflict(self, conflict: Conflict, terms: RequestTerms) -> None:
+        action, keys, primary = conflict.action, conflict.keys, self.schema.primary_key
+        self.checks_skipped_rows = action != "IGNORE"  # As in SQLite.
         if keys and keys != (primary,):
             self._arbiters = Arbiters(keys, replaces=action == "REPLACE")
         if action == "REPLACE" and primary:
             self._kind, self._columns = Kind.UPSERT, self.schema.columns
         self.skips_duplicates = action != "REPLACE" and self._arbiters is None
-        if clause is None or action != "DO UPDATE":
+        if action != "DO UPDATE":
             return
-        if not keys:
-            raise error(
-                clause, f"ON CONFLICT needs a primary key, and table {self.schema.name!r} has none", "42P10"
-            )
-        if len(keys) > 1:
-            raise error(clause, "the table has several unique keys; write ON CONFLICT (columns) DO UPDATE")
-        (key,), assignments, where = keys, scope.assignments(clause), scope.clause(clause, "where")
+        (key,), names = keys, self.schema.column_names
+        assignments, where = terms.assignments(conflict.assignments), terms.condition(conflict.condition)
         is_computed = isinstance(key, Unique)
         columns = key.columns if isinstance(key, Unique) else key
         for name in () if is_computed else columns:
@@ -193,47 +173,12 @@ class InsertPlan(WritePlan):
         if is_copy and is_whole and where is None and self._arbiters is None:
             self._kind = Kind.UPSERT
             return
-        spare = next((name for name in scope.names if name not in primary), scope.names[0])
+        spare = next((name for name in names if name not in primary), names[0])
         unchanged = ((spare, ColumnName(spare)),)
         template = Template(
             Kind.UPDATE, where, assignments=self.coercing(assignments) or unchanged, returning=self.returning
         )
         self._update = ConflictUpdate(self._home, self.schema, template, key)
-
-    def _source(self, scope: WriteScope, node: Node) -> None:
-        source = node.expression
-        self._rows: list[list[Any]] = []
-        self._query: Placeholder | None = None
-        if not source:
-            self._rows, self._has_default = [[DEFAULT] * len(self._targets)], True
-        elif source.key != "values" or source.args.get("with_"):
-            self._query = scope.subquery(source)
-        else:
-            for item in source.expressions:
-                for row in self._rows_of(scope, item):
-                    self._rows.append(row)
-                    if len(row) != len(self._targets):
-                        raise scope.parsed.error(item, self._mismatch(f"row {len(self._rows)}", len(row)))
-
-    def _rows_of(self, scope: WriteScope, item: Node) -> Sequence[list[Any]]:
-        if item.key != "rows":
-            return [[self._value(scope, each) for each in item.expressions]]
-        rows: list[list[Any]] = item.value
-        if not self.keys:
-            return rows
-        return [[Placeholder(x.key) if type(x) is Parameter else x for x in row] for row in rows]
-
-    def _value(self, scope: WriteScope, node: Node) -> object:
-        if node.key == "default":
-            self._has_default = True
-            return DEFAULT
-        return scope.cell(node)
-
-    def _mismatch(self, what: str, n_values: int) -> str:
-        return (
-            f"{what} has {counted(n_values, 'value')}, but INSERT INTO {self.schema.name} expects "
-            f"{len(self._targets)}: {', '.join(self._targets)}"
-        )
 
     def request(self, params: Any) -> Request:
         """Return the request that writes all rows."""
@@ -296,9 +241,11 @@ class InsertPlan(WritePlan):
         return len(Rows(columns).only(schema.primary_key).distinct()) == intake.n_rows
 
     def _intake(self, *sets: ParamValues) -> TypedRows:
-        answer: Answer | None = None if self._query is None else sets[0][self._query.key]
+        answer: Answer | None = sets[0][ROWS] if self._has_query else None
         if answer is not None and len(answer.names) != len(self._targets):
-            raise SqlError(self._mismatch("each row of the query", len(answer.names)))
+            raise SqlError(
+                width_mismatch("each row of the query", len(answer.names), self.schema, self._targets)
+            )
         n_rows = len(self._rows) * len(sets) if answer is None else len(answer)
         definitions, columns, omitted = [], [], {}
         for column, index in zip(self._columns, self._indexes, strict=True):
@@ -333,16 +280,9 @@ class InsertPlan(WritePlan):
             else rows
         )
 
-    def run(self, run: StatementRun, params: Any) -> Any:
-        """Run the query, if any, and write the rows."""
-        if self.is_immediate:
-            return super().run(run, params)
-        values = self.resolved(run, params)
-        return self.specialized(values).write(run, values)
-
     def batch(self, run: StatementRun, sets: Sequence[Params]) -> Sequence[Any] | None:
         """See `WritePlan.batch`."""
-        if not self._numbered or self.subqueries.count or self.returning:
+        if not self._numbered or self.subqueries or self.returning:
             return super().batch(run, sets)
         return [self._number(run, self.values(each), len(self._rows)) for each in sets]
 
@@ -360,9 +300,12 @@ class InsertPlan(WritePlan):
             )
         return values
 
-    def write(self, run: StatementRun, values: ParamValues) -> Any:
-        """Write the rows, given the results of the subqueries."""
-        answer = None if self._query is None else values[self._query.key]
+    def send(self, run: StatementRun, params: Any) -> Any:
+        """See `WritePlan.send`."""
+        if self.is_immediate:
+            return super().send(run, params)
+        values = self.values(params)
+        answer = values[ROWS] if self._has_query else None
         self._number(run, values, len(self._rows if answer is None else answer))
         is_plain = not self.returning and self._update is None and self._arbiters is None
         is_small = len(self._rows if answer is None else answer) <= BATCH_ROWS_MAX
@@ -379,7 +322,7 @@ class InsertPlan(WritePlan):
                 raise TableChangedError
             return self._load(run, values, loader, private)
         if is_small:
-            return super().run(run, values)
+            return super().send(run, values)
         if run.dispatcher.home is not run.dispatcher:
             raise TransactionTooLargeError(
                 f"an INSERT in a transaction can have at most {BATCH_ROWS_MAX:,} rows or "
@@ -434,5 +377,5 @@ class InsertPlan(WritePlan):
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the write."""
         what = "Update or insert" if self._update else self._kind.value.capitalize()
-        rows = counted(len(self._rows), "row") if self._query is None else "the rows of a query"
+        rows = "the rows of a query" if self._has_query else counted(len(self._rows), "row")
         return [f"{what} {rows} into {self.schema.name} at one log position", *super().explain(run, params)]

@@ -1,0 +1,147 @@
+"""Plans a query that has locking clauses at any depth."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import nullcontext
+from typing import Any
+
+from crescando.client.binder.template import Params
+from crescando.client.data.answer import Answer
+from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.handles import PENDING, ReadHandle
+from crescando.errors import NotSupportedError
+from crescando.protocol.commits import require_writable
+from crescando.query.locks.correlated import CorrelatedLocks, is_correlated
+from crescando.query.locks.rows import LockedRows
+from crescando.query.logical.building import evaluated_queries, used_tables
+from crescando.query.logical.locks import Lock, lock_of, locking_queries
+from crescando.query.logical.plan import Query
+from crescando.query.logical.volatility import is_volatile
+from crescando.query.plans import PlanContext, SqlPlan
+from crescando.query.running import StatementRun
+from crescando.query.select import TableQuery
+from crescando.query.sequence_outputs import SequenceCalls, can_postpone
+from crescando.query.subplans import materialized, plan_unlocked
+from crescando.sql.tree import LockStrength
+from crescando.transactions.dispatcher import TransactionDispatcher
+
+
+def plan_locking(context: PlanContext, query: Query) -> SqlPlan:
+    """Plan an uncorrelated query that may have locking clauses."""
+    return LockingQuery(context, query) if locking_queries(query) else plan_unlocked(context, query)
+
+
+class LockingClauses:
+    """The locking clauses of a query.
+
+    If one cannot lock its rows, PostgreSQL's dialect refuses it, and the store's has the commit validate it.
+    """
+
+    def __init__(self, context: PlanContext, root: Query) -> None:
+        self._context, self._root, self._queries = context, root, locking_queries(root)
+        self.has_nested = any(each is not root for each in self._queries)
+        self.locks: dict[Query, Lock] = {}
+        """The operator of each query, if all can lock their rows."""
+        try:
+            self.locks = self._operators()
+        except NotSupportedError:
+            if context.is_postgres and any(each.lock and each.lock.wait for each in self._queries):
+                raise
+        for table in (each for lock in self.locks.values() for each in lock.tables):
+            if table.schema.followed:
+                require_writable(table.schema)
+
+    def _operators(self) -> dict[Query, Lock]:
+        return {each: lock_of(each, is_postgres=self._context.is_postgres) for each in self._queries}
+
+    def can_lock(self, transaction: TransactionDispatcher) -> bool:
+        """Return whether they take locks in a transaction, or raise the refusal of PostgreSQL's dialect."""
+        if transaction.mode.locks and not self.locks and self._context.is_postgres:
+            self._operators()
+        return transaction.mode.locks and bool(self.locks)
+
+    def run_nested(self, run: StatementRun, params: Params, execute: Callable[[Query], Answer]) -> Answer:
+        """Lock the rows of the subqueries, and pass the query on those rows to `execute`."""
+        context, transaction = self._context, run.dispatcher
+        assert isinstance(transaction, TransactionDispatcher)
+        queries = evaluated_queries(self._root)
+        common = used_tables(queries)
+        # A volatile WITH query must have the same rows for the subqueries and for the rest.
+        early = [each for each in queries[:-1] if each.lock or (each in common and is_volatile(each))]
+        with transaction.not_writing():
+            copier = materialized(
+                [each for each in early if not is_correlated(each)],
+                lambda query: plan_locking(context, query).run(run, params),
+                [x.query for each in queries for x in each.subqueries if x.form == "EXISTS"],
+            )
+        return CorrelatedLocks(context, copier.query(self._root), run, params).run(execute)
+
+
+class LockingQuery(SqlPlan):
+    """A query with a locking clause at any depth. `query` is its plan without locks."""
+
+    _rows: LockedRows | None = None
+    _strength: LockStrength | None = None
+    """The lock of a query that `try_submit` may send."""
+
+    def __init__(self, context: PlanContext, query: Query) -> None:
+        super().__init__(context)
+        self._context, self.query = context, plan_unlocked(context, query)
+        # Sequence functions run once, whereas the rest is repeated until its rows are locked.
+        self._calls = SequenceCalls(query) if can_postpone(query) else None
+        query = self._calls.input if self._calls else query
+        self._clauses = LockingClauses(context, query)
+        lock = self._clauses.locks.get(query)
+        if lock is None or not lock.tables or self._clauses.has_nested:
+            return
+        self._rows, clause, limit = LockedRows(context, lock), lock.tables[0].lock, query.pipeline.limit
+        # Only a plan that its caller can repeat may fail with `TableChangedError` in flight.
+        if context.is_exact and not clause.wait and (limit is None or limit.offset is None):
+            self._strength = clause.strength
+
+    def try_submit(self, dispatcher: Dispatcher, params: Params) -> Any:
+        """See `SqlPlan.try_submit`. A query of one row by key is a single statement of the transaction."""
+        if not (
+            self._strength is not None
+            and isinstance(dispatcher, TransactionDispatcher)
+            and isinstance(self.query, TableQuery)
+        ):
+            return None
+        request, finish = self.query.bind(params)
+        flight = dispatcher.read_locked(request, self._strength)
+        return flight and ReadHandle(dispatcher.home, finish, flight)  # type: ignore[arg-type]
+
+    def run_or_submit(self, dispatcher: Dispatcher, params: Params) -> Any:
+        """See `SqlPlan.run_or_submit`."""
+        handle = self.try_submit(dispatcher, params)
+        return handle if handle is None or (answer := handle._peek()) is PENDING else answer
+
+    def run(self, run: StatementRun, params: Params) -> Any:
+        """Execute the query."""
+        context, transaction = self._context, run.dispatcher
+        if not isinstance(transaction, TransactionDispatcher):
+            return self.query.run(run, params)
+        transaction.check_writable()
+        if not self._clauses.can_lock(transaction):
+            with transaction.writing():
+                return self.query.run(run, params)
+        values = self.values(params)
+
+        def outermost(query: Query) -> Any:
+            if query.lock and (lock := lock_of(query, is_postgres=context.is_postgres)).tables:
+                return LockedRows(context, lock).run(run, transaction, values)
+            return plan_unlocked(context, query).run(run, params)
+
+        with nullcontext() if transaction.mode.is_read_committed else transaction.writing():
+            if self._clauses.has_nested:
+                answer = self._clauses.run_nested(run, params, outermost)
+            elif self._rows is not None:
+                answer = self._rows.run(run, transaction, values)
+            else:
+                return self.query.run(run, params)
+        return self._calls.completed(run, values, answer) if self._calls else answer
+
+    def explain(self, run: StatementRun, params: Params) -> list[str]:
+        """Describe the query."""
+        return self.query.explain(run, params)

@@ -1,0 +1,271 @@
+"""Runs a `Lock` operator, and locks the rows of a joined write.
+
+The input runs, its rows are locked, and it runs again to see them as they are now. A volatile input runs
+again only if one of those rows has changed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import ExitStack
+from dataclasses import replace
+from functools import cached_property
+from typing import Any
+
+import numpy as np
+
+from crescando.client.data.answer import Answer
+from crescando.client.data.columns import take
+from crescando.client.execution.handles import StepsHandle, read_together
+from crescando.client.execution.local_rows import hashable
+from crescando.client.execution.merge import rows_answer
+from crescando.client.expressions.expression import Literal, Placeholder
+from crescando.engine.statement.shape import Column
+from crescando.errors import ConflictError
+from crescando.query.logical import walk
+from crescando.query.logical.building import selecting, with_limit
+from crescando.query.logical.locks import Lock, LockedTable
+from crescando.query.logical.plan import OneRow
+from crescando.query.plans import ParamValues, PlanContext, SqlPlan
+from crescando.query.running import StatementRun
+from crescando.query.select import row_bounds
+from crescando.query.subplans import plan_unlocked
+from crescando.schema import TableSchema
+from crescando.sql.tree import LockStrength
+from crescando.transactions.dispatcher import StoredRow, TransactionDispatcher
+from crescando.transactions.flights import StatementFlight
+from crescando.transactions.layout import Values, identity_columns, layout_of
+from crescando.transactions.lock_modes import LockMode
+from crescando.transactions.locking_overlay import LISTED_MAX
+from crescando.transactions.moves import Trail
+
+_LIMIT = "\0locked rows"
+
+PASSES_MAX = 4
+"""After so many, a query with LIMIT returns rows that it has locked even if newer ones precede them."""
+
+MOVES_MAX = 1_000
+"""How often a statement follows rows that have moved before it could lock them."""
+
+Row = tuple[StoredRow, ...]
+"""The stored rows that make up a row of the result."""
+
+
+class LockedRows:
+    """Runs the input of a lock until it returns rows that were already locked."""
+
+    def __init__(self, context: PlanContext, lock: Lock) -> None:
+        self._tables, self._width, self._is_repeatable = lock.tables, lock.width, lock.is_repeatable
+        self._context, self._input = context, lock.input
+
+    @cached_property
+    def _limited(self) -> SqlPlan:
+        """The plan of the input with a variable limit. A query by key rarely needs it."""
+        parsed = replace(self._context.parsed, keys=(*self._context.parsed.keys, _LIMIT))
+        return plan_unlocked(
+            replace(self._context, parsed=parsed), with_limit(self._input, Placeholder(_LIMIT))
+        )
+
+    def _bounds(self, run: StatementRun, values: ParamValues) -> tuple[int, int | None]:
+        if (limit := self._input.pipeline.limit) is None:
+            return 0, None
+        offset, count = (Literal(None) if each is None else each for each in (limit.offset, limit.count))
+        if walk.has_variable_bounds(self._input):
+            query = selecting(OneRow(()), [offset, count], limit.count_location)
+            offset, count = map(Literal, plan_unlocked(self._context, query).run(run, values).rows()[0])
+        return row_bounds((offset, count), values)
+
+    def run(self, run: StatementRun, transaction: TransactionDispatcher, values: ParamValues) -> Answer:
+        """Return the locked rows."""
+        offset, limit = self._bounds(run, values)
+        lock_tables(run, self._tables)
+        if not self._is_repeatable:
+            answer, chosen = self._lock_once(
+                run, transaction, values, None if limit is None else offset + limit
+            )
+        elif limit is None:
+            with ExitStack() as stack:
+                trails = [
+                    stack.enter_context(transaction.trails.recording(x.schema.id)) for x in self._tables
+                ]
+                answer, chosen = self._lock_all(run, values, trails)
+        else:
+            answer, chosen = self._lock_first(run, transaction, values, offset + limit)
+        width, indexes = self._width, np.array(chosen[offset:], np.int64)
+        return Answer.of(
+            answer.position, answer.names[:width], [take(x, indexes) for x in answer._columns[:width]]
+        )
+
+    def _lock_all(
+        self, run: StatementRun, values: ParamValues, trails: Sequence[Trail]
+    ) -> tuple[Answer, list[int]]:
+        """Lock the rows of the first result, wherever they move. Rows that appear later are left out."""
+        answer, rows = self._read(run, values, None)
+        for _ in range(MOVES_MAX):
+            if not rows:
+                return answer, []
+            chosen, held = lock_rows(run, self._tables, rows, None)
+            requested = _parts(rows[at] for at in chosen)
+            answer, rows = self._read(run, values, None)
+            expected = {
+                (number, identity)
+                for number, trail in enumerate(trails)
+                for identity in trail.follow(key for table, key in requested if table == number)
+            }
+            if not expected <= held | _parts(rows):
+                continue  # A row may have moved anywhere.
+            known = requested | expected
+            chosen = [at for at, row in enumerate(rows) if known.issuperset(row)]
+            rows = [rows[at] for at in chosen]
+            if held >= _parts(rows):
+                return answer, chosen
+        raise always_moving()
+
+    def _lock_first(
+        self, run: StatementRun, transaction: TransactionDispatcher, values: ParamValues, n_wanted: int
+    ) -> tuple[Answer, list[int]]:
+        held: set[StoredRow] = set()
+        for n_passes in range(MOVES_MAX):
+            is_late = n_passes >= PASSES_MAX
+            n_read = None if is_late else n_wanted + self._count_skipped(transaction)
+            answer, rows = self._read(run, values, n_read)
+            chosen = [at for at, row in enumerate(rows) if held.issuperset(row)][:n_wanted]
+            if is_late and len(chosen) == n_wanted:
+                return answer, chosen
+            chosen, taken = lock_rows(run, self._tables, rows, n_wanted)
+            if held >= _parts(rows[at] for at in chosen) and (len(chosen) == n_wanted or len(rows) != n_read):
+                return answer, chosen
+            held |= taken
+        raise always_moving()
+
+    def _lock_once(
+        self, run: StatementRun, transaction: TransactionDispatcher, values: ParamValues, n_wanted: int | None
+    ) -> tuple[Answer, list[int]]:
+        """Keep the first result whose rows have not changed before they were locked."""
+        held: set[StoredRow] = set()
+        for _ in range(MOVES_MAX):
+            n_read = None if n_wanted is None else n_wanted + self._count_skipped(transaction)
+            answer, rows = self._read(run, values, n_read)
+            chosen, taken = lock_rows(run, self._tables, rows, n_wanted)
+            is_complete = len(chosen) == n_wanted or len(rows) != n_read
+            new = _parts(rows[at] for at in chosen) - held
+            if is_complete and taken >= new and self._are_unchanged(run, answer, new):
+                return answer, chosen
+            held |= taken
+        raise always_moving()
+
+    def _are_unchanged(self, run: StatementRun, answer: Answer, stored: set[StoredRow]) -> bool:
+        for number, (table, columns) in enumerate(self._by_table(answer)):
+            width = len(identity_columns(table.schema))
+            rows = [row for row in _tuples(columns) if (number, row[:width]) in stored]
+            if rows and not _still_exist(run, table.schema, table.columns, rows):
+                return False
+        return True
+
+    def _count_skipped(self, transaction: TransactionDispatcher) -> int:
+        return sum(transaction.count_locked(x.schema) for x in self._tables if x.lock.wait == "skip locked")
+
+    def _by_table(self, answer: Answer) -> list[tuple[LockedTable, list[Column]]]:
+        columns = iter(answer._columns[self._width :])
+        return [(table, [next(columns) for _ in table.columns]) for table in self._tables]
+
+    def _read(self, run: StatementRun, values: ParamValues, limit: int | None) -> tuple[Answer, list[Row]]:
+        answer: Answer = self._limited.run(run, ParamValues({**values, _LIMIT: limit}))
+        return answer, stored_rows(dict(enumerate(self._tables)), answer._columns[self._width :])
+
+
+def stored_rows(tables: Mapping[int, LockedTable], columns: Sequence[Column]) -> list[Row]:
+    """Return the rows to lock, given the `LockedTable.columns` of some numbered tables."""
+    rows: list[list[StoredRow]] = [[] for _ in range(len(columns[0]))]
+    for number, table in tables.items():
+        identities = _tuples(columns[: len(identity_columns(table.schema))])
+        for row, identity in zip(rows, identities, strict=True):
+            if not table.is_optional or any(each is not None for each in identity):
+                row.append((number, identity))
+        columns = columns[len(table.columns) :]
+    return list(map(tuple, rows))
+
+
+def lock_tables(run: StatementRun, tables: Sequence[LockedTable]) -> None:
+    """Take the table locks that row locks need."""
+    assert isinstance(run.dispatcher, TransactionDispatcher)
+    _result(run, run.dispatcher.lock_tables([each.schema for each in tables], LockMode.LOCKED_ROWS))
+
+
+def lock_rows(
+    run: StatementRun, tables: Sequence[LockedTable], rows: Sequence[Row], n_wanted: int | None
+) -> tuple[list[int], set[StoredRow]]:
+    """Wait for `TransactionDispatcher.lock_rows`."""
+    assert isinstance(run.dispatcher, TransactionDispatcher)
+    clauses = [(each.schema, each.lock) for each in tables]
+    chosen, held = _result(run, run.dispatcher.lock_rows(clauses, rows, n_wanted))
+    return chosen, held
+
+
+def rows_to_write(
+    run: StatementRun,
+    schema: TableSchema,
+    strength: LockStrength,
+    query: Callable[[], Answer],
+    columns: Sequence[str],
+    *,
+    is_repeatable: bool,
+) -> Answer:
+    """Run a query whose first outputs are `columns` of the rows to write, beginning with any primary key.
+
+    Under READ COMMITTED with locks, these rows are locked and read again. Otherwise the commit validates it.
+    """
+    transaction, identity = run.dispatcher, schema.primary_key or columns
+    assert isinstance(transaction, TransactionDispatcher)
+    if not (transaction.mode.locks and transaction.mode.is_read_committed):
+        return query()
+    _result(run, transaction.lock_tables([schema], LockMode.ROW_EXCLUSIVE))
+    held, n_passes = set[Values](), 0
+    for _ in range(MOVES_MAX):
+        with transaction.not_writing():
+            answer = query()
+        if len(answer) > LISTED_MAX:
+            break
+        keys = _tuples(answer._columns[: len(identity)])
+        if held.issuperset(keys):
+            return answer
+        held.update(_result(run, transaction.lock_matching(schema, identity, keys, strength)))
+        if not held.issuperset(keys):
+            continue
+        if not is_repeatable and _still_exist(run, schema, columns, _tuples(answer._columns[: len(columns)])):
+            return answer
+        if (n_passes := n_passes + 1) == PASSES_MAX:
+            break
+    return query()
+
+
+def _still_exist(
+    run: StatementRun, schema: TableSchema, columns: Sequence[str], rows: Sequence[Values]
+) -> bool:
+    """Return whether locked rows have kept the values that they had in `columns` before the lock."""
+    transaction = run.dispatcher
+    assert isinstance(transaction, TransactionDispatcher)
+    layout, seed = layout_of(transaction.home, schema), int.from_bytes(transaction.nonce()[:7])
+    request = layout.read(*layout.among_rows(rows, seed, columns))
+    with transaction.not_writing():
+        (outcome,) = run.track(read_together(transaction, [request])).only_result(run.left_s)
+    current = rows_answer()(outcome)._columns
+    return set(_tuples([current[at] for at in layout.indices_of(columns)])).issuperset(rows)
+
+
+def _tuples(columns: Sequence[Column]) -> list[Values]:
+    return list(map(hashable, zip(*(each.to_list() for each in columns), strict=True)))
+
+
+def _parts(rows: Iterable[Row]) -> set[StoredRow]:
+    return {part for row in rows for part in row}
+
+
+def _result(run: StatementRun, flight: StatementFlight) -> Any:
+    run.track(flight)
+    return StepsHandle(run.dispatcher.home, flight.outcome_steps, "a row lock").result(run.left_s)
+
+
+def always_moving() -> ConflictError:
+    """Return the error after `MOVES_MAX` attempts."""
+    return ConflictError("other transactions keep changing the rows to lock; run the transaction again")

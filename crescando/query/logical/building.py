@@ -1,0 +1,83 @@
+"""Builds queries from the parts of a bound plan."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from crescando.client.expressions.expression import Expr
+from crescando.query.logical import plan, walk
+
+
+def evaluated_queries(*roots: plan.Query) -> list[plan.Query]:
+    """Return queries and all that they read, each after its inputs. Unused WITH queries are left out."""
+    found: list[plan.Query] = []
+    seen: set[plan.Query] = set()
+
+    def visit(query: plan.Query) -> None:
+        if query not in seen:
+            seen.add(query)
+            for child in walk.children(query):
+                visit(child)
+            found.append(query)
+
+    for root in roots:
+        visit(root)
+    return found
+
+
+def used_tables(queries: Sequence[plan.Query]) -> dict[plan.Query, plan.CommonTable]:
+    """Return the WITH queries that queries read directly."""
+    leaves = (leaf for each in queries for leaf in walk.leaves(each.root))
+    return {x.common.query: x.common for x in leaves if isinstance(x, plan.SubqueryScan) and x.common}
+
+
+def relation_names(query: plan.Query) -> set[str]:
+    """Return the tables and views that a query reads at any depth."""
+    leaves = [leaf for each in walk.queries(query) for leaf in walk.leaves(each.root)]
+    views = {each.view.name for each in leaves if isinstance(each, plan.SubqueryScan) and each.view}
+    return views | {each.schema.name for each in leaves if isinstance(each, plan.Scan)}
+
+
+def standalone(query: plan.Query) -> plan.Query:
+    """Return an uncorrelated subquery that also defines the enclosing WITH queries that it uses."""
+    queries = evaluated_queries(*walk.queries(query))
+    defined = {table for each in queries for table in walk.common_tables(each)}
+    used = used_tables(queries)
+    tables = [used[each] for each in queries if each in used and used[each] not in defined]
+    if not tables:
+        return query
+    root = query.root
+    if isinstance(root, plan.With):
+        tables += root.tables
+        root = root.input
+    elif isinstance(root, plan.Values | plan.SetOperation):
+        root = plan.SubqueryScan.of(query)
+    return query.with_root(plan.With(root, tables, any(each.is_recursive for each in tables)))
+
+
+def outputs_of(fields: Sequence[plan.Field | plan.Output], location: plan.Location) -> list[plan.Output]:
+    """Return outputs that select columns."""
+    return [plan.Output(each.name, plan.Reference(each, location), location) for each in fields]
+
+
+def selecting(source: plan.Operator, terms: Sequence[Expr], location: plan.Location) -> plan.Query:
+    """Return a query of expressions."""
+    outputs = [plan.Output(f"column{number}", term, location) for number, term in enumerate(terms, 1)]
+    return plan.Query(plan.Project(source, outputs), location)
+
+
+def with_outputs(query: plan.Query, outputs: Sequence[plan.Output]) -> plan.Query:
+    """Return a query with other outputs."""
+    project, source = query.pipeline.project, query.pipeline.source
+    new = plan.Project(project.input if project else source, outputs)
+    return query.with_root(walk.replaced(query.root, project or source, new))
+
+
+def with_limit(query: plan.Query, count: Expr | None) -> plan.Query:
+    """Return a SELECT with another limit, or none, and without an offset."""
+    pipeline = query.pipeline
+    old = pipeline.with_.input if pipeline.with_ else query.root
+    new = pipeline.limit.input if pipeline.limit else old
+    if count is not None:
+        new = plan.Limit(new, count, None, query.location, query.location)
+    return query.with_root(walk.replaced(query.root, old, new))

@@ -1,0 +1,258 @@
+"""What the plans of all writes share: their subqueries, RETURNING, and the sending of the request."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from typing import Any, Self
+
+import msgspec
+
+from crescando.client.binder.template import Params, ReturnedColumn
+from crescando.client.data.answer import Answer
+from crescando.client.data.coercion import coerced
+from crescando.client.data.columns import null_column
+from crescando.client.execution.backend import OperationFuture
+from crescando.client.execution.clauses import RowEvaluator, bind_outputs
+from crescando.client.execution.dispatcher import Catalog, Dispatcher
+from crescando.client.execution.handles import WriteHandle
+from crescando.client.execution.outcome import WriteResult, summarise
+from crescando.client.expressions.expression import (
+    ColumnName,
+    Expr,
+    Placeholder,
+)
+from crescando.errors import (
+    TableChangedError,
+)
+from crescando.protocol.requests import Request
+from crescando.query.logical.write_binder import bind_write
+from crescando.query.logical.writes import Insert, Write
+from crescando.query.plans import (
+    ParamValues,
+    PlanContext,
+    RequestPlan,
+    SqlPlan,
+)
+from crescando.query.running import StatementRun
+from crescando.query.writes.handles import AtomicHandle, ComputedHandle, SkippingFlight, with_computed
+from crescando.query.writes.subqueries import Subqueries
+from crescando.query.writes.terms import RequestTerms, ReturnedTerms
+from crescando.schema import DataType, TableSchema
+from crescando.transactions.infallible import is_total
+from crescando.transactions.retry import retrying
+
+
+class WritePlan(RequestPlan):
+    """The base of INSERT, UPDATE and DELETE.
+
+    A write with subqueries is planned a second time at each execution, with their `results` as constants.
+    """
+
+    is_write = True
+    skips_duplicates = False
+    checks_skipped_rows = True
+    """Whether a row must satisfy the CHECK constraints even if a conflict keeps it from being inserted."""
+    subqueries: Subqueries | None = None
+    """Those that have yet to run."""
+    _unspecialized: tuple[PlanContext, Write] | None = None
+
+    def __init__(self, context: PlanContext, write: Write, results: ParamValues | None = None) -> None:
+        super().__init__(context)
+        self.schema, self._results = write.target.schema, results
+        self.returning: tuple[ReturnedColumn, ...] = ()
+        self._computed: list[tuple[str, Expr]] = []
+        self._stored: dict[str, tuple[int | str, DataType]] = {}
+        self.prepare(context, write, RequestTerms(write, results, is_postgres=context.is_postgres))
+
+    def prepare(self, context: PlanContext, write: Write, terms: RequestTerms) -> None:
+        """Plan the operator."""
+        raise NotImplementedError
+
+    def request(self, params: Any) -> Request:
+        """Return the write's request."""
+        raise NotImplementedError
+
+    def requests(self, params_list: Sequence[Any]) -> list[Request]:
+        """Return the requests for several sets of parameters."""
+        return list(map(self.request, params_list))
+
+    def batch(self, run: StatementRun, sets: Sequence[Params]) -> Sequence[Any] | None:
+        """Return the argument of `requests`, or None if the write takes only one set of parameters."""
+        return sets if self.is_immediate and not self.returning else None
+
+    def prepare_request(self, context: PlanContext, write: Write, terms: RequestTerms) -> None:
+        """Plan the subqueries and the RETURNING list of a write that is not joined."""
+        if self._results is None and (terms.keys or (isinstance(write, Insert) and write.query)):
+            self.subqueries, self.is_immediate = Subqueries(context, write), False
+            self._unspecialized = (context, write) if terms.keys else None
+        if not write.returning.outputs:
+            return
+        returned = ReturnedTerms(write.returning)
+        plain = [
+            (name, returned.columns[x.name]) for name, x in returned.outputs if isinstance(x, ColumnName)
+        ]
+        if len(plain) == len(returned.outputs):
+            self.returning = tuple(ReturnedColumn(name, each.column, each.is_before) for name, each in plain)
+        else:
+            returned.column(write.target.fields[0])  # Constants need a column for their row count.
+            self.returning, self._computed = tuple(returned.columns.values()), returned.outputs
+
+    def coercing(self, assignments: dict[str, Expr]) -> tuple[tuple[str, Expr], ...]:
+        """Return a SET list in which assigned parameters are replaced by those that `with_coerced` adds."""
+        for name, term in assignments.items():
+            if isinstance(term, Placeholder):
+                self._stored[f"\0set {name}"] = term.key, self.schema.column(name).type
+        return tuple(
+            (name, Placeholder(f"\0set {name}") if isinstance(term, Placeholder) else term)
+            for name, term in assignments.items()
+        )
+
+    def with_coerced(self, params: Params | ParamValues) -> ParamValues:
+        """Return the values for a SET list from `coercing`."""
+        values = self.values(params)
+        values.update({key: coerced(values[given], kind) for key, (given, kind) in self._stored.items()})
+        return values
+
+    def subplans(self) -> Collection[SqlPlan]:
+        """See `SqlPlan.subplans`."""
+        return self.subqueries.plans if self.subqueries else ()
+
+    def replanned(self, catalog: Catalog) -> Self:
+        """Return the plan for another catalog, with the same results of its subqueries."""
+        context = self.context_for(catalog)
+        return type(self)(context, bind_write(context.parsed, catalog), self._results)
+
+    def run(self, run: StatementRun, params: Any) -> Any:
+        """Run the subqueries and then the write."""
+        if self.subqueries is None:
+            return self.send(run, params)
+        values = self.values(params)
+        values.update(self.subqueries.results(run, params))
+        plan = type(self)(*self._unspecialized, values) if self._unspecialized else self
+        return plan.send(run, values)
+
+    def send(self, run: StatementRun, params: Any) -> Any:
+        """Write, and wait for the result. `params` includes the results of any subqueries."""
+        is_atomic = run.is_atomic or (self.schema.is_constrained and run.dispatcher.home is run.dispatcher)
+        return self._run_atomic(run, params) if is_atomic else super().run(run, params)
+
+    def submit(self, dispatcher: Dispatcher, params: Any) -> WriteHandle:
+        """Send the write."""
+        request = self.request(params)
+        compute = self._computation(params) if self._computed else None
+        return self._handle(dispatcher, request, dispatcher.send_one(request, self, params), compute)
+
+    def run_or_submit(self, dispatcher: Dispatcher, params: Any) -> Any:
+        """See `SqlPlan.run_or_submit`. A write in a transaction usually completes at once."""
+        if dispatcher.atomic_statements or self._computed or not self.is_immediate:
+            return super().run_or_submit(dispatcher, params)
+        request = self.request(params)
+        flight = dispatcher.send_one(request, self, params)
+        if (outcome := flight.peek()) is not None:
+            result = summarise(self.schema, (outcome,), request.shape.returning)
+            if not result.rejected:
+                return result
+        return self._handle(dispatcher, request, flight, None)
+
+    def _handle(
+        self,
+        dispatcher: Dispatcher,
+        request: Request,
+        flight: OperationFuture,
+        compute: Callable[[Answer], Answer] | None,
+    ) -> WriteHandle:
+        if compute is None and not self.skips_duplicates:
+            return dispatcher.track(WriteHandle(self._home, self.schema, request.shape.returning, (flight,)))
+        flights = (SkippingFlight(flight, self.skips_duplicates),)
+        return dispatcher.track(
+            ComputedHandle(self._home, self.schema, request.shape.returning, flights, compute)
+        )
+
+    def submit_atomic(self, dispatcher: Dispatcher, params: Any) -> WriteHandle | None:
+        """See `SqlPlan.submit_atomic`."""
+        if self._computed and self._has_fallible_outputs(params):
+            return None
+        request = msgspec.structs.replace(self.request(params), is_atomic=True)
+        compute = self._computation(params) if self._computed else None
+        flight = dispatcher.send_one(request, _AtomicSource(self), params)
+        if self.skips_duplicates or compute:
+            flight = SkippingFlight(flight, self.skips_duplicates)
+        return AtomicHandle(self._home, self.schema, request.shape.returning, (flight,), compute)
+
+    def _run_atomic(self, run: StatementRun, params: Any) -> WriteResult:
+        run.check()
+        if (handle := self.submit_atomic(run.dispatcher, params)) is not None:
+            run.track(handle)
+            return handle.result(run.left_s)
+        return self.run_in_transaction(run, params)
+
+    def run_in_transaction(self, run: StatementRun, params: Any) -> WriteResult:
+        """Write in a transaction of its own, which a failure of the RETURNING list rolls back."""
+        request = self.request(params)
+        compute = self._computation(params) if self._computed else None
+
+        def attempt(dispatcher: Dispatcher) -> WriteResult:
+            run.check()
+            flight = dispatcher.send_one(request, self, params)
+            sent = dispatcher.track(WriteHandle(self._home, self.schema, request.shape.returning, (flight,)))
+            result = with_computed(run.track(sent).result(run.left_s), compute)
+            run.track(dispatcher)
+            return result
+
+        return retrying(run.dispatcher, attempt, run.left_s)
+
+    def _has_fallible_outputs(self, params: Any) -> bool:
+        """Return whether a RETURNING expression can fail, which only a transaction can undo."""
+        inputs = [(each.name, self.schema.column(each.column).type) for each in self.returning]
+        terms, _ = bind_outputs(inputs, [term for _, term in self._computed], self.values(params))
+        return not all(map(is_total, terms))
+
+    def _computation(self, params: Params) -> Callable[[Answer], Answer]:
+        values, names = self.values(params), [each.name for each in self.returning]
+        labels, terms = zip(*self._computed, strict=True)
+
+        def compute(returned: Answer) -> Answer:
+            rows = RowEvaluator(names, returned._columns, "RETURNING", values)
+            return Answer.of(returned.position, labels, list(map(rows.compute, terms)))
+
+        # Type errors must be reported before the write is sent.
+        empty = [null_column(self.schema.column(each.column), 0) for each in self.returning]
+        for term in terms:
+            RowEvaluator(names, empty, "RETURNING", values).compute(term)
+        return compute
+
+    def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, None]:
+        """See `Rebindable.rebind`."""
+        new = self.replanned(catalog)
+        # The handle already holds the returned columns and the conflict rule.
+        if new._result_form() != self._result_form():
+            raise TableChangedError
+        return new.request(inputs), None
+
+    def _result_form(self) -> object:
+        return self.skips_duplicates, [(x, self.schema.column(x.column).type) for x in self.returning]
+
+    def explain(self, run: StatementRun, params: Params) -> list[str]:
+        """Describe the subqueries."""
+        return self.subqueries.explain(run, params) if self.subqueries else []
+
+
+class _AtomicSource(msgspec.Struct):
+    """The `Rebindable` of an all-or-nothing statement."""
+
+    plan: WritePlan
+
+    @property
+    def schemas(self) -> Sequence[TableSchema]:
+        return self.plan.schemas
+
+    @property
+    def skips_duplicates(self) -> bool:
+        return self.plan.skips_duplicates
+
+    @property
+    def checks_skipped_rows(self) -> bool:
+        return self.plan.checks_skipped_rows
+
+    def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, None]:
+        return msgspec.structs.replace(self.plan.rebind(inputs, catalog)[0], is_atomic=True), None

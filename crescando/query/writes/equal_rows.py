@@ -1,0 +1,121 @@
+"""Gives the equal rows of a table without a key their own random values.
+
+Storage derives a random value from the row. A write without a join therefore first looks for equal rows. If
+there are any, it runs in a transaction, which numbers them; see `transactions.equal_rows`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import nullcontext
+from typing import Any, NoReturn
+
+import numpy as np
+from msgspec.structs import replace
+
+from crescando.client.execution.defaults import default_expression
+from crescando.client.execution.dispatcher import Catalog
+from crescando.client.execution.handles import read_together
+from crescando.client.execution.merge import rows_answer
+from crescando.client.expressions.draws import DRAWS, has_draws
+from crescando.engine.statement.shape import Apply, Assignment, Kind, Parameter, Projection, Shape, Term
+from crescando.errors import TableChangedError
+from crescando.protocol.requests import Request
+from crescando.query.logical import plan
+from crescando.query.logical.writes import Change
+from crescando.query.plans import ParamValues
+from crescando.query.running import StatementRun
+from crescando.query.writes.change import UpdateOrDelete
+from crescando.schema import DataType
+from crescando.transactions.dispatcher import TransactionDispatcher
+from crescando.transactions.equal_rows import OCCURRENCE
+from crescando.transactions.infallible import is_total
+from crescando.transactions.layout import condition, conjunction, layout_of
+
+_REPEATED = "\0repeated rows"
+"""The parameter with a seed and the hashes of the rows that occur more than once."""
+
+
+def draws_for_equal_rows(change: Change) -> bool:
+    """Return whether a write uses random values on a table that can have equal rows."""
+    if change.target.schema.primary_key:
+        return False
+    if any(
+        isinstance(each, plan.Invocation) and each.name in DRAWS for each in plan.operands(change.terms())
+    ):
+        return True
+    defaulted = [column for (column,), value in change.assignments if value is None and column.default]
+    return any(has_draws(default_expression(column)) for column in defaulted)
+
+
+def drawn_separately(term: Term, number: Term = OCCURRENCE) -> Term:
+    """Add a number to the hashes of the row from which a term derives its random values."""
+    if not isinstance(term, Apply):
+        return term
+    if term.op == "row_hash":
+        return replace(term, args=(*term.args, number))
+    return replace(term, args=tuple(drawn_separately(each, number) for each in term.args))
+
+
+class RandomChange(UpdateOrDelete):
+    """An UPDATE or DELETE for which `draws_for_equal_rows` holds."""
+
+    is_immediate = False
+
+    def send(self, run: StatementRun, params: Any) -> Any:
+        """See `WritePlan.send`."""
+        seed = int.from_bytes(run.dispatcher.nonce()[:7])
+        if not (repeated := self._repeated_rows(run, self.request(params), seed)):
+            return super().send(run, params)
+        values = ParamValues({**self.values(params), _REPEATED: (seed, repeated)})
+        if run.dispatcher.home is run.dispatcher:
+            return self.run_in_transaction(run, values)
+        return super().send(run, values)
+
+    def _hash(self, seed_index: int) -> Term:
+        refs = layout_of(self._home, self.schema).refs
+        return Apply("row_hash", (Parameter(seed_index, DataType.INT64), *refs), DataType.INT64)
+
+    def _repeated_rows(self, run: StatementRun, write: Request, seed: int) -> tuple[int, ...]:
+        """Return the hashes of the equal rows that a write may match."""
+        dispatcher, hashed = run.dispatcher, Projection("hash", self._hash(len(write.parameters)))
+        where = conjunction(filter(is_total, _stable_tests(write.shape.where)))
+        shape = layout_of(self._home, self.schema).shape(Kind.READ, where, projections=(hashed,))
+        read = Request(shape, (*write.parameters, seed), write.ranges, schema=self.schema)
+        with dispatcher.not_writing() if isinstance(dispatcher, TransactionDispatcher) else nullcontext():
+            (outcome,) = run.track(read_together(dispatcher, [read])).only_result(run.left_s)
+        hashes, counts = np.unique(rows_answer()(outcome)._columns[0].values, return_counts=True)
+        return tuple(hashes[counts > 1].tolist())
+
+    def request(self, params: Any) -> Request:
+        """Return the write's request. It matches all the repeated rows, of which `numbered` selects some."""
+        request = super().request(params)
+        if not isinstance(params, ParamValues) or _REPEATED not in params:
+            return request
+        n_own = len(request.parameters)
+        request = replace(request, parameters=(*request.parameters, *params[_REPEATED], 0))
+        first = _with_number(request.shape, Parameter(n_own + 2, DataType.INT64))
+        if first.where is not None:
+            is_repeated = condition("in", self._hash(n_own), Parameter(n_own + 1, DataType.INT64, True))
+            tests = [*_stable_tests(first.where), condition("or", is_repeated, first.where)]
+            first = replace(first, where=conjunction(tests))
+        return replace(
+            request, shape=first, numbered=replace(request, shape=_with_number(request.shape, OCCURRENCE))
+        )
+
+    def rebind(self, inputs: Any, catalog: Catalog, /) -> NoReturn:
+        """Refuse, since other rows may now be equal; the executor then plans the statement anew."""
+        raise TableChangedError
+
+
+def _stable_tests(where: Term | None) -> Sequence[Term]:
+    """Return the conjuncts that use no random value."""
+    if isinstance(where, Apply) and where.op == "and":
+        return [test for each in where.args for test in _stable_tests(each)]
+    return [where] if where is not None and drawn_separately(where) == where else []
+
+
+def _with_number(shape: Shape, number: Term) -> Shape:
+    assignments = tuple(Assignment(x.column, drawn_separately(x.term, number)) for x in shape.assignments)
+    where = None if shape.where is None else drawn_separately(shape.where, number)
+    return replace(shape, where=where, assignments=assignments, names=-1)

@@ -1,0 +1,102 @@
+"""The handles of writes that skip duplicates, compute their RETURNING list, or are all-or-nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import msgspec
+
+from crescando.client.data.answer import Answer
+from crescando.client.execution.backend import OperationFuture
+from crescando.client.execution.handles import WriteHandle
+from crescando.client.execution.outcome import WriteResult, summarise
+from crescando.client.futures.waiting import Steps
+from crescando.engine.statement.functions import Cause
+from crescando.errors import (
+    OperationError,
+    ReadFailedError,
+    RowsRejectedError,
+)
+from crescando.protocol.requests import WriteOutcome
+
+
+class SkippingFlight(msgspec.Struct, gc=False):
+    """Wraps a pending write so that skipped duplicate keys do not count as rejected rows."""
+
+    flight: OperationFuture
+    skips_duplicates: bool
+
+    @property
+    def number(self) -> int:
+        return self.flight.number
+
+    @property
+    def shape(self) -> Any:
+        return getattr(self.flight, "shape", None)
+
+    def peek(self) -> WriteOutcome | None:
+        outcome: Any = self.flight.peek()
+        return _without_duplicates(outcome) if outcome is not None and self.skips_duplicates else outcome
+
+    def is_done(self) -> bool:
+        return self.flight.is_done()
+
+    def stable_steps(self) -> Steps[None]:
+        return self.flight.stable_steps()
+
+    def outcome_steps(self) -> Steps[WriteOutcome]:
+        outcome: WriteOutcome = yield from self.flight.outcome_steps()
+        return _without_duplicates(outcome) if self.skips_duplicates else outcome
+
+
+def _without_duplicates(outcome: WriteOutcome) -> WriteOutcome:
+    counts = tuple(
+        msgspec.structs.replace(each, rejected=0, rejection=None)
+        if each.rejection and each.rejection.cause == Cause.DUPLICATE_KEY.message
+        else each
+        for each in outcome.counts
+    )
+    return WriteOutcome(outcome.position, counts)
+
+
+class ComputedHandle(WriteHandle, gc=False, eq=False):
+    """The handle of a write whose RETURNING list may have expressions."""
+
+    _compute: Callable[[Answer], Answer] | None
+
+    def _summary(self, outcomes: Sequence[WriteOutcome]) -> WriteResult:
+        result = summarise(self._schema, outcomes, self._returning)
+        return result if self._compute is None else _computed_after_write(result, self._compute)
+
+
+def with_computed(result: WriteResult, compute: Callable[[Answer], Answer] | None) -> WriteResult:
+    """Return a result with the values of its RETURNING list."""
+    if compute is None or result.returned is None:
+        return result
+    return msgspec.structs.replace(result, returned=compute(result.returned))
+
+
+def _computed_after_write(result: WriteResult, compute: Callable[[Answer], Answer] | None) -> WriteResult:
+    try:
+        return with_computed(result, compute)
+    except ReadFailedError as cause:
+        raise failed_after_write(cause, result) from None
+
+
+def failed_after_write(cause: ReadFailedError, result: WriteResult) -> OperationError:
+    """Return the error for a RETURNING expression that failed."""
+    error = OperationError(f"{cause}; the write took effect, so do not retry it", sqlstate=cause.sqlstate)
+    error.applied = "partial" if result.rejected else "yes"
+    return error
+
+
+class AtomicHandle(ComputedHandle, gc=False, eq=False):
+    """The handle of a write that can reject a row only if it writes no other."""
+
+    def _checked(self, result: WriteResult, check: bool) -> WriteResult:
+        try:
+            return super()._checked(result, check)
+        except RowsRejectedError as error:
+            error.applied = "partial" if error.affected else "no"
+            raise

@@ -1,0 +1,296 @@
+"""UPDATE ... FROM, DELETE ... USING, and writes with correlated subqueries.
+
+One query selects the target rows and their new values. One ordinary UPDATE or DELETE then finds these rows
+again and takes the values from lists, with the operator ``lookup``. Both run in one transaction.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Any, NoReturn
+
+import numpy as np
+from msgspec.structs import replace
+
+from crescando.client.binder.bind import Binder
+from crescando.client.binder.generated import with_generated_assignments
+from crescando.client.binder.sizes import checked_size
+from crescando.client.binder.template import Params, ReturnedColumn, Template
+from crescando.client.data.answer import Answer
+from crescando.client.data.columns import null_column, take
+from crescando.client.execution.clauses import RowEvaluator
+from crescando.client.execution.dispatcher import Catalog, Dispatcher
+from crescando.client.execution.handles import WriteHandle
+from crescando.client.execution.local_rows import hashable
+from crescando.client.execution.outcome import WriteResult
+from crescando.client.expressions.draws import has_draws
+from crescando.client.expressions.expression import ColumnName, Expr
+from crescando.engine.expressions.constants import as_value
+from crescando.engine.expressions.row_hash import hash_rows
+from crescando.engine.expressions.values import from_column
+from crescando.engine.statement.functions import LOOKUP
+from crescando.engine.statement.partition import carries_positions
+from crescando.engine.statement.ranges import key_ranges
+from crescando.engine.statement.shape import Apply, Assignment, Column, ColumnRef, Kind, Parameter, Term
+from crescando.errors import (
+    ReadFailedError,
+    TableChangedError,
+    TransactionTooLargeError,
+)
+from crescando.protocol.requests import Request
+from crescando.query.locks.query import LockingClauses
+from crescando.query.locks.rows import rows_to_write
+from crescando.query.logical.plan import Invocation, Subquery, operands
+from crescando.query.logical.volatility import uses_sequence
+from crescando.query.logical.walk import invocations
+from crescando.query.logical.writes import Change, Write
+from crescando.query.plans import Binding, ParamValues, PlanContext, indented
+from crescando.query.running import StatementRun
+from crescando.query.sequence_outputs import SequenceCalls, can_postpone
+from crescando.query.writes.base import WritePlan
+from crescando.query.writes.equal_rows import drawn_separately
+from crescando.query.writes.handles import failed_after_write
+from crescando.query.writes.join_keys import NarrowedQuery
+from crescando.query.writes.joined_input import JoinedInput
+from crescando.query.writes.terms import RequestTerms, ReturnedTerms
+from crescando.schema import DataType
+from crescando.sql.tree import LockStrength
+from crescando.transactions.dispatcher import TransactionDispatcher
+from crescando.transactions.equal_rows import OCCURRENCE, occurrences
+from crescando.transactions.layout import TableLayout, condition, shifted
+from crescando.transactions.overlay import CHANGED_MAX
+from crescando.transactions.retry import retrying
+from crescando.types import FULL_RING
+
+
+def needs_query(change: Change) -> bool:
+    """Return whether storage cannot evaluate a write on each row, even with the results of its subqueries."""
+    if change.source is not change.target or any(len(each.columns) > 1 for each in change.assignments):
+        return True
+    for each in operands(change.terms()):
+        if isinstance(each, Subquery):
+            if each.query.outer or each.form == "ARRAY" or any(map(uses_sequence, invocations(each.query))):
+                return True
+        elif uses_sequence(each):
+            return True
+    return False
+
+
+def _is_constant(value: Expr | None) -> bool:
+    """Return whether storage can compute a value without the query."""
+    return value is None or all(isinstance(x, Invocation) and not x.routine for x in operands([value]))
+
+
+class JoinedWrite(WritePlan):
+    """An UPDATE or DELETE whose rows or values depend on a join with other rows."""
+
+    is_immediate = False
+
+    def prepare(self, context: PlanContext, write: Write, terms: RequestTerms) -> None:
+        """See `WritePlan.prepare`."""
+        assert isinstance(write, Change)
+        self._context, self._kind, self._target = context, write.kind, write.target
+        constants = terms.assignments([each for each in write.assignments if _is_constant(each.value)])
+        selected = [each for each in write.assignments if not _is_constant(each.value)]
+        self._returned_terms = returned = ReturnedTerms(write.returning)
+        self._input = JoinedInput(
+            write,
+            selected,
+            list(returned.foreign.values()),
+            draws_values=any(map(has_draws, constants.values())),
+        )
+        self._identity, query = self._input.identity, self._input.query
+        # Sequence functions run after the rows are locked.
+        self._calls = SequenceCalls(query) if can_postpone(query) else None
+        query = self._calls.input if self._calls else query
+        self._query, self._clauses = (
+            NarrowedQuery(context, query, write.target),
+            LockingClauses(context, query),
+        )
+        if returned.outputs:
+            identity = (ReturnedColumn(f"id.{name}", name, True) for name in self._identity)
+            self.returning = (*identity, *returned.columns.values())
+        # The selected columns are bound as ``c = c``; `_request` substitutes their values.
+        unchanged = tuple((x.name, ColumnName(x.name)) for each in selected for x in each.columns)
+        template = Template(
+            self._kind, None, assignments=unchanged + self.coercing(constants), returning=self.returning
+        )
+        self._binding = Binding(context.dispatcher, template, self.schema)
+
+    def run(self, run: StatementRun, params: Any) -> Any:
+        """Run the query and the write in the caller's transaction, or else in their own."""
+        home = run.dispatcher
+        if home.home is not home:
+            return self._execute(run, params, has_own_transaction=False)
+
+        def attempt(dispatcher: TransactionDispatcher) -> WriteResult:
+            catalog = dispatcher.catalog()
+            plan = self if catalog.get(self.schema.name) == self.schema else self.replanned(catalog)
+            run.dispatcher = dispatcher
+            try:
+                with dispatcher.writing():
+                    result = plan._execute(run, params, has_own_transaction=True)
+            finally:
+                run.dispatcher = home
+            run.check()
+            run.track(dispatcher)
+            return result
+
+        return retrying(home, attempt, run.left_s)
+
+    def _select(self, run: StatementRun, params: Params) -> Answer:
+        """Run the query and, if the transaction takes locks, lock its rows."""
+        strength = LockStrength.UPDATE if self._kind is Kind.DELETE else LockStrength.NO_KEY_UPDATE
+
+        def locked(query: NarrowedQuery) -> Answer:
+            read, columns = partial(query.run, run, params), self._input.old_columns
+            return rows_to_write(run, self.schema, strength, read, columns, is_repeatable=query.is_repeatable)
+
+        if isinstance(run.dispatcher, TransactionDispatcher):
+            if not self._clauses.has_nested:
+                return locked(self._query)
+            if self._clauses.can_lock(run.dispatcher):
+                return self._clauses.run_nested(
+                    run, params, lambda query: locked(NarrowedQuery(self._context, query, self._target))
+                )
+        return self._query.run(run, params)  # The commit validates it.
+
+    def _execute(self, run: StatementRun, params: Params, *, has_own_transaction: bool) -> WriteResult:
+        dispatcher: Dispatcher = run.dispatcher
+        values, answer = self.with_coerced(params), self._select(run, params)
+        if dispatcher.catalog().get(self.schema.name) != self.schema:
+            self.rebind(params, dispatcher.catalog())
+        if len(answer) > CHANGED_MAX:
+            raise TransactionTooLargeError(
+                f"a write with a join or a correlated subquery can change at most {CHANGED_MAX:,} rows of "
+                f"table {self.schema.name!r}; change them in parts"
+            )
+        answer = self._calls.completed(run, values, answer) if self._calls else answer
+        identity, new, foreign = self._input.rows(answer)
+        seed = int.from_bytes(dispatcher.nonce()[:7])
+        refs = [ColumnRef(each.id, each.type) for each in map(self.schema.column, self._identity)]
+        if self._input.numbers_rows:
+            identity = _with_occurrences(seed, identity)
+            first = np.flatnonzero(identity[-1].values == 0)
+            request = replace(
+                self._request(
+                    values, seed, refs, [take(x, first) for x in identity[:-1]], [take(x, first) for x in new]
+                ),
+                numbered=self._request(values, seed, [*refs, OCCURRENCE], identity, new),
+            )
+        else:
+            request = self._request(values, seed, refs, identity, new)
+
+        def outputs(returned: Answer) -> Answer:
+            return self._returned(returned, values, seed, identity, foreign)
+
+        if self.returning:  # Type errors must be reported before the write.
+            empty = [null_column(self.schema.column(each.column), 0) for each in self.returning]
+            outputs(Answer.of(answer.position, tuple(each.name for each in self.returning), empty))
+        run.check()
+        flight = dispatcher.send_one(request, self, params)
+        handle = dispatcher.track(WriteHandle(self._home, self.schema, request.shape.returning, (flight,)))
+        result: WriteResult = run.track(handle).result(run.left_s)
+        try:
+            return result if result.returned is None else replace(result, returned=outputs(result.returned))
+        except ReadFailedError as error:
+            raise (error if has_own_transaction else failed_after_write(error, result)) from None
+
+    def _request(
+        self,
+        values: ParamValues,
+        seed: int,
+        refs: Sequence[ColumnRef],
+        identity: Sequence[Column],
+        assigned: Sequence[Column],
+    ) -> Request:
+        """Return the write of the rows whose columns `refs` have the values of `identity`."""
+        schema, hashes = self.schema, _hashes(seed, identity)
+        request = self._binding.request(values)
+        parameters = list(request.parameters)
+
+        def parameter(value: Any, kind: DataType) -> Parameter:
+            parameters.append(value)
+            return Parameter(len(parameters) - 1, kind, isinstance(value, tuple))
+
+        hashed = Apply("row_hash", (parameter(seed, DataType.INT64), *refs), DataType.INT64)
+        where: Term | None
+        if not len(hashes):
+            where = parameter(False, DataType.BOOL)
+        elif schema.primary_key:
+            keys = list(map(hashable, zip(*(each.to_list() for each in identity), strict=True)))
+            where, listed = TableLayout(schema).key_predicate(keys, seed)
+            assert where is not None
+            where = shifted(where, len(parameters))
+            parameters += listed
+        else:
+            where = condition("in", hashed, parameter(tuple(hashes.tolist()), DataType.INT64))
+        assignments, all_keys = list(request.shape.assignments), None
+        if OCCURRENCE in refs:
+            assignments = [Assignment(x.column, drawn_separately(x.term)) for x in assignments]
+        for at, column in enumerate(assigned):
+            # A key that is not listed yields NULL.
+            if column.valid is None:
+                listed_keys = all_keys = all_keys or parameter(tuple(hashes.tolist()), DataType.INT64)
+            else:
+                listed_keys = parameter(tuple(hashes[column.valid].tolist()), DataType.INT64)
+            known = parameter(tuple([x for x in column.to_list() if x is not None]), column.type)
+            term = Apply(LOOKUP, (hashed, listed_keys, known), column.type)
+            assignments[at] = Assignment(assignments[at].column, term)
+        binder = Binder(schema, {})
+        complete = with_generated_assignments(binder, schema, assignments, len(parameters))
+        parameters += (slot.stored for slot in binder.slots)
+        shape = replace(request.shape, where=where, assignments=complete, names=-1)
+        is_everywhere = carries_positions(schema) or not len(hashes)
+        ranges = (FULL_RING,) if is_everywhere else key_ranges(schema, where, tuple(parameters))
+        request = replace(request, shape=shape, parameters=tuple(parameters), ranges=ranges)
+        return checked_size(request, self._home.backend.request_bytes_max)
+
+    def _returned(
+        self,
+        returned: Answer,
+        values: ParamValues,
+        seed: int,
+        identity: Sequence[Column],
+        foreign: Sequence[Column],
+    ) -> Answer:
+        """Evaluate RETURNING on the written rows, joined with the query's columns of other tables."""
+        names, columns = list(returned.names), list(returned._columns)
+        if foreign:
+            hashes = _hashes(seed, identity)
+            order = np.argsort(hashes)
+            written = columns[: len(self._identity)]
+            if self._input.numbers_rows:
+                written = _with_occurrences(seed, written)
+            rows = order[np.searchsorted(hashes[order], _hashes(seed, written))]
+            names += self._returned_terms.foreign
+            columns += (take(column, rows) for column in foreign)
+        evaluator = RowEvaluator(names, columns, "RETURNING", values)
+        labels, terms = zip(*self._returned_terms.outputs, strict=True)
+        return Answer.of(returned.position, labels, list(map(evaluator.compute, terms)))
+
+    def rebind(self, inputs: Any, catalog: Catalog, /) -> NoReturn:
+        """Refuse, since the query must run again too; the executor then plans the statement anew."""
+        raise TableChangedError
+
+    def explain(self, run: StatementRun, params: Params) -> list[str]:
+        """Describe the write and its query."""
+        what = f"{self._kind.value.capitalize()} {self.schema.name} by ({', '.join(self._identity)})"
+        return [
+            f"{what}, in one transaction with its query",
+            *indented(self._query.whole.explain(run, params)),
+        ]
+
+
+def _with_occurrences(seed: int, rows: Sequence[Column]) -> list[Column]:
+    numbers = occurrences(_hashes(seed, rows).tolist())
+    return [*rows, Column(DataType.INT64, np.array(numbers, np.int64))]
+
+
+def _hashes(seed: int, columns: Sequence[Column]) -> np.ndarray:
+    """Return what ``row_hash`` gives for each row."""
+    if not len(columns[0]):
+        return np.zeros(0, np.int64)
+    hashed = hash_rows([as_value([seed], DataType.INT64), *map(from_column, columns)])
+    return hashed.broadcast(len(columns[0])).data

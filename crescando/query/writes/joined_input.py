@@ -1,0 +1,144 @@
+"""The query that selects the rows of a joined write, with their identities and new values.
+
+A row is identified by its primary key or, without one, by all its columns that the statement reads. Only a
+volatile function can distinguish rows that agree in those. With one, the identity is the whole row and its
+number among equal rows; see `transactions.equal_rows`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import islice
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from crescando.client.data.answer import Answer
+from crescando.client.data.coercion import coerced_column
+from crescando.client.data.fitting import fitted_column
+from crescando.client.expressions.expression import Expr, Literal
+from crescando.engine.statement.shape import Column
+from crescando.errors import ReadFailedError
+from crescando.query.logical import plan, walk
+from crescando.query.logical.building import outputs_of, selecting
+from crescando.query.logical.volatility import is_volatile
+from crescando.query.logical.writes import Assignment, Change
+from crescando.schema import DataType
+
+
+class SelectedRows(NamedTuple):
+    """The result of a `JoinedInput`."""
+
+    identity: list[Column]
+    assigned: list[Column]
+    """The new values, in the types of their columns."""
+    foreign: list[Column]
+
+
+class JoinedInput:
+    """Selects the values of `assignments` and the `foreign` columns of RETURNING, once for each row.
+
+    Attributes
+    ----------
+    query : Query
+        Returns the `old_columns` of the target first. They begin with the `identity`.
+    numbers_rows : bool
+        Whether equal rows can have different outcomes, as they do if storage `draws_values`.
+    """
+
+    def __init__(
+        self,
+        change: Change,
+        assignments: Sequence[Assignment],
+        foreign: Sequence[Expr],
+        *,
+        draws_values: bool,
+    ) -> None:
+        target, location = change.target, change.location
+        self._schema, self._assignments = target.schema, assignments
+        source, values = _with_values(change.source, assignments, location)
+        source = walk.replaced(change.input, change.source, source)
+        unidentified = selecting(source, values, location)
+        used = set(unidentified.operands)
+        used.update(x.target for each in walk.children(unidentified) for x in each.outer)
+        fields = dict(zip(target.names, target.fields, strict=True))
+        read = tuple(name for name, field in fields.items() if field in used) or (target.names[0],)
+
+        key, is_stable = target.schema.primary_key, not is_volatile(unidentified)
+        self.numbers_rows = not key and (draws_values or not is_stable)
+        self.identity = target.schema.column_names if self.numbers_rows else key or read
+        self.old_columns = self.identity if is_stable else tuple(dict.fromkeys(self.identity + read))
+        old = {name: plan.Reference(fields[name], location) for name in self.old_columns}
+        self.query = selecting(source, [*old.values(), *values, *foreign], location)
+        if change.source is target:
+            return
+        # A row with several partners is written once.
+        root, keys = self.query.root, [self._exact(name, old[name]) for name in self.identity]
+        if self.numbers_rows:
+            numbered = _with_window(
+                replace(target, fields=list(map(replace, target.fields))), "row_number", location
+            )
+            scan = plan.SubqueryScan.of(numbered, [plan.Field("row number", "", 0), *target.fields])
+            root, keys = walk.replaced(root, target, scan), [plan.Reference(scan.fields[0], location)]
+        self.query.rewrite(plan.Distinct(root, keys))
+
+    def _exact(self, name: str, column: Expr) -> Expr:
+        """Return a key that differs whenever the stored values of a column do, as for 5 and 5.0."""
+        return column.cast(DataType.STRING) if self._schema.column(name).type.descriptor.canonical else column
+
+    def rows(self, answer: Answer) -> SelectedRows:
+        """Divide the result of `query`."""
+        columns, assigned = iter(answer._columns), []
+        old = list(islice(columns, len(self.old_columns)))
+        for assignment in self._assignments:
+            if len(assignment.columns) > 1:
+                _require_one_row(next(columns))
+            for each in assignment.columns:
+                target = replace(each, nullable=True)  # The write itself rejects NULL, as any other does.
+                assigned.append(
+                    fitted_column(self._schema.name, target, coerced_column(next(columns), target))
+                )
+        return SelectedRows(old[: len(self.identity)], assigned, list(columns))
+
+
+def _with_values(
+    source: plan.Operator, assignments: Sequence[Assignment], location: plan.Location
+) -> tuple[plan.Operator, list[Expr]]:
+    """Return the assigned values, and a source that provides them."""
+    values: list[Expr] = []
+    for columns, value in assignments:
+        match value:
+            case plan.Reference(target=plan.Subquery(query=query)) if len(columns) > 1:
+                # One join, so that all values come from the same row; the count reveals a second one.
+                counted = _with_window(plan.SubqueryScan.of(query), "count", location)
+                counted.outer = query.outer
+                scan = replace(plan.SubqueryScan.of(counted), is_lateral=True)
+                source = plan.Join(source, scan, "LEFT", Literal(True))
+                values += (plan.Reference(each, location) for each in scan.fields)
+            case Expr():
+                values.append(value)
+    return source, values
+
+
+def _with_window(scan: plan.Leaf, function: str, location: plan.Location) -> plan.Query:
+    """Return the query ``SELECT function() OVER (), *``."""
+    call = plan.Aggregation(
+        function,
+        arguments=[],
+        is_distinct=False,
+        filter=None,
+        order=[],
+        within=[],
+        window=plan.Over([], [], None),
+        ignores_nulls=False,
+    )
+    outputs = [
+        plan.Output(function, plan.Reference(call, location), location),
+        *outputs_of(scan.fields, location),
+    ]
+    return plan.Query(plan.Project(plan.Window(scan, [call]), outputs), location)
+
+
+def _require_one_row(counts: Column) -> None:
+    if (most := max(map(int, filter(None, counts.to_list())), default=0)) > 1:
+        raise ReadFailedError(f"a subquery used as a row returned {most} rows; use LIMIT 1", sqlstate="21000")

@@ -1,0 +1,41 @@
+"""Equal rows get their own random values in a write without a join. Chance failures are rarer than 1e-9."""
+
+from contextlib import nullcontext
+
+import pytest
+
+import crescando
+
+
+@pytest.fixture(scope="module")
+def store():
+    with crescando.open(storages=2, replication=2) as store:
+        yield store
+
+
+def value(session, query):
+    return session.sql(query).rows()[0][0]
+
+
+@pytest.mark.parametrize("dialect", ["crescando", "postgres"])
+@pytest.mark.parametrize("options", [None, {}, {"locks": True}], ids=["alone", "optimistic", "locking"])
+def test_each_row_draws_for_itself(store, dialect, options):
+    session = store.subsession(dialect=dialect)
+    session.sql("DROP TABLE IF EXISTS bag")
+    session.sql(
+        "CREATE TABLE bag (g int, x float8 DEFAULT random(), y float8 GENERATED ALWAYS AS (x * 2) STORED)"
+    )
+    session.sql("INSERT INTO bag (g, x) SELECT n % 5, 2 FROM generate_series(1, 500) n")
+    session.sql("INSERT INTO bag (g, x) SELECT 2, n FROM generate_series(3, 102) n")
+    with nullcontext(session) if options is None else session.begin(**options) as writer:
+        returned = writer.sql("UPDATE bag SET x = random() WHERE g = 0 RETURNING x + 0").rows()
+        writer.sql("UPDATE bag SET x = DEFAULT WHERE g = (SELECT min(g) + 1 FROM bag)")
+        n_deleted = writer.sql("DELETE FROM bag WHERE g = 2 AND random() < 0.5").affected
+        assert writer.sql_many("UPDATE bag SET x = random() WHERE g = $1", [(3,), (9,)]) == 100
+    assert sorted(returned) == session.sql("SELECT x FROM bag WHERE g = 0 ORDER BY x").rows()
+    assert value(session, "SELECT count(DISTINCT x) FROM bag WHERE x < 1 AND y = x * 2") == 300
+    assert value(session, "SELECT count(*) FROM bag") == 600 - n_deleted
+    for rows in ("x = 2", "x > 2"):
+        assert 10 < value(session, f"SELECT count(*) FROM bag WHERE g = 2 AND {rows}") < 90
+    session.sql("UPDATE bag SET x = random()")
+    assert value(session, "SELECT count(DISTINCT x) FROM bag") == 600 - n_deleted
