@@ -20,6 +20,7 @@ from crescando.query.logical.building import outputs_of
 from crescando.query.logical.copying import PlanCopier
 from crescando.query.logical.laziness import argument_guards
 from crescando.query.logical.volatility import call_identity, is_volatile
+from crescando.schema import TableSchema
 
 _VOLATILE = frozenset({*DRAWS, "nextval"})
 
@@ -282,13 +283,25 @@ def _determined_fields(pipeline: plan.Pipeline) -> list[plan.Field]:
     """Return the columns that count as grouped, because the primary key of their table is."""
     assert pipeline.aggregate is not None
     keys = [x for x in pipeline.aggregate.keys if not isinstance(x, plan.GroupingSet) or x.kind == "tuple"]
-    grouped, found = (
-        {walk.as_field(walk.without_aliases(x)) for x in plan.group_keys(keys)},
-        list[plan.Field](),
-    )
-    for scan in walk.leaves(pipeline.source):
-        if isinstance(scan, plan.Scan) and scan.schema.primary_key:
-            names = {name for name, field in zip(scan.names, scan.fields, strict=True) if field in grouped}
-            if names.issuperset(scan.schema.primary_key):
-                found += (each for each in scan.fields if each not in grouped)
+    grouped = {walk.as_field(walk.without_aliases(each)) for each in plan.group_keys(keys)}
+    found: list[plan.Field] = []
+    for schema, names in _stored_columns(pipeline.source):
+        covered = {name for field, name in names.items() if field in grouped}
+        if schema.primary_key and covered.issuperset(schema.primary_key):
+            found += (each for each in names if each not in grouped)
     return found
+
+
+def _stored_columns(source: plan.Operator) -> Iterator[tuple[TableSchema, dict[plan.Field, str]]]:
+    """Yield each table of a source or of its plain views, with the fields that are its columns."""
+    for scan in walk.leaves(source):
+        if isinstance(scan, plan.Scan):
+            yield scan.schema, dict(zip(scan.fields, scan.names, strict=True))
+        elif isinstance(scan, plan.SubqueryScan) and scan.view and scan.query.pipeline.only_filters:
+            view = scan.query.pipeline
+            inner = [walk.as_field(view.outputs[at].term) for at in scan.positions]
+            for schema, names in _stored_columns(view.source):
+                yield (
+                    schema,
+                    {x: names[y] for x, y in zip(scan.fields, inner, strict=True) if y and y in names},
+                )

@@ -19,7 +19,7 @@ from crescando.client.execution.handles import read_together
 from crescando.client.execution.merge import rows_answer
 from crescando.client.expressions.draws import DRAWS, has_draws
 from crescando.engine.statement.shape import Apply, Assignment, Kind, Parameter, Projection, Shape, Term
-from crescando.errors import TableChangedError
+from crescando.errors import ReadFailedError, TableChangedError
 from crescando.protocol.requests import Request
 from crescando.query.logical import plan
 from crescando.query.logical.writes import Change
@@ -27,10 +27,14 @@ from crescando.query.plans import ParamValues
 from crescando.query.running import StatementRun
 from crescando.query.writes.change import UpdateOrDelete
 from crescando.schema import DataType
+from crescando.sql.constant import INT64_MAX
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.equal_rows import OCCURRENCE
 from crescando.transactions.infallible import is_total
 from crescando.transactions.layout import condition, conjunction, layout_of
+
+_SLICE_MIN = 1 << 56
+"""The narrowest range of hashes that is read by itself."""
 
 _REPEATED = "\0repeated rows"
 """The parameter with a seed and the hashes of the rows that occur more than once."""
@@ -78,14 +82,29 @@ class RandomChange(UpdateOrDelete):
 
     def _repeated_rows(self, run: StatementRun, write: Request, seed: int) -> tuple[int, ...]:
         """Return the hashes of the equal rows that a write may match."""
-        dispatcher, hashed = run.dispatcher, Projection("hash", self._hash(len(write.parameters)))
-        where = conjunction(filter(is_total, _stable_tests(write.shape.where)))
-        shape = layout_of(self._home, self.schema).shape(Kind.READ, where, projections=(hashed,))
-        read = Request(shape, (*write.parameters, seed), write.ranges, schema=self.schema)
-        with dispatcher.not_writing() if isinstance(dispatcher, TransactionDispatcher) else nullcontext():
-            (outcome,) = run.track(read_together(dispatcher, [read])).only_result(run.left_s)
-        hashes, counts = np.unique(rows_answer()(outcome)._columns[0].values, return_counts=True)
-        return tuple(hashes[counts > 1].tolist())
+        n_own, int64 = len(write.parameters), DataType.INT64
+        hashed = self._hash(n_own)
+        bounds = (
+            condition(">=", hashed, Parameter(n_own + 1, int64)),
+            condition("<=", hashed, Parameter(n_own + 2, int64)),
+        )
+        where = conjunction([*filter(is_total, _stable_tests(write.shape.where)), *bounds])
+        shape = layout_of(self._home, self.schema).shape(
+            Kind.READ, where, projections=(Projection("hash", hashed),)
+        )
+        repeated: list[int] = []
+        slices = [(-INT64_MAX - 1, INT64_MAX)]
+        while slices:
+            low, high = slices.pop()
+            read = Request(shape, (*write.parameters, seed, low, high), write.ranges, schema=self.schema)
+            try:
+                repeated += _repeated_values(run, read)
+            except ReadFailedError:  # The result is too large.
+                if high - low < _SLICE_MIN:
+                    raise
+                middle = (low + high) // 2
+                slices += (low, middle), (middle + 1, high)
+        return tuple(repeated)
 
     def request(self, params: Any) -> Request:
         """Return the write's request. It matches all the repeated rows, of which `numbered` selects some."""
@@ -106,6 +125,14 @@ class RandomChange(UpdateOrDelete):
     def rebind(self, inputs: Any, catalog: Catalog, /) -> NoReturn:
         """Refuse, since other rows may now be equal; the executor then plans the statement anew."""
         raise TableChangedError
+
+
+def _repeated_values(run: StatementRun, read: Request) -> list[int]:
+    dispatcher = run.dispatcher
+    with dispatcher.not_writing() if isinstance(dispatcher, TransactionDispatcher) else nullcontext():
+        (outcome,) = run.track(read_together(dispatcher, [read])).only_result(run.left_s)
+    values, counts = np.unique(rows_answer()(outcome)._columns[0].values, return_counts=True)
+    return list(values[counts > 1].tolist())
 
 
 def _stable_tests(where: Term | None) -> Sequence[Term]:

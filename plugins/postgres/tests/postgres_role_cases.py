@@ -58,6 +58,7 @@ TABLE shown | TABLE private | TABLE stacked | TABLE through | TABLE mine | TABLE
 SELECT v FROM shown | SELECT v FROM shown, own | SELECT v FROM shown NATURAL JOIN own | SELECT to_jsonb(t) FROM shown t
 SELECT (SELECT t.v FROM shown LIMIT 1) FROM own t | SELECT id AS v FROM shown GROUP BY v ORDER BY v
 SELECT * FROM shown FOR UPDATE | UPDATE own SET v = v || 'x' FROM shown WHERE own.id = shown.id RETURNING *
+CREATE VIEW w AS SELECT id FROM t FOR UPDATE; TABLE w
 CREATE TABLE "T" AS TABLE own; CREATE VIEW w AS SELECT v FROM "T"; TABLE w
 CREATE VIEW w AS WITH "T" AS (TABLE own) SELECT v FROM t; TABLE w
 CREATE VIEW w AS WITH "closed.t" AS (TABLE own) SELECT v FROM "closed.t"; TABLE w

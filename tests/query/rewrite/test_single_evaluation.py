@@ -17,6 +17,8 @@ INVARIANTS = [
     "WITH c AS NOT MATERIALIZED (SELECT random() AS r) SELECT a.r = b.r FROM c a, c b",
 ]
 N_CALLS = {
+    "SELECT id, g, avg(nextval('s')) FROM v GROUP BY id": 100,
+    "SELECT g, avg(nextval('s')) FROM t GROUP BY ALL": 400,
     "SELECT avg(nextval('s')) FROM t": 400,
     "SELECT id, g, avg(nextval('s')), (SELECT max(u.id) FROM t u WHERE u.id < t.id) FROM t GROUP BY id": 400,
     "SELECT avg(nextval('s')) FILTER (WHERE id > 390) FROM t WHERE g = 0": 3,
@@ -33,6 +35,7 @@ def store():
         store.subsession(dialect="postgres").sql("CREATE SEQUENCE s")
         store.sql("CREATE TABLE t (id int PRIMARY KEY, g int)")
         store.sql("INSERT INTO t SELECT n, n % 4 FROM generate_series(1, 400) n")
+        store.sql("CREATE VIEW v AS SELECT * FROM t WHERE g = 1")
         yield store
 
 
@@ -46,6 +49,11 @@ def test_a_sequence_advances_once_per_row(store, statement):
     [(before,)] = store.sql("SELECT nextval('s')")
     store.sql(statement)
     assert store.sql("SELECT currval('s')").rows() == [(before + N_CALLS[statement],)]
+
+
+def test_a_write_cannot_read_the_value_of_a_conditional_call(store):
+    with pytest.raises(crescando.errors.NotSupportedError, match="currval"):
+        store.sql("UPDATE t SET g = CASE WHEN id > 0 THEN nextval('s') END - currval('s')")
 
 
 def test_an_invariant_fails_without_the_rule(store, monkeypatch):

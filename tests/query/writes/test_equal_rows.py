@@ -5,6 +5,7 @@ from contextlib import nullcontext
 import pytest
 
 import crescando
+from crescando.engine.scan.read import rowset
 
 
 @pytest.fixture(scope="module")
@@ -39,3 +40,13 @@ def test_each_row_draws_for_itself(store, dialect, options):
         assert 10 < value(session, f"SELECT count(*) FROM bag WHERE g = 2 AND {rows}") < 90
     session.sql("UPDATE bag SET x = random()")
     assert value(session, "SELECT count(DISTINCT x) FROM bag") == 600 - n_deleted
+
+
+def test_the_search_for_equal_rows_is_divided_if_it_is_too_large(monkeypatch):
+    with crescando.open() as store:
+        store.sql("CREATE TABLE large AS SELECT n / 1.0 AS x FROM generate_series(1, 2000) n")
+        store.sql("INSERT INTO large SELECT 0 FROM generate_series(1, 9)")
+        monkeypatch.setattr(rowset, "RESULT_BYTES_MAX", 6000)
+        with pytest.raises(crescando.errors.ReadFailedError):
+            store.sql("SELECT x FROM large")
+        assert len(set(store.sql("UPDATE large SET x = random() WHERE x < random() RETURNING x").rows())) == 9
