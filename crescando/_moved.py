@@ -48,34 +48,51 @@ MOVED: dict[str, tuple[str, ...]] = {
     **_package(
         "client.sql",
         "query",
-        "analytic analytic.aggregates analytic.cancellation analytic.compiler "
-        "analytic.database analytic.extracts analytic.pushdown analytic.query analytic.scalars "
-        "analytic.terms ddl ddl.alter ddl.changes "
-        "ddl.create ddl.drop ddl.expressions ddl.ignored ddl.indexes "
-        "ddl.rendering ddl.statements describe executor expansion inference "
-        "joins joins.plan joins.query "
-        "joins.rounds joins.scheduler literals plans running "
-        "translate views writes",
+        "ddl ddl.alter ddl.changes ddl.create ddl.drop ddl.expressions ddl.ignored ddl.indexes "
+        "ddl.rendering ddl.statements describe executor inference literals views writes",
     ),
+    **_package(
+        "client.sql.analytic",
+        "query.execute.analytic",
+        "aggregates cancellation compiler database extracts pushdown query scalars terms",
+    ),
+    **_package(
+        "query.analytic",
+        "query.execute.analytic",
+        "aggregates cancellation compiler database draws extracts fields lists pushdown query routines "
+        "scalars shared_extracts system_tables terms",
+    ),
+    **_package("client.sql.joins", "query.execute.joins", "plan query rounds scheduler"),
+    **_package(
+        "query.joins",
+        "query.execute.joins",
+        "binding copies local plan query reader rounds scheduler transactions tree",
+    ),
+    **{f"query.{each}": (f"query.execute.{each}",) for each in ("merging", "select", "sequence_outputs")},
+    **{f"query.logical.{each}": (f"query.bind.{each}",) for each in ("binder", "expressions", "scope")},
     **{
         f"{package}.{old}": (f"query.{new}",)
         for package in ("client.sql", "query")
         for old, new in (
             ("conflict", "writes.conflict"),
-            ("correlation", "logical.write_binder"),
+            ("correlation", "bind.write_binder"),
             ("insert", "writes.insert"),
             ("joined_writes", "writes.joined"),
             ("one_position", "writes.one_position"),
             ("quantified", "writes.quantified"),
+            ("expansion", "bind.expansion"),
+            ("translate", "bind.translate"),
+            ("plans", "execute.plans"),
+            ("running", "execute.running"),
         )
     },
     "query.insert_row": ("query.writes.insert_row",),
     "query.locking": ("query.locks.query", "query.locks.rows"),
     "client.serializable.results": ("client.execution.local_rows",),
-    "client.sql.analytic.scope": ("query.analytic.fields", "query.logical.scope"),
+    "client.sql.analytic.scope": ("query.execute.analytic.fields", "query.bind.scope"),
     "client.sql.analytic.common_types": ("query.typer.columns",),
     "query.analytic.common_types": ("query.typer.columns",),
-    "client.sql.select": ("query.select", "query.merging"),
+    "client.sql.select": ("query.execute.select", "query.execute.merging"),
     "client.description": ("query.description",),
     "client.interactive": ("session.interactive",),
     "client.pinned_snapshot": ("session.pinned_snapshot",),
@@ -129,7 +146,7 @@ MOVED: dict[str, tuple[str, ...]] = {
     "client.expressions.tree": ("sql.tree",),
     "client.expressions.type_names": ("sql.type_names",),
     "client.sql.control": ("sql.parser.control",),
-    "client.sql.information_schema": ("sql.information_schema", "query.analytic.extracts"),
+    "client.sql.information_schema": ("sql.information_schema", "query.execute.analytic.extracts"),
     "client.sql.parsing": ("sql.parser", "sql.scripts"),
     "client.sql.tokens": ("sql.lexer", "sql.lexicon", "sql.scripts", "sql.tokens"),
     "client.sql.type_names": ("sql.type_names",),
@@ -458,20 +475,20 @@ RENAMED: dict[str, str] = {
     "transactions.overlay": "Change=RowChange Held=LocalRows",
     "transactions.reads": "Read=RecordedRead Reads=ReadSet",
     "transactions.retry": "Attempts=RetryPolicy",
-    "query.analytic.compiler": "Compiler=QueryCompiler",
-    "query.analytic.extracts": "Extract=TableExtract Fetch=ExtractFetch",
-    "query.analytic.pushdown": "Scan=TableScan",
-    "query.analytic.scalars": "Context=CompileContext Scalars=ScalarCompiler",
-    "query.analytic.fields": "Field=CompiledField Source=FromItem",
-    "query.logical.scope": "Scope=NameScope",
-    "query.analytic.terms": "Writer=TermWriter",
+    "query.execute.analytic.compiler": "Compiler=QueryCompiler",
+    "query.execute.analytic.extracts": "Extract=TableExtract Fetch=ExtractFetch",
+    "query.execute.analytic.pushdown": "Scan=TableScan",
+    "query.execute.analytic.scalars": "Context=CompileContext Scalars=ScalarCompiler",
+    "query.execute.analytic.fields": "Field=CompiledField Source=FromItem",
+    "query.bind.scope": "Scope=NameScope",
+    "query.execute.analytic.terms": "Writer=TermWriter",
     "query.executor": "LONG=CACHED_LENGTH_MAX",
     "query.writes.insert": "Insert=InsertPlan",
-    "query.plans": "Context=PlanContext Operation=RequestPlan Plan=SqlPlan Values=ParamValues",
-    "query.running": "Run=StatementRun",
+    "query.execute.plans": "Context=PlanContext Operation=RequestPlan Plan=SqlPlan Values=ParamValues",
+    "query.execute.running": "Run=StatementRun",
     "sql.lexer": "Lexer=Scanner",
     "sql.tokens": "Cursor=TokenCursor",
-    "query.translate": "only=check_args",
+    "query.bind.translate": "only=check_args",
     "query.writes": "Change=UpdateOrDelete Write=WritePlan",
     "client.write_batch": (
         "Draft=BatchDispatcher ROWS_TOGETHER=BATCH_ROWS_MAX StepFlight=BatchedWrite together=combine_writes"

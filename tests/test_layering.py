@@ -95,6 +95,7 @@ PLANTED_IMPORTS = [
     ("roles/limits", "crescando.session.store"),
     ("catalog/names", "crescando.schema"),
     ("query/logical/__init__", "crescando.query.cut"),
+    ("query/execute/merging", "crescando.query.execute.joins"),
     ("nodes/clusterfile", "crescando.nodes.launch.launcher"),
     ("engine/columns/dtypes", "crescando.engine.statement.shape"),
     ("engine/scan/match/index", "crescando.engine.scan.write.writer"),

@@ -1,8 +1,11 @@
 """Plans and executes SQL statements.
 
-`executor.Executor`, behind ``Session.sql``, parses a statement and caches the plan that
-`select`, `writes`, `locks` or `ddl` makes of it. A query passes four stages: `logical` binds it, `rewrite`
-simplifies it, and `cut` divides it into parts, which `select` (one scan), `joins` and `analytic` (DuckDB)
-execute. `views` defines views, and `describe` derives the columns of a
-result. The expression syntax is in `crescando.client.expressions`.
+`executor.Executor`, behind ``Session.sql``, parses a statement and caches its plan. A query passes four
+stages: `bind`, `rewrite`, `cut` and `execute`. They share the operators of `logical`, whose types come from
+`typer`. `writes` and `locks` build on queries, and `ddl` and `views` change the catalog. `describe` and
+`inference` report the types of results and parameters.
 """
+
+from crescando._moved import old_names
+
+__getattr__ = old_names(__name__)

@@ -9,9 +9,9 @@ from typing import Any
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.expression import Placeholder
 from crescando.errors import StatementError
+from crescando.query.bind.binder import QueryBinder, bind
 from crescando.query.inference import list_keys, sample, type_sources
 from crescando.query.logical import walk
-from crescando.query.logical.binder import QueryBinder, bind
 from crescando.query.logical.plan import Output, Query
 from crescando.query.typer import TypedColumn, Typing
 from crescando.schema import ColumnDef, DataType

@@ -41,19 +41,16 @@ from crescando.errors import (
     TableChangedError,
 )
 from crescando.protocol.requests import ReadInterruptedError
+from crescando.query.bind.binder import QueryBinder
+from crescando.query.bind.translate import UNKNOWN_SCHEMA
 from crescando.query.cut import CutPlan, plan_select
 from crescando.query.ddl.statements import Definition, plan_ddl
 from crescando.query.ddl.waiting import running_ddl
 from crescando.query.describe import ParameterTypes, describe, given_types, parameter_keys
 from crescando.query.description import Description
-from crescando.query.explain import Explain
-from crescando.query.inference import infer
-from crescando.query.joins import JoinScheduler, SharedJoin
-from crescando.query.literals import lift
-from crescando.query.locks.query import LockingQuery
-from crescando.query.logical.binder import QueryBinder
-from crescando.query.plans import PlanContext, RequestPlan, SqlPlan
-from crescando.query.running import (
+from crescando.query.execute.joins import JoinScheduler, SharedJoin
+from crescando.query.execute.plans import PlanContext, RequestPlan, SqlPlan
+from crescando.query.execute.running import (
     COMPLETED,
     CommitHandle,
     PlannedFor,
@@ -61,8 +58,11 @@ from crescando.query.running import (
     StatementRun,
     verified,
 )
+from crescando.query.explain import Explain
+from crescando.query.inference import infer
+from crescando.query.literals import lift
+from crescando.query.locks.query import LockingQuery
 from crescando.query.set_constraints import set_constraints
-from crescando.query.translate import UNKNOWN_SCHEMA
 from crescando.query.writes import JoinedWrite, RandomChange, WritePlan, plan_write
 from crescando.query.writes.one_position import at_one_position
 from crescando.schema import TableSchema

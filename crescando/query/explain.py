@@ -11,9 +11,9 @@ from crescando.client.data.answer import Answer
 from crescando.client.data.columns import string_column
 from crescando.protocol.result_block import ResultPage
 from crescando.query.cut import CutPlan
-from crescando.query.joins import JoinScheduler, SharedJoin
-from crescando.query.plans import PlanContext, SqlPlan, measured
-from crescando.query.running import StatementRun
+from crescando.query.execute.joins import JoinScheduler, SharedJoin
+from crescando.query.execute.plans import PlanContext, SqlPlan, measured
+from crescando.query.execute.running import StatementRun
 from crescando.schema import DataType
 from crescando.sql.tree import WRITES
 from crescando.types import Position

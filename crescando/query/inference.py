@@ -17,9 +17,9 @@ from crescando.client.expressions.expression import Call, ColumnName, Expr, InLi
 from crescando.client.expressions.interval import parts_of
 from crescando.engine.functions import FUNCTIONS
 from crescando.errors import StatementError
+from crescando.query.bind.binder import QueryBinder, WriteSources
+from crescando.query.bind.scope import NameScope, find_field
 from crescando.query.logical import plan
-from crescando.query.logical.binder import QueryBinder, WriteSources
-from crescando.query.logical.scope import NameScope, find_field
 from crescando.query.typer import TypedColumn, Typing
 from crescando.query.typer.expressions import ExpressionTyper
 from crescando.schema import ColumnDef, DataType, TableSchema

@@ -9,7 +9,7 @@ from crescando.catalog.constraints import Check
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.futures.waiting import Steps, wait
 from crescando.errors import StatementError
-from crescando.query.running import StatementRun
+from crescando.query.execute.running import StatementRun
 from crescando.sql.clock import CLOCK
 from crescando.sql.parser.control import ConstraintRef, Control
 from crescando.sql.search_path import SearchPath

@@ -9,11 +9,11 @@ import numpy as np
 from crescando.client.data.answer import Answer
 from crescando.client.expressions.expression import Literal, Ordering
 from crescando.engine.statement.shape import Column
+from crescando.query.execute.plans import PlanContext, SqlPlan
+from crescando.query.execute.select import plan_query
 from crescando.query.logical import plan
 from crescando.query.logical.building import outputs_of, standalone, with_limit
 from crescando.query.logical.copying import PlanCopier
-from crescando.query.plans import PlanContext, SqlPlan
-from crescando.query.select import plan_query
 from crescando.schema import ColumnDef, DataType, TableSchema
 
 _RELATION_ID = -2

@@ -18,11 +18,11 @@ from crescando.catalog.originals import after_rename
 from crescando.client.execution.dispatcher import Catalog
 from crescando.engine.expressions.case import lower
 from crescando.errors import RefusedError, StatementError
-from crescando.query.analytic.compiler import Program, QueryCompiler
-from crescando.query.expansion import ViewCatalog, opened, visible_names
-from crescando.query.logical.binder import QueryBinder, bind
+from crescando.query.bind.binder import QueryBinder, bind
+from crescando.query.bind.expansion import ViewCatalog, opened, visible_names
+from crescando.query.bind.translate import output_name
+from crescando.query.execute.analytic.compiler import Program, QueryCompiler
 from crescando.query.logical.plan import Field
-from crescando.query.translate import output_name
 from crescando.query.typer import TypedColumn, Typing
 from crescando.schema import TableSchema
 from crescando.sql.lexer import Scanner

@@ -20,14 +20,14 @@ from crescando.client.execution.locks import require_unlocked
 from crescando.client.expressions.expression import ColumnName, resolve
 from crescando.datatypes import STORED_AS
 from crescando.errors import OUTDATED, RefusedError, StatementError, UnknownTableError, counted
-from crescando.query.analytic.compiler import QueryCompiler
-from crescando.query.analytic.database import database
+from crescando.query.bind.binder import bind
+from crescando.query.bind.expansion import opened
 from crescando.query.cut import plan_select
 from crescando.query.describe import describe
-from crescando.query.expansion import opened
-from crescando.query.logical.binder import bind
-from crescando.query.plans import PlanContext
-from crescando.query.running import StatementRun, verified
+from crescando.query.execute.analytic.compiler import QueryCompiler
+from crescando.query.execute.analytic.database import database
+from crescando.query.execute.plans import PlanContext
+from crescando.query.execute.running import StatementRun, verified
 from crescando.query.view_changes import following_views
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, TableSchema, dependent_views, sources_of
 from crescando.sql.clock import CLOCK

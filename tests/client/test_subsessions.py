@@ -9,7 +9,7 @@ import pytest
 import crescando
 from crescando.client.execution.locks import locked
 from crescando.errors import ClosedError, ConflictError, ReadCancelledError, ReadOnlyError
-from crescando.query.joins import scheduler
+from crescando.query.execute.joins import scheduler
 
 BEGIN = "BEGIN ISOLATION LEVEL READ COMMITTED"
 ADD = "UPDATE accounts SET euro = euro + ? WHERE id = ?"

@@ -16,7 +16,7 @@ import crescando
 from crescando import errors
 from crescando.certificates import Authority
 from crescando.client.futures import eventloop
-from crescando.query.running import StatementRun
+from crescando.query.execute.running import StatementRun
 from crescando.transactions import retry
 
 ENDLESS = "WITH RECURSIVE r(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM r) SELECT count(*) FROM r"

@@ -14,7 +14,7 @@ from crescando.engine.functions.reference import reference_table
 from crescando.engine.functions.registry import register, takes
 from crescando.engine.statement.functions import OPERATORS, Cause
 from crescando.errors import CrescandoError, TypeMismatchError
-from crescando.query.analytic.terms import can_fail
+from crescando.query.execute.analytic.terms import can_fail
 from crescando.schema import DataType as T
 from crescando.spec import ClusterSpec
 from crescando.transactions.infallible import is_total

@@ -9,9 +9,9 @@ import pytest
 
 import crescando
 from crescando.errors import NotSupportedError, RefusedError, SqlError, StatementError, UnknownTableError
-from crescando.query.analytic import database
+from crescando.query.bind.expansion import NESTING_MAX
 from crescando.query.describe import describe
-from crescando.query.expansion import NESTING_MAX
+from crescando.query.execute.analytic import database
 from crescando.query.views import create_view_statement
 from crescando.schema import DataType
 from crescando.sql.parser import parse

@@ -15,7 +15,7 @@ import crescando
 from crescando.engine.scan.joins import execution, index, rows
 from crescando.engine.scan.match import query_sets
 from crescando.errors import CrescandoError
-from crescando.query.joins import scheduler
+from crescando.query.execute.joins import scheduler
 from tests.sql.paths import duckdb_runs, in_duckdb
 
 STATEMENTS_PER_LOAD = 15

@@ -3,8 +3,8 @@
 from contextlib import contextmanager
 from unittest.mock import Mock, patch
 
-from crescando.query.analytic import AnalyticQuery
 from crescando.query.cut import plan as cut
+from crescando.query.execute.analytic import AnalyticQuery
 
 
 @contextmanager

@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 import crescando
-from crescando.query.translate import NAME_MAX
+from crescando.query.bind.translate import NAME_MAX
 from tests.scale import scaled
 
 

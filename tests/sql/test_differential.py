@@ -3,7 +3,7 @@
 import pytest
 
 from crescando.client.binder import bind
-from crescando.query.analytic.scalars import ScalarCompiler
+from crescando.query.execute.analytic.scalars import ScalarCompiler
 from crescando.query.writes import terms
 from tests.scale import scaled
 from tests.sql import differential, generator

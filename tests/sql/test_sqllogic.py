@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from crescando.client.execution.dispatcher import Dispatcher
-from crescando.query.analytic import pushdown, terms
+from crescando.query.execute.analytic import pushdown, terms
 from tests.scale import FULL
 from tests.sql.sqllogic import AFTER_REFUSAL, DIFFERENCES, corpus, run, sampled
 from tests.sql.sqllogic_format import Query, Statement, hashed, is_right, read_file

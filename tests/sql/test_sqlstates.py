@@ -11,7 +11,7 @@ import crescando
 from crescando import dbapi, errors
 from crescando.engine.statement import row_errors
 from crescando.engine.statement.functions import Cause
-from crescando.query.expansion import opened
+from crescando.query.bind.expansion import opened
 
 MISLEADING = [
     "plain",

@@ -11,12 +11,12 @@ from msgspec.structs import replace
 from crescando.client.expressions.expression import Call, Expr, InList, Literal, Placeholder
 from crescando.client.expressions.parameters import UNBOUND
 from crescando.errors import StatementError
-from crescando.query.analytic.extracts import KEYS_MAX
 from crescando.query.cut.fragments import Fragment, KeyList, read_of, reduces
-from crescando.query.joins.query import UnshareableError
+from crescando.query.execute.analytic.extracts import KEYS_MAX
+from crescando.query.execute.joins.query import UnshareableError
+from crescando.query.execute.merging import UnmergeableError
+from crescando.query.execute.plans import ParamValues, PlanContext, constant
 from crescando.query.logical import plan, walk
-from crescando.query.merging import UnmergeableError
-from crescando.query.plans import ParamValues, PlanContext, constant
 from crescando.query.rewrite import pushdown, splits
 from crescando.query.rewrite.divisions import Division, divisions
 from crescando.query.typer import Typing

@@ -7,12 +7,12 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
-from crescando.query.joins.binding import ASSUMED_ROWS, JoinTemplate
-from crescando.query.joins.query import JoinQuery, tables_of
+from crescando.query.execute.joins.binding import ASSUMED_ROWS, JoinTemplate
+from crescando.query.execute.joins.query import JoinQuery, tables_of
+from crescando.query.execute.merging import Select, UnmergeableError
+from crescando.query.execute.plans import ParamValues, PlanContext
+from crescando.query.execute.select import TableQuery
 from crescando.query.logical import plan
-from crescando.query.merging import Select, UnmergeableError
-from crescando.query.plans import ParamValues, PlanContext
-from crescando.query.select import TableQuery
 from crescando.query.typer import TypedColumn, Typing
 from crescando.schema import TableSchema
 

@@ -16,23 +16,23 @@ from crescando.client.expressions.draws import DRAWS
 from crescando.client.expressions.expression import CLOCKS
 from crescando.client.expressions.parameters import NOW
 from crescando.errors import ReadFailedError, StatementError, counted
-from crescando.query.analytic import Cancellation
-from crescando.query.analytic.compiler import Program
-from crescando.query.analytic.database import database
-from crescando.query.analytic.programs import Programs
-from crescando.query.analytic.query import run_interruptibly
 from crescando.query.cut.cutter import Cutter
 from crescando.query.cut.fragments import Fragment
 from crescando.query.cut.reading import Part, Reading
-from crescando.query.joins.binding import JoinTemplate
-from crescando.query.joins.plan import FALLBACK_ERRORS, SharedJoin, has_duckdb, join_lines
-from crescando.query.joins.query import JoinQuery, UnshareableError
+from crescando.query.execute.analytic import Cancellation
+from crescando.query.execute.analytic.compiler import Program
+from crescando.query.execute.analytic.database import database
+from crescando.query.execute.analytic.programs import Programs
+from crescando.query.execute.analytic.query import run_interruptibly
+from crescando.query.execute.joins.binding import JoinTemplate
+from crescando.query.execute.joins.plan import FALLBACK_ERRORS, SharedJoin, has_duckdb, join_lines
+from crescando.query.execute.joins.query import JoinQuery, UnshareableError
+from crescando.query.execute.merging import UnmergeableError
+from crescando.query.execute.plans import ParamValues, PlanContext, SqlPlan, indented, measured
+from crescando.query.execute.running import StatementRun
+from crescando.query.execute.select import AnalyticPlan, plan_query
 from crescando.query.logical import plan, walk
 from crescando.query.logical.copying import copied
-from crescando.query.merging import UnmergeableError
-from crescando.query.plans import ParamValues, PlanContext, SqlPlan, indented, measured
-from crescando.query.running import StatementRun
-from crescando.query.select import AnalyticPlan, plan_query
 from crescando.sql.clock import CLOCK, current_time
 from crescando.sql.constant import Numeral
 from crescando.sql.information_schema import is_system_table

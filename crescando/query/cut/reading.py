@@ -19,16 +19,16 @@ from crescando.client.execution.handles import read_together
 from crescando.client.execution.merge import Finish, rows_answer
 from crescando.client.futures.waiting import wait
 from crescando.protocol.requests import Request
-from crescando.query.analytic.extracts import KEYS_MAX, Pages, TableExtract
 from crescando.query.cut.fragments import Fragment
-from crescando.query.joins.binding import JoinTemplate
-from crescando.query.joins.plan import FALLBACK_ERRORS
-from crescando.query.joins.query import UnshareableError
-from crescando.query.joins.rounds import JoinStatement
-from crescando.query.joins.scheduler import JoinScheduler
+from crescando.query.execute.analytic.extracts import KEYS_MAX, Pages, TableExtract
+from crescando.query.execute.joins.binding import JoinTemplate
+from crescando.query.execute.joins.plan import FALLBACK_ERRORS
+from crescando.query.execute.joins.query import UnshareableError
+from crescando.query.execute.joins.rounds import JoinStatement
+from crescando.query.execute.joins.scheduler import JoinScheduler
+from crescando.query.execute.plans import ParamValues
+from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan
-from crescando.query.plans import ParamValues
-from crescando.query.running import StatementRun
 from crescando.transactions.dispatcher import TransactionDispatcher
 
 Part = Fragment | TableExtract

@@ -9,7 +9,7 @@ from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.execution.dispatcher import Catalog
 from crescando.query.ddl.schemas import create_entry
 from crescando.query.ddl.user_types import commit_catalog
-from crescando.query.running import StatementRun
+from crescando.query.execute.running import StatementRun
 from crescando.sql.tree import Parsed
 
 

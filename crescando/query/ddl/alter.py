@@ -19,14 +19,14 @@ from crescando.client.alteration.definitions import Alteration, without_constrai
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.translate import Translator
 from crescando.errors import CrescandoError, Refused, RefusedError
+from crescando.query.bind.translate import find_table
 from crescando.query.ddl import changes
 from crescando.query.ddl.changes import is_among, name_of, resolved, with_column_changed
 from crescando.query.ddl.elements import with_column, with_constraints, with_new_identity
 from crescando.query.ddl.expressions import converted_default, with_default
 from crescando.query.ddl.passes import Draft
 from crescando.query.ddl.sequences import change_sequence, detach_sequence
-from crescando.query.running import StatementRun, verified
-from crescando.query.translate import find_table
+from crescando.query.execute.running import StatementRun, verified
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.parser.alterations import PASSES, is_rename
 from crescando.sql.tree import Node, Parsed

@@ -14,8 +14,8 @@ from crescando.client.alteration import alter_table, definitions
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.expression import ColumnName, Identifier, resolve
 from crescando.errors import NotSupportedError, RefusedError, SpecError
-from crescando.query.running import StatementRun
-from crescando.query.translate import find_table
+from crescando.query.bind.translate import find_table
+from crescando.query.execute.running import StatementRun
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, TableSchema
 from crescando.sql.tree import Node
 

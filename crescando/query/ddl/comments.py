@@ -8,7 +8,7 @@ from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.execution.dispatcher import Catalog
 from crescando.errors import RefusedError
 from crescando.query.ddl.user_types import commit_catalog
-from crescando.query.running import StatementRun, verified
+from crescando.query.execute.running import StatementRun, verified
 from crescando.sql.tree import Parsed
 
 COMMENTS_BYTES_MAX = 1 << 20

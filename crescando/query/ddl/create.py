@@ -19,13 +19,13 @@ from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import await_unlocked
 from crescando.client.expressions.expression import Identifier, resolve
 from crescando.errors import CrescandoError, Refused, RefusedError, RowsRejectedError, StatementError
+from crescando.query.bind.binder import bind
+from crescando.query.bind.write_binder import bind_write
 from crescando.query.ddl import changes
 from crescando.query.ddl.elements import with_column, with_constraints
 from crescando.query.describe import describe
-from crescando.query.logical.binder import bind
-from crescando.query.logical.write_binder import bind_write
-from crescando.query.plans import ParamValues, PlanContext
-from crescando.query.running import StatementRun, verified
+from crescando.query.execute.plans import ParamValues, PlanContext
+from crescando.query.execute.running import StatementRun, verified
 from crescando.query.writes.insert import InsertPlan
 from crescando.query.writes.row_source import plan_row_source
 from crescando.query.writes.subqueries import ROWS

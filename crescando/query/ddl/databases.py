@@ -17,7 +17,7 @@ from crescando.client.execution.dispatcher import Catalog
 from crescando.errors import CrescandoError, PostgresError
 from crescando.query.ddl.schemas import create_entry, moved, require_free_prefix
 from crescando.query.ddl.user_types import commit_catalog, unused_oid, with_type_replaced, without_objects
-from crescando.query.running import StatementRun
+from crescando.query.execute.running import StatementRun
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.clock import CLOCK
 from crescando.sql.tree import Parsed

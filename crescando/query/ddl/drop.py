@@ -8,7 +8,7 @@ from crescando.errors import Refused, RefusedError, UnknownTableError
 from crescando.query.ddl.changes import base_table, is_among, name_of
 from crescando.query.ddl.sequences import change_sequence
 from crescando.query.ddl.truncation import truncate_tables, truncated
-from crescando.query.running import StatementRun
+from crescando.query.execute.running import StatementRun
 from crescando.query.views import drop_views
 from crescando.sql.tree import Node, Parsed
 

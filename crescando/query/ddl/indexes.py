@@ -15,7 +15,7 @@ from crescando.errors import RefusedError
 from crescando.query.ddl import changes
 from crescando.query.ddl.changes import name_of, resolved
 from crescando.query.ddl.expressions import with_names_quoted
-from crescando.query.running import StatementRun
+from crescando.query.execute.running import StatementRun
 from crescando.schema import TableSchema
 from crescando.sql.tree import Node, Parsed
 

@@ -6,9 +6,9 @@ from dataclasses import replace
 
 from crescando.catalog.names import SCHEMA
 from crescando.catalog.namespaces import namespaces_of
+from crescando.query.bind.translate import named_schema
 from crescando.query.ddl.changes import resolved
-from crescando.query.running import StatementRun
-from crescando.query.translate import named_schema
+from crescando.query.execute.running import StatementRun
 from crescando.sql.parser import SCHEMAS
 from crescando.sql.postgres.ddl_names import bind_schema_definition
 from crescando.sql.postgres.resolver import Resolver

@@ -15,7 +15,7 @@ from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.execution.dispatcher import Catalog
 from crescando.errors import OUTDATED, PostgresError, RefusedError
 from crescando.query.ddl.user_types import commit_catalog, with_type_replaced, without_objects
-from crescando.query.running import StatementRun
+from crescando.query.execute.running import StatementRun
 from crescando.query.view_changes import following_views
 from crescando.schema import TableSchema
 from crescando.sql.clock import CLOCK

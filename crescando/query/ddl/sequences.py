@@ -31,7 +31,7 @@ from crescando.client.execution.sequences import missing_sequence, state_of
 from crescando.errors import OUTDATED, CrescandoError, PostgresError, Refused, RefusedError
 from crescando.query.ddl.changes import with_column_changed
 from crescando.query.ddl.sequence_options import with_options
-from crescando.query.running import StatementRun
+from crescando.query.execute.running import StatementRun
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.sql.clock import CLOCK
 from crescando.sql.tree import Parsed

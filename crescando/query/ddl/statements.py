@@ -16,8 +16,8 @@ from crescando.query.ddl.comments import set_comment
 from crescando.query.ddl.create import create_table
 from crescando.query.ddl.locks import lock_tables
 from crescando.query.ddl.qualifiers import with_stored_names
-from crescando.query.plans import PlanContext, SqlPlan
-from crescando.query.running import StatementRun
+from crescando.query.execute.plans import PlanContext, SqlPlan
+from crescando.query.execute.running import StatementRun
 from crescando.sql.tree import Parsed
 
 

@@ -29,7 +29,7 @@ from crescando.client.execution.locks import require_unlocked
 from crescando.client.expressions.parser import parse_where
 from crescando.errors import PostgresError, RefusedError
 from crescando.query.ddl.alter import without_column
-from crescando.query.running import StatementRun, verified
+from crescando.query.execute.running import StatementRun, verified
 from crescando.schema import ColumnDef, TableSchema, dependent_views, sources_of
 from crescando.sql.clock import CLOCK
 from crescando.sql.printer import quoted, quoted_name

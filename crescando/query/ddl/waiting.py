@@ -7,7 +7,7 @@ from contextlib import closing, contextmanager
 from functools import partial
 
 from crescando.client.execution.locks import ddl_waits, interruptibly
-from crescando.query.running import StatementRun, verified
+from crescando.query.execute.running import StatementRun, verified
 from crescando.sql.bound import Bound
 from crescando.sql.tree import Parsed
 from crescando.transactions.dispatcher import TransactionDispatcher

@@ -19,6 +19,8 @@ from crescando.client.data.answer import Answer
 from crescando.client.data.columns import concatenate, take
 from crescando.client.expressions.expression import Expr, Literal, Ordering
 from crescando.engine.statement.shape import Column
+from crescando.query.execute.plans import PlanContext
+from crescando.query.execute.running import StatementRun
 from crescando.query.locks.rows import (
     MOVES_MAX,
     PASSES_MAX,
@@ -40,8 +42,6 @@ from crescando.query.logical.building import (
 from crescando.query.logical.copying import PlanCopier
 from crescando.query.logical.locks import Lock, LockedTable, lock_of, locking_queries
 from crescando.query.logical.volatility import are_volatile, has_effect, is_volatile
-from crescando.query.plans import PlanContext
-from crescando.query.running import StatementRun
 from crescando.query.subplans import first_row_of, plan_unlocked, scan_of
 from crescando.transactions.dispatcher import StoredRow, TransactionDispatcher
 

@@ -12,16 +12,16 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import PENDING, ReadHandle
 from crescando.errors import NotSupportedError
 from crescando.protocol.commits import require_writable
+from crescando.query.execute.plans import PlanContext, SqlPlan
+from crescando.query.execute.running import StatementRun
+from crescando.query.execute.select import TableQuery
+from crescando.query.execute.sequence_outputs import SequenceCalls, can_postpone
 from crescando.query.locks.correlated import CorrelatedLocks, is_correlated
 from crescando.query.locks.rows import LockedRows
 from crescando.query.logical.building import evaluated_queries, used_tables
 from crescando.query.logical.locks import Lock, lock_of, locking_queries
 from crescando.query.logical.plan import Query
 from crescando.query.logical.volatility import is_volatile
-from crescando.query.plans import PlanContext, SqlPlan
-from crescando.query.running import StatementRun
-from crescando.query.select import TableQuery
-from crescando.query.sequence_outputs import SequenceCalls, can_postpone
 from crescando.query.subplans import materialized, plan_unlocked
 from crescando.sql.tree import LockStrength
 from crescando.transactions.dispatcher import TransactionDispatcher

@@ -22,13 +22,13 @@ from crescando.client.execution.merge import rows_answer
 from crescando.client.expressions.expression import Literal, Placeholder
 from crescando.engine.statement.shape import Column
 from crescando.errors import ConflictError
+from crescando.query.execute.plans import ParamValues, PlanContext, SqlPlan
+from crescando.query.execute.running import StatementRun
+from crescando.query.execute.select import row_bounds
 from crescando.query.logical import walk
 from crescando.query.logical.building import selecting, with_limit
 from crescando.query.logical.locks import Lock, LockedTable
 from crescando.query.logical.plan import OneRow
-from crescando.query.plans import ParamValues, PlanContext, SqlPlan
-from crescando.query.running import StatementRun
-from crescando.query.select import row_bounds
 from crescando.query.subplans import plan_unlocked
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength

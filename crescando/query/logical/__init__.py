@@ -1,5 +1,9 @@
-"""The logical plan of a query, on which every executor matches.
+"""The tree of operators that all stages after the parser share. It has no syntax and resolves no names.
 
-`binder` builds a `plan` from a tree of either dialect: it opens views and resolves all names in a `scope`.
-`expressions` is its part for scalar expressions.
+`plan` has the operators of queries, and `writes` and `locks` the others. `walk`, `copying` and `building`
+traverse and assemble plans.
 """
+
+from crescando._moved import old_names
+
+__getattr__ = old_names(__name__)

@@ -30,11 +30,11 @@ from crescando.errors import (
 from crescando.query.describe import ParameterTypes, given_types
 from crescando.query.description import Description
 from crescando.query.dialects import VisibleSchemas
+from crescando.query.execute.running import COMPLETED, PlannedFor, StatementHandle, StatementRun, verified
 from crescando.query.executor import CACHED_LENGTH_MAX, Executor, UnbatchableError
 from crescando.query.postgres.clocks import Clocks, SetPath, SetZone
 from crescando.query.postgres.parameters import Parameters
 from crescando.query.postgres.results import presented
-from crescando.query.running import COMPLETED, PlannedFor, StatementHandle, StatementRun, verified
 from crescando.sql.bound import Source
 from crescando.sql.clock import Clock, carried
 from crescando.sql.dialects import POSTGRES

@@ -14,9 +14,8 @@ from crescando.client.expressions.parameters import NOW, Rebind, Value, fill
 from crescando.datatypes.arrays import array_type
 from crescando.engine.statement.functions import aggregate_type, common_type
 from crescando.errors import StatementError, TypeMismatchError
-from crescando.query.expansion import naming_errors
 from crescando.query.logical import plan, walk
-from crescando.query.logical.limits import check_width, too_deep
+from crescando.query.logical.errors import check_width, naming_errors, too_deep
 from crescando.query.typer.columns import TypedColumn, shared_column, shared_type
 from crescando.query.typer.expressions import ExpressionTyper, TypedExpression
 from crescando.schema import DataType

@@ -6,9 +6,9 @@ Any other is `joined`: a query selects its rows, and one request writes them, in
 
 from __future__ import annotations
 
-from crescando.query.logical.write_binder import bind_write
+from crescando.query.bind.write_binder import bind_write
+from crescando.query.execute.plans import PlanContext
 from crescando.query.logical.writes import Change as ChangeOperator
-from crescando.query.plans import PlanContext
 from crescando.query.writes.base import WritePlan
 from crescando.query.writes.change import UpdateOrDelete
 from crescando.query.writes.equal_rows import RandomChange, draws_for_equal_rows

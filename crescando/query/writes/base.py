@@ -25,15 +25,15 @@ from crescando.errors import (
     TableChangedError,
 )
 from crescando.protocol.requests import Request
-from crescando.query.logical.write_binder import bind_write
-from crescando.query.logical.writes import Insert, Write
-from crescando.query.plans import (
+from crescando.query.bind.write_binder import bind_write
+from crescando.query.execute.plans import (
     ParamValues,
     PlanContext,
     RequestPlan,
     SqlPlan,
 )
-from crescando.query.running import StatementRun
+from crescando.query.execute.running import StatementRun
+from crescando.query.logical.writes import Insert, Write
 from crescando.query.writes.handles import AtomicHandle, ComputedHandle, SkippingFlight, with_computed
 from crescando.query.writes.subqueries import Subqueries
 from crescando.query.writes.terms import RequestTerms, ReturnedTerms

@@ -10,12 +10,12 @@ from crescando.errors import (
     TypeMismatchError,
 )
 from crescando.protocol.requests import Request
-from crescando.query.logical.writes import Change, Write
-from crescando.query.plans import (
+from crescando.query.execute.plans import (
     PlanContext,
     access_paths,
 )
-from crescando.query.running import StatementRun
+from crescando.query.execute.running import StatementRun
+from crescando.query.logical.writes import Change, Write
 from crescando.query.writes.base import WritePlan
 from crescando.query.writes.terms import RequestTerms
 

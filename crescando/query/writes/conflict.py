@@ -28,7 +28,7 @@ from crescando.engine.expressions.python_values import python_value, python_valu
 from crescando.engine.statement.shape import STEPS_MAX, Row
 from crescando.errors import NotSupportedError, StatementError
 from crescando.protocol.requests import Request
-from crescando.query.plans import Binding, ParamValues
+from crescando.query.execute.plans import Binding, ParamValues
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.constant import Constant, normalise
 

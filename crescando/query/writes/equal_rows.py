@@ -21,10 +21,10 @@ from crescando.client.expressions.draws import DRAWS, has_draws
 from crescando.engine.statement.shape import Apply, Assignment, Kind, Parameter, Projection, Shape, Term
 from crescando.errors import ReadFailedError, TableChangedError
 from crescando.protocol.requests import Request
+from crescando.query.execute.plans import ParamValues
+from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan
 from crescando.query.logical.writes import Change
-from crescando.query.plans import ParamValues
-from crescando.query.running import StatementRun
 from crescando.query.writes.change import UpdateOrDelete
 from crescando.schema import DataType
 from crescando.sql.constant import INT64_MAX

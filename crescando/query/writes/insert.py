@@ -53,11 +53,11 @@ from crescando.errors import (
     counted,
 )
 from crescando.protocol.requests import Arbiters, Request
+from crescando.query.bind.write_binder import width_mismatch
+from crescando.query.execute.plans import ParamValues, PlanContext
+from crescando.query.execute.running import StatementRun
 from crescando.query.logical import writes
-from crescando.query.logical.write_binder import width_mismatch
 from crescando.query.logical.writes import DEFAULT, Conflict, Write
-from crescando.query.plans import ParamValues, PlanContext
-from crescando.query.running import StatementRun
 from crescando.query.sequence_functions import SequenceFunctions
 from crescando.query.writes.base import WritePlan
 from crescando.query.writes.conflict import ConflictUpdate, Excluded

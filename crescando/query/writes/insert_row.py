@@ -30,8 +30,8 @@ from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Row, Shape
 from crescando.errors import StatementError
 from crescando.protocol.requests import Request
+from crescando.query.execute.plans import ParamValues, constant
 from crescando.query.logical.writes import DEFAULT
-from crescando.query.plans import ParamValues, constant
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.sql.constant import AssumedUtc, normalise, to_stored
 

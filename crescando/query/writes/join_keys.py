@@ -10,12 +10,12 @@ from typing import NamedTuple
 from crescando.client.binder.template import Params
 from crescando.client.data.answer import Answer
 from crescando.client.expressions.expression import Call, Expr, InList, Literal
-from crescando.query.analytic.extracts import KEYS_MAX
+from crescando.query.execute.analytic.extracts import KEYS_MAX
+from crescando.query.execute.plans import PlanContext, SqlPlan
+from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import selecting, with_limit
 from crescando.query.logical.volatility import is_repeatable, is_volatile
-from crescando.query.plans import PlanContext, SqlPlan
-from crescando.query.running import StatementRun
 from crescando.query.subplans import plan_unlocked
 from crescando.schema import DataType
 from crescando.sql.constant import normalise

@@ -39,15 +39,15 @@ from crescando.errors import (
     TransactionTooLargeError,
 )
 from crescando.protocol.requests import Request
+from crescando.query.execute.plans import Binding, ParamValues, PlanContext, indented
+from crescando.query.execute.running import StatementRun
+from crescando.query.execute.sequence_outputs import SequenceCalls, can_postpone
 from crescando.query.locks.query import LockingClauses
 from crescando.query.locks.rows import rows_to_write
 from crescando.query.logical.plan import Invocation, Subquery, operands
 from crescando.query.logical.volatility import uses_sequence
 from crescando.query.logical.walk import invocations
 from crescando.query.logical.writes import Change, Write
-from crescando.query.plans import Binding, ParamValues, PlanContext, indented
-from crescando.query.running import StatementRun
-from crescando.query.sequence_outputs import SequenceCalls, can_postpone
 from crescando.query.writes.base import WritePlan
 from crescando.query.writes.equal_rows import drawn_separately
 from crescando.query.writes.handles import failed_after_write

@@ -17,9 +17,9 @@ from crescando.client.execution.dispatcher import Dispatcher, Rebindable, SentOp
 from crescando.client.execution.handles import read_together
 from crescando.errors import ReadFailedError, ReadLostError, TableChangedError
 from crescando.protocol.requests import ReadOutcome, Request
+from crescando.query.execute.plans import SqlPlan
+from crescando.query.execute.running import StatementRun
 from crescando.query.locks.query import LockingQuery
-from crescando.query.plans import SqlPlan
-from crescando.query.running import StatementRun
 
 T = TypeVar("T")
 

@@ -6,14 +6,14 @@ from typing import Any
 
 from crescando.client.binder.template import Params
 from crescando.query.cut.plan import plan_select
-from crescando.query.joins.plan import SharedJoin
-from crescando.query.joins.scheduler import JoinScheduler
+from crescando.query.execute.joins.plan import SharedJoin
+from crescando.query.execute.joins.scheduler import JoinScheduler
+from crescando.query.execute.plans import PlanContext, SqlPlan
+from crescando.query.execute.running import StatementRun
 from crescando.query.locks.query import LockingQuery
 from crescando.query.logical.building import standalone
 from crescando.query.logical.locks import locking_queries
 from crescando.query.logical.plan import Query
-from crescando.query.plans import PlanContext, SqlPlan
-from crescando.query.running import StatementRun
 
 
 def plan_row_source(context: PlanContext, query: Query) -> SqlPlan:

@@ -8,6 +8,8 @@ from functools import cached_property, partial
 
 from crescando.client.binder.template import Params
 from crescando.client.data.answer import Answer
+from crescando.query.execute.plans import PlanContext, SqlPlan, indented
+from crescando.query.execute.running import StatementRun
 from crescando.query.extras import has_duckdb
 from crescando.query.locks.query import plan_locking
 from crescando.query.logical import plan
@@ -15,8 +17,6 @@ from crescando.query.logical.building import evaluated_queries, used_tables
 from crescando.query.logical.locks import locking_queries
 from crescando.query.logical.volatility import is_volatile
 from crescando.query.logical.writes import Insert, Write
-from crescando.query.plans import PlanContext, SqlPlan, indented
-from crescando.query.running import StatementRun
 from crescando.query.subplans import first_row_of, materialized
 from crescando.query.writes.one_position import at_one_position
 from crescando.query.writes.row_source import plan_row_source

@@ -21,9 +21,9 @@ from crescando.client.expressions.expression import (
     connect,
 )
 from crescando.errors import ReadFailedError
+from crescando.query.execute.plans import ParamValues
 from crescando.query.logical import plan
 from crescando.query.logical.writes import Assignment, Insert, Returning, Write
-from crescando.query.plans import ParamValues
 from crescando.query.writes.conflict import Excluded
 from crescando.query.writes.quantified import LeftOperand, quantified
 from crescando.query.writes.subqueries import subquery_keys

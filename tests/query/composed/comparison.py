@@ -10,10 +10,10 @@ from unittest.mock import patch
 
 import crescando
 from benchmarks.peers.databases.postgres_server import SETTINGS, PostgresServer
-from crescando.query.analytic import AnalyticQuery
 from crescando.query.cut import plan as cut
 from crescando.query.cut.cutter import Cutter
-from crescando.query.joins.scheduler import JoinScheduler
+from crescando.query.execute.analytic import AnalyticQuery
+from crescando.query.execute.joins.scheduler import JoinScheduler
 from tests.query.composed.expressions import render
 from tests.query.composed.statements import Statement, Statements, contents, definition
 from tests.query.composed.vocabulary import JSON_VIEW, TABLES, USER_TYPES, VIEWS, ZONES

@@ -7,7 +7,7 @@ import pytest
 
 import crescando
 from crescando.errors import DeadlineError, ReadFailedError
-from crescando.query.analytic import connections, database
+from crescando.query.execute.analytic import connections, database
 from tests.sql.paths import in_duckdb, with_cut
 
 RANKED = """SELECT kind, sum(price), 60 / (rank() OVER (ORDER BY kind) + $2)

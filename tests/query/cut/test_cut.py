@@ -8,8 +8,8 @@ from unittest.mock import patch
 import pytest
 
 from crescando.errors import CrescandoError
-from crescando.query.analytic.compiler import QueryCompiler
 from crescando.query.cut.reading import Reading
+from crescando.query.execute.analytic.compiler import QueryCompiler
 from tests.scale import scaled
 from tests.sql.paths import in_duckdb, with_cut
 

@@ -6,7 +6,7 @@ import pytest
 
 import crescando
 from crescando.errors import SpecError, StatementError
-from crescando.query.logical.binder import QueryBinder
+from crescando.query.bind.binder import QueryBinder
 from tests.sql.paths import in_duckdb, in_storage
 
 PATHS = {

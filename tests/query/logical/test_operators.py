@@ -1,14 +1,17 @@
 """The binder's result is a tree of operators, which keeps nothing of the syntax but locations."""
 
+import ast
+from pathlib import Path
+
 import pytest
 from msgspec import Struct
 from msgspec.structs import astuple
 
 from crescando.client.expressions.expression import Expr, Ordering
+from crescando.query.bind.binder import bind
+from crescando.query.bind.expressions import NodeLocation
 from crescando.query.logical import plan, walk
-from crescando.query.logical.binder import bind
 from crescando.query.logical.copying import copied
-from crescando.query.logical.expressions import NodeLocation
 from crescando.sql.parser import parse
 from crescando.sql.tree import Node, Parsed
 
@@ -63,6 +66,25 @@ def test_a_plan_has_no_syntax(query):
 
     walk.invocations(query)[0].session = planted = Node("placeholder")
     assert reachable(query, Node | Parsed) == [planted]
+
+
+def syntax_readers(package):
+    """Return the modules that can get at a syntax node or a scope, by an import or through an attribute."""
+    return {
+        path.name
+        for path in (Path(plan.__file__).parents[1] / package).rglob("*.py")
+        for each in ast.walk(ast.parse(path.read_text()))
+        if (isinstance(each, ast.alias) and each.name in ("Node", "NameScope", "NodeLocation"))
+        or (
+            isinstance(each, ast.Attribute) and ast.unparse(each).endswith(("parsed.tree", ".node", "._node"))
+        )
+    }
+
+
+def test_only_the_binder_reads_syntax():
+    assert "binder.py" in syntax_readers("bind")
+    for package in ("logical", "typer", "rewrite", "cut", "execute", "locks", "writes"):
+        assert not syntax_readers(package), package
 
 
 def test_a_copy_shares_no_query(query):

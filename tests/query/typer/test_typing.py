@@ -8,8 +8,8 @@ import pytest
 import crescando
 from crescando.client.binder.bind import Binder
 from crescando.errors import CrescandoError
-from crescando.query.analytic.compiler import QueryCompiler
-from crescando.query.logical.binder import QueryBinder
+from crescando.query.bind.binder import QueryBinder
+from crescando.query.execute.analytic.compiler import QueryCompiler
 from tests.sql.paths import in_storage, with_cut
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 import crescando
-from crescando.query.logical.binder import QueryBinder
+from crescando.query.bind.binder import QueryBinder
 
 STATEMENTS = [
     "UPDATE t SET n = (SELECT max(n) FROM t) WHERE id IN (SELECT id FROM t LIMIT 1 FOR UPDATE)",

@@ -1,0 +1,5 @@
+"""Builds the logical plan of a statement from a tree of either dialect.
+
+`binder` binds queries, `write_binder` writes, and `expressions` their scalar expressions. Names are resolved
+in a `scope`, and `expansion` opens views.
+"""

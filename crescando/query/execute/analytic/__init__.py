@@ -1,0 +1,12 @@
+"""Queries that scans cannot answer: general joins, subqueries, windows and set operations, run in DuckDB.
+
+Start with `query`. `compiler`, `scalars` and `terms` turn a logical plan into DuckDB's SQL, and
+`pushdown` selects the filters for storage. `extracts` reads the tables and `database` runs the
+query. The generated SQL contains none of the user's names or strings.
+"""
+
+from crescando.query.execute.analytic.cancellation import Cancellation
+from crescando.query.execute.analytic.query import AnalyticQuery
+from crescando.query.execute.analytic.scalars import FUNCTIONS
+
+__all__ = ["FUNCTIONS", "AnalyticQuery", "Cancellation"]

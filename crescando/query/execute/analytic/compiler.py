@@ -1,0 +1,583 @@
+"""Compiles a typed plan into DuckDB's SQL, for `query`.
+
+All names are generated: ``t0`` is an extract (the rows fetched from one table), ``r1`` a relation and ``c2``
+a column. `scalars` compiles the expressions.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from functools import partial
+from itertools import count
+from typing import Any, NamedTuple, cast
+
+from crescando.catalog.constraints import ViewSource
+from crescando.client.expressions.expression import Expr, Ordering
+from crescando.client.expressions.parameters import Value
+from crescando.engine.functions.floats import DUCKDB_FAILURE
+from crescando.engine.statement.functions import Cause
+from crescando.query.execute.analytic import row_order
+from crescando.query.execute.analytic.cancellation import Cancellation
+from crescando.query.execute.analytic.draws import is_random
+from crescando.query.execute.analytic.extracts import TableExtract
+from crescando.query.execute.analytic.fields import (
+    CompiledField,
+    FromItem,
+    Query,
+    SortKey,
+    order_by,
+)
+from crescando.query.execute.analytic.pushdown import Pushdown, TableScan
+from crescando.query.execute.analytic.row_order import Need
+from crescando.query.execute.analytic.scalars import CompileContext, ScalarCompiler
+from crescando.query.execute.analytic.terms import Bindings, bounded
+from crescando.query.logical import plan, walk
+from crescando.query.logical.errors import naming_errors, too_deep
+from crescando.query.typer import KeptTypes, TypedColumn, Typing
+from crescando.schema import DataType, TableSchema
+from crescando.sql.information_schema import is_system_table
+from crescando.sql.routines import SystemSession
+from crescando.sql.tree import GROUPINGS
+
+_ROWS_MAX = 1 << 62
+"""DuckDB's largest LIMIT."""
+
+_STABLE_FAILURE = f"CAST(concat('{Cause.FLOAT_RANGE.message}') AS REAL)"
+"""Replaces ``error()``, which is volatile and therefore not allowed in the key of a window."""
+
+_SORTED_SERIES_MAX = 1 << 24
+"""A longer series is not sorted, because its query probably relies on LIMIT to stop it."""
+
+
+class Program(NamedTuple):
+    """A compiled statement."""
+
+    sql: str
+    fields: Sequence[CompiledField]
+    parameters: dict[str, Any]
+    bindings: Bindings
+    """The callbacks and routines."""
+    session: SystemSession | None
+    """The source of the extracts that are a server's relations."""
+    extracts: list[TableExtract]
+    inputs: list[list[str]]
+    """The generated names of the columns of each fragment and extract."""
+    names: list[str]
+    """The user's name for each generated column, for error messages."""
+
+    @property
+    def is_repeatable(self) -> bool:
+        """Whether it has no side effects."""
+        return not any(each.is_volatile for each in self.bindings.routines)
+
+
+class QueryCompiler:
+    """Compiles one plan for one set of parameter values. If its views count as tables, it must not be run.
+
+    `fragments` has the columns of the queries that storage runs. Their results are the first inputs.
+    For `uses_guards`, see `guards`, and for `earlier`, `Typing`.
+    """
+
+    def __init__(
+        self,
+        values: Mapping[int | str, Value],
+        cancellation: Cancellation | None = None,
+        fragments: Mapping[plan.Query, Sequence[TypedColumn]] | None = None,
+        *,
+        uses_guards: bool = False,
+        earlier: KeptTypes | None = None,
+    ) -> None:
+        self._cancellation = cancellation or Cancellation()
+        self._typing = Typing(values, fragments, earlier)
+        self.kept_types = self._typing.kept
+        self._context = CompileContext(self._typing, Pushdown(values), self._query, uses_guards=uses_guards)
+        self._relations = (f"r{n}" for n in count())
+        self._session: SystemSession | None = None
+        self._names: list[str] = []
+        self._stored: dict[tuple[int, str], dict[str, str]] = {}
+        """The generated column names of each table."""
+        self._common: dict[plan.CommonTable, Query] = {}
+        """The WITH queries; `sql` is their generated name."""
+        self._positional: list[tuple[TableScan, Sequence[str]]] = []
+        """The columns that aliases name by their position."""
+        self._fragments = {
+            query: Query(f"SELECT * FROM t{n}", [CompiledField.of(x, self._column(x.name)) for x in columns])
+            for n, (query, columns) in enumerate((fragments or {}).items())
+        }
+
+    def program(self, query: plan.Query) -> Program:
+        """Compile a query, or raise `StatementError`."""
+        self._typing.statement(query)
+        try:
+            sql, fields, *_ = self._query(query, Need.SORTED)
+        except RecursionError:
+            raise too_deep(query.location) from None
+        bindings, extracts = self._context.bindings, self._context.pushdown.extracts()
+        parameters = {name: bindings.values[name] for name in re.findall(r"\$(p\d+)", sql)}
+        inputs = [[field.sql for field in each.fields] for each in self._fragments.values()]
+        inputs += [
+            [self._stored[each.schema.id, each.schema.name][name] for name in each.columns]
+            for each in extracts
+        ]
+        return Program(sql, fields, parameters, bindings, self._session, extracts, inputs, self._names)
+
+    def sources(self, query: plan.Query) -> tuple[ViewSource, ...]:
+        """Return the tables that a query reads, and the columns on which it depends."""
+        self.program(query)
+        for scan, names in self._positional:
+            scan.used.update(names)
+        return tuple(
+            ViewSource(schema.name, tuple(x.name for x in used), tuple(x.type.value for x in used))
+            for schema, used in self._context.pushdown.used()
+            if not is_system_table(schema)
+        )
+
+    def _column(self, name: str) -> str:
+        self._names.append(name)
+        return f"c{len(self._names) - 1}"
+
+    # Queries.
+    def _query(self, query: plan.Query, need: Need = Need.NOTHING) -> Query:
+        self._cancellation.check()
+        if need is Need.KEYS and not row_order.is_ordered(query):
+            need = Need.NOTHING
+        if need is Need.KEYS and not query.outer:
+            return self._numbered(self._query(query, Need.SORTED))
+        if query in self._fragments:
+            return self._fragments[query]
+        pipeline, common = query.pipeline, ""
+        if clause := pipeline.with_:
+            keyword = "WITH RECURSIVE" if clause.may_recurse else "WITH"
+            common = f"{keyword} {', '.join(map(self._common_table, clause.tables))} "
+        if pipeline.project:
+            body = self._select(query, need)
+        elif isinstance(query.root, plan.SetOperation):
+            body = self._set_operation(query.root)
+        elif isinstance(query.root, plan.Values):
+            body = self._values(query.root, need)
+        else:
+            body = self._enclosed(query, cast(plan.SubqueryScan, pipeline.source), need)
+        return Query(bounded(common + body.sql), body.fields, order=body.order)
+
+    def _numbered(self, query: Query) -> Query:
+        """Add the position of each row to a query that is not correlated."""
+        position = self._column("position")
+        sql = f"SELECT *, row_number() OVER () AS {position} FROM ({query.sql})"
+        return Query(sql, query.fields, order=[SortKey(position)])
+
+    def _hidden(self, keys: Sequence[SortKey]) -> tuple[str, list[SortKey]]:
+        """Return the further items of a select list that export sort keys, and the keys by their names."""
+        named = [each._replace(sql=self._column("position")) for each in keys]
+        return "".join(f", {a.sql} AS {b.sql}" for a, b in zip(keys, named, strict=True)), named
+
+    def _enclosed(self, query: plan.Query, scan: plan.SubqueryScan, need: Need) -> Query:
+        """Compile a query that at most sorts and limits another."""
+        if query.root is scan:
+            return self._query(scan.query, need)
+        inner_need = Need.KEYS if query.outer else Need.SORTED
+        inner = self._query(scan.query, Need.NOTHING if query.pipeline.sort else inner_need)
+        source = self._aliased(f"({inner.sql})", inner.fields, scan.fields, inner.order)
+        scalars = ScalarCompiler(self._context)
+        scalars.outputs = list(source.tables[0])
+        columns = ", ".join(each.sql for each in source.tables[0])
+        hidden, order = self._hidden(self._exported_order(query, scalars, source.order, need))
+        sql = f"SELECT {columns}{hidden} FROM {source.sql}{self._tail(query, scalars, source.order)}"
+        return Query(sql, inner.fields, order=order)
+
+    def _exported_order(
+        self, query: plan.Query, scalars: ScalarCompiler, implied: Sequence[SortKey], need: Need
+    ) -> list[SortKey]:
+        if need is not Need.KEYS:
+            return []
+        keys = [*scalars.sort_keys(_order(query)), *implied]
+        return [] if any(is_random(each.sql) for each in keys) else keys
+
+    def _common_table(self, table: plan.CommonTable) -> str:
+        relation = next(self._relations)
+        if table.is_recursive:
+            query = self._recursive(table, relation)
+        else:
+            query = self._query(table.query, Need.SORTED)
+            query = Query(f"SELECT * FROM ({query.sql})", query.fields)  # Never a recursive UNION.
+        self._common[table] = Query(relation, query.fields)
+        hint = {None: "", True: "MATERIALIZED ", False: "NOT MATERIALIZED "}[table.is_materialized]
+        return f"{relation} AS {hint}({query.sql})"
+
+    def _recursive(self, table: plan.CommonTable, relation: str) -> Query:
+        union = cast(plan.SetOperation, table.query.root)
+        start = self._query(union.operands[0])
+        fields = _named_like(start, self._typing.common_table(table))
+        self._common[table] = known = Query(relation, fields)
+        step = self._query(union.operands[1])
+        first, later = (self._context.projected(each, [x.type for x in fields]) for each in (start, step))
+        if union.operators[0] == "UNION" and any(each.type.descriptor.canonical for each in fields):
+            return Query(self._recursion_by_keys(known, first, later), fields)
+        return Query(f"{first} {union.operators[0]} {later}", fields)
+
+    def _recursion_by_keys(self, table: Query, start: str, step: str) -> str:
+        """Return a recursive UNION that also discards other spellings of the rows that it has."""
+        key, names = self._context.bindings.key, ", ".join(each.sql for each in table.fields)
+        new = [key(f"a.{each.sql}", each.type) for each in table.fields]
+        old = [key(f"b.{each.sql}", each.type) for each in table.fields]
+        same = " AND ".join(f"{a} IS NOT DISTINCT FROM {b}" for a, b in zip(new, old, strict=True))
+        distinct = f"SELECT DISTINCT ON ({', '.join(new)}) a.* FROM"
+        return (
+            f"({distinct} {start} AS a) UNION ALL "
+            f"({distinct} {step} AS a({names}) ANTI JOIN recurring.{table.sql} AS b ON {same})"
+        )
+
+    def _set_operation(self, operation: plan.SetOperation) -> Query:
+        queries = list(map(self._query, operation.operands))
+        fields = _named_like(queries[0], list(map(self._typing.of, operation.fields)))
+        sql, *others = (self._context.projected(each, [f.type for f in fields]) for each in queries)
+        for words, other, query in zip(operation.operators, others, queries[1:], strict=True):
+            operator = f" {words} "
+            if operator != " UNION ALL " and any(each.type.descriptor.canonical for each in fields):
+                sql = self._by_canonical_form(Query(f"({sql})", fields), operator, Query(other, query.fields))
+            else:
+                sql += operator + other
+        return Query(sql, fields)
+
+    def _by_canonical_form(self, left: Query, operator: str, right: Query) -> str:
+        """Return a set operation that compares canonical forms, and keeps a spelling of each row."""
+        kinds, canonical = [each.type for each in left.fields], self._context.bindings.key
+        distinct = f"SELECT DISTINCT ON ({', '.join(canonical(x.sql, x.type) for x in left.fields)}) * FROM"
+        if operator == " UNION ":
+            return f"({distinct} ({left.sql} UNION ALL {right.sql}))"
+        rows = operator.join(self._context.canonical(x.sql, x.fields, kinds) for x in (left, right))
+        same = " AND ".join(
+            f"a.{x.sql} IS NOT DISTINCT FROM {canonical('b.' + x.sql, x.type)}" for x in left.fields
+        )
+        return bounded(f"(SELECT b.* FROM ({rows}) AS a JOIN ({distinct} {left.sql}) AS b ON {same})")
+
+    def _values(self, values: plan.Values, need: Need) -> Query:
+        scalars = ScalarCompiler(self._context)
+        rows = [list(map(scalars.value, row)) for row in values.rows]
+        fields = [CompiledField.of(self._typing.of(each), self._column(each.name)) for each in values.fields]
+        kinds = [each.type for each in fields]
+        items = [", ".join(map(self._context.coerced, row, kinds)) for row in rows]
+        names, order = [each.sql for each in fields], []
+        if need is Need.KEYS:
+            items = [f"{each}, {position}" for position, each in enumerate(items)]
+            names.append(self._column("position"))
+            order.append(SortKey(names[-1]))
+        listed, alias = ", ".join(f"({x})" for x in items), f"{next(self._relations)}({', '.join(names)})"
+        return Query(f"SELECT * FROM (VALUES {listed}) AS {alias}", fields, order=order)
+
+    # The operators that become one SELECT.
+    def _select(self, query: plan.Query, need: Need, *, is_transparent: bool = False) -> Query:
+        """Compile a SELECT. The caller's filters can reach the tables of one that `is_transparent`."""
+        pipeline, input_need = query.pipeline, row_order.input_need(query, need)
+        source = self._joins(pipeline.source, input_need)
+        scalars, bindings = ScalarCompiler(self._context), self._context.bindings
+        scalars.names_lists = input_need is Need.KEYS and isinstance(pipeline.source, plan.OneRow)
+        if source.order:
+            scalars.input_order = dict.fromkeys(row_order.sensitive_calls(query), source.order)
+        sql, fields = self._select_list(query, scalars, is_transparent)
+        implied = _implied_order(query, source, scalars)
+        sorted_by = implied if need is Need.SORTED or pipeline.sort or pipeline.limit else []
+        rows = self._rows(query, source, scalars)
+        rest, grouped = self._after_groups(query, scalars, sorted_by), dict[str, str]()
+        # GROUP BY comes last, because it depends on the columns that the other clauses use.
+        if pipeline.aggregate and pipeline.aggregate.has_keys:
+            rows += f" GROUP BY {self._group(pipeline.aggregate.keys, source, scalars, grouped)}"
+        with bindings.grouping(bindings.grouped | grouped):
+            if grouped:
+                sql, fields = self._select_list(query, scalars, is_transparent)
+                rest = self._after_groups(query, scalars, sorted_by)
+            hidden, order = self._hidden(self._exported_order(query, scalars, implied, need))
+        sql += hidden + rows + rest
+        if scalars.has_checked_window_key:  # In all clauses, so that they still match GROUP BY.
+            sql = sql.replace(DUCKDB_FAILURE, _STABLE_FAILURE)
+        if query.is_nested and any(each.is_destructive for each in bindings.routines):
+            # DuckDB omits the calls of unused outputs. This condition uses all, and is always true.
+            used = f"length(CAST(hash({', '.join(each.sql for each in fields)}) AS VARCHAR)) > 0"
+            return Query(f"SELECT * FROM ({sql}) WHERE {used}", fields, order=order)
+        return Query(sql, fields, source.scans if is_transparent else (), order)
+
+    def _rows(self, query: plan.Query, source: FromItem, scalars: ScalarCompiler) -> str:
+        """Return the clauses FROM and WHERE."""
+        sql = source.sql and f" FROM {source.sql}"
+        if scalars.names_lists and scalars.unnested:
+            sql = f" FROM (SELECT {', '.join(f'{x} AS {name}' for x, name in scalars.unnested.items())})"
+        scalars.names_lists = False
+        conditions = []
+        if guard := self._context.guards.get(query):
+            conditions.append(guard)
+        if row_filter := query.pipeline.row_filter:
+            conditions.append(scalars.condition(row_filter.condition, source.scans))
+        return f"{sql} WHERE {' AND '.join(conditions)}" if conditions else sql
+
+    def _select_list(
+        self, query: plan.Query, scalars: ScalarCompiler, is_transparent: bool
+    ) -> tuple[str, list[CompiledField]]:
+        pipeline = query.pipeline
+        outputs = scalars.select(pipeline.outputs, _constant_keys(query))
+        fields = [
+            each._replace(sql=self._column(each.name), origin=each.origin if is_transparent else None)
+            for each in outputs
+        ]
+        sql = "SELECT "
+        if pipeline.distinct:
+            keys = ", ".join(self._key(scalars, each) for each in pipeline.distinct.keys)
+            if not keys and any(each.type.descriptor.canonical for each in outputs):
+                keys = ", ".join(self._compared(each, outputs) for each in outputs)
+            sql += f"DISTINCT ON ({keys}) " if keys else "DISTINCT "
+        if (guard := self._context.guards.get(query)) and pipeline.calls and not _has_group_keys(query):
+            # This query has a row even if the guard rejects all its input.
+            outputs = [each._replace(sql=f"CASE WHEN {guard} THEN {each.sql} END") for each in outputs]
+        sql += ", ".join(f"{a.sql} AS {b.sql}" for a, b in zip(outputs, fields, strict=True))
+        return sql, fields
+
+    def _after_groups(self, query: plan.Query, scalars: ScalarCompiler, implied: Sequence[SortKey]) -> str:
+        filters = {"HAVING": query.pipeline.group_filter, "QUALIFY": query.pipeline.window_filter}
+        sql = "".join(f" {word} {scalars.condition(x.condition)}" for word, x in filters.items() if x)
+        return sql + self._tail(query, scalars, implied)
+
+    def _key(self, scalars: ScalarCompiler, term: Expr) -> str:
+        """Compile an item of ORDER BY or DISTINCT ON."""
+        return self._compared(self._key_value(scalars, term), scalars.outputs)
+
+    def _compared(self, value: CompiledField, outputs: Sequence[CompiledField]) -> str:
+        """Return the canonical form of a key if it needs one, or else its output position if it has one."""
+        if value.type.descriptor.canonical and not is_random(value.sql):  # A copy would draw again.
+            return self._context.bindings.key(value.sql, value.type)
+        return next((str(n) for n, each in enumerate(outputs, 1) if each is value), _position(value, outputs))
+
+    def _key_value(self, scalars: ScalarCompiler, term: Expr) -> CompiledField:
+        if isinstance(term, plan.Reference) and isinstance(term.target, plan.Output):
+            return self._context.fields[term.target]
+        return scalars.value(term)
+
+    def _group(
+        self,
+        items: Sequence[Expr | plan.GroupingSet],
+        source: FromItem,
+        scalars: ScalarCompiler,
+        grouped: dict[str, str],
+    ) -> str:
+        """Compile GROUP BY, and add its entries of `Bindings.grouped` to `grouped`."""
+        plain: list[str] = []
+
+        def key(item: Expr | plan.GroupingSet) -> str:
+            if isinstance(item, plan.GroupingSet):
+                return f"{GROUPINGS[item.kind]}({', '.join(map(key, item.items))})"
+            value = self._key_value(scalars, item)
+            sql = self._compared(value, scalars.outputs)
+            if value.type.descriptor.canonical and not is_random(value.sql):
+                # The key is NULL in a grouping set that lacks it.
+                grouped[value.sql] = f"CASE WHEN {sql} IS NOT NULL THEN min({value.sql}) END"
+            else:
+                plain.append(value.sql)
+            return sql
+
+        keys = list(map(key, items))
+        replaced = set(grouped)
+        if replaced:
+            grouped.update((each, each) for each in plain)
+        if not keys:
+            return "ALL"
+        if any(each.startswith(("ROLLUP", "CUBE", "GROUPING")) for each in keys):
+            return ", ".join(keys)
+        # A primary key determines the other columns of its table.
+        for fields in source.tables:
+            origins = [(each.origin, each) for each in fields if each.origin]
+            for scan in dict.fromkeys(origin[0] for origin, _ in origins):
+                used = {
+                    name: _position(each, scalars.outputs)
+                    for (owner, name), each in origins
+                    if owner is scan and name in scan.used
+                }
+                spelled = {name for (owner, name), each in origins if owner is scan and each.sql in replaced}
+                if scan.schema.primary_key and all(
+                    used.get(name) in keys or name in spelled for name in scan.schema.primary_key
+                ):
+                    keys += (each for name, each in used.items() if name not in spelled)
+        return ", ".join(dict.fromkeys(keys))
+
+    def _tail(self, query: plan.Query, scalars: ScalarCompiler, implied: Sequence[SortKey]) -> str:
+        sql = order_by([*scalars.sort_keys(_order(query), partial(self._key, scalars)), *implied])
+        if (limit := query.pipeline.limit) is None:
+            return sql
+        if sql:  # Pages must not overlap where the keys tie.
+            sql += "".join(f", {n + 1} NULLS FIRST" for n in range(len(scalars.outputs)))
+        for word, term in (("LIMIT", limit.count), ("OFFSET", limit.offset)):
+            if term is not None:
+                sql += f" {word} {_count(scalars.value(term))}"
+        return sql
+
+    # Leaves and joins.
+    def _item(self, item: plan.Operator, need: Need) -> FromItem:
+        match item:
+            case plan.OneRow():
+                return FromItem()
+            case plan.Scan():
+                return self._scan(item)
+            case plan.SubqueryScan(view=TableSchema() as view):
+                return self._view(item, view, need)
+            case plan.SubqueryScan(common=plan.CommonTable() as table):
+                query = self._common[table]
+                if (
+                    need is Need.KEYS
+                    and not table.query.outer
+                    and row_order.is_ordered(table.query)
+                    and not table.is_recursive
+                ):
+                    query = self._numbered(Query(f"SELECT * FROM {query.sql}", query.fields))
+                    return self._aliased(f"({query.sql})", query.fields, item.fields, query.order)
+                return self._aliased(query.sql, query.fields, item.fields)
+            case plan.SubqueryScan():
+                query = self._query(item.query, need)
+                return self._aliased(
+                    "LATERAL " * item.is_lateral + f"({query.sql})", query.fields, item.fields, query.order
+                )
+            case plan.Series():
+                return self._series(item, need)
+        source = self._joins(item, need)
+        return source._replace(sql=f"({source.sql})")
+
+    def _scan(self, table: plan.Scan) -> FromItem:
+        schema = table.schema
+        if table.is_served:
+            self._session = self._context.session(table.session)
+        if (key := (schema.id, schema.name)) not in self._stored:
+            self._stored[key] = {name: self._column(name) for name in schema.column_names}
+        scan, stored = TableScan(schema), self._stored[key]
+        values = [
+            CompiledField.of(self._typing.of(field), stored[name], (scan, name))
+            for field, name in zip(table.fields, table.names, strict=True)
+        ]
+        self._positional.append((scan, table.names[: table.n_aliases]))
+        source = self._aliased(
+            f"t{len(self._fragments) + self._context.pushdown.add(scan)}", values, table.fields
+        )
+        return source._replace(scans=(scan,))
+
+    def _view(self, scan: plan.SubqueryScan, view: TableSchema, need: Need) -> FromItem:
+        query = scan.query
+        with naming_errors(view):
+            is_opaque = query in self._fragments or (need is Need.KEYS and row_order.is_ordered(query))
+            if not is_opaque and _only_filters(query):
+                inner = self._select(query, need, is_transparent=True)
+            else:
+                inner = self._query(query, need)
+            sql = f"({bounded(inner.sql)})"
+        source = self._aliased(sql, [inner.fields[at] for at in scan.positions], scan.fields, inner.order)
+        return source._replace(scans=inner.scans)
+
+    def _series(self, series: plan.Series, need: Need) -> FromItem:
+        bounds = list(map(ScalarCompiler(self._context).value, series.bounds))
+        value = CompiledField("", self._column(series.fields[0].name), DataType.INT64)
+        source = self._aliased(f"generate_series({', '.join(b.sql for b in bounds)})", [value], series.fields)
+        if need is Need.KEYS and not _is_long_series(bounds):
+            position = source.tables[0][0].sql
+            if len(bounds) == 3:
+                position = f"CAST({position} AS HUGEINT) * sign({bounds[2].sql})"
+            source = source._replace(order=[] if is_random(position) else [SortKey(position)])
+        return source._replace(sql=f"{source.sql}({value.sql})")
+
+    def _aliased(
+        self,
+        sql: str,
+        values: Sequence[CompiledField],
+        fields: Sequence[plan.Field],
+        order: Sequence[SortKey] = (),
+    ) -> FromItem:
+        """Name a relation, whose `values` become those of `fields`."""
+        relation = next(self._relations)
+        visible = {
+            x: CompiledField.of(self._typing.of(x), f"{relation}.{y.sql}", y.origin)
+            for x, y in zip(fields, values, strict=True)
+        }
+        self._context.fields.update(visible.items())
+        keys = [each._replace(sql=f"{relation}.{each.sql}") for each in order]
+        return FromItem(f"{sql} AS {relation}", (list(visible.values()),), order=keys)
+
+    def _joins(self, source: plan.Operator, need: Need) -> FromItem:
+        joins = []  # Iterative, since a chain may be hundreds long.
+        while isinstance(source, plan.Join):
+            joins.append(source)
+            source = source.left
+        left = self._item(source, need)
+        for join in reversed(joins):
+            if join.side == plan.COMMA:
+                left = left.joined(",", self._joins(join.right, need))
+                continue
+            if isinstance(join.left, plan.Join) and join.left.side == plan.COMMA:
+                left = left._replace(sql=f"({left.sql})")
+            left = self._join(join, left, self._item(join.right, need))
+        return left
+
+    def _join(self, join: plan.Join, left: FromItem, right: FromItem) -> FromItem:
+        side, fields = join.side, self._context.fields
+        both = left.joined(f" {side} JOIN", right)
+        # The condition removes no rows from the preserved side of an outer join.
+        filtered = {"INNER": both.scans, "LEFT": right.scans, "RIGHT": left.scans, "FULL": ()}[side]
+        condition = "TRUE" if join.on is None else ScalarCompiler(self._context).condition(join.on, filtered)
+        for each in join.merged:
+            column = self._typing.of(each.field)
+            listed = ", ".join(self._context.coerced(fields[x], column.type) for x in (each.left, each.right))
+            fields[each.field] = CompiledField.of(column, f"coalesce({listed})")
+        for scan in {"INNER": (), "FULL": both.scans}.get(side, filtered):
+            scan.is_nullable = True
+        return both._replace(sql=f"{both.sql} ON {condition}")
+
+
+def _implied_order(query: plan.Query, source: FromItem, scalars: ScalarCompiler) -> list[SortKey]:
+    """Return the keys that order a query's rows beyond its ORDER BY, once its outputs are compiled."""
+    if (source.order or scalars.names_lists) and row_order.passes_order(query):
+        return [*source.order, *scalars.element_order()]
+    pipeline = query.pipeline
+    if pipeline.sort and pipeline.limit and not (pipeline.distinct or _has_group_keys(query)):
+        return scalars.element_order()  # Ties would otherwise be broken by the values of the elements.
+    return []
+
+
+def _constant_keys(query: plan.Query) -> list[plan.Output]:
+    """Return the constant outputs that grouping sets name, unless ``grouping()`` must find a constant."""
+    if (groups := query.pipeline.aggregate) is None:
+        return []
+    keys = plan.group_keys(groups.sets)
+    named = [x.target for x in keys if isinstance(x, plan.Reference) and isinstance(x.target, plan.Output)]
+    constants = [each for each in named if not plan.operands([each.term])]
+    if not constants:
+        return []
+    tested = [term for each in groups.calls if each.name == "grouping" for term in each.arguments]
+    return constants if all(plan.operands([each]) for each in tested) else []
+
+
+def _is_long_series(bounds: Sequence[CompiledField]) -> bool:
+    start, stop, step, *_ = [*(each.constant for each in bounds), 1]
+    if isinstance(start, int) and isinstance(stop, int) and isinstance(step, int):
+        return abs(stop - start) > _SORTED_SERIES_MAX * abs(step)
+    return False
+
+
+def _order(query: plan.Query) -> Sequence[Ordering]:
+    return query.pipeline.sort.keys if query.pipeline.sort else ()
+
+
+def _has_group_keys(query: plan.Query) -> bool:
+    return query.pipeline.aggregate is not None and query.pipeline.aggregate.has_keys
+
+
+def _named_like(first: Query, columns: Sequence[TypedColumn]) -> list[CompiledField]:
+    """Return the columns of a set operation, which have the generated names of its first operand."""
+    return [CompiledField.of(column, each.sql) for column, each in zip(columns, first.fields, strict=True)]
+
+
+def _count(value: CompiledField) -> str:
+    return str(min(value.constant, _ROWS_MAX)) if isinstance(value.constant, int) else value.sql
+
+
+def _only_filters(query: plan.Query) -> bool:
+    """Return whether a query only joins, filters and projects."""
+    # An aggregate in a subquery can belong to this query.
+    inner = walk.queries_in(each.term for each in query.pipeline.outputs)
+    has_aggregate = any(isinstance(x, plan.Aggregation) for each in inner for x in each.operands)
+    return query.pipeline.only_filters and not has_aggregate
+
+
+def _position(value: CompiledField, outputs: Sequence[CompiledField]) -> str:
+    return next((str(n) for n, each in enumerate(outputs, 1) if each.sql == value.sql), value.sql)

@@ -1,0 +1,259 @@
+"""Runs compiled queries in the process's DuckDB instance, which has no file or network access.
+
+A query sees only its extracts, the rows fetched from storage, as Arrow tables. Operators that DuckDB lacks
+are Python functions that call the engine's evaluator (`terms.Callback`).
+"""
+
+from __future__ import annotations
+
+import inspect
+import os
+import re
+import threading
+import time
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from crescando.client.data.answer import Answer
+from crescando.client.data.columns import null_column
+from crescando.client.futures.promise import fork_safe_lock
+from crescando.engine.statement.functions import Cause
+from crescando.engine.statement.row_errors import read_failed
+from crescando.engine.statement.shape import Column
+from crescando.errors import ConfigError, CrescandoError, ReadCancelledError, ReadFailedError, StatementError
+from crescando.query.execute.analytic import lists, routines
+from crescando.query.execute.analytic.admission import OUT_OF_MEMORY, Admission
+from crescando.query.execute.analytic.callbacks import evaluate_callback
+from crescando.query.execute.analytic.cancellation import Cancellation
+from crescando.query.execute.analytic.compiler import Program
+from crescando.query.execute.analytic.connections import ConnectionPool, reuse_key
+from crescando.query.execute.analytic.exchange import column_of, table_of
+from crescando.query.execute.analytic.extracts import Pages
+from crescando.query.execute.analytic.sums import HELPERS
+from crescando.query.execute.analytic.terms import Callback, sql_type
+from crescando.types import Position
+
+_CONFIG: dict[str, Any] = {
+    "enable_external_access": False,
+    "autoinstall_known_extensions": False,
+    "autoload_known_extensions": False,
+    "allow_community_extensions": False,
+    "allow_persistent_secrets": False,
+    "python_enable_replacements": False,
+    "temp_directory": "",
+    "ieee_floating_point_ops": False,  # Makes division by zero an error for floats too.
+    "arrow_large_buffer_size": True,
+}
+
+MEMORY_VARIABLE = "CRESCANDO_QUERY_MEMORY"
+_SIZE = re.compile(r"(?ai)[1-9]\d{0,5}(\.\d+)? ?[MGT]i?B")
+
+_BATCH_ROWS = 1 << 14
+
+_COLUMN = re.compile(r'\b(?:r\d+"?\."?)?c(\d+)\b')
+
+_INTERRUPT_S = 0.005
+_STOP_S = 2.0
+"""How long cancellation waits for DuckDB to stop."""
+
+_CALLBACK_ERROR = re.compile(r"[\w ]+ Error: Python exception [\w ]+: ReadFailedError: (.*) in (\S+)")
+_MESSAGES = (
+    (f"Invalid Input Error: ({Cause.FLOAT_RANGE.message})", "22003", r"\1"),
+    (f"Conversion Error: Could not convert string '({Cause.FLOAT_RANGE.message})' to FLOAT", "22003", r"\1"),
+    (r"(?i)[\w ]+ Error: division by zero", "22012", "division by zero"),
+    (r"Conversion Error: (Could not convert string.*?)( when casting from source.*)?$", "22P02", r"\1"),
+    (r"(Out of Range|Conversion) Error: (.*?)( when casting from source.*)?$", "22003", r"overflow: \2"),
+    (
+        r"[\w ]+ Error: More than one row returned",
+        "21000",
+        "a subquery used as a value returned more than one row",
+    ),
+    (
+        r"Invalid Input Error: ((?:missing|invalid|unexpected|bad|no argument|trailing) .*)",
+        "2201B",
+        r"invalid or unsupported regular expression: \1",
+    ),
+    (r"[\w ]+ Error: interval cannot be 0", "22023", "step size cannot equal zero"),
+    (r"Binder Error: (Nested )?UNNEST", "0A000", "a set-returning function is not supported in this place"),
+    (r"Binder Error: ((window function calls|[\w ]+ clause cannot contain window) .*)", "42P20", r"\1"),
+    (r"Binder Error: ([^']*(GROUP BY|aggregate function calls|contain aggregates).*)", "42803", r"\1"),
+    (r"Binder Error: (aggregate functions are not allowed .*)", "42803", r"\1"),
+    (r"\w+ Error: ((RANGE frames must|window functions are not allowed) .*)", "42P20", r"\1"),
+    (r"Binder Error: (The combining JOIN type must .*)", "42P10", r"\1"),
+    (r"(.*? Error: )?(.*)", None, r"\2"),
+)
+"""DuckDB's errors have no codes. The first match gives one, and drops hints at unavailable settings.
+
+Each pattern matches from the start of the message and not past a quote, so that no value can select it.
+"""
+
+_lock = fork_safe_lock()
+_instances: dict[int, Database] = {}
+"""By process id: a forked child must neither use nor destroy an instance whose threads it lacks."""
+
+
+def database() -> Database:
+    """Return the instance; raise `StatementError` if DuckDB is not installed."""
+    with _lock:
+        if os.getpid() not in _instances:
+            _instances[os.getpid()] = Database()
+        return _instances[os.getpid()]
+
+
+def _memory_config() -> dict[str, str]:
+    size = os.environ.get(MEMORY_VARIABLE)
+    if size and not _SIZE.fullmatch(size):
+        raise ConfigError(f"{MEMORY_VARIABLE} is {size!r}; set it to a size such as 512MiB or 4GB")
+    return {"memory_limit": size} if size else {}
+
+
+class Database:
+    """An empty in-memory database. Each running query has its own connection, which holds its inputs."""
+
+    def __init__(self) -> None:
+        needed = "joins, subqueries, window functions and similar queries need DuckDB 2.0 or newer"
+        fix = "run: pip install 'duckdb>=2'"
+        try:
+            import duckdb
+        except ImportError:
+            raise StatementError(f"{needed}, which is not installed; {fix}", sqlstate="0A000") from None
+        if int(duckdb.__version__.split(".")[0]) < 2:  # Division by zero must be an error.
+            raise StatementError(f"{needed}, not {duckdb.__version__}; {fix}", sqlstate="0A000")
+        self._duckdb = duckdb
+        self._callbacks: set[Callback] = set()
+        self.root: Any = duckdb.connect(config=_CONFIG | _memory_config())
+        self._admission, self._connections = Admission(), ConnectionPool(self.root, _lock)
+        self._limit, self._limit_bytes = self.root.execute(
+            "SELECT current_setting('memory_limit') AS size, parse_formatted_bytes(size)"
+        ).fetchall()[0]
+        for name, helper in HELPERS.items():
+            *arguments, result = map(self.root.sqltype, (*helper.arguments, helper.result))
+            options: dict[str, Any] = {"type": "arrow", "null_handling": helper.null_handling}
+            self.root.create_function(name, helper.body, [*arguments], result, **options)
+        *arguments, result = map(self.root.sqltype, ("BIGINT", "VARCHAR[]", "VARCHAR"))
+        for is_volatile, name in routines.NAMES.items():
+            options = {"null_handling": "special", "side_effects": is_volatile}
+            self.root.create_function(name, routines.dispatch, [*arguments], result, **options)
+        self.root.execute("SET disabled_filesystems = 'LocalFileSystem'; SET lock_configuration = true")
+
+    def run(self, program: Program, tables: list[Pages], cancellation: Cancellation) -> list[Column]:
+        """Run a query over the pages of its extracts and return the result columns."""
+        result = self._admission.run(
+            partial(self._execute, program, tables, cancellation),
+            cancellation,
+            is_repeatable=program.is_repeatable,
+            is_exempt=bool(program.bindings.routines or program.session),
+        )
+        return list(map(column_of, result.columns, (field.type for field in program.fields)))
+
+    def _execute(self, program: Program, tables: list[Pages], cancellation: Cancellation) -> Any:
+        with _lock:
+            for callback in program.bindings.callbacks - self._callbacks:
+                self._register(callback)
+        inputs = []
+        for names, pages in zip(program.inputs, tables, strict=True):
+            cancellation.check()
+            inputs.append(table_of(names, pages))
+        has_fragments = len(program.inputs) > len(program.extracts)
+        key = reuse_key(program.sql, inputs) if has_fragments else None
+        with self._connections.connection(program.sql, key) as connection:
+            ended = threading.Event()
+            ended.set()
+            with cancellation.calling(partial(_interrupt, connection.cursor, ended)):
+                try:
+                    ended.clear()
+                    cancellation.check()
+                    result = self._fetch(connection.relation(inputs, program.parameters))
+                except (self._duckdb.Error, OSError) as error:  # Arrow's reader raises the latter.
+                    cancellation.check()
+                    raise self._translated(error, program) from error
+                finally:
+                    ended.set()
+            cancellation.check()  # A late interrupt must not reach the connection's next query.
+            return result
+
+    def _fetch(self, relation: Any) -> Any:
+        """Return a result as an Arrow table, whose size DuckDB's own limit does not cover."""
+        import pyarrow as pa
+
+        batches, size = [], 0
+        with relation.to_arrow_reader(_BATCH_ROWS) as reader:
+            for batch in reader:
+                batches.append(batch)
+                size += batch.get_total_buffer_size()
+                if size > self._limit_bytes:
+                    batches.clear()  # The traceback would keep them.
+                    raise self._out_of_memory()
+            return pa.Table.from_batches(batches, reader.schema)
+
+    def _out_of_memory(self) -> ReadFailedError:
+        return ReadFailedError(
+            f"the query needs more memory than the client's limit of {self._limit}; "
+            f"select fewer rows or columns, or raise {MEMORY_VARIABLE}",
+            sqlstate=OUT_OF_MEMORY,
+        )
+
+    def check(self, program: Program) -> None:
+        """Raise the errors that DuckDB finds before it evaluates any row."""
+        tables = [
+            [Answer.of(Position(0), x.columns, [null_column(x.schema.column(c), 0) for c in x.columns])]
+            for x in program.extracts
+        ]
+        self.run(program._replace(sql=f"SELECT * FROM ({program.sql}) LIMIT 0"), tables, Cancellation())
+
+    def _register(self, callback: Callback) -> None:
+        def function(*arrays: Any) -> Any:
+            return evaluate_callback(callback, arrays)
+
+        # DuckDB takes the number of arguments from the signature.
+        function.__signature__ = inspect.Signature(  # type: ignore[attr-defined]
+            [
+                inspect.Parameter(f"a{n}", inspect.Parameter.POSITIONAL_ONLY)
+                for n in range(len(callback.arguments))
+            ]
+        )
+        *arguments, result = (
+            self.root.sqltype(sql_type(each)) for each in (*callback.arguments, callback.result)
+        )
+        if callback.op == lists.TO_LIST:
+            result = self.root.list_type(result)
+        elif callback.op in lists.OPERATORS:
+            arguments = list(map(self.root.list_type, arguments))
+        self.root.create_function(
+            callback.name, function, arguments, result, type="arrow", null_handling="special"
+        )
+        self._callbacks.add(callback)
+
+    def _translated(self, error: Exception, program: Program) -> CrescandoError:
+        duckdb, line = self._duckdb, str(error).partition("\n")[0]
+        if line.startswith("Out of Memory"):
+            return self._out_of_memory()
+        # DuckDB's own exit handler interrupts the queries that are still running.
+        if isinstance(error, duckdb.InterruptException) or line.startswith("INTERRUPT"):
+            return ReadCancelledError("the query was cancelled")
+        for call in program.bindings.routines.values():
+            if call.failure and f"routine {id(call)} failed" in line:
+                return call.failure
+        if found := _CALLBACK_ERROR.match(line):
+            return read_failed(found[1], f" in {found[2]}")
+        sqlstate, message = next(
+            (code, found.expand(new)) for old, code, new in _MESSAGES if (found := re.match(old, line))
+        )
+        if isinstance(error, (duckdb.BinderException, duckdb.ParserException, duckdb.NotSupportedError)):
+            message = _COLUMN.sub(lambda found: program.names[int(found[1])], message)
+            return StatementError(message, sqlstate=sqlstate)
+        if line.startswith(("FATAL", "INTERNAL")):
+            _instances.pop(os.getpid(), None)  # DuckDB may have invalidated the instance.
+        return ReadFailedError(message, sqlstate=sqlstate)
+
+
+def _interrupt(connection: Any, ended: threading.Event) -> None:
+    """Interrupt repeatedly, because DuckDB ignores an interrupt that precedes the start of a query."""
+    import duckdb
+
+    end_s = time.monotonic() + _STOP_S
+    with suppress(duckdb.ConnectionException):
+        while not ended.is_set() and time.monotonic() < end_s:
+            connection.interrupt()
+            ended.wait(_INTERRUPT_S)

@@ -1,0 +1,172 @@
+"""Fetches a DuckDB query's *extracts*: the rows and columns that it needs of each table, from one state.
+
+One table is fetched by an ordinary read. Several tables, or a read that is too large, use a pin: filtered
+tables are read first, and the join keys of a small one filter the tables after it.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+from crescando.catalog.names import DATABASE
+from crescando.client.binder.arguments import read_template
+from crescando.client.bulk.pin import pin, read_pinned
+from crescando.client.data.answer import Answer
+from crescando.client.data.columns import column_from_list
+from crescando.client.execution.dispatcher import Catalog, Dispatcher
+from crescando.client.execution.handles import read_together
+from crescando.client.execution.merge import rows_answer
+from crescando.client.expressions.expression import ColumnName, Expr, connect
+from crescando.engine.statement.shape import Column
+from crescando.errors import CrescandoError, ReadFailedError, ReadLostError
+from crescando.protocol.requests import ReadOutcome, Request, SchemaChanged
+from crescando.query.execute.analytic.cancellation import Cancellation
+from crescando.query.execute.analytic.system_tables import session_columns
+from crescando.query.execute.plans import Binding
+from crescando.schema import TableSchema
+from crescando.sql.information_schema import TABLES, rows_of
+from crescando.sql.routines import SystemSession
+from crescando.types import Position
+
+LEASE_S = 60.0
+"""Reading renews the lease, so it only bounds how long the pin of a failed client remains."""
+
+KEYS_MAX, KEY_BYTES_MAX = 4096, 1 << 18
+"""The size up to which the join keys of an extract filter the extracts that are read after it."""
+
+Pages = list[Answer]
+"""The rows of one extract; there is at least one page."""
+
+
+class KeptPages(list[Answer]):
+    """Pages that several queries share, with the Arrow table that the first of them makes."""
+
+    def __init__(self, pages: Iterable[Answer], arrow: list[Any] | None = None) -> None:
+        super().__init__(pages)
+        self.arrow = [] if arrow is None else arrow
+
+    def at(self, position: Position) -> KeptPages:
+        """Return the same rows as of a later log position."""
+        return KeptPages((Answer.of(position, each.names, each._columns) for each in self), self.arrow)
+
+
+def system_columns(
+    schema: TableSchema,
+    names: Sequence[str],
+    catalog: Catalog,
+    session: SystemSession | None = None,
+    where: Expr | None = None,
+) -> list[Column]:
+    """Return columns of a system table, whose rows exist only in the client."""
+    own = schema.name.partition(".")[2]
+    if session and schema is not TABLES.get(own):
+        return session_columns(session, schema, names, where)
+    rows = rows_of(
+        own,
+        {name: x for name, x in catalog.items() if x.namespace.database == DATABASE and not x.temporary_of},
+    )
+    return [column_from_list([row.get(name) for row in rows], schema.column(name)) for name in names]
+
+
+@dataclass(frozen=True, eq=False)
+class TableExtract:
+    """Columns of the rows of a table that satisfy a predicate, which cannot fail."""
+
+    schema: TableSchema
+    columns: tuple[str, ...]
+    where: Expr | None
+    partners: tuple[tuple[str, str, str], ...] = ()
+    """Each column that must equal a column of another extract, with that one's table and name."""
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether it always has all rows."""
+        return self.where is None and not self.partners
+
+    def restricted(self, known: Mapping[str, Pages]) -> Expr | None:
+        """Return the predicate, restricted to the join keys of the small extracts among `known`."""
+        tests = [] if self.where is None else [self.where]
+        for column, table, name in self.partners:
+            if table in known and sum(map(len, known[table])) <= KEYS_MAX:
+                keys = {key for page in known[table] for key in page.column(name)}
+                if sum(len(key) for key in keys if isinstance(key, (str, bytes))) > KEY_BYTES_MAX:
+                    continue
+                tests.append(ColumnName(column).isin(keys - {None}))
+        return connect("and", *tests) if tests else None
+
+    def request(self, home: Dispatcher) -> Request:
+        """Return its read, which any schema change makes stale."""
+        binding = Binding(
+            home, read_template(self.columns, self.where, self.schema.column_names), self.schema
+        )
+        binding.is_for_one_version = True
+        return binding.request(())
+
+    def check(self, schema: TableSchema) -> None:
+        """Raise `SchemaChanged` unless the table was read with the schema that the query assumes."""
+        if schema != self.schema:
+            raise SchemaChanged
+
+    def __str__(self) -> str:
+        where = "" if self.where is None else f" where {self.where!r}"
+        return f"scan {self.schema.name} ({', '.join(self.columns)}){where}"
+
+
+@dataclass(frozen=True)
+class ExtractFetch:
+    """The extracts of one query. `Dispatcher.fetch_tables` chooses how they are read."""
+
+    extracts: Sequence[TableExtract]
+    end_s: float
+    cancellation: Cancellation
+
+    def at_one_position(self, dispatcher: Dispatcher) -> list[Pages]:
+        """Use an ordinary read, which shares a scan, if one suffices; otherwise a pinned snapshot."""
+        if len(self.extracts) == 1:
+            # The predicate cannot fail, so a failed read has exceeded a size limit.
+            with suppress(ReadFailedError, ReadLostError):
+                return self.by_reads(dispatcher)
+        return self._by_pin(dispatcher)
+
+    def by_reads(self, dispatcher: Dispatcher) -> list[Pages]:
+        """Use one ordinary read per table, at consecutive log positions."""
+        left_s, handle = self.left_s(), read_together(dispatcher, self.requests(dispatcher.home))
+        with self.cancellation.calling(handle.cancel):
+            return self.pages(handle.only_result(left_s))
+
+    def requests(self, home: Dispatcher) -> list[Request]:
+        """Return the read of each extract."""
+        return [each.request(home) for each in self.extracts]
+
+    @staticmethod
+    def pages(outcomes: Sequence[ReadOutcome]) -> list[Pages]:
+        """Return the outcomes of `requests` as pages."""
+        return [[rows_answer()(outcome)] for outcome in outcomes]
+
+    def _by_pin(self, dispatcher: Dispatcher) -> list[Pages]:
+        pinned = pin(dispatcher, [extract.schema.name for extract in self.extracts], LEASE_S, self.left_s())
+        try:
+            tables: dict[str, Pages] = {}
+            for extract in sorted(self.extracts, key=lambda each: each.where is None):
+                extract.check(pinned.ticket.schema(extract.schema.name))
+                where, pages = extract.restricted(tables), []
+                for part in pinned.parts(extract.schema.name, 1):
+                    for page in read_pinned(
+                        dispatcher, pinned.ticket, part, extract.columns, where, (), self.left_s()
+                    ):
+                        self.cancellation.check()
+                        pages.append(page)
+                tables[extract.schema.name] = pages
+            return [tables[extract.schema.name] for extract in self.extracts]
+        finally:
+            with suppress(CrescandoError):  # The lease ends it too.
+                pinned.close(timeout_s=0)
+
+    def left_s(self) -> float:
+        """Return the time until the deadline, or raise if the query has been cancelled."""
+        self.cancellation.check()
+        return max(0.0, self.end_s - time.monotonic())

@@ -1,0 +1,251 @@
+"""Runs one query in DuckDB, for `select.plan_query`: compiles it, fetches its tables' rows and executes it.
+
+The work runs in its own thread while the caller waits, so that a timeout or cancellation can interrupt it.
+"""
+
+from __future__ import annotations
+
+import atexit
+import os
+import threading
+import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future, wait
+from contextlib import suppress
+from functools import partial
+from typing import Any, TypeVar
+
+from crescando.client.binder.template import Params
+from crescando.client.data.answer import Answer
+from crescando.client.execution.dispatcher import Catalog, Dispatcher
+from crescando.client.execution.handles import ControlHandle
+from crescando.client.expressions.parameters import bindings
+from crescando.client.futures.waiting import checked_timeout
+from crescando.client.futures.workers import WorkerPool
+from crescando.client.prepared import SCHEMA_ERRORS
+from crescando.errors import (
+    DeadlineError,
+    OperationError,
+    ReadCancelledError,
+    ReadFailedError,
+    SnapshotExpiredError,
+    StatementError,
+    TableChangedError,
+)
+from crescando.protocol.requests import SchemaChanged
+from crescando.query.execute.analytic.cancellation import Cancellation
+from crescando.query.execute.analytic.compiler import Program, QueryCompiler
+from crescando.query.execute.analytic.database import database
+from crescando.query.execute.analytic.extracts import ExtractFetch, TableExtract, system_columns
+from crescando.query.execute.analytic.programs import Programs
+from crescando.query.execute.analytic.shared_extracts import SharedExtracts
+from crescando.query.execute.running import PlannedFor, verified
+from crescando.query.logical import walk
+from crescando.query.logical.plan import Query
+from crescando.query.sequence_functions import FUNCTIONS_KEY, SequenceFunctions
+from crescando.sql.clock import carried
+from crescando.sql.information_schema import is_system_table
+from crescando.sql.routines import is_urgent
+from crescando.types import Position
+
+T = TypeVar("T")
+
+_ROW_ERRORS = "21", "22"
+"""The SQLSTATE classes of errors that depend on a row."""
+
+_URGENT_S = 1.0
+"""How long an urgent query waits for the current catalog before it uses the cached one."""
+
+
+class _QueryThreads:
+    """The threads that run queries. The interpreter must not exit while one of them is inside DuckDB."""
+
+    def __init__(self) -> None:
+        self._running: dict[Future[Answer], Cancellation] = {}
+        self._is_exiting = False
+        atexit.register(self._stop)
+        if hasattr(os, "register_at_fork"):
+            os.register_at_fork(after_in_child=self._running.clear)
+
+    def start(self, function: Callable[[], Answer], cancellation: Cancellation) -> Future[Answer]:
+        outcome: Future[Answer] = Future()
+        self._running[outcome] = cancellation
+        outcome.add_done_callback(self._running.pop)
+        if self._is_exiting and threading.current_thread().daemon:
+            outcome.set_exception(
+                ReadCancelledError("the query was cancelled, because the program is ending")
+            )
+        else:
+            WorkerPool(1, "crescando-query", is_daemon=True).submit(outcome, carried(function))
+        return outcome
+
+    def _stop(self) -> None:
+        """Cancel the remaining queries; only daemon threads can still be waiting for them."""
+        self._is_exiting = True
+        running = self._running.copy()
+        for cancellation in running.values():
+            cancellation.cancel()
+        # An interrupt in `start` can leave a query without a thread, which would never end.
+        wait([outcome for outcome in running if not outcome.cancel()])
+
+
+_threads = _QueryThreads()
+
+
+def _given_rows(query: Query, program: Program, position: Position) -> dict[TableExtract, list[Answer]]:
+    """Return the extracts of the relations that carry their own rows."""
+    given = {each.schema.name: each.rows for each in walk.scans(query)}
+    return {
+        each: [Answer.of(position, each.columns, [rows[name] for name in each.columns])]
+        for each in program.extracts
+        if (rows := given.get(each.schema.name))
+    }
+
+
+def run_interruptibly(
+    compute: Callable[[Cancellation], Answer], seconds: float, cancellation: Cancellation
+) -> Answer:
+    """Call `compute` in a thread. A timeout, `cancellation` or `KeyboardInterrupt` cancels its argument."""
+    end_s, worker, woken = time.monotonic() + seconds, Cancellation(), threading.Event()
+    late = f"the query did not complete within {seconds:g} s and was cancelled"
+    # DuckDB has no timeout, and would report a signal during a Python function as a failed query.
+    try:
+        outcome = _threads.start(partial(compute, worker), worker)
+        outcome.add_done_callback(lambda _: woken.set())
+        with cancellation.calling(woken.set):
+            if not woken.wait(seconds):
+                raise DeadlineError(late)
+        cancellation.check()
+        return outcome.result()
+    except SnapshotExpiredError:
+        # An extract gives up on its storage processes at the same deadline.
+        if time.monotonic() >= end_s:
+            raise DeadlineError(late) from None
+        raise
+    finally:
+        worker.cancel()
+
+
+def _guarded_on_error(use: Callable[[Program], T], program: Program, guarded: Callable[[], Program]) -> T:
+    """Use a program. If a row fails, which a guard might have excluded, use the one with guards."""
+    try:
+        return use(program)
+    except ReadFailedError as error:
+        if program.is_repeatable and (error.sqlstate or "").startswith(_ROW_ERRORS):
+            with suppress(StatementError):  # DuckDB does not accept every guard inside a subquery.
+                if (second := guarded()).sql != program.sql:
+                    return use(second)
+        raise
+
+
+class AnalyticQuery:
+    """A query for DuckDB, given its plan for `catalog`.
+
+    `keys` are its parameters, and `rebind` returns its plan for another catalog.
+    """
+
+    def __init__(
+        self, query: Query, catalog: Catalog, keys: Sequence[int | str], rebind: Callable[[Catalog], Query]
+    ) -> None:
+        self._bound, self._keys, self._rebind = (query, catalog), keys, rebind
+        self._programs: Programs | None = None
+
+    def run(
+        self,
+        dispatcher: Dispatcher,
+        params: Params,
+        timeout_s: float | None,
+        cancellation: Cancellation | None = None,
+        planned_for: PlannedFor | None = None,
+    ) -> Answer:
+        """Return the result. A timeout, `cancellation` or `KeyboardInterrupt` stops the query."""
+        dispatcher.check_usable()
+        seconds = checked_timeout(timeout_s, dispatcher.timeout_s)
+
+        def execute(worker: Cancellation, end_s: float, program: Program) -> Answer:
+            duck = database()
+            stored = [each for each in program.extracts if not is_system_table(each.schema)]
+            fetch, fetched = ExtractFetch(stored, end_s, worker), []
+            if stored and dispatcher.home is dispatcher:
+                fetched = SharedExtracts.of(dispatcher).fetch(dispatcher, fetch)
+            elif stored:
+                fetched = dispatcher.fetch_tables(fetch)
+            dispatcher.after_reads()
+            position, known = (
+                fetched[0][0].position if fetched else Position(0),
+                dict(zip(stored, fetched, strict=True)),
+            )
+            if len(stored) < len(program.extracts):
+                known.update(_given_rows(self._bound[0], program, position))
+            catalog = dispatcher.backend.catalog()
+            pages = [
+                known.get(x)
+                or [
+                    Answer.of(
+                        position,
+                        x.columns,
+                        system_columns(x.schema, x.columns, catalog, program.session, x.where),
+                    )
+                ]
+                for x in program.extracts
+            ]
+            names = tuple(field.name for field in program.fields)
+            return Answer.of(position, names, duck.run(program, pages, worker))
+
+        def compute(worker: Cancellation) -> Answer:
+            use = partial(execute, worker, time.monotonic() + seconds)
+            return self._compiled(dispatcher, params, worker, seconds, use, planned_for)
+
+        return run_interruptibly(compute, seconds, cancellation or Cancellation())
+
+    def explain(self, dispatcher: Dispatcher, params: Params) -> list[str]:
+        """Describe the extracts and the query that DuckDB would run."""
+
+        def lines(program: Program) -> list[str]:
+            extracts = [f"  t{n}: {extract}" for n, extract in enumerate(program.extracts)]
+            return ["DuckDB over extracts at one log position", *extracts, f"  query: {program.sql}"]
+
+        return self._compiled(dispatcher, params, Cancellation(), dispatcher.timeout_s, lines)
+
+    def _compiled(
+        self,
+        dispatcher: Dispatcher,
+        params: Params,
+        cancellation: Cancellation,
+        seconds: float,
+        use: Callable[[Program], T],
+        planned_for: PlannedFor | None = None,
+    ) -> T:
+        """Compile and use the query; start again if a table changes in between."""
+        functions: Any = SequenceFunctions(dispatcher, seconds, cancellation.check)
+        values = {**bindings(self._keys, params), FUNCTIONS_KEY: functions}
+
+        def current() -> Catalog:
+            refreshing = ControlHandle(dispatcher, dispatcher.backend.refresh_catalog(), len, "the catalog")
+            if is_urgent(params, planned_for):
+                with suppress(OperationError):
+                    refreshing.result(_URGENT_S)
+            else:
+                refreshing.result(seconds)
+            return verified(dispatcher.catalog(), planned_for)
+
+        def guarded(query: Query) -> Program:
+            return QueryCompiler(values, cancellation, uses_guards=True).program(query)
+
+        # Reading would not reveal an added column, which can change what a name or ``*`` means.
+        catalog = current()
+        while True:
+            query, known = self._bound
+            if catalog is not known:
+                query = query if catalog == known else self._rebind(catalog)
+                self._bound = query, catalog
+            programs = self._programs
+            if programs is None or programs.root is not query:
+                programs = self._programs = Programs(query, walk.queries(query))
+            program = programs.get(values, cancellation)
+            try:
+                return _guarded_on_error(use, program, partial(guarded, query))
+            except (*SCHEMA_ERRORS, SchemaChanged, TableChangedError) as error:
+                known, catalog = catalog, current()
+                if catalog == known and not isinstance(error, SchemaChanged | TableChangedError):
+                    raise

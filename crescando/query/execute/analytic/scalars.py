@@ -1,0 +1,434 @@
+"""Compiles typed expressions, including their subqueries, aggregates and window functions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Sequence
+from dataclasses import dataclass, field
+from typing import Any, cast
+
+from crescando.client.expressions.draws import DRAWS
+from crescando.client.expressions.exact import compared
+from crescando.client.expressions.expression import (
+    Call,
+    ColumnName,
+    Expr,
+    Literal,
+    Ordering,
+    references,
+)
+from crescando.client.expressions.interval import UNITS, parts_of, steps_of
+from crescando.client.expressions.parameters import UNBOUND
+from crescando.datatypes.arrays import array_type
+from crescando.engine.functions.floats import DUCKDB_FAILURE
+from crescando.engine.statement.shape import Apply
+from crescando.query.execute.analytic import lists
+from crescando.query.execute.analytic.aggregates import checked_sum, corrected, wide_sum
+from crescando.query.execute.analytic.draws import Draws, is_random
+from crescando.query.execute.analytic.fields import CompiledField, Query, SortKey, order_by
+from crescando.query.execute.analytic.guards import subquery_guards
+from crescando.query.execute.analytic.pushdown import Pushdown, TableScan
+from crescando.query.execute.analytic.row_order import Need
+from crescando.query.execute.analytic.terms import Bindings, Callback, TermWriter, bounded, can_fail, sql_type
+from crescando.query.logical import plan, walk
+from crescando.query.sequence_functions import (
+    FUNCTIONS_KEY,
+)
+from crescando.query.typer import Typing
+from crescando.query.typer.columns import typed_constant
+from crescando.query.typer.expressions import TypedExpression, constant_of
+from crescando.schema import DIGITS_MAX, DataType
+from crescando.sql.aggregates import (
+    AGGREGATES,
+    SIGNATURES,
+)
+from crescando.sql.constant import Constant
+
+_BOOL, _INT, _FLOAT, _STRING = DataType.BOOL, DataType.INT64, DataType.FLOAT64, DataType.STRING
+
+_RENAMED = {"every": "bool_and"}
+
+FUNCTIONS = frozenset({*SIGNATURES, "generate_series", "unnest"}) - AGGREGATES
+"""The functions that need DuckDB."""
+
+_INTERVALS = {"add_months": "to_months", "date_add": "to_days", "add_micros": "to_microseconds"}
+
+_Operands = dict[plan.Operand, CompiledField]
+
+
+@dataclass
+class CompileContext:
+    """What all expressions of a statement share."""
+
+    typing: Typing
+    pushdown: Pushdown
+    query: Callable[[plan.Query, Need], Query]
+    bindings: Bindings = field(default_factory=Bindings)
+    draws: Draws = field(default_factory=Draws)
+    fields: dict[plan.Field | plan.Output, CompiledField] = field(default_factory=dict)
+    """The columns and outputs that have been compiled."""
+    uses_guards: bool = False
+    guards: dict[plan.Query, str] = field(default_factory=dict)
+    """For each guarded subquery that is being compiled, the condition on the outer row."""
+
+    def session(self, parameter: int | str | None) -> Any:
+        """Return the `SystemSession` of a routine or relation, if it has one."""
+        return None if parameter is None else self.typing.values[parameter]
+
+    def grouped(self, value: CompiledField) -> CompiledField:
+        """Apply `Bindings.grouped` to a column."""
+        sql = self.bindings.grouped.get(value.sql)
+        return value._replace(sql=sql) if sql else value
+
+    def canonical(self, rows: str, fields: Sequence[CompiledField], kinds: Sequence[DataType]) -> str:
+        """Return a query in parentheses with the comparison key of each column."""
+        if not any(kind.descriptor.canonical for kind in kinds):
+            return rows
+        items = (f"{self.bindings.key(x.sql, y)} AS {x.sql}" for x, y in zip(fields, kinds, strict=True))
+        return f"(SELECT {', '.join(items)} FROM {rows})"
+
+    def coerced(self, value: CompiledField, kind: DataType) -> str:
+        """Return the SQL of a value in the type that `shared_type` chose for it."""
+        if value.constant is UNBOUND:
+            return self.bindings.converted(value.sql, value.type, kind)
+        own, stored = typed_constant(value.constant, kind)
+        return self.bindings.converted(self.bindings.constant(own, stored), own, kind)
+
+    def projected(self, query: Query, kinds: Sequence[DataType]) -> str:
+        """Return a query in parentheses, with its columns coerced to `kinds`."""
+        pairs = list(zip(query.fields, kinds, strict=True))
+        if all(each.type is kind for each, kind in pairs):
+            return f"({query.sql})"
+        items = ", ".join(f"{self.coerced(each, kind)} AS {each.sql}" for each, kind in pairs)
+        return f"(SELECT {items} FROM ({query.sql}))"
+
+
+def _row_comparison(op: str, left: Sequence[str], right: Sequence[str]) -> str:
+    *pairs, last = zip(left, right, strict=True)
+    sql = f" {op} ".join(last)
+    for a, b in reversed(pairs):
+        decided = "FALSE" if op == "=" else f"{a} {op.removesuffix('=')} {b}"
+        sql = f"({decided} OR {sql})" if op == "<>" else f"({decided} OR ({a} = {b} AND {sql}))"
+    return sql
+
+
+def _widened(value: CompiledField) -> str:
+    """Return an exact number in a type in which the sum of any two is exact."""
+    return f"CAST({value.sql} AS DECIMAL(38,{DIGITS_MAX}))"
+
+
+class ScalarCompiler:
+    """Compiles the expressions of one query or join."""
+
+    def __init__(self, context: CompileContext) -> None:
+        self._context, self._typing = context, context.typing
+        self.outputs: list[CompiledField] = []
+        self.input_order: dict[plan.Aggregation, Sequence[SortKey]] = {}
+        """The sort keys of the calls that rely on the order of their input."""
+        self.unnested: dict[str, str] = {}
+        """The SQL of each unnested list, and what stands for it in expressions."""
+        self.names_lists = False
+        """Whether the caller computes the `unnested` lists in a FROM clause."""
+        self.has_checked_window_key = False
+        """Whether a key of a window checks for floating-point overflow."""
+
+    def select(
+        self, outputs: Sequence[plan.Output], constant_keys: Container[plan.Output] = ()
+    ) -> list[CompiledField]:
+        """Compile a SELECT or RETURNING list as the new `outputs`.
+
+        The `constant_keys` of grouping sets get SQL of their own. DuckDB would otherwise replace an equal
+        constant in any expression with the key, which can be NULL.
+        """
+        self.outputs = []
+        for each in outputs:
+            value = self.value(each.term)._replace(name=each.name)
+            if each in constant_keys:
+                value = value._replace(sql=f"coalesce({value.sql}, NULL)")
+            self.outputs.append(value)
+            self._context.fields[each] = self.outputs[-1]
+        return self.outputs
+
+    def value(self, term: Expr) -> CompiledField:
+        """Compile an expression."""
+        if isinstance(term, plan.Reference) and isinstance(term.target, plan.Field):
+            return self._context.grouped(self._context.fields[term.target].use())
+        return self._written(self._typing.expression(term), self._operands(term))
+
+    def key(self, term: Expr) -> str:
+        """Compile an expression by which rows are sorted or partitioned."""
+        value = self.value(term)
+        return self._context.bindings.key(value.sql, value.type)
+
+    def condition(self, term: Expr, scans: Sequence[TableScan] = ()) -> str:
+        """Compile a predicate that the rows of `scans` must satisfy, and offer it for pushdown."""
+        parts, operands = [], self._operands(term)
+        for typed in self._typing.conditions(term):
+            origins = {name: each.origin for name, each in self._inputs(typed, operands).items()}
+            self._context.pushdown.offer(typed.expression, typed.term, origins, scans)
+            parts.append((can_fail(typed.term), self._written(typed, operands).sql))
+        # Guards come first; the conjuncts stay separate so that DuckDB finds the join keys.
+        return bounded(" AND ".join(sql for _, sql in sorted(parts, key=lambda pair: pair[0])))
+
+    def order(self, keys: Sequence[Ordering], key: Callable[[Expr], str] | None = None) -> str:
+        """Compile an ORDER BY clause, if it has keys."""
+        return order_by(self.sort_keys(keys, key))
+
+    def sort_keys(self, keys: Sequence[Ordering], key: Callable[[Expr], str] | None = None) -> list[SortKey]:
+        """Compile the items of an ORDER BY clause."""
+        return [SortKey((key or self.key)(x.term), x.is_descending, x.are_nulls_first) for x in keys]
+
+    def element_order(self) -> list[SortKey]:
+        """Return the position in the unnested lists, unless evaluating them again could change them."""
+        lengths = ", ".join(f"len({each})" for each in self.unnested.values())
+        if not lengths or is_random(lengths):
+            return []
+        return [SortKey(f"unnest(range(greatest({lengths})))")]
+
+    def _operands(self, term: Expr, row_filter: Expr | None = None) -> _Operands:
+        """Compile the operands of an expression."""
+        known: _Operands = {}
+        guards = subquery_guards(term, row_filter) if self._context.uses_guards else {}
+
+        def add(expression: Expr) -> None:
+            for reference in cast(list[plan.Reference], references(expression)):
+                if reference.target not in known and not walk.is_clock(reference.target):
+                    conditions = guards.get(reference, [])
+                    for each in conditions:
+                        add(each)
+                    known[reference.target] = self._guarded_operand(reference, conditions, known)
+
+        add(term)
+        return known
+
+    def _guarded_operand(
+        self, reference: plan.Reference, conditions: Sequence[Expr], operands: _Operands
+    ) -> CompiledField:
+        """Compile an operand. Unless all conditions hold, a subquery sees an outer row of NULLs."""
+        context, guard = self._context, ""
+        for condition in reversed(conditions):
+            sql = self._written(self._typing.expression(condition, _BOOL), operands).sql
+            if not is_random(sql):
+                guard = f"CASE WHEN {sql} THEN {guard} END" if guard else sql
+        if not guard:
+            return self._operand(reference)
+        query = cast(plan.Subquery, reference.target).query
+        outer = {x.target: context.fields[x.target] for x in query.outer if isinstance(x.target, plan.Field)}
+        for column, value in outer.items():
+            masked = f"CASE WHEN {guard} THEN {context.grouped(value.use()).sql} END"
+            context.fields[column] = value._replace(sql=bounded(masked), origin=None)
+        context.guards[query] = guard
+        operand = self._operand(reference)
+        del context.guards[query]
+        context.fields.update(outer.items())
+        return operand
+
+    def _operand(self, reference: plan.Reference) -> CompiledField:
+        context = self._context
+        match target := reference.target:
+            case plan.Field() | plan.Output():
+                value = context.fields[target].use()
+            case plan.Aggregation():
+                with context.bindings.grouping(context.bindings.grouped if target.window else {}):
+                    value = self._call(target)
+            case plan.Subquery():
+                value = self._quantified(target) if target.tested else self._subquery(target)
+            case plan.Invocation(name) if name in DRAWS:
+                value = context.draws.field(name, context.bindings)
+            case plan.Invocation("unnest", [array]):
+                value = self._unnest(self.value(array), self._typing.of(target).type)
+            case plan.Invocation():
+                value = self._routine_call(target, reference.location)
+        return value
+
+    def _unnest(self, array: CompiledField, element: DataType) -> CompiledField:
+        listed = self._context.bindings.call(Callback(lists.TO_LIST, (array.type,), element), [array.sql])
+        listed = self.unnested.setdefault(listed, f"list{len(self.unnested)}" if self.names_lists else listed)
+        return CompiledField("unnest()", f"unnest({listed})", element)
+
+    def _array(self, op: str, listed: str, element: DataType) -> CompiledField:
+        """Convert a list of DuckDB to an array."""
+        kind = array_type(element)
+        sql = self._context.bindings.call(Callback(op, (element,), kind), [listed])
+        return CompiledField("array", bounded(sql), kind)
+
+    def _routine_call(self, call: plan.Invocation, location: plan.Location) -> CompiledField:
+        context, routine = self._context, call.routine
+        assert routine is not None
+        arguments = [self.value(each).sql for each in call.arguments]
+        if call.name == "routine":
+            name, session = f"{routine.name}()", context.session(call.session)
+        else:
+            name = context.draws.label(routine.name, call.call_site)
+            session = self._typing.values.get(FUNCTIONS_KEY)
+            if call.refusal and session is not None:  # Only a program that will run has the functions.
+                raise location.unsupported(call.refusal)
+        return CompiledField(name, context.bindings.routine(routine, session, arguments), routine.result)
+
+    def _inputs(self, typed: TypedExpression, operands: _Operands) -> dict[str, CompiledField]:
+        inputs = {}
+        for name, (source, column) in typed.inputs.items():
+            value = (
+                self._written(source, operands) if isinstance(source, TypedExpression) else operands[source]
+            )
+            inputs[name] = value.cast(column.type)
+        return inputs
+
+    def _written(self, typed: TypedExpression, operands: _Operands) -> CompiledField:
+        """Write the SQL of an expression whose operands have been compiled."""
+        inputs = list(self._inputs(typed, operands).values())
+        if isinstance(typed.expression, ColumnName):
+            return self._context.grouped(inputs[0])
+        # The copies of one sequence call are separate operands, but must draw once.
+        distinct = {(each.name, each.sql): each for each in inputs}
+
+        def write(written: list[str]) -> str:
+            known = dict(zip(distinct, written, strict=True))
+            columns = [known[each.name, each.sql] for each in inputs]
+            return TermWriter(self._context.bindings, columns, typed.constants).write(typed.term)
+
+        return CompiledField.of(typed.column, self._context.draws.written(distinct.values(), write))
+
+    def _subquery(self, subquery: plan.Subquery) -> CompiledField:
+        query = self._context.query(subquery.query, Need.SORTED if subquery.form == "ARRAY" else Need.NOTHING)
+        sql, first = query.sql, query.fields[0]
+        if subquery.form == "EXISTS":
+            return CompiledField("EXISTS", f"(EXISTS ({sql}))", _BOOL)
+        if subquery.form == "ARRAY":
+            return self._array(lists.FROM_LIST, f"ARRAY({sql})", first.type)
+        if guard := self._context.guards.get(subquery.query):
+            sql = f"SELECT * FROM ({sql}) WHERE {guard}"
+        return CompiledField.of(self._typing.of(subquery), f"({sql})")
+
+    def _quantified(self, subquery: plan.Subquery) -> CompiledField:
+        """Compile IN, ANY or ALL."""
+        operator, operands = subquery.form, subquery.tested
+        values = list(map(self.value, operands))
+        query = self._context.query(subquery.query, Need.NOTHING)
+        left, kinds = [], []
+        for value, (own, other) in zip(values, self._typing.comparison(subquery), strict=True):
+            left.append(self._context.bindings.key(self._context.coerced(value, own), own))
+            kinds.append(other)
+        rows = self._context.canonical(self._context.projected(query, kinds), query.fields, kinds)
+        sql = f"(({', '.join(left)}) {operator} {rows})"
+        if len(left) > 1 and operator not in ("IN", "= ANY", "<> ALL"):
+            # DuckDB would compare the rows as structs, in which NULL is an ordinary value.
+            op, quantifier = operator.split()
+            test = _row_comparison(op, left, [each.sql for each in query.fields])
+            sql = f"(TRUE = {quantifier} (SELECT {test} FROM {rows}))"
+        return CompiledField(operator, sql, _BOOL)
+
+    def _call(self, aggregate: plan.Aggregation) -> CompiledField:
+        """Compile an aggregate or window function with its clauses."""
+        name, is_distinct, within, guard = aggregate.name, aggregate.is_distinct, aggregate.within, ""
+        if aggregate.filter is not None:
+            typed = self._typing.expression(aggregate.filter, _BOOL)
+            guard = self._written(typed, self._operands(aggregate.filter)).sql
+        _, kinds, result = self._typing.call(aggregate)
+        args = self._arguments(aggregate, guard)
+        canonical = self._context.bindings.key
+        is_wide_sum = name in ("sum", "avg") and kinds[0].is_wide_decimal
+        if name == "grouping" or (is_distinct and name == "count"):
+            args = list(map(canonical, args, kinds))
+        elif is_distinct and not is_wide_sum and name not in ("min", "max", "array_agg"):
+            canonical = self._context.bindings.canonical  # The result can be one of the arguments.
+            args = list(map(canonical, args, kinds))
+
+        def sort_key(key: Expr) -> str:
+            value = self._guarded(self._typing.expression(key), self._operands(key), guard)
+            return canonical(value.sql, value.type)
+
+        implied = order_by(self.input_order.get(aggregate, ()))
+        tail = self.order(aggregate.order, sort_key) or ("" if aggregate.window else implied)
+        tail += " IGNORE NULLS" * aggregate.ignores_nulls + ")"
+        if within:
+            tail += f" WITHIN GROUP ({self.order(within, lambda _: args[0])})"
+        tail += guard and f" FILTER (WHERE {guard})"
+        if aggregate.window:
+            tail += f" OVER ({self._window(aggregate.window, implied)})"
+        if name == "array_agg":
+            # DuckDB refuses DISTINCT with other sort keys; the callback then removes the duplicates.
+            keys = [sort_key(each.term) for each in aggregate.order] or args
+            listed = f"list({'DISTINCT ' * (is_distinct and keys == args)}{args[0]}{tail}"
+            return self._array(lists.FROM_DISTINCT if is_distinct else lists.FROM_LIST, listed, kinds[0])
+        if name == "first_mode":  # Unlike mode(), list_mode() always returns the first of tied values.
+            values, compared = (f"list({x}{tail}" for x in (args[0], canonical(args[0], result)))
+            sql = f"({values})[list_position({compared}, list_mode({compared}))]"
+            return CompiledField("mode()", bounded(sql), result)
+
+        def call(function: str, *arguments: str) -> str:
+            return (
+                f"{_RENAMED.get(function, function)}({'DISTINCT ' * is_distinct}{', '.join(arguments)}{tail}"
+            )
+
+        if is_wide_sum:
+            sql = wide_sum(name, args[0], kinds[0], is_distinct, call, self._context.bindings)
+        else:
+            is_native = is_distinct or any(map(is_random, args))
+            sql = corrected(
+                name, args[1:] if within else args, kinds[0] if kinds else result, is_native, call
+            )
+        if (
+            name in ("sum", "avg")
+            and isinstance(term := aggregate.arguments[0], Call)
+            and term.op == "float8up"
+        ):
+            sql = checked_sum(sql, args[0], call)
+        return CompiledField(f"{name}()", bounded(f"CAST({sql} AS {sql_type(result)})"), result)
+
+    def _guarded(self, typed: TypedExpression, operands: _Operands, guard: str) -> CompiledField:
+        """Compile an aggregate's argument, which DuckDB evaluates even on rows that FILTER rejects."""
+        value = self._written(typed, operands)
+        # A cast without effect leaves a column, which DISTINCT must recognize in its sort key.
+        is_column = any(value.sql == each.sql for each in operands.values())
+        if not guard or is_column or not isinstance(typed.term, Apply):
+            return value
+        return value._replace(sql=f"CASE WHEN {guard} THEN {value.sql} END")
+
+    def _arguments(self, aggregate: plan.Aggregation, guard: str) -> list[str]:
+        """Return the SQL of a call's arguments."""
+        call, values = self._typing.call(aggregate), list[CompiledField]()
+        for term, typed in zip(aggregate.arguments, call.arguments, strict=True):
+            is_constant = values and SIGNATURES[aggregate.name].has_constant
+            operands = self._operands(term, aggregate.filter)
+            values.append(self._guarded(typed, operands, "" if is_constant else guard))
+        return list(map(self._context.coerced, values, call.kinds))
+
+    def _window(self, window: plan.Over, implied_order: str) -> str:
+        keys, order, frame = ", ".join(map(self.key, window.partition)), window.order, window.frame
+        key = self._decimal_range_key(order, frame) if frame else None
+        sql = (keys and f"PARTITION BY {keys}") + self.order(
+            order, (lambda _: _widened(key)) if key else None
+        )
+        self.has_checked_window_key |= DUCKDB_FAILURE in sql
+        return sql + implied_order + (self._frame(frame, key is not None) if frame else "")
+
+    def _decimal_range_key(self, order: Sequence[Ordering], frame: plan.Frame) -> CompiledField | None:
+        """Return the sort key of a RANGE frame whose bounds need decimal arithmetic."""
+        if frame.unit != "RANGE" or len(order) != 1 or all(offset is None for offset, _ in frame.bounds):
+            return None
+        key = self.value(order[0].term).cast(self._typing.column(order[0].term).exact().type)
+        if key.type.is_wide_decimal:
+            kind = DataType.decimal(38, DIGITS_MAX)
+            return key._replace(sql=self._context.bindings.converted(key.sql, key.type, kind), type=kind)
+        return key if key.type.is_exact else None
+
+    def _frame(self, frame: plan.Frame, is_decimal: bool) -> str:
+        low, high = (x if n is None else f"{self._offset(n, is_decimal)} {x}" for n, x in frame.bounds)
+        return f" {frame.unit} BETWEEN {low} AND {high}" + (frame.exclusion and f" EXCLUDE {frame.exclusion}")
+
+    def _offset(self, expression: Expr, is_decimal: bool) -> str:
+        if is_decimal:
+            constant = constant_of(expression, self._typing.values)
+            if isinstance(constant, float):
+                expression = Literal(compared(DataType.decimal(DIGITS_MAX), constant))
+            offset = self.value(expression)
+            return _widened(offset) if offset.type.is_exact else f"({offset.sql})"
+        parts = []
+        for unit, amount in parts_of(expression):
+            op, factor = UNITS[unit]
+            if isinstance(amount, Call) and (computed := self.value(amount * factor)).type.is_integer:
+                parts.append(f"{_INTERVALS[op]}({computed.sql})")
+                continue
+            steps = steps_of(factor, unit, cast(Constant, constant_of(amount, self._typing.values)))
+            parts.append(f"{_INTERVALS[op]}({self._context.bindings.constant(_INT, steps)})")
+        return f"({' + '.join(parts) or self.value(expression).sql})"

@@ -1,0 +1,11 @@
+"""Shared joins: a query on several tables becomes one read, which storage executes in its shared scan.
+
+`query` resolves names, `tree` arranges the tables around the largest, and `binding` makes the request.
+`scheduler` collects statements, and `rounds` sends them as one batch, with the `copies` of tables that
+storage processes lack. A statement that does not fit, or that fails, runs in DuckDB instead (`plan`).
+"""
+
+from crescando.query.execute.joins.plan import SharedJoin
+from crescando.query.execute.joins.scheduler import JoinScheduler
+
+__all__ = ["JoinScheduler", "SharedJoin"]

@@ -1,0 +1,121 @@
+"""The plan of a shared join, which runs in another way if storage cannot execute it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from copy import copy
+from typing import Any
+
+from crescando.client.binder.template import Params
+from crescando.client.expressions.expression import ColumnName, Expr, connect, with_columns
+from crescando.client.expressions.parameters import NOW
+from crescando.client.futures.waiting import wait
+from crescando.errors import (
+    PluginError,
+    ReadFailedError,
+    ReadLostError,
+    RefusedError,
+    SnapshotExpiredError,
+    StatementError,
+)
+from crescando.protocol.requests import SchemaChanged
+from crescando.query.bind.binder import bind
+from crescando.query.execute.joins.binding import JoinTemplate
+from crescando.query.execute.joins.local import run_locally
+from crescando.query.execute.joins.query import Body, JoinQuery, UnshareableError, split_name
+from crescando.query.execute.joins.reader import Reader
+from crescando.query.execute.joins.rounds import Statistics
+from crescando.query.execute.joins.tree import Branch
+from crescando.query.execute.plans import ParamValues, PlanContext, SqlPlan, indented
+from crescando.query.execute.running import StatementRun
+from crescando.query.execute.select import AnalyticPlan
+from crescando.query.extras import has_duckdb as has_duckdb
+from crescando.sql.bound import Source, parsed_from
+from crescando.sql.clock import current_time
+
+FALLBACK_ERRORS = (
+    UnshareableError,
+    StatementError,
+    ReadFailedError,
+    ReadLostError,
+    RefusedError,
+    PluginError,
+    SchemaChanged,
+    SnapshotExpiredError,
+)
+"""Errors after which DuckDB runs the query. It reports them in the user's terms, or skips the row."""
+
+
+class SharedJoin(SqlPlan):
+    """A query that a `JoinScheduler` can execute. Its own `run` is the fallback."""
+
+    def __init__(self, context: PlanContext, template: JoinTemplate, fallback: SqlPlan) -> None:
+        super().__init__(context)
+        self.template, self.query = template, template.query
+        self._home, self._source = context.dispatcher, context.parsed.source or context.parsed.text
+        self._literals: tuple[Any, ...] | None = None
+        self._analytic: SqlPlan | None = fallback
+
+    def with_literals(self, source: Source, literals: tuple[Any, ...]) -> SharedJoin:
+        """Return the plan of the statement `source`, whose lifted literals are this plan's parameters."""
+        plan = copy(self)
+        plan._source, plan._literals, plan._analytic = source, literals, None
+        return plan
+
+    def values(self, params: Params | ParamValues) -> ParamValues:
+        """See `SqlPlan.values`. Storage and the client must read the same time."""
+        if self._literals is not None and params:
+            raise UnshareableError
+        return ParamValues({NOW.key: current_time(), **super().values(self._literals or params)})
+
+    def _as_written(self) -> SqlPlan:
+        if self._analytic is None:
+            parsed = parsed_from(self._source)
+            self._analytic = AnalyticPlan(
+                PlanContext(self._home, parsed, self.catalog), bind(parsed, self.catalog), is_statement=True
+            )
+        return self._analytic
+
+    def run(self, run: StatementRun, params: Params) -> Any:
+        """Execute the query in DuckDB or, if that is not installed, in the client."""
+        if not has_duckdb():
+            with suppress(UnshareableError, SchemaChanged):
+                return run_locally(run, self.template, self.values(params))
+        return self._as_written().run(run, params)
+
+    def explain(self, run: StatementRun, params: Params) -> list[str]:
+        """Describe the tree that the current table sizes select."""
+        lines = self._as_written().explain(run, params)
+        with suppress(*FALLBACK_ERRORS):
+            return [*join_lines(run, self.template, self.values(params)), "Fallback:", *indented(lines)]
+        return lines
+
+
+def join_lines(run: StatementRun, template: JoinTemplate, values: ParamValues) -> list[str]:
+    """Return the lines of EXPLAIN for a join, or raise one of `FALLBACK_ERRORS`."""
+    counting = Statistics().sizes(Reader(run.dispatcher.home.unordered), template.schemas.values())
+    bound = template.bind(values, wait(counting, run.left_s, what="EXPLAIN"))[0]
+    steps = _describe(template.query, "Aggregate" if bound.plan.shape.is_grouped else "Read", bound.tree, [])
+    return ["Shared join at one log position (native, shared scan)", *indented(list(steps))]
+
+
+def _describe(query: JoinQuery, verb: str, branch: Branch, on: list[Expr]) -> Iterator[str]:
+    source = branch.table.source
+    clauses = {"on": on, "where": branch.filters}
+    shown = "".join(f" {word} {_shown(query, terms)}" for word, terms in clauses.items() if terms)
+    yield f"{verb} {'subquery' if isinstance(source, Body) else source.name}{shown}"
+    below = [] if branch.inner is None else list(_describe(query, "Aggregate", branch.inner, []))
+    for link in branch.links:
+        keys = [probe == key for probe, key in link.keys]
+        below += _describe(query, f"{link.kind.capitalize()} join", link.branch, keys + link.conditions)
+    yield from indented(below + [f"Filter {_shown(query, [each])}" for each in branch.conditions])
+
+
+def _shown(query: JoinQuery, conditions: list[Expr]) -> str:
+    def named(column: ColumnName) -> Expr:
+        number, name = split_name(column.name)
+        source = query.all_tables[number].source
+        return ColumnName(f"{'subquery' if isinstance(source, Body) else source.name}.{name}")
+
+    return repr(with_columns(connect("and", *conditions), named))

@@ -1,0 +1,295 @@
+"""Matches a logical plan that has joins or subqueries with tables, conditions and clauses, for `tree`.
+
+It accepts inner and left joins, [NOT] EXISTS and [NOT] IN as conjuncts of WHERE, and scalar subqueries that
+aggregate or name a key; other queries run in DuckDB. Column ``c`` of table number ``n`` is named ``n.c``.
+A merged view adds its tables and conditions to those of the query, and any other subquery becomes a table
+with a `Body`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from crescando.client.binder.template import AggregateCall
+from crescando.client.expressions.expression import (
+    Call,
+    ColumnName,
+    Expr,
+    Ordering,
+    call,
+    conjuncts,
+    references,
+    with_children,
+    with_columns,
+)
+from crescando.engine.statement.relations import RELATIONS_MAX, JoinKind
+from crescando.query.execute.merging import Select, UnmergeableError, aggregate, has_aggregate, is_aggregate
+from crescando.query.execute.select import GroupClauses
+from crescando.query.logical import plan, walk
+from crescando.query.typer import Typing
+from crescando.schema import TableSchema
+from crescando.sql.information_schema import is_system_table
+
+SCALAR = "scalar"
+"""The call around the value of a scalar subquery, whose constants must not adapt to their surroundings."""
+
+
+class UnshareableError(Exception):  # A signal, not an error.
+    """The statement must run in DuckDB."""
+
+
+@dataclass(eq=False)
+class Body:
+    """The tables and conditions of a subquery and, if it is grouped, its columns by name."""
+
+    tables: list[JoinTable]
+    conditions: list[Expr]
+    keys: dict[str, Expr] = field(default_factory=dict)
+    aggregates: dict[str, AggregateCall] = field(default_factory=dict)
+    correlated: list[str] = field(default_factory=list)
+    """The keys that stand for its equalities with the outer query."""
+
+    @property
+    def is_grouped(self) -> bool:
+        """Whether it has columns of its own. Otherwise those of its tables stay visible."""
+        return bool(self.keys or self.aggregates)
+
+
+@dataclass(eq=False)
+class JoinTable:
+    """One occurrence of a table or subquery in a query."""
+
+    number: int
+    source: TableSchema | Body
+    kind: JoinKind
+    conditions: list[Expr] = field(default_factory=list)
+    """The conjuncts that define a match. Those of inner joins are in `JoinQuery.conditions`."""
+    is_single: bool = False
+    """Whether a row must not have several matches, as in a scalar subquery."""
+
+    @property
+    def numbers(self) -> set[int]:
+        """The tables whose columns it provides."""
+        if isinstance(self.source, Body) and not self.source.is_grouped:
+            return _numbers(self.source.tables)
+        return {self.number}
+
+
+def _numbers(tables: Sequence[JoinTable]) -> set[int]:
+    return {number for each in tables for number in each.numbers}
+
+
+class JoinQuery(Select):
+    """A SELECT on several tables, or a view or subquery of `outer`.
+
+    Unsupported forms raise `UnshareableError`, `UnmergeableError` or `StatementError`.
+
+    Attributes
+    ----------
+    conditions : list of Expr
+        The conjuncts of WHERE and of inner joins.
+    all_tables : list of JoinTable
+        Those of the whole statement, by number. A subquery follows its own tables.
+    has_output_subquery : bool
+        Whether a subquery is among the outputs.
+    """
+
+    def __init__(
+        self, query: plan.Query, outer: JoinQuery | None = None, typing: Typing | None = None
+    ) -> None:
+        self.tables: list[JoinTable] = []
+        self.conditions: list[Expr] = []
+        self.all_tables: list[JoinTable] = [] if outer is None else outer.all_tables
+        self.has_output_subquery = False
+        self._uncorrelated: list[Expr] = []
+        super().__init__(query, outer, typing)
+        if outer is None and (len(self.all_tables) < 2 or not self.names):
+            raise UnshareableError
+        if outer is not None:
+            outer.has_output_subquery |= self.has_output_subquery
+        if self.group_by and self._uncorrelated:
+            self.having = None if self.having is None else self._per_group(self.having)
+            self.items = [(name, self._per_group(term)) for name, term in self.items]
+            self.order_by = [
+                Ordering(self._per_group(x.term), x.is_descending, x.are_nulls_first) for x in self.order_by
+            ]
+
+    def _per_group(self, term: Expr) -> Expr:
+        """Make the uncorrelated subqueries available to groups, each of which has a row with their value."""
+        if any(term is each for each in self._uncorrelated):
+            return aggregate("max", term)
+        return term if is_aggregate(term) else with_children(term, self._per_group)
+
+    def _add(self, source: TableSchema | Body, kind: JoinKind) -> JoinTable:
+        if len(self.all_tables) == RELATIONS_MAX:
+            raise UnshareableError
+        self.all_tables.append(table := JoinTable(len(self.all_tables), source, kind))
+        self.tables.append(table)
+        return table
+
+    def _table(self, source: plan.Operator, kind: JoinKind) -> None:
+        item = self._relation(source)
+        if isinstance(item, plan.SubqueryScan):
+            self._view(item, self._inner(item), kind)
+        elif not is_system_table(item.schema):
+            number = self._add(item.schema, kind).number
+            self._terms.update((each, ColumnName(f"{number}.{each.name}")) for each in item.fields)
+        else:
+            raise UnshareableError
+
+    def _view(self, item: plan.SubqueryScan, query: JoinQuery, kind: JoinKind) -> None:
+        """Add a view, a WITH query or a subquery of FROM."""
+        if kind == "inner":
+            with suppress(UnmergeableError):
+                self._merge(item, query)
+                self.tables += query.tables
+                self.conditions += query.conditions
+                return
+        if query.order_by or (kind == "inner" and not query.is_grouped):
+            raise UnshareableError
+        terms = self._define(item, self._subquery(query, kind)[1])
+        if kind == "left" and any(type(x) is not ColumnName for x in terms):
+            raise UnshareableError  # An expression would not be NULL in a row without a match.
+
+    def _subquery(self, query: JoinQuery, kind: JoinKind) -> tuple[JoinTable, list[Expr]]:
+        """Add a subquery as a table; return that and the subquery's outputs.
+
+        Its conditions on the outer query define a match. If it is grouped, their inner sides become keys.
+        """
+        if query.has_limit or query.has_offset or (query.is_distinct and kind in ("inner", "left")):
+            raise UnshareableError
+        own = _numbers(query.tables)
+        outer = [each for each in query.conditions if not tables_of(each) <= own]
+        body = Body(query.tables, [each for each in query.conditions if tables_of(each) <= own])
+        table = self._add(body, kind)
+        if not query.is_grouped:
+            table.conditions += outer
+            return table, [term for _, term in query.items]
+        groups = GroupClauses(query)
+        inputs = [*groups.keys.values(), *(x.term for x in groups.aggregates.values() if x.term is not None)]
+        if not all(tables_of(each) <= own for each in inputs) or not all(
+            map(tables_of, groups.keys.values())
+        ):
+            raise UnshareableError
+        if outer and not groups.keys and kind != "left":
+            raise UnshareableError  # It has a row even for an outer row that matches none.
+        names = {name: f"{table.number}.c{n}" for n, name in enumerate([*groups.keys, *groups.aggregates])}
+        body.keys = {names[name]: term for name, term in groups.keys.items()}
+        body.aggregates = {names[name]: each for name, each in groups.aggregates.items()}
+        for n, each in enumerate(outer):
+            sides = sorted(each.children(), key=lambda side: bool(tables_of(side) & own))
+            if not (isinstance(each, Call) and each.op == "=") or tables_of(sides[0]) & own:
+                raise UnshareableError
+            if not set() < tables_of(sides[1]) <= own:
+                raise UnshareableError
+            body.keys[name := f"{table.number}.k{n}"] = sides[1]
+            body.correlated.append(name)
+            table.conditions.append(call("=", sides[0], ColumnName(name)))
+
+        def renamed(term: Expr) -> Expr:
+            return with_columns(term, lambda column: ColumnName(names[column.name]))
+
+        if groups.having is not None:
+            (self.conditions if kind == "inner" else table.conditions).extend(
+                conjuncts(renamed(groups.having))
+            )
+        return table, list(map(renamed, groups.outputs))
+
+    def _sources(self, source: plan.Operator) -> None:
+        if (steps := walk.join_steps(source)) is None:
+            raise UnshareableError
+        for step in steps:
+            self._table(step.item, "left" if step.is_left else "inner")
+            conditions = self.tables[-1].conditions if step.is_left else self.conditions
+            conditions += [each for condition in step.conditions for each in self._conjuncts(condition)]
+
+    def _conjuncts(self, predicate: Expr) -> Sequence[Expr]:
+        whole = self.term(predicate)
+        if has_aggregate(whole):
+            raise UnshareableError
+        return conjuncts(whole)
+
+    def _filter_rows(self, predicate: Expr) -> None:
+        self.conditions.append(predicate)
+
+    def _where(self, operator: plan.Filter) -> None:
+        for each in conjuncts(operator.condition):
+            is_negated = isinstance(each, Call) and each.op == "not"
+            match each.children()[0] if is_negated else each:
+                case plan.Reference(target=plan.Subquery("EXISTS") as test):
+                    self._semi_join(test, "anti" if is_negated else "semi")
+                case plan.Reference(target=plan.Subquery("IN") as test):
+                    self._semi_join(test, "not in" if is_negated else "semi")
+                case _:
+                    self.conditions += self._conjuncts(each)
+
+    def _nested(self, subquery: plan.Subquery) -> JoinQuery:
+        query = JoinQuery(subquery.query, self)
+        if query.order_by:  # Never bound, it could hide a type error.
+            raise UnshareableError
+        return query
+
+    def _semi_join(self, subquery: plan.Subquery, kind: JoinKind) -> None:
+        """Add an EXISTS or IN subquery, with its conditions for a match."""
+        outer = list(map(self.term, subquery.tested))
+        table, inner = self._subquery(self._nested(subquery), kind)
+        if not outer:
+            if any(each.children() for each in inner):  # Never bound, it could hide a type error.
+                raise UnshareableError
+            return
+        if not all(map(tables_of, outer)) or any(map(has_aggregate, outer)):
+            raise UnshareableError
+        if not all(set() < tables_of(each) <= table.numbers for each in inner):
+            raise UnshareableError
+        table.conditions += (call("=", *pair) for pair in zip(outer, inner, strict=True))
+
+    def _scalar(self, subquery: plan.Subquery) -> Expr:
+        """Add a scalar subquery as a left join, and return its value."""
+        query = self._nested(subquery)
+        if query.group_by or query.having is not None:
+            raise UnshareableError
+        table, (value,) = self._subquery(query, "left")
+        table.is_single, body = True, table.source
+        assert isinstance(body, Body)
+        if not body.is_grouped and not (type(value) is ColumnName and tables_of(value) <= table.numbers):
+            raise UnshareableError
+
+        def without_match(column: ColumnName) -> Expr:
+            found = body.aggregates.get(column.name)
+            return call("coalesce", column, 0) if found and found.function.startswith("count") else column
+
+        value = Call(SCALAR, (with_columns(value, without_match),))
+        self._uncorrelated += [] if table.conditions else [value]
+        return value
+
+    def _operand(self, reference: plan.Reference) -> Expr:
+        if isinstance(target := reference.target, plan.Subquery) and target.form == "VALUE":
+            return self._scalar(target)
+        return super()._operand(reference)
+
+    def _output(self, output: plan.Output) -> Expr:
+        n_tables, term = len(self.tables), super()._output(output)
+        if len(self.tables) > n_tables:
+            self.has_output_subquery = True
+            if not output.has_alias:
+                raise UnshareableError  # The name would come from the subquery.
+        return term
+
+    def primary_key(self, column: str) -> Sequence[str]:
+        """See `Select.primary_key`."""
+        table = self.all_tables[split_name(column)[0]]
+        names = table.source.primary_key if isinstance(table.source, TableSchema) else ()
+        return [f"{table.number}.{name}" for name in names]
+
+
+def split_name(column: str) -> tuple[int, str]:
+    """Return the table number and the plain name of a column."""
+    number, _, name = column.partition(".")
+    return int(number), name
+
+
+def tables_of(term: Expr) -> set[int]:
+    """Return the numbers of the tables that an expression reads."""
+    return {split_name(each.name)[0] for each in references(term)}

@@ -1,0 +1,65 @@
+"""Sends the reads of a round, to the live tables or to a snapshot."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from crescando.client.bulk.snapshot import Snapshot, take_snapshot
+from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.stamps import new_nonce
+from crescando.client.futures.pending import Pending
+from crescando.client.futures.waiting import Steps
+from crescando.protocol.requests import Request
+from crescando.query.execute.joins.query import UnshareableError
+
+
+class Reader:
+    """Reads through a dispatcher's backend, from `snapshot` if it has one. `close` must follow `pin`."""
+
+    def __init__(self, dispatcher: Dispatcher, snapshot: Snapshot | None = None) -> None:
+        self._dispatcher, self.backend, self._snapshot = dispatcher, dispatcher.backend, snapshot
+        self._owns_snapshot = False
+        self._sent: Sequence[Pending] = ()
+        self.is_cancelled = False
+
+    def nonce(self) -> int:
+        """Return a new random int64."""
+        return new_nonce(self._dispatcher.nonce())
+
+    def pin(self) -> Steps[None]:
+        """Make all further reads see one state, or raise `UnshareableError` if the store has no snapshots."""
+        if self._snapshot is None:
+            self._snapshot, self._owns_snapshot = (yield from take_snapshot(self._dispatcher)), True
+        if self._snapshot is None:
+            raise UnshareableError
+
+    def send(self, requests: Sequence[Request]) -> Sequence[Pending]:
+        """Send reads as one batch."""
+        sent = [Pending() for _ in requests]
+        if sent:
+            (self._snapshot.submit if self._snapshot else self.backend.submit_batch)(requests, sent)
+        self._sent = sent
+        if self.is_cancelled:
+            self.cancel(sent)
+        return sent
+
+    def read(self, requests: Sequence[Request]) -> Steps[Sequence[Pending]]:
+        """Send reads as one batch, and wait for all of them."""
+        sent = self.send(requests)
+        yield from reversed(sent)  # The last usually completes last, so one wait suffices.
+        return sent
+
+    def cancel(self, sent: Iterable[Pending]) -> None:
+        """Cancel some reads."""
+        if waiting := tuple(each for each in sent if not each.done()):
+            self.backend.cancel(waiting)
+
+    def cancel_all(self) -> None:
+        """Cancel the reads in flight, and all later ones."""
+        self.is_cancelled = True
+        self.cancel(self._sent)
+
+    def close(self) -> None:
+        """Release the snapshot that `pin` has taken."""
+        if self._owns_snapshot and self._snapshot is not None:
+            self._snapshot.release()

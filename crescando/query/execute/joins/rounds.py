@@ -1,0 +1,199 @@
+"""A round sends the joins that `scheduler` has collected as one batch, in which equal requests occur once.
+
+No write lies between them, so storage executes them on one snapshot and in shared passes. If a storage
+process refuses them because it lacks rows, they are sent again with `copies`.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Hashable, Iterable, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from crescando.client.binder.sizes import are_short, checked_size
+from crescando.client.data.answer import Answer
+from crescando.client.execution.merge import Finish, count_answer
+from crescando.client.futures.pending import Pending
+from crescando.client.futures.waiting import Steps
+from crescando.engine.statement.relations import COPY_MISSING, NOT_LOCAL, NOT_STORED
+from crescando.engine.statement.shape import Aggregate, JoinShape, Kind, Shape, encode_parameters
+from crescando.protocol.requests import Request
+from crescando.query.execute.joins.binding import BoundJoin, JoinTemplate
+from crescando.query.execute.joins.copies import Copies
+from crescando.query.execute.joins.query import UnshareableError
+from crescando.query.execute.joins.reader import Reader
+from crescando.query.execute.plans import ParamValues
+from crescando.schema import TableSchema
+from crescando.types import FULL_RING
+
+CHOICE_S = 5.0
+"""How long a session relies on the sizes of tables, and on a refusal that showed that rows are elsewhere."""
+
+ATTEMPTS = 4
+"""Batches with copies after which a join runs in DuckDB. Each may reach other replicas."""
+
+_COUNT = (Aggregate("count", None, "n"),)
+
+
+class Statistics:
+    """What a session has learned about the tables that it joins. A race only repeats a read."""
+
+    def __init__(self) -> None:
+        self.copies = Copies()
+        self._sizes: dict[int, tuple[int, float]] = {}
+        self._refusal = "", 0.0
+
+    def sizes(self, reader: Reader, schemas: Iterable[TableSchema]) -> Steps[dict[int, int]]:
+        """Return the recent row counts of tables, by id."""
+        now_s = time.monotonic()
+        known = {table: entry for table, entry in self._sizes.copy().items() if now_s < entry[1]}
+        unknown = [each for each in schemas if each.id not in known]
+        shapes = [Shape(Kind.READ, each.id, each.version, aggregates=_COUNT) for each in unknown]
+        sent = yield from reader.read(
+            [Request(x, (), (FULL_RING,), schema=y) for x, y in zip(shapes, unknown, strict=True)]
+        )
+        if sent:
+            for schema, each in zip(unknown, sent, strict=True):
+                known[schema.id] = count_answer(each.result()), now_s + CHOICE_S
+            self._sizes = known
+        return {table: size for table, (size, _) in known.items()}
+
+    def note_refusal(self, reason: str) -> None:
+        """Remember why a storage process has refused a join."""
+        self._refusal = reason, time.monotonic() + CHOICE_S
+
+    def remote_tables(self, bound: BoundJoin) -> set[int]:
+        """Return the tables of a join that are expected to need copies."""
+        (reason, until_s), plan = self._refusal, bound.plan
+        if time.monotonic() >= until_s:
+            return set()
+        return plan.placement.remote if reason == NOT_LOCAL else set(plan.schemas) - {plan.root.table}
+
+
+@dataclass(eq=False, slots=True)
+class JoinStatement:
+    """One execution of a join."""
+
+    template: JoinTemplate
+    values: ParamValues
+    outcome: Answer | Exception | None = None
+    """Set by its round, or by a cancellation."""
+
+
+@dataclass(eq=False, slots=True)
+class _Read:
+    bound: BoundJoin
+    parameters: tuple[Any, ...]
+    statements: list[tuple[JoinStatement, Finish[Answer]]] = field(default_factory=list)
+    sent: Pending | None = None
+
+    @property
+    def is_wanted(self) -> bool:
+        return any(each.outcome is None for each, _ in self.statements)
+
+
+class JoinRound:
+    """Executes statements together, and then calls `publish` with them."""
+
+    def __init__(self, reader: Reader, statistics: Statistics, publish: Callable[[JoinRound], None]) -> None:
+        self._reader, self._statistics, self._publish = reader, statistics, publish
+        self.statements: list[JoinStatement] = []
+        self._reads: list[_Read] = []
+        self._is_started = False
+
+    def cancel_unwanted(self) -> None:
+        """Cancel the reads that no statement needs any longer."""
+        if self._is_started and all(each.outcome is not None for each in self.statements):
+            self._reader.cancel_all()
+        else:
+            self._reader.cancel(x.sent for x in self._reads if x.sent is not None and not x.is_wanted)
+
+    def steps(self) -> Steps[None]:
+        """Set and publish the outcome of every statement."""
+        error: Exception = UnshareableError()
+        self._is_started = True
+        try:
+            yield from self._execute()
+        except Exception as caught:  # noqa: BLE001  # The waiters receive it.
+            error = caught
+        finally:
+            self._reader.close()
+            self._reads = []
+        for each in self.statements:
+            each.outcome = error if each.outcome is None else each.outcome
+        self.publish()
+
+    def publish(self) -> None:
+        """Pass on the statements, which must all have an outcome."""
+        self._publish(self)
+
+    def _execute(self) -> Steps[None]:
+        schemas = {
+            table: schema for each in self.statements for table, schema in each.template.schemas.items()
+        }
+        self._bind((yield from self._statistics.sizes(self._reader, schemas.values())))
+        reads, is_repeated = self._reads, False
+        for _ in range(ATTEMPTS + 1):
+            if not (reads := [each for each in reads if each.is_wanted]):
+                return
+            sent = self._reader.send((yield from self._requests(reads, resends=is_repeated)))
+            for read, pending in zip(reads, sent, strict=True):
+                read.sent = pending
+            self.cancel_unwanted()
+            yield from reversed(sent)
+            refusals = {str(each.exception()) for each in sent}
+            is_repeated = COPY_MISSING in refusals
+            for reason in refusals & {NOT_LOCAL, NOT_STORED}:
+                self._statistics.note_refusal(reason)
+            for read, pending in zip(reads, sent, strict=True):
+                if str(pending.exception()) not in (NOT_LOCAL, NOT_STORED, COPY_MISSING):
+                    _finish(read, pending)
+
+    def _bind(self, sizes: dict[int, int]) -> None:
+        reads: dict[Hashable, _Read] = {}
+        shapes: dict[BoundJoin, BoundJoin] = {}
+        by_encoding: dict[bytes, BoundJoin] = {}
+        for each in self.statements:
+            try:
+                bound, parameters, finish = each.template.bind(each.values, sizes)
+            except Exception as error:  # noqa: BLE001  # The waiter receives it.
+                each.outcome = each.outcome or error
+                continue
+            if bound not in shapes:
+                shapes[bound] = by_encoding.setdefault(bound.plan.shape.encode(), bound)
+            # Python's equality would merge 0.0 and -0.0.
+            key = shapes[bound], encode_parameters(bound.plan.shape, parameters)
+            reads.setdefault(key, _Read(shapes[bound], parameters)).statements.append((each, finish))
+        self._reads = list(reads.values())
+
+    def _requests(self, reads: Sequence[_Read], *, resends: bool) -> Steps[list[Request]]:
+        """Return the request of each read. The first of a shape carries the copies that may be missing."""
+        requests, bytes_max = [], self._reader.backend.request_bytes_max
+        shapes: dict[BoundJoin, tuple[JoinShape, tuple[Any, ...]]] = {}
+        for each in reads:
+            plan, sent = each.bound.plan, list[Any]()
+            if each.bound not in shapes:
+                shapes[each.bound] = plan.shape, ()
+                if remote := tuple(sorted(self._statistics.remote_tables(each.bound))):
+                    yield from self._reader.pin()
+                    wanted = {plan.schemas[table]: frozenset(plan.stored[table]) for table in remote}
+                    for copy in (yield from self._statistics.copies.current(self._reader, wanted)):
+                        sent += copy.token, copy.data if resends or not copy.is_sent else None
+                        copy.is_sent = True
+                    tokens = tuple(x for token in sent[::2] for x in (token, None))
+                    shapes[each.bound] = each.bound.with_copies(remote), tokens
+            shape, tokens = shapes[each.bound]
+            parameters = *each.parameters, *(sent or tokens)
+            request = Request(shape, parameters, (FULL_RING,), schema=plan.schemas[shape.table])
+            requests.append(request if are_short(parameters) else checked_size(request, bytes_max))
+        return requests
+
+
+def _finish(read: _Read, sent: Pending) -> None:
+    for statement, finish in read.statements:
+        if statement.outcome is None:
+            try:
+                statement.outcome = finish(sent.result())
+            except Exception as error:  # noqa: BLE001  # The waiter receives it.
+                statement.outcome = error

@@ -1,0 +1,205 @@
+"""Base classes of SQL plans. A plan is a statement resolved for one catalog; `executor` runs it."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence, Sized
+from dataclasses import dataclass
+from typing import Any, Self
+
+import numpy as np
+
+from crescando.client.binder.normalize import Uncacheable
+from crescando.client.binder.template import Params, Prepared, Template
+from crescando.client.execution.clauses import BoundTerms, RowEvaluator
+from crescando.client.execution.dispatcher import Catalog, Dispatcher
+from crescando.client.execution.merge import Finish
+from crescando.client.expressions.expression import Expr, Literal, Placeholder
+from crescando.client.expressions.parameters import bindings
+from crescando.client.prepared import shared_plan
+from crescando.engine.statement.shape import Column
+from crescando.errors import StatementError, TableChangedError, counted
+from crescando.protocol.requests import Explanations, ReadOutcome, Request
+from crescando.query.execute.running import StatementRun
+from crescando.schema import DataType, TableSchema
+from crescando.sql.bound import parsed_from
+from crescando.sql.tree import Parsed
+
+ONE_ROW = (Column(DataType.BOOL, np.ones(1, np.bool_)),)
+"""The input of expressions that have no table."""
+
+
+@dataclass(frozen=True, slots=True)
+class PlanContext:
+    """What a statement is planned with.
+
+    A plan that `is_exact` runs only on these versions of its tables, and is not planned again in flight.
+    """
+
+    dispatcher: Dispatcher
+    parsed: Parsed
+    catalog: Catalog
+    is_exact: bool = False
+
+    @property
+    def is_postgres(self) -> bool:
+        """Whether the statement was written in PostgreSQL's dialect."""
+        return bool(self.parsed.source)
+
+
+class ParamValues(dict[int | str, Any]):
+    """Checked parameter values by key, and the results of a statement's earlier steps."""
+
+
+class SqlPlan:
+    """A planned statement.
+
+    Attributes
+    ----------
+    is_immediate : bool
+        Whether `submit` is available: the statement needs no result before it can be sent.
+    is_write : bool
+        Whether it changes rows or tables.
+    needs_duckdb : bool
+        Whether it is a query that only DuckDB can run.
+    """
+
+    is_immediate = False
+    is_write = False
+    needs_duckdb = False
+
+    def __init__(self, context: PlanContext) -> None:
+        self.catalog, self.is_exact = context.catalog, context.is_exact
+        self.keys = context.parsed.keys
+
+    def submit(self, dispatcher: Dispatcher, params: Any) -> Any:
+        """Send the statement without blocking and return its handle."""
+        raise NotImplementedError
+
+    def submit_atomic(self, dispatcher: Dispatcher, params: Any) -> Any:
+        """Like `submit`, but all-or-nothing. Send nothing and return None if that needs a worker."""
+        return self.submit(dispatcher, params)
+
+    def try_submit(self, dispatcher: Dispatcher, params: Any) -> Any:
+        """Like `submit` for a plan that is not immediate; return None if this execution needs a worker."""
+        return None
+
+    def run_or_submit(self, dispatcher: Dispatcher, params: Any) -> Any:
+        """Return the statement's result or its handle, without blocking; None if it needs a worker."""
+        if not self.is_immediate:
+            return self.try_submit(dispatcher, params)
+        return (self.submit_atomic if dispatcher.atomic_statements else self.submit)(dispatcher, params)
+
+    def run(self, run: StatementRun, params: Any) -> Any:
+        """Execute the statement and return its result."""
+        run.check(is_change=self.is_write)
+        return run.track(self.submit(run.dispatcher, params)).result(run.left_s)
+
+    def subplans(self) -> Collection[SqlPlan]:
+        """Return the plans of a write's subqueries."""
+        return ()
+
+    def guard_names(self) -> Self:
+        """Make requests stale when a new column could take over one of the statement's names."""
+        return self
+
+    def explain(self, run: StatementRun, params: Params) -> list[str]:
+        """Describe the execution without starting it."""
+        raise NotImplementedError
+
+    def values(self, params: Params | ParamValues) -> ParamValues:
+        """Check the caller's parameters against the statement's."""
+        return params if isinstance(params, ParamValues) else ParamValues(bindings(self.keys, params))
+
+
+class RequestPlan(SqlPlan):
+    """A plan that ends in one request. As its `Rebindable`, it plans again if the table changes in flight."""
+
+    is_immediate = True
+    schema: TableSchema
+    _binding: Binding
+
+    def __init__(self, context: PlanContext) -> None:
+        super().__init__(context)
+        self._home, self._statement = context.dispatcher, context.parsed.source or context.parsed.text
+
+    @property
+    def schemas(self) -> Sequence[TableSchema]:
+        """The schema that the plan was made for."""
+        return (self.schema,)
+
+    def context_for(self, catalog: Catalog) -> PlanContext:
+        """Return the context in which to plan the statement again."""
+        if self.is_exact:
+            raise TableChangedError
+        # Trees are large and rarely needed again, so a cached plan does not keep its own.
+        return PlanContext(self._home, parsed_from(self._statement), catalog)
+
+    def bound(self, template: Template) -> Binding:
+        """Return the binding of a template on the plan's table."""
+        binding = Binding(self._home, template, self.schema)
+        # A write may contain the defaults of this version.
+        binding.is_for_one_version = self.is_exact or (self.is_write and self.schema.has_rules)
+        return binding
+
+    def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, Finish[Any] | None]:
+        """See `Rebindable.rebind`."""
+        raise NotImplementedError
+
+
+class Binding:
+    """Makes the requests of a template. Templates that differ only in constants share their plans."""
+
+    is_for_one_version = False
+    """Whether every schema change makes the requests stale, even one that leaves their columns alone."""
+
+    def __init__(self, dispatcher: Dispatcher, template: Template, schema: TableSchema) -> None:
+        self.keys = template.keys()
+        self._written = template, schema, dispatcher.backend.request_bytes_max
+        try:
+            self._prepared, self._constants = shared_plan(dispatcher, template, schema)
+        except (StatementError, Uncacheable):
+            self._prepared, self._constants = Prepared(*self._written), ()
+
+    def read_now(self, session: Dispatcher, params: Params) -> ReadOutcome | None:
+        """Like `Dispatcher.read_now`. A read that is not sent needs no request and no key ranges."""
+        found = self._prepared.unrouted(params, self._constants, self.is_for_one_version)
+        return None if found is None else session.read_now(*found)
+
+    def request(self, params: Any) -> Request:
+        """Return the request for exactly the template's parameters, or `ParamValues` that include them."""
+        if type(params) is ParamValues:
+            params = {key: params[key] for key in self.keys}
+        try:
+            request = self._prepared.request(params, self._constants, self.is_for_one_version)
+        except StatementError:
+            if not self._constants:
+                raise
+            request = None
+        if request is None:
+            # Bound as written, the error quotes the user's constants instead of placeholders.
+            return Prepared(*self._written).request(params, (), self.is_for_one_version)
+        return request
+
+
+def constant(expression: Expr, values: ParamValues, clause: str, bound: BoundTerms | None = None) -> Any:
+    """Evaluate an expression that has no columns."""
+    if isinstance(expression, Literal):
+        return expression.value
+    if isinstance(expression, Placeholder):
+        return values[expression.key]
+    return RowEvaluator([""], ONE_ROW, clause, values, bound).scalar(expression)
+
+
+def access_paths(run: StatementRun, request: Request) -> list[str]:
+    """Return each storage process's plan for a request, as indented lines."""
+    return indented(str(Explanations(run.wait(run.dispatcher.backend.explain(request)))).splitlines())
+
+
+def measured(result: Sized, seconds: float) -> str:
+    """Return the figures of one part in EXPLAIN ANALYZE."""
+    return f"{counted(len(result), 'row')} in {seconds * 1e3:,.1f} ms"
+
+
+def indented(lines: Sequence[str]) -> list[str]:
+    """Nest lines of EXPLAIN one level deeper."""
+    return [f"  {line}" for line in lines]

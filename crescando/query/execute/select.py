@@ -1,0 +1,475 @@
+"""Plans queries. A SELECT on one table becomes one read, which shares scans like a call of the table API.
+
+Storage processes filter, project, group and aggregate. HAVING, expressions over aggregates and the final
+order are evaluated in the client, where the groups are complete, as is a SELECT without FROM. `merging`
+decides which plans are one read. The others are planned for DuckDB (`analytic`), unless `cut` takes them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from concurrent.futures import Future
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import Any, Self
+
+import numpy as np
+
+from crescando.client.binder.arguments import with_sort_keys
+from crescando.client.binder.bind import comparison_key
+from crescando.client.binder.template import AggregateCall, Params, Template
+from crescando.client.data.answer import Answer
+from crescando.client.data.columns import take
+from crescando.client.data.spellings import canonical_column
+from crescando.client.execution.clauses import BoundTerms, RowEvaluator, sort_and_slice
+from crescando.client.execution.dispatcher import Catalog, Dispatcher
+from crescando.client.execution.handles import ReadHandle, StepsHandle
+from crescando.client.execution.local_rows import LocalGroups, Values, sorted_rows
+from crescando.client.execution.merge import Finish, Resent, count_row_answer, merged_groups, rows_answer
+from crescando.client.expressions.expression import (
+    Call,
+    ColumnName,
+    Expr,
+    Literal,
+    Placeholder,
+    call,
+    identity_of,
+    with_children,
+)
+from crescando.client.expressions.parameters import placeholders
+from crescando.client.futures.waiting import Steps
+from crescando.engine.expressions.values import from_column, sort_keys
+from crescando.engine.statement.functions import aggregate_type
+from crescando.engine.statement.shape import Column, ColumnRef, Kind, Projection, Shape
+from crescando.errors import PredicateError, TableChangedError
+from crescando.protocol.requests import GroupsPage, ReadOutcome, Request, ResultPage
+from crescando.protocol.result_block import TupleBlock
+from crescando.query.bind.binder import bind
+from crescando.query.execute import analytic
+from crescando.query.execute.analytic.extracts import system_columns
+from crescando.query.execute.merging import (
+    AGGREGATE_PREFIX,
+    Select,
+    UnmergeableError,
+    aggregate,
+    is_aggregate,
+)
+from crescando.query.execute.plans import (
+    ONE_ROW,
+    ParamValues,
+    PlanContext,
+    RequestPlan,
+    SqlPlan,
+    access_paths,
+    constant,
+)
+from crescando.query.execute.running import StatementHandle, StatementRun
+from crescando.query.execute.sequence_outputs import SequenceCalls, SequenceOutputs, can_postpone
+from crescando.query.logical.building import relation_names
+from crescando.query.logical.copying import copied
+from crescando.query.logical.plan import Query
+from crescando.query.rewrite.normalize import normalize
+from crescando.query.rewrite.single_evaluation import evaluate_once
+from crescando.schema import DataType, TableSchema
+from crescando.sql.constant import INT64_MAX
+from crescando.sql.information_schema import is_system_table
+from crescando.types import Position
+
+_LIMIT = Placeholder("\0limit")
+
+
+def plan_query(context: PlanContext, query: Query, *, is_statement: bool) -> SqlPlan:
+    """Plan a query as one read if it matches that, or else for DuckDB.
+
+    A whole statement is rewritten in place, and bound again after DDL. A part of one is copied, and raises
+    `TableChangedError` then.
+    """
+    if can_postpone(query):
+        calls = SequenceCalls(query)
+        return SequenceOutputs(context, calls, plan_query(context, calls.input, is_statement=False))
+    if not is_statement:
+        context, query = replace(context, is_exact=True), copied(query)
+    evaluate_once(query)
+    if context.dispatcher.execution == "auto":
+        normalize(query)
+    return _as_read(context, query) or AnalyticPlan(context, query, is_statement=is_statement)
+
+
+def _as_read(context: PlanContext, query: Query) -> SqlPlan | None:
+    if context.dispatcher.execution == "auto":
+        with suppress(UnmergeableError):
+            select = Select(query)
+            if not select.names:
+                return _ConstantQuery(context, select)
+            if is_system_table(select.schema):
+                return _SystemQuery(context, select)
+            return TableQuery(context, select)
+    return None
+
+
+class AnalyticPlan(SqlPlan):
+    """A query that DuckDB executes. A whole statement is bound again after DDL."""
+
+    needs_duckdb = True
+
+    def __init__(self, context: PlanContext, logical: Query, *, is_statement: bool) -> None:
+        super().__init__(context)
+
+        def rebind(catalog: Catalog) -> Query:
+            if is_statement:
+                evaluate_once(query := bind(context.parsed, catalog))
+                return query
+            if any(catalog.get(name) != context.catalog.get(name) for name in relation_names(logical)):
+                raise TableChangedError
+            return logical
+
+        self.logical = logical
+        self._query = analytic.AnalyticQuery(logical, context.catalog, self.keys, rebind)
+
+    def run(self, run: StatementRun, params: Params) -> Answer:
+        cancellation = run.track(analytic.Cancellation())
+        return self._query.run(run.dispatcher, params, run.left_s, cancellation, run.planned_for)
+
+    def explain(self, run: StatementRun, params: Params) -> list[str]:
+        return self._query.explain(run.dispatcher, params)
+
+
+def row_bounds(terms: tuple[Expr, Expr], values: ParamValues) -> tuple[int, int | None]:
+    """Evaluate OFFSET and LIMIT."""
+    offset, limit = (constant(term, values, "LIMIT or OFFSET") for term in terms)
+    for clause, count in (("OFFSET", offset), ("LIMIT", limit)):
+        if count is not None and (type(count) is not int or count < 0):
+            raise PredicateError(
+                f"{clause} must be a non-negative integer or NULL, not {count!r}",
+                sqlstate="2201X" if clause == "OFFSET" else "2201W",
+            )
+    return offset or 0, limit
+
+
+class GroupClauses:
+    """The keys and aggregates that a grouped or DISTINCT query reads, and the client's clauses."""
+
+    def __init__(self, select: Select, schema: TableSchema | None = None) -> None:
+        self._schema = schema or select.schema
+        self.names = tuple(name for name, _ in select.items)
+        outputs = [term for _, term in select.items]
+        self.keys = {identity_of(key): key for key in (select.group_by if select.is_grouped else outputs)}
+        self.aggregates: dict[str, AggregateCall] = {}
+        self._bound: BoundTerms = {}
+        if not select.names:
+            self.keys = {}
+        self._spellings = set(map(repr, self.keys.values()))
+        if select.is_distinct and (sort := select.query.pipeline.sort):
+            shown = set(map(repr, outputs))
+            if not all(_depends_on(each.term, shown) for each in select.order_by):
+                problem = "with SELECT DISTINCT, ORDER BY can only use output columns"
+                raise sort.location.error(problem, "42P10")
+        self.outputs = [self._over_groups(term, select) for term in outputs]
+        self.having = None if select.having is None else self._over_groups(select.having, select)
+        self.order = [
+            key for each in select.order_by for key in each.sort_keys(self._over_groups(each.term, select))
+        ]
+        self.is_distinct = select.is_distinct and select.is_grouped
+        if not self.keys and not self.aggregates:
+            self.aggregates[""] = AggregateCall("count", None)
+        self._selection = self._plain_selection()
+        self._shapes: tuple[Shape, Shape] | None = None
+
+    def _plain_selection(self) -> tuple[list[int], list[tuple[int, bool]]] | None:
+        """Return the outputs and sort keys as indexes of keys and aggregates, if no clause needs more."""
+        indexes = {name: at for at, name in enumerate([*self.keys, *self.aggregates])}
+        found = [indexes[each.name] for each in self.terms() if isinstance(each, ColumnName)]
+        if self.having is not None or self.is_distinct or len(found) < len(self.terms()):
+            return None
+        n = len(self.outputs)
+        return found[:n], [
+            (at, is_descending) for at, (_, is_descending) in zip(found[n:], self.order, strict=True)
+        ]
+
+    def _over_groups(self, term: Expr, select: Select) -> Expr:
+        """Rewrite an expression over rows as one over groups, whose columns are named by `identity_of`."""
+        name = identity_of(term)
+        if isinstance(term, (Literal, Placeholder)):
+            return term
+        if name in self.keys or repr(term) in self._spellings:
+            # ``x * 1.50`` may be selected with the key ``x * 1.5``, but has a value and type of its own.
+            self.keys.setdefault(name, term)
+            if comparison_key(term, self._schema) is not term:  # The key loses the spelling of its rows.
+                return self._over_groups(aggregate("min", term), select)
+            return ColumnName(name)
+        if isinstance(term, ColumnName):
+            key = select.primary_key(term.name)
+            if not key or any(identity_of(ColumnName(each)) not in self.keys for each in key):
+                shown = repr(term.name) + (f" below view {select.table_name!r}" if select.view else "")
+                problem = f"column {shown} must appear in GROUP BY or be used in an aggregate"
+                raise select.ungrouped_use(term.name).error(problem, "42803")
+            self.keys[name] = term  # The primary key determines it.
+            return self._over_groups(term, select)
+        if not (isinstance(term, Call) and is_aggregate(term)):
+            return with_children(term, lambda each: self._over_groups(each, select))
+        function, (argument,) = term.op.removeprefix(AGGREGATE_PREFIX), term.args
+        counts_rows = function == "count" and isinstance(argument, Literal) and argument.value is not None
+        self.aggregates[name] = AggregateCall(function, None if counts_rows else argument)
+        return ColumnName(name)
+
+    @property
+    def is_count(self) -> bool:
+        """Whether the result is just one count."""
+        is_plain = list(map(type, self.outputs)) == [ColumnName] and self.having is None and not self.keys
+        return is_plain and [each.function for each in self.aggregates.values()] == ["count"]
+
+    def terms(self) -> list[Expr]:
+        """Return the expressions that the client evaluates."""
+        return [
+            *self.outputs,
+            *(term for term, _ in self.order),
+            *(() if self.having is None else (self.having,)),
+        ]
+
+    def finish(self, values: ParamValues, offset: int, limit: int | None, outcome: ReadOutcome) -> Answer:
+        """Build the result of a read."""
+        if isinstance(outcome, Resent):
+            return outcome.answer()
+        block = outcome.block if self._selection and type(outcome) is GroupsPage else None
+        if type(block) is LocalGroups and (rows := block.finished()) is not None:
+            return Answer(outcome.position, outcome.latest, self._page(block.shape, rows, offset, limit))
+        columns = self.apply(values, offset, limit, merged_groups(outcome))
+        return Answer.of(outcome.position, self.names, columns, outcome.latest)
+
+    def _page(self, shape: Shape, rows: list[Values], offset: int, limit: int | None) -> ResultPage:
+        """Like `apply`, for the groups of a few rows."""
+        assert self._selection is not None
+        outputs, order = self._selection
+        if order or offset or limit is not None:
+            rows = sorted_rows(rows, [*order, *((at, False) for at in range(len(self.keys)))], limit, offset)
+        if rows and outputs != list(range(len(rows[0]))):
+            columns = list(zip(*rows, strict=True))
+            rows = list(zip(*map(columns.__getitem__, outputs), strict=True))
+        if (shapes := self._shapes) is None or shapes[0] is not shape:
+            kinds = [each.type for each in shape.group_by]
+            kinds += [
+                aggregate_type(x.function, None if x.term is None else x.term.type) for x in shape.aggregates
+            ]
+            pairs = zip(self.names, outputs, strict=True)
+            projections = tuple(Projection(name, ColumnRef(at, kinds[at])) for name, at in pairs)
+            shapes = self._shapes = shape, Shape(Kind.READ, 0, 0, projections=projections)
+        return ResultPage((), TupleBlock(shapes[1], rows), 0, len(rows))
+
+    def apply(
+        self, values: ParamValues, offset: int, limit: int | None, columns: Sequence[Column]
+    ) -> Sequence[Column]:
+        """Return the output columns, given the keys and aggregates."""
+        rows = RowEvaluator(
+            [*self.keys, *self.aggregates], columns, "SELECT, HAVING or ORDER BY", values, self._bound
+        )
+        rows = rows.where(self.having)
+        outputs = list(map(rows.compute, self.outputs))
+        keys = [(canonical_column(rows.compute(term)), is_descending) for term, is_descending in self.order]
+        ties = rows.columns[: len(self.keys)]
+        if self.is_distinct and rows.n_rows > 1:
+            compared = map(from_column, map(canonical_column, outputs))
+            words = [word for each in compared for word in sort_keys(each, is_descending=False)]
+            first = np.unique(np.stack(words, axis=1), axis=0, return_index=True)[1]
+            ties = outputs = [take(column, first) for column in outputs]
+            keys = [(take(column, first), is_descending) for column, is_descending in keys]
+        if keys or offset or limit is not None:
+            keys += [(column, False) for column in ties]
+        return sort_and_slice(outputs, keys, limit, offset)
+
+
+def _depends_on(term: Expr, known: set[str]) -> bool:
+    if repr(term) in known:
+        return True
+    is_input = isinstance(term, ColumnName) or is_aggregate(term)
+    return not is_input and all(_depends_on(child, known) for child in term.children())
+
+
+class TableQuery(RequestPlan):
+    """A SELECT on one table."""
+
+    _was_direct = False
+    """Whether the latest execution completed at once, so that the next one probably needs no request."""
+
+    def __init__(self, context: PlanContext, select: Select) -> None:
+        super().__init__(context)
+        self.schema, self._bounds = select.schema, select.bounds
+        self._names = select.query.column_names
+        self._groups = groups = GroupClauses(select) if select.is_grouped or select.is_distinct else None
+        is_fixed = all(isinstance(term, Literal) for term in select.bounds)
+        offset, limit = row_bounds(select.bounds, ParamValues()) if is_fixed else (0, None)
+        if groups is None:
+            template = self._rows_template(select)
+            if select.has_limit:
+                wanted = Literal(rows_needed(offset, limit)) if is_fixed else _LIMIT
+                template = replace(template, order=self._order, limit=wanted)
+        else:
+            template = Template(
+                Kind.READ,
+                select.where,
+                aggregates=tuple((f"a{n}", each) for n, each in enumerate(groups.aggregates.values())),
+                group_by=tuple((f"k{n}", each) for n, each in enumerate(groups.keys.values())),
+            )
+            is_fixed = is_fixed and not placeholders(groups.terms())
+        self._binding = self.bound(template)
+        # Replacing or dropping a view gives its tables a new version.
+        self._binding.is_for_one_version |= select.view is not None
+        # Usually all parameters belong to the request, and one function builds every result.
+        is_fixed = is_fixed and set(self._binding.keys) == set(self.keys)
+        self._finish = self._finisher(ParamValues(), offset, limit) if is_fixed else None
+
+    def guard_names(self) -> Self:
+        """See `SqlPlan.guard_names`."""
+        # Any name that is not exactly a column's stands for an alias, or for a column in another case.
+        if not self._names.issubset(self.schema.column_names):
+            self._binding.is_for_one_version = True
+        return self
+
+    def _rows_template(self, select: Select) -> Template:
+        self._n_outputs = len(select.items)
+        self._order: tuple[tuple[int, bool], ...] = ()
+        # Output names are hidden from the sort keys, which are already resolved.
+        template = Template(Kind.READ, select.where, tuple(("", term) for _, term in select.items))
+        if select.order_by:
+            template, self._order = with_sort_keys(template, select.order_by, select.schema)
+        return replace(template, outputs=(*select.items, *template.outputs[self._n_outputs :]))
+
+    def _finisher(self, values: ParamValues, offset: int, limit: int | None) -> Finish[Answer]:
+        if self._groups is None:
+            return rows_answer(self._n_outputs, self._order, offset, limit)
+        if self._groups.is_count and not offset and limit != 0:
+            return partial(count_row_answer, self._groups.names)
+        return partial(self._groups.finish, values, offset, limit)
+
+    def bind(self, params: Params | ParamValues) -> tuple[Request, Finish[Answer]]:
+        """Return the request, and the function that builds its result."""
+        if self._finish is not None:
+            return self._binding.request(params), self._finish
+        values = self.values(params)
+        offset, limit = row_bounds(self._bounds, values)
+        values[_LIMIT.key] = rows_needed(offset, limit)
+        return self._binding.request(values), self._finisher(values, offset, limit)
+
+    def submit(self, dispatcher: Dispatcher, params: Params) -> ReadHandle[Answer]:
+        request, finish = self.bind(params)
+        return dispatcher.track(ReadHandle(self._home, finish, dispatcher.send_one(request, self, params)))  # type: ignore[arg-type]
+
+    def run_or_submit(self, dispatcher: Dispatcher, params: Params) -> Answer | ReadHandle[Answer]:
+        # Only the home of a session that runs one statement at a time has a party.
+        if self._was_direct and dispatcher.party is not None and type(params) is tuple:
+            outcome = self._binding.read_now(dispatcher, params)
+            if outcome is not None and self._finish is not None:
+                return self._finish(outcome)
+        request, finish = self.bind(params)
+        flight: Any = dispatcher.send_one(request, self, params)
+        outcome = flight.peek()
+        self._was_direct = outcome is not None and self._finish is not None
+        return (
+            dispatcher.track(ReadHandle(self._home, finish, flight)) if outcome is None else finish(outcome)
+        )
+
+    def run(self, run: StatementRun, params: Params) -> Answer:
+        run.check(is_change=False)
+        started = self.run_or_submit(run.dispatcher, params)
+        return started if isinstance(started, Answer) else run.track(started).result(run.left_s)
+
+    def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, Finish[Answer]]:
+        with suppress(UnmergeableError):
+            context = self.context_for(catalog)
+            normalize(query := bind(context.parsed, catalog))
+            new = TableQuery(context, Select(query)).guard_names()
+            # A view may now read another table. The dispatcher looks up the old one for a further resend.
+            if self.schema.name in catalog and not is_system_table(new.schema):
+                return new.bind(inputs)
+        raise TableChangedError
+
+    def explain(self, run: StatementRun, params: Params | ParamValues) -> list[str]:
+        what = "Read" if self._groups is None else "Aggregate"
+        return [f"{what} {self.schema.name} (native, shared scan)", *access_paths(run, self.bind(params)[0])]
+
+
+def rows_needed(offset: int, limit: int | None) -> int:
+    """Return the limit of a read whose first `offset` rows the client skips."""
+    return INT64_MAX if limit is None else min(offset + limit, INT64_MAX)
+
+
+class _SystemQuery(SqlPlan):
+    """A SELECT on one table of ``information_schema``, evaluated in the client on a fresh catalog."""
+
+    def __init__(self, context: PlanContext, select: Select) -> None:
+        super().__init__(context)
+        self._select = select
+        self._groups = groups = GroupClauses(select) if select.is_grouped or select.is_distinct else None
+        # No table's version would reveal that a view has been replaced.
+        if select.view is not None:
+            raise UnmergeableError
+        if groups and (groups.keys or any(x.term is not None for x in groups.aggregates.values())):
+            raise UnmergeableError
+
+    def run(self, run: StatementRun, params: Params) -> Answer:
+        select, values = self._select, self.values(params)
+        offset, limit = row_bounds(select.bounds, values)
+        inputs = system_columns(select.schema, select.names, run.catalog())
+        rows = RowEvaluator(select.names, inputs, "SELECT", values).where(select.where)
+        if self._groups is None:
+            order = [key for each in select.order_by for key in each.sort_keys(each.term)]
+            keys = [(rows.compute(term), is_descending) for term, is_descending in order]
+            columns: Sequence[Column] = sort_and_slice(
+                [rows.compute(x) for _, x in select.items], keys, limit, offset
+            )
+        else:
+            count = Column(DataType.INT64, np.array([rows.n_rows], np.int64))
+            columns = self._groups.apply(values, offset, limit, [count] * len(self._groups.aggregates))
+        return Answer.of(Position(0), tuple(name for name, _ in select.items), columns)
+
+    def explain(self, run: StatementRun, params: Params) -> list[str]:
+        return [f"Evaluate {self._select.schema.name} in the client"]
+
+
+class _ConstantQuery(SqlPlan):
+    """A SELECT without FROM, evaluated on one row in the client."""
+
+    is_immediate = True
+
+    def __init__(self, context: PlanContext, select: Select) -> None:
+        super().__init__(context)
+        self._bounds, self._groups = select.bounds, GroupClauses(select)
+        where = Literal(True) if select.where is None else select.where
+        # An aggregate without GROUP BY returns a row even if WHERE is false.
+        self._where = None if select.is_grouped and not select.group_by else select.where
+        self._aggregates = [_of_one_row(each, where) for each in self._groups.aggregates.values()]
+
+    def submit(self, dispatcher: Dispatcher, params: Params) -> StatementHandle:
+        dispatcher.check_usable()
+        values, done = self.values(params), Future[Any]()
+        row = RowEvaluator([""], ONE_ROW, "SELECT", values).where(self._where)
+        columns = self._groups.apply(
+            values, *row_bounds(self._bounds, values), [*map(row.compute, self._aggregates)]
+        )
+        answer = Answer.of(Position(0), self._groups.names, columns)
+        flight = dispatcher.begin_query()
+
+        def steps() -> Steps[Answer]:
+            yield from flight.outcome_steps() if flight else ()
+            return answer
+
+        done.set_result(StepsHandle(dispatcher.home, steps, "the statement") if flight else answer)
+        return StatementHandle(StatementRun(dispatcher, 0.0), done)
+
+    def explain(self, run: StatementRun, params: Params) -> list[str]:
+        return ["Evaluate in the client"]
+
+
+def _of_one_row(aggregate: AggregateCall, where: Expr) -> Expr:
+    value = call("case", where, 1 if aggregate.term is None else aggregate.term, None)
+    if aggregate.function.startswith("count"):
+        return call("case", value.is_null(), 0, 1)
+    if aggregate.function.startswith("wide"):
+        value = call("widen", value)
+    return (
+        value / 1
+        if aggregate.function.endswith("avg")
+        else value + 0
+        if aggregate.function == "sum"
+        else value
+    )

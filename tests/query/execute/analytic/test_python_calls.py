@@ -1,0 +1,134 @@
+"""Ordinary expressions call no Python function per row or group, in storage or in DuckDB's callbacks."""
+
+import json
+import sys
+import threading
+from collections import Counter
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
+from functools import wraps
+from random import Random
+from unittest.mock import patch
+
+import pytest
+
+import crescando
+from crescando.query.execute.analytic import database
+from tests.engine.compiled import using
+from tests.sql.paths import in_duckdb
+
+FEW, MANY = 300, 1_500
+
+PACKAGES = "crescando.engine", "crescando.datatypes", "crescando.query", "crescando.client.data"
+
+COLUMNS = "id int PRIMARY KEY, n numeric, p numeric(9,2), f float8, at timestamptz, doc jsonb"
+
+EXPRESSIONS = [
+    "n / p, p / 3, id / n, n % 7, n * n - p, -n, abs(n), n / p / n",
+    "round(n / p, 2), round(n, id % 3), trunc(n), floor(n), ceil(n), round(f), round(f::numeric, 1)",
+    "n > p, n / 3 = p, n > 5, greatest(n, p), nullif(n, 0), coalesce(n, 0)",
+    "(n / 7)::float8, n::int, n::numeric(12,1), n::text, p::text, id::text",
+    "f / id, sqrt(f), ln(f), power(f, 2)",
+    "sqrt(n), n ^ 2",
+    "doc ->> 'name', doc #>> '{tags,1}', doc -> 'tags' ->> -1, doc::json -> 'tags'",
+    "(doc ->> 'id')::int, (doc ->> 'price')::numeric, (doc ->> 'price')::float8, (doc -> 'id')::int",
+    "doc -> 'tags'",
+    "doc ? 'id', jsonb_typeof(doc -> 'id'), jsonb_array_length(doc -> 'tags')",
+    "at + interval '1 month 2 hours', at::date + id, at - '2020-01-01', age(at, '2020-01-01')",
+    "date_trunc('week', at), at AT TIME ZONE 'Europe/Berlin', date_bin('5 min', at, '2020-01-01')",
+    "extract(epoch FROM at), extract(dow FROM at), date_part('hour', at), extract(second FROM at)",
+    "extract(epoch FROM at - '2020-01-01'), date_part('epoch', at), date_part('day', at - '2020-01-01')",
+    "date_part('epoch', at - '2020-01-01')",
+    "to_char(at, 'YYYY-MM'), to_timestamp(id), at + id * interval '1 day'",
+    "('x' || md5(id::text))::bit(64)::bigint::numeric(65,0) * 18446744073709551616",
+]
+AGGREGATES = [
+    "sum(f), avg(f)",
+    "sum(n), avg(n), avg(p), avg(id), sum(n / p), sum(CASE WHEN id % 7 = 0 THEN p ELSE 0 END)",
+    "stddev(n), variance(p), stddev_pop(id)",
+    "sum(DISTINCT n), avg(DISTINCT n)",
+    "sum(p) / sum(sum(p)) OVER (), sum(sum(n)) OVER (ORDER BY id / 3)",
+]
+
+
+class Calls:
+    """Counts the calls of Python and C functions by place, in the threads that have it as their profiler."""
+
+    def __init__(self):
+        self.counter = Counter()
+
+    def __call__(self, frame, event, argument):
+        if event in ("call", "c_call") and frame.f_globals.get("__name__", "").startswith(PACKAGES):
+            self.counter[frame.f_code, frame.f_lasti] += 1
+
+    def profiled(self, function):
+        """Wrap a callback, since DuckDB's own threads have no profiler."""
+
+        @wraps(function)
+        def wrapper(*args):
+            before = sys.getprofile()
+            sys.setprofile(self)
+            try:
+                return function(*args)
+            finally:
+                sys.setprofile(before)
+
+        return wrapper
+
+    def of(self, function, *args):
+        self.counter.clear()
+        self.profiled(function)(*args)
+        return self.counter.copy()
+
+
+def rows(n_rows):
+    rng, ids = Random(3), range(1, n_rows + 1)
+    return {
+        "id": list(ids),
+        "n": [Decimal(rng.randrange(1, 10**7)).scaleb(-rng.randrange(4)) for _ in ids],
+        "p": [Decimal(rng.randrange(1, 10**7)).scaleb(-2) for _ in ids],
+        "f": [rng.uniform(1, 100) for _ in ids],
+        "at": [datetime(2024, 1, 1, tzinfo=UTC) + timedelta(days=rng.uniform(0, 30)) for _ in ids],
+        "doc": [json.dumps({"id": n, "name": f"é{n}", "price": n / 4, "tags": [n, f"t{n}"]}) for n in ids],
+    }
+
+
+@pytest.fixture(scope="module")
+def calls_per_row():
+    calls = Calls()
+    helpers = {name: each._replace(body=calls.profiled(each.body)) for name, each in database.HELPERS.items()}
+
+    def measured(path, query):
+        path(store, query.replace("$t", "warm"))
+        few, many = (calls.of(path, store, query.replace("$t", name)) for name in ("few", "many"))
+        return max((many - few).values(), default=0) / (MANY - FEW)
+
+    callback = calls.profiled(database.evaluate_callback)
+    with using("numba"), patch.multiple(database, _instances={}, HELPERS=helpers, evaluate_callback=callback):
+        threading.setprofile(calls)
+        try:
+            with crescando.open(dialect="postgres", timeout_s=120) as store:
+                for name, n_rows in {"warm": 3, "few": FEW, "many": MANY}.items():
+                    store.sql(f"CREATE TABLE {name} ({COLUMNS})")
+                    store.table(name).insert(rows(n_rows)).result()
+                yield measured
+        finally:
+            threading.setprofile(None)
+
+
+def as_planned(store, query):
+    return store.sql(query)
+
+
+@pytest.mark.parametrize("path", [as_planned, in_duckdb])
+class TestCalls:
+    @pytest.mark.parametrize("outputs", EXPRESSIONS)
+    def test_rows(self, calls_per_row, path, outputs):
+        assert calls_per_row(path, f"SELECT {outputs} FROM $t") < 0.25
+
+    @pytest.mark.parametrize("outputs", AGGREGATES)
+    def test_groups(self, calls_per_row, path, outputs):
+        assert calls_per_row(path, f"SELECT {outputs} FROM $t GROUP BY id / 3") < 0.25
+
+    def test_a_function_without_a_vectorised_form_is_detected(self, calls_per_row, path):
+        assert calls_per_row(path, "SELECT to_hex(id) FROM $t") > 0.9
