@@ -27,6 +27,7 @@ SOURCES = Path(kernels.__file__).resolve().parent
 FIRST = (
     "comparing",
     "rows",
+    "pipelines",
     "query_sets",
     "reducing",
     "grouping",

@@ -12,8 +12,9 @@ from contextlib import ExitStack
 from unittest.mock import Mock, patch
 
 import crescando
-from crescando.engine.scan.joins import execution, index, rows
-from crescando.engine.scan.match import query_sets
+from crescando.engine.scan.joins import execution, holding, index
+from crescando.engine.scan.match import extents, query_sets, sampling
+from crescando.engine.scan.pipeline import operands, rows, stages, tables, totals
 from crescando.errors import CrescandoError
 from crescando.query.execute.joins import scheduler
 from tests.sql.paths import duckdb_runs, in_duckdb
@@ -174,8 +175,8 @@ def outcome(result, is_ordered=False):
 
 
 SMALL_LIMITS = [
-    (execution, "BLOCK_ROWS_MIN", 16),
-    (execution, "BLOCK_ROWS_MAX", 32),
+    (execution, "SHARED_BLOCK_ROWS", 16),
+    (execution, "BLOCK_ROWS", 32),
     (execution, "TASK_ROWS_MIN", 8),
     (execution, "FILTERED_ROWS_MIN", 1),
     (execution, "FILTER_RATIO", 0),
@@ -183,7 +184,13 @@ SMALL_LIMITS = [
     (index, "DIRECT_MAX", 0),
     (index, "PAIRS_MAX", 7),
     (rows, "PAIRS_MAX", 7),
-    (rows, "REORDERED_MAX", 0),
+    (holding, "LOADED_ROWS_MIN", 0),
+    (operands, "NODES_MAX", 1),
+    (stages, "CHUNK_ROWS", 64),
+    (tables, "ENTRIES_MIN", 1),
+    (totals, "DENSE_MAX", 0),
+    (extents, "ROWS_MIN", 0),
+    (sampling, "CLUSTERING_MIN", 0),
     (query_sets, "ROWS_MIN", 1),
 ]
 """With these, small tables take the paths of large ones."""

@@ -9,70 +9,43 @@ from __future__ import annotations
 
 import numpy as np
 
-from crescando.engine.kernels.base import I64, U8, U32, U64, kernel
-from crescando.engine.kernels.query_sets import HASH_KEY, HASH_PARENT
+from crescando.engine.kernels.base import I64, U32, U64, kernel
 
 ADD, MINIMUM, OR = range(3)
 
 ALL_ROWS: I64 = np.zeros(0, np.int64)
 
 
-def _keys(data: U8, width: int, base: int, scale: int, rows: I64, end: int) -> I64:
-    if width == 3:
-        words = np.zeros((len(rows) or len(data) // 3, 4), np.uint8)
-        words[:, 1:] = data.reshape(-1, 3)[rows if len(rows) else slice(None)]
-        numbers = words.view(np.int32).ravel() >> 8
-    else:
-        numbers = data.view(f"i{width}")[rows if len(rows) else slice(None)]
-    keys: I64 = np.minimum((numbers.astype(np.int64) * scale + base).view(np.uint64), end).view(np.int64)
-    return keys
+@kernel
+def mark_keys(keys: I64, low: int, bits: U64, ranks: U32) -> bool:
+    """Set bit ``key - low`` of each key, count the bits before each word, and return whether keys ascend."""
+    offsets = keys - low
+    np.bitwise_or.at(bits, offsets >> 6, np.uint64(1) << (offsets & 63).view(np.uint64))
+    ranks[0] = 0
+    np.cumsum(np.bitwise_count(bits[:-1]), dtype=np.uint32, out=ranks[1:])
+    return bool((keys[1:] >= keys[:-1]).all())
 
 
 @kernel
-def probe_direct(
-    data: U8, width: int, base: int, scale: int, rows: I64, sets: U64, slot_sets: U64
-) -> tuple[I64, U64, I64]:
-    """Like `probe_dense`, where each key is its own slot. The last of `slot_sets` is 0."""
-    slots = _keys(data, width, base, scale, rows, len(slot_sets) - 1)
-    found = sets & slot_sets[slots]
-    kept = found.nonzero()[0]
-    return kept, found[kept], slots[kept]
+def rank_keys(keys: I64, low: int, bits: U64, ranks: U32) -> I64:
+    """Return the number of marked keys below each key, or -1 if it is not marked. The last word is 0."""
+    offsets = np.minimum((keys - low).view(np.uint64), 64 * len(bits) - 64)
+    words = (offsets >> 6).view(np.int64)
+    up_to_key = bits[words] << (~offsets & 63)
+    found: I64 = (ranks[words] + np.bitwise_count(up_to_key) & up_to_key.view(np.int64) >> 63) - 1
+    return found
 
 
 @kernel
-def probe_dense(
-    data: U8, width: int, base: int, scale: int, rows: I64, sets: U64, bits: U64, ranks: U32, slot_sets: U64
-) -> tuple[I64, U64, I64]:
-    """Look up stored keys in a bitmap; return the indices in `rows` that remain, their sets and their slots.
+def list_matches(slots: I64, offsets: I64, ends: I64, start: int, stop: int) -> tuple[I64, I64]:
+    """Return the row and the position of the matches ``start:stop``.
 
-    `data` holds signed numbers of `width` bytes, and a key is bit ``base + scale * number``, modulo 2**64.
-    The last word of `bits` is 0, and `ranks` counts the bits before each word.
+    A row matches the positions ``offsets[slot]:offsets[slot + 1]``; `ends` accumulates their counts.
     """
-    keys = _keys(data, width, base, scale, rows, 64 * len(bits) - 64)
-    kept = (bits.view(np.uint8)[keys >> 3] >> (keys & 7).astype(np.uint8) & 1).view(np.bool_).nonzero()[0]
-    keys = keys[kept]
-    below = bits[keys >> 6] & (np.uint64(1) << (keys & 63).view(np.uint64)) - np.uint64(1)
-    slots = ranks[keys >> 6].astype(np.int64) + np.bitwise_count(below)
-    found = np.full(len(kept), sets[0]) if len(sets) == 1 else sets[kept]
-    found &= slot_sets if len(slot_sets) == 1 else slot_sets[slots]
-    left = found.nonzero()[0]
-    return kept[left], found[left], slots[left]
-
-
-@kernel
-def find_hashed(table: I64, parents: I64, keys: I64) -> I64:
-    """Return the number that `query_sets.factorize_hashed` gave each (parent, key) pair, or -1."""
-    last, shift = len(table) - 1, np.uint64(65 - len(table).bit_length())
-    mixed = (keys.view(np.uint64) ^ parents.view(np.uint64) * HASH_PARENT) * HASH_KEY
-    slots, pending = (mixed >> shift).astype(np.int64), np.arange(len(keys))
-    numbers = np.full(len(keys), -1, np.int64)
-    while len(pending):
-        entries = table[slots]
-        is_same = (entries[:, 0] == keys[pending]) & (entries[:, 1] >> 32 == parents[pending])
-        numbers[pending[is_same]] = entries[is_same, 1] & 0xFFFF_FFFF
-        goes_on = ~is_same & (entries[:, 1] >= 0)
-        pending, slots = pending[goes_on], (slots[goes_on] + 1) & last
-    return numbers
+    first, last = ends.searchsorted((start, stop - 1), "right").tolist()
+    sizes = np.diff(np.minimum(ends[first : last + 1], stop), prepend=start)
+    rows = np.arange(first, last + 1).repeat(sizes)
+    return rows, offsets[slots[rows] + 1] - ends[rows] + np.arange(start, stop)
 
 
 @kernel

@@ -1,7 +1,7 @@
 """Kernels that aggregate, decode and copy columns in their stored encoding.
 
 The scan calls each through `kernels.selected`, which may substitute its version in `reducing_compiled`.
-A *cell* is a row's 16-bit group number. A *limb* is a 32-bit digit of an exact sum (`expressions.aggregate`).
+A *limb* is a 32-bit digit of an exact sum (`expressions.aggregate`).
 """
 
 from __future__ import annotations
@@ -14,26 +14,8 @@ from numpy.typing import NDArray
 from crescando.engine.kernels import packing
 from crescando.engine.kernels.base import I32, I64, U8, Mask, kernel
 
-Cells = NDArray[np.uint16]
-
 FLOAT_LIMBS = 72
 """An upper bound on the 32-bit limbs that the finite floats span."""
-
-
-@kernel
-def totals(cells: Cells, numbers: NDArray[Any], n_cells: int) -> tuple[I64, I64]:
-    """Return the count and the sum of each cell, for at most 2**21 numbers of at most 32 bits."""
-    wide = cells.astype(np.int64)
-    return np.bincount(wide, minlength=n_cells), np.bincount(wide, numbers, n_cells).astype(np.int64)
-
-
-@kernel
-def extremes(cells: Cells, numbers: NDArray[Any], n_cells: int) -> tuple[I64, I64]:
-    """Return the minimum and maximum of each cell. In an empty cell the minimum exceeds the maximum."""
-    low, high, wide = np.full(n_cells, 1 << 32), np.full(n_cells, -1 << 32), numbers.astype(np.int64)
-    np.minimum.at(low, cells, wide)
-    np.maximum.at(high, cells, wide)
-    return low, high
 
 
 def float_digits(numbers: NDArray[np.float64]) -> tuple[I64, list[NDArray[np.float64]]]:
@@ -51,7 +33,7 @@ def float_digits(numbers: NDArray[np.float64]) -> tuple[I64, list[NDArray[np.flo
 
 
 @kernel
-def float_totals(groups: I64 | Cells, numbers: NDArray[np.float64], n_groups: int) -> I64:
+def float_totals(groups: I64, numbers: NDArray[np.float64], n_groups: int) -> I64:
     """Return the exact sums of at most 2**21 finite floats, as `FLOAT_LIMBS` digits per group."""
     limbs, digits = float_digits(numbers)
     cells, sums = groups.astype(np.int64) * FLOAT_LIMBS + limbs, np.zeros(n_groups * FLOAT_LIMBS, np.int64)

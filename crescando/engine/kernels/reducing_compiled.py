@@ -11,46 +11,14 @@ from numpy.typing import NDArray
 
 from crescando.engine.kernels.base import I32, I64, U8, Mask
 from crescando.engine.kernels.jit import OPTIONS, readable
-from crescando.engine.kernels.reducing import FLOAT_LIMBS, Cells
+from crescando.engine.kernels.reducing import FLOAT_LIMBS
 
 _kernel = partial(njit, cache=True, **OPTIONS)
-_BY_CELL = [f"(uint16[::1], int{bits}[::1], int64)" for bits in (8, 16, 32)]
 _WIDENED = [(wide, f"int{bits}[::1]") for wide in (16, 32, 64) for bits in (8, 16, 32) if bits < wide]
 
 
-@_kernel(_BY_CELL)
-def totals(cells: Cells, numbers: NDArray[Any], n_cells: int) -> tuple[I64, I64]:
-    """Count and sum by cell."""
-    counts, sums = np.zeros(n_cells, np.int64), np.zeros(n_cells, np.int64)
-    if numbers.itemsize > 2 or cells.size < 16 * n_cells:
-        for i in range(cells.size):
-            counts[cells[i]] += 1
-            sums[cells[i]] += numbers[i]
-        return counts, sums
-    # One word holds both sum and count. Four copies avoid a dependency between consecutive rows of a cell.
-    words = np.zeros(4 * n_cells, np.int64)
-    for i in range(cells.size):
-        words[np.uint64(4 * np.int64(cells[i]) + (i & 3))] += (np.int64(numbers[i]) << 22) + 1
-    for i in range(words.size):
-        counts[i >> 2] += words[i] & (1 << 22) - 1
-        sums[i >> 2] += words[i] >> 22
-    return counts, sums
-
-
-@_kernel(_BY_CELL)
-def extremes(cells: Cells, numbers: NDArray[Any], n_cells: int) -> tuple[I64, I64]:
-    """Find the minimum and maximum by cell."""
-    low, high = np.full(n_cells, 1 << 32), np.full(n_cells, -1 << 32)
-    for i in range(cells.size):
-        cell, number = cells[i], numbers[i]
-        # The branch is rarely taken, which saves two stores per row.
-        if number < low[cell] or number > high[cell]:
-            low[cell], high[cell] = min(low[cell], number), max(high[cell], number)
-    return low, high
-
-
-@_kernel([f"({group}[::1], float64[::1], int64)" for group in ("int64", "uint16")])
-def float_totals(groups: I64 | Cells, numbers: NDArray[np.float64], n_groups: int) -> I64:
+@_kernel(["(int64[::1], float64[::1], int64)"])
+def float_totals(groups: I64, numbers: NDArray[np.float64], n_groups: int) -> I64:
     """Sum finite floats exactly by group."""
     sums, words = np.zeros(n_groups * FLOAT_LIMBS, np.int64), numbers.view(np.int64)
     for i in range(words.size):

@@ -21,7 +21,9 @@ from crescando.engine.expressions.frame import Frame, Selection
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.string_work import chunks
 from crescando.engine.parallel import Workers
+from crescando.engine.scan.match import extents
 from crescando.engine.scan.match.batch import BatchMatcher
+from crescando.engine.scan.match.extents import BatchExtents, ZoneMap
 from crescando.engine.scan.match.group import ShapeGroup, coverage_of
 from crescando.engine.scan.match.matcher import Matched
 from crescando.engine.scan.match.sampling import TableSample
@@ -71,6 +73,8 @@ class Cycle:
         sample: TableSample,
     ) -> None:
         self._table = table
+        self.n_scanned = 0
+        """The stored rows in the zones that the scan visits."""
         self._groups = groups
         self._ranges = ranges
         self._evaluator = evaluator
@@ -87,8 +91,11 @@ class Cycle:
         """The row image of each distinct inserted key (`KeySlots`); -1 until it has one."""
         self._matcher = BatchMatcher(table, groups, n_operations, evaluator, sample)
         self._coverage = coverage_of(groups, n_operations, ranges)
-        families = Families(groups, n_operations, table.key_ids, evaluator)
-        self._context = ScanContext(groups, self._matcher, self._coverage, families, self._slots)
+        self._extents = BatchExtents(ZoneMap(table, sample), groups, n_operations)
+        families = Families(groups, n_operations, table.key_ids, evaluator, self._extents)
+        self._context = ScanContext(
+            groups, self._matcher, self._coverage, families, self._slots, self._extents
+        )
         # The results of the other tasks are merged into the first.
         self._first_task = ScanTask(self._context, self._matches)
         self._dirty_rows, self._collectors = self._first_task.dirty_rows, self._first_task.collectors
@@ -142,11 +149,12 @@ class Cycle:
 
     def _divide(self, block_rows: int, workers: Workers) -> list[list[Block]]:
         """Return the blocks of each scan task."""
-        table, n_tasks = self._table, 1
+        runs, n_tasks = self._extents.runs(), 1
+        self.n_scanned = sum([each.n_rows for each in runs])
         if workers.width > 1:
             probe_cost = self._matcher.probe_cost + (0 if self._slots is None else self._slots.probe_cost)
-            n_tasks = min(workers.width, max(int(table.n_stored * probe_cost) // TASK_COST_MIN, 1))
-        divided = table.parts(n_tasks, block_rows)
+            n_tasks = min(workers.width, max(int(self.n_scanned * probe_cost) // TASK_COST_MIN, 1))
+        divided = extents.divided(runs, n_tasks, block_rows)
         if slow := [group for group in self._groups if self._has_long_strings(group)]:
             divided = [
                 [x for block in blocks for x in self._split_by_string_work(block, slow)] for blocks in divided

@@ -22,6 +22,7 @@ from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.values import both_valid
 from crescando.engine.scan.match.batch import BatchMatcher
 from crescando.engine.scan.match.bitmaps import Bitmaps
+from crescando.engine.scan.match.extents import BatchExtents
 from crescando.engine.scan.match.group import Coverage, ShapeGroup
 from crescando.engine.scan.match.index import CHUNK_PAIRS
 from crescando.engine.scan.match.matcher import Matched
@@ -44,6 +45,7 @@ class ScanContext(NamedTuple):
     coverage: Coverage | None
     families: Families
     slots: KeySlots | None
+    extents: BatchExtents
 
 
 class ScanTask:
@@ -96,7 +98,8 @@ class ScanTask:
             self.collectors.flush()
 
     def _scan_block(self, block: Block, wanted: Mask | None) -> None:
-        groups, matcher, coverage, _, _ = self._context
+        groups, matcher, coverage, _, _, extents = self._context
+        wanted = both_valid(wanted, extents.wanted(block))
         live, range_index = block.live(), block.segment.range_index
         if coverage is not None and (out_of_scope := coverage.skipped(range_index)) is not None:
             wanted = both_valid(wanted, ~out_of_scope)

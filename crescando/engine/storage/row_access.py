@@ -244,6 +244,11 @@ class RowWriter(_Access):
         self, table: ScanTable, segments: list[Segment], places: list[int], rows: Sequence[Values]
     ) -> None:
         """Overwrite the live rows at distinct places."""
+        for place in places:
+            if not (
+                segment := segments[place >> ROW_BITS]
+            ).is_guarded:  # Otherwise the kernel writes nothing.
+                segment.note_update(self._columns, place & ROW_MASK)
         left = self._write(table, segments, places, rows)
         if left is None or left:
             for number, (indices, numbers) in by_segment(places).items():

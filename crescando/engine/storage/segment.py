@@ -11,7 +11,7 @@ Invariants:
 from __future__ import annotations
 
 import weakref
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -34,9 +34,11 @@ from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.frame import GatherSource
 from crescando.engine.expressions.values import Value
 from crescando.engine.kernels.rows import COLUMNS, KEYED_ROWS
+from crescando.engine.storage import zones
 from crescando.engine.storage.locator import Locator
 from crescando.engine.storage.recycling import LOGGED_SHARE, RECYCLED_BYTES, ArrayHistory
 from crescando.engine.storage.segment_data import U64, SegmentData
+from crescando.engine.storage.zones import Zones
 from crescando.schema import DataType
 
 _DESCRIBED = frozenset({"alive", "capacity", "data", "valid", "_locator"})
@@ -52,7 +54,7 @@ def code_dtype(n_codes: int) -> np.dtype[Any]:
 class SegmentSnapshot(SegmentData):
     """A copy-on-write snapshot of a segment."""
 
-    __slots__ = ("__weakref__", "_ids", "_lent")
+    __slots__ = ("__weakref__", "_ids", "_lent", "versions", "zones")
 
     def __init__(self, segment: Segment) -> None:
         self.data = dict(segment.data)
@@ -61,6 +63,7 @@ class SegmentSnapshot(SegmentData):
         self.alive = segment.alive
         self.n_rows = segment.n_rows
         self.n_dead = segment.n_dead
+        self.zones, self.versions = segment.zones, dict(segment.versions)
         self._ids = frozenset(id(array) for array, _ in self._arrays(0))
         self._lent = [(x, state) for x in segment._histories.values() if (state := x.lend(self.n_rows))]
 
@@ -110,11 +113,13 @@ class Segment(SegmentData):
         "_sizes",
         "_snapshots",
         "_types",
+        "_zones",
         "capacity",
         "descriptor",
         "is_guarded",
         "range_index",
         "string_columns",
+        "versions",
     )
 
     def __init__(
@@ -144,6 +149,9 @@ class Segment(SegmentData):
         self._histories: dict[int, ArrayHistory] = {}
         """By column id, for the large columns that have been copied on write."""
         self._locator: Locator | None = None
+        self._zones: Zones | None = None
+        self.versions: dict[int, int] = {}
+        """By column id, the number of updates that `zones` has recorded."""
         self._sizes: list[tuple[int, int]] = []
         """Cached row count and bytes. Replaced after a change, so a racing reader fills the old list."""
 
@@ -169,6 +177,7 @@ class Segment(SegmentData):
         segment._types = {}
         segment._snapshots, segment._histories = (), {}
         segment._locator, segment._sizes = None, []
+        segment._zones, segment.versions = snapshot.zones, snapshot.versions
         return segment
 
     def _new_column(self, kind: DataType) -> FrameOfReference | NDArray[Any]:
@@ -228,13 +237,17 @@ class Segment(SegmentData):
         if not sizes or sizes[0][0] != n_rows:
             sizes[:] = [(n_rows, sum([n_bytes for _, n_bytes in self._arrays(n_rows)]))]
         n_bytes = sizes[0][1] + (0 if locator is None else locator.n_bytes)
+        if (bounded := self._zones) is not None:
+            n_bytes += bounded.n_bytes
         for history in list(self._histories.values()) if self._histories else ():
             if (spare := history.spare) is not None:
                 n_bytes += spare.array[:n_rows].nbytes
         return n_bytes
 
     def drop_spare_arrays(self) -> None:
-        """Free the arrays that are kept for the next copy on write."""
+        """Free the arrays that are kept for the next copy on write or scan."""
+        if self._zones is not None:
+            self._zones.drop_bounds()
         for history in self._histories.values():
             history.spare = None
         self._histories = {}
@@ -244,6 +257,32 @@ class Segment(SegmentData):
         if self._locator is None:
             self._locator = Locator(key_ids)
         return self._locator
+
+    @property
+    def zones(self) -> Zones:
+        """The bounds of the columns. Updates are recorded from the first use on."""
+        if self._zones is None:
+            self._zones = Zones()
+        return self._zones
+
+    def bounds(self, column_id: int) -> I64:
+        """Return the least and the greatest key of a column in each zone."""
+        version, valid = self.versions.get(column_id, 0), self.valid.get(column_id)
+        return self.zones.bounds(column_id, version, self.data[column_id], valid, self.n_rows)
+
+    def note_update(self, column_ids: Iterable[int], rows: I64 | int) -> None:
+        """Record that rows in use are overwritten; every writer of the arrays must call this."""
+        if self._zones is None:
+            return
+        size = zones.ZONE_ROWS
+        changed = (
+            np.bincount(rows // size).nonzero()[0].tolist()
+            if isinstance(rows, np.ndarray)
+            else [rows // size]
+        )
+        for column_id in column_ids:
+            version = self.versions[column_id] = self.versions.get(column_id, 0) + 1
+            self._zones.note_update(column_id, changed, version)
 
     def append(self, values: Mapping[int, Any], position: int) -> None:
         """Add one row, with every column as in `put`."""
@@ -267,6 +306,8 @@ class Segment(SegmentData):
     def put(self, row: int, values: Mapping[int, Any]) -> None:
         """Write physical values or codes (None for NULL) by column id into a row in use or the next one."""
         is_new = row == self.n_rows
+        if not is_new:
+            self.note_update(values, row)
         # Copy on write and changes of encoding are left to `store`.
         in_place = (
             not self.should_reencode(1)
@@ -304,6 +345,8 @@ class Segment(SegmentData):
         column = self.data[column_id]
         if len(values) == 0:
             return
+        if not isinstance(rows, slice):
+            self.note_update((column_id,), rows)
         if column_id in self.string_columns:
             column = self._fit_codes(column_id, rows, values, valid)
         elif isinstance(column, FrameOfReference):
@@ -453,7 +496,7 @@ class Segment(SegmentData):
         """Replace each dictionary code ``c`` of a column with ``codes[c]``."""
         recoded = codes[self.data[column_id][: self.n_rows]]
         self.data[column_id] = self._encode_codes(column_id, recoded, dtype)
-        self._sizes = []
+        self._sizes, self._zones, self.versions = [], None, {}
         if self._locator is not None and column_id in self._locator.key_ids:
             self._locator = None
 
@@ -483,7 +526,7 @@ class Segment(SegmentData):
             if column_id in columns:
                 del columns[column_id]
         self._histories.pop(column_id, None)
-        self._sizes = []
+        self._sizes, self._zones, self.versions = [], None, {}
 
     def mark_deleted(self, rows: I64) -> None:
         """Turn live rows into tombstones."""
@@ -555,7 +598,7 @@ class Segment(SegmentData):
             self.data[column_id] = self._encode_codes(
                 column_id, codes, code_dtype(int(codes.max(initial=0)) + 1)
             )
-        self._locator, self._sizes = None, []
+        self._locator, self._sizes, self._zones, self.versions = None, [], None, {}
 
     def _compact_array(self, array: NDArray[Any], kept: I64, release: bool) -> NDArray[Any]:
         is_new = release or self._is_shared(array)

@@ -260,21 +260,6 @@ class ScanTable(SegmentSet):
             yield from segment.array_ids()
         yield from map(id, list(self.dictionaries.values()))
 
-    def parts(self, n_parts: int, n_rows_max: int) -> list[list[Block]]:
-        """Divide the rows into `n_parts` lists of blocks with equal row counts, for a parallel scan."""
-        total, done = self.n_stored, 0
-        parts: list[list[Block]] = [[] for _ in range(n_parts)]
-        for segment in self.all_segments():
-            start = 0
-            while start < segment.n_rows:
-                index = done * n_parts // total
-                left = -(-(index + 1) * total // n_parts) - done
-                stop = start + min(segment.n_rows - start, n_rows_max, left)
-                parts[index].append(Block(segment, start, stop, self.types, self.dictionaries))
-                done += stop - start
-                start = stop
-        return parts
-
     def sample(self, n_rows: int) -> Iterator[tuple[Block, I64]]:
         """Yield about `n_rows` evenly spaced rows, as (block, row numbers) pairs."""
         total = self.n_stored

@@ -412,35 +412,29 @@ def test_a_broad_interval_comes_in_pieces(monkeypatch: pytest.MonkeyPatch) -> No
     assert {operation for _, operations in pieces for operation in operations.tolist()} == {3}
 
 
-@pytest.mark.parametrize("width", [1, 2, 3, 4, 8])
 @pytest.mark.parametrize("n", [1, 3, 2_500])
-def test_join_keys_are_probed_alike(width, n):
+def test_join_keys_are_indexed_alike(n):
     rng = np.random.default_rng(n)
-    numbers = rng.integers(-120, 120, n)
-    data = numbers.view(np.uint8).reshape(n, 8)[:, :width].ravel().copy()
-    bits = np.append(rng.integers(0, 1 << 63, 4), 0).astype(np.uint64)
-    ranks = np.append(0, np.bitwise_count(bits[:-1]).cumsum()).astype(np.uint32)
-    slot_sets = np.append(rng.integers(0, 8, 256), 0).astype(np.uint64)
-    for rows in (joining.ALL_ROWS, rng.integers(0, n, n + 5)):
-        for sets in (np.array([5], np.uint64), rng.integers(0, 8, len(rows) or n).astype(np.uint64)):
-            _same(joining.probe_direct, data, width, 100, 2, rows, sets, slot_sets)
-            for own in (slot_sets, sets[:1]):
-                _same(joining.probe_dense, data, width, 100, 2, rows, sets, bits, ranks, own)
-    kept, _, slots = joining.probe_direct(data, width, 100, 2, joining.ALL_ROWS, sets[:1] | 7, slot_sets)
-    assert slots.tolist() == [x for x in 2 * numbers + 100 if 0 <= x < 256 and slot_sets[x]]
-    assert slots.tolist() == (2 * numbers[kept] + 100).tolist()
+    keys, probes = rng.integers(-120, 120, n), np.arange(-300, 300)
+    bits, ranks = np.zeros(5, np.uint64), np.zeros(5, np.uint32)
+    _same(joining.mark_keys, keys, -120, bits, ranks)
+    assert joining.mark_keys(np.sort(keys), -120, bits, ranks)
+    _same(joining.rank_keys, probes, -120, bits, ranks)
+    slot_of = {key: slot for slot, key in enumerate(sorted(set(keys.tolist())))}
+    assert joining.rank_keys(probes, -120, bits, ranks).tolist() == [slot_of.get(x, -1) for x in probes]
+    offsets, slots = np.array([0, 1, 4, 6]), rng.integers(0, 3, n)
+    ends = np.diff(offsets)[slots].cumsum()
+    _same(joining.list_matches, slots, offsets, ends, n // 2, int(ends[-1]))
 
 
 @pytest.mark.parametrize("n", [1, 70, 3_000])
-def test_sets_are_listed_hashed_and_merged_alike(n):
+def test_sets_are_listed_and_merged_alike(n):
     rng = np.random.default_rng(n)
     sets = rng.integers(0, 1 << 64, n, np.uint64) >> rng.integers(0, 64, n).astype(np.uint64)
     _same(joining.list_pairs, sets)
     _same(query_sets.transpose, np.resize(sets, (min(n, 64), 33)))
     keys, parents, slots = rng.integers(-50, 50, (3, n)) * np.array([[10**15], [1], [1]])
-    parents, slots, table = np.abs(parents), np.abs(slots), np.full((8_192, 2), -1)
-    query_sets.factorize_hashed(table, 0, parents[::2].copy(), keys[::2].copy(), *np.empty((2, n), np.int64))
-    _same(joining.find_hashed, table, parents, keys)
+    slots = np.abs(slots)
     for operator in (joining.ADD, joining.MINIMUM, joining.OR):
         for numbers, rows in ((keys, joining.ALL_ROWS), (keys[:1], joining.ALL_ROWS), (keys, slots % n)):
             _same(joining.merge_at, np.zeros(51, np.int64), slots, numbers, rows, operator)

@@ -18,6 +18,7 @@ from crescando.engine.columns.string_heap import StringArray
 from crescando.engine.parallel import SERIAL, Workers
 from crescando.engine.scan import cycle
 from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.scan.match.extents import divided
 from crescando.engine.scan.task import ScanTask
 from crescando.engine.statement.shape import Kind, Shape
 from crescando.engine.storage.segment import Block
@@ -150,7 +151,7 @@ def test_parts_have_equally_many_rows_and_miss_none() -> None:
     stored = made.engine._tables[1]
     for n_parts in (1, 2, 3, 7, 499, 600):
         for block_rows in (1, 7, 64, 1_000):
-            parts = stored.parts(n_parts, block_rows)
+            parts = divided(list(stored.blocks(1_000)), n_parts, block_rows)
             sizes = [sum(block.n_rows for block in blocks) for blocks in parts]
             whole = [
                 (block.segment.range_index, at) for part in parts for block in part for at in span(block)

@@ -30,18 +30,20 @@ from crescando.engine.scan.match import (
     comparisons,
     computed,
     domains,
+    extents,
     index,
     join,
     query_sets,
     sampling,
 )
 from crescando.engine.scan.match import matcher as match
-from crescando.engine.scan.read import collector, leading, rowset, totals, whole_blocks
+from crescando.engine.scan.pipeline import totals as pipeline_totals
+from crescando.engine.scan.read import collector, leading, pipelined, rowset, totals, whole_blocks
 from crescando.engine.scan.read import paging as cutting
 from crescando.engine.scan.write import coalescing as streaks
 from crescando.engine.scan.write import replay as order
 from crescando.engine.storage import segment_set as holding
-from crescando.engine.storage import table
+from crescando.engine.storage import table, zones
 from crescando.runtime.scan_threads import HelperPool
 from tests.engine import differential
 from tests.engine.differential import Play, Shares
@@ -102,6 +104,13 @@ THRESHOLDS: tuple[tuple[Any, str, tuple[Any, ...]], ...] = (
     (collector, "PAIRS_MIN", (1, 1 << 10)),
     (collector, "SHARED_MATCHES_MIN", ((0, 0), (9, 9))),
     (leading, "ROWS_PER_STRIPE", (0.01,)),
+    (collector, "PIPELINE_ROWS_MIN", (0, 0, 2_048)),
+    (pipelined, "ENTRIES_MAX", (2, 1 << 20)),
+    (pipeline_totals, "DENSE_MAX", (0, 1 << 22)),
+    (zones, "ZONE_ROWS", (1, 4)),
+    (extents, "ROWS_MIN", (1, 1 << 15)),
+    (extents, "GAP_ROWS", (0, 8)),
+    (sampling, "CLUSTERING_MIN", (0,)),
     (totals, "SLOTS_MAX", (2, 1 << 19)),
 )
 

@@ -4,5 +4,5 @@ One *pass* answers up to 64 joins of one shape, and each row carries the *set* o
 bit each. Every table but one is filtered, held in memory and indexed. The scan of the remaining *driving*
 table looks up its keys in these indexes, and intersects the sets.
 
-Reading order: `engine.join_plan`, rows, sources, index, steps, totals, execution, reads.
+Reading order: `engine.join_plan`, `scan.pipeline`, sources, index, steps, holding, execution, reads.
 """

@@ -16,16 +16,17 @@ from typing import Protocol, TypeVar
 import numpy as np
 
 from crescando.engine.expressions.aggregate import finish_value
-from crescando.engine.expressions.values import Value, concatenate, empty
 from crescando.engine.join_plan import JoinPlan, Types, columns_in, indexes_in
-from crescando.engine.kernels.base import U64
 from crescando.engine.parallel import Workers
-from crescando.engine.scan.joins.rows import HeldRows, JoinedRows, PassFailed, Queries
+from crescando.engine.scan.joins.holding import Holder, Holding
 from crescando.engine.scan.joins.sources import HeldSource, TableSource
-from crescando.engine.scan.joins.steps import Condition, KeyFilter, Lookup, Step, flow, in_order
-from crescando.engine.scan.joins.totals import SetTotals
+from crescando.engine.scan.joins.steps import Condition, KeyFilter, Lookup, Step, in_order
+from crescando.engine.scan.match.bitmaps import packed
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.sampling import SampledTable
+from crescando.engine.scan.pipeline.rows import HeldRows, JoinedRows, PassFailed, Queries
+from crescando.engine.scan.pipeline.stages import Pipeline
+from crescando.engine.scan.pipeline.totals import GroupTotals, aggregation
 from crescando.engine.scan.read.collector import Collector
 from crescando.engine.scan.working_memory import held_bytes
 from crescando.engine.statement.relations import Grouped, Join, Relation, column_id, split_id
@@ -34,10 +35,10 @@ from crescando.engine.statement.shape import Aggregate, ColumnRef, Term
 from crescando.errors import ReadFailedError
 from crescando.types import Scope
 
-BLOCK_ROWS_MIN, BLOCK_ROWS_MAX = 1 << 16, 1 << 19
-"""A block is sized to leave the first many rows after its first step, so that they stay in the cache."""
+BLOCK_ROWS, SHARED_BLOCK_ROWS = 1 << 20, 1 << 18
+"""The rows between two chances to pause, for one query and for several."""
 
-TASK_ROWS_MIN = 1 << 16
+TASK_ROWS_MIN = 1 << 17
 """The fewest rows that are worth a separate scan task."""
 
 FILTERED_ROWS_MIN, FILTER_RATIO = 1 << 15, 8
@@ -56,18 +57,6 @@ class _Sink(Protocol):
 
 
 S = TypeVar("S", bound=_Sink)
-
-
-class _Holder:
-    """Collects some columns of rows."""
-
-    def __init__(self, types: Types) -> None:
-        self._types, self.n_bytes = types, 0
-        self.chunks: list[HeldRows] = []
-
-    def add(self, rows: JoinedRows) -> None:
-        self.chunks.append(HeldRows({x: rows.column(x) for x in self._types}, rows.sets, rows.n_rows))
-        self.n_bytes += 16 * rows.n_rows * (len(self._types) + 1)  # Concatenating them needs as much again.
 
 
 class _Output:
@@ -97,12 +86,23 @@ class _Output:
 
 
 @dataclass(slots=True)
-class _Pipeline:
+class _Input:
     """A source and the steps that its rows must pass; it has `n_rows` before any filter."""
 
     source: Source
     steps: list[Step]
     n_rows: int
+    queries: Queries
+
+    def pipeline(self) -> Pipeline:
+        source, n_left = self.source, self.source.n_rows * self.source.share
+        pipeline = Pipeline(source.columns, self.queries, min(n_left, source.n_scanned), source.n_rows)
+        for step in self.steps:
+            step.emit(pipeline)
+            if step.share < 1:
+                n_left *= step.share
+                pipeline.n_rows = min(pipeline.n_rows, n_left)
+        return pipeline
 
 
 class JoinPass:
@@ -137,8 +137,12 @@ class JoinPass:
             collector.add_groups(*totals.finish())
             return collector
         needed = columns_in(each.term for each in output.projections)
-        pipeline = yield from self._prepare(root, needed, queries, None)
-        first, *others = yield from self._scan(pipeline, partial(_Output, group, queries), is_last=True)
+        rows = yield from self._prepare(root, needed, queries, None)
+        pipeline = rows.pipeline()
+        pipeline.collect(columns=needed)
+        first, *others = yield from self._scan(
+            rows.source, pipeline, partial(_Output, group, queries), is_last=True
+        )
         for each in others:
             first.collector.merge(each.collector)
         return first.collector
@@ -150,11 +154,14 @@ class JoinPass:
         aggregates: Sequence[Aggregate],
         queries: Queries,
         key_filter: KeyFilter | None,
-    ) -> Resumable[SetTotals]:
+    ) -> Resumable[GroupTotals]:
         needed = columns_in([*keys, *(each.term for each in aggregates)])
-        pipeline = yield from self._prepare(relation, needed, queries, key_filter)
-        create = partial(SetTotals, keys, aggregates, queries)
-        first, *others = yield from self._scan(pipeline, create, is_last=relation is self._plan.root)
+        rows = yield from self._prepare(relation, needed, queries, key_filter)
+        pipeline = rows.pipeline()
+        create = aggregation(pipeline, keys, aggregates)
+        first, *others = yield from self._scan(
+            rows.source, pipeline, create, is_last=relation is self._plan.root
+        )
         for each in others:
             yield
             first.merge(each)
@@ -163,14 +170,15 @@ class JoinPass:
 
     def _prepare(
         self, relation: Relation, needed: set[int], queries: Queries, key_filter: KeyFilter | None
-    ) -> Resumable[_Pipeline]:
+    ) -> Resumable[_Input]:
         """Build the steps of a relation, whose rows must have the columns `needed`."""
         source, key_filter = yield from self._source(relation, queries, key_filter)
         n_rows, types = source.n_rows, self._plan.visible[relation.number]
         conditions = [relation.where] if isinstance(relation.source, Grouped) and relation.where else []
         steps: list[Step] = [Condition(each, queries) for each in (*conditions, *relation.conditions)]
         if key_filter is not None:
-            self._charge(key_filter.index().n_bytes)
+            self._charge(key_filter.index.n_bytes)
+            source.restrict([key_filter.column], key_filter.index)
             steps.append(key_filter)
         absent = {column for column in types if split_id(column)[0] != relation.number}
         joins = sorted(relation.joins, key=lambda each: self._size(each.relation))
@@ -182,7 +190,7 @@ class JoinPass:
                 columns_in(pair[1:])
             ):
                 absent = still_absent
-                held = yield from self._hold(_Pipeline(source, ready, n_rows), types, used - absent)
+                held = yield from self._hold(_Input(source, ready, n_rows, queries), types, used - absent)
                 source, steps, own_filter = HeldSource(held), waiting, KeyFilter(*pair, held, queries)
             del joins[0]
             inner = yield from self._prepare(join.relation, used, queries, own_filter)
@@ -191,9 +199,11 @@ class JoinPass:
             lookup = Lookup(join, held, 1.0 if own_filter else held.n_rows / max(inner.n_rows, 1), queries)
             self._charge(lookup.index.n_bytes)
             steps.append(lookup)
+            if lookup.needs_match:
+                source.restrict(join.probes, lookup.index)
         steps, waiting = in_order(steps, absent)
         assert not waiting
-        return _Pipeline(source, steps, n_rows)
+        return _Input(source, steps, n_rows, queries)
 
     def _size(self, relation: Relation) -> int:
         return self._tables[relation.driving.number].table.n_stored
@@ -240,35 +250,29 @@ class JoinPass:
         columns = {column_id(number, n): value for n, value in enumerate(values)}
         return HeldSource(HeldRows(columns, sets, len(owners))), key_filter
 
-    def _hold(self, pipeline: _Pipeline, types: Types, columns: set[int]) -> Resumable[HeldRows]:
-        """Return the rows of a pipeline, with those of `columns` that are among its `types`."""
-        types = {column: kind for column, kind in types.items() if column in columns}
-        holders = yield from self._scan(pipeline, partial(_Holder, types), is_last=False)
+    def _hold(self, rows: _Input, types: Types, columns: set[int]) -> Resumable[HeldRows]:
+        """Return the rows of an input, with those of `columns` that are among its `types`."""
+        pipeline = rows.pipeline()
+        holding = Holding(pipeline, {column: kind for column, kind in types.items() if column in columns})
+        holders = yield from self._scan(rows.source, pipeline, partial(Holder, holding), is_last=False)
         self._charge(sum(each.n_bytes for each in holders) // 2)
-        chunks = [chunk for each in holders for chunk in each.chunks]
-        if not chunks:
-            return HeldRows(
-                {column: empty(kind) for column, kind in types.items()}, np.zeros(1, np.uint64), 0
-            )
-        lengths = [each.n_rows for each in chunks]
-        values: dict[int, Value] = {
-            column: concatenate([each.columns.pop(column) for each in chunks], lengths) for column in types
-        }
-        return HeldRows(values, _all_sets(chunks), sum(lengths))
+        return holding.whole(holders)
 
-    def _scan(self, pipeline: _Pipeline, create: Callable[[], S], *, is_last: bool) -> Resumable[list[S]]:
-        """Pass all rows of a pipeline to one sink per scan task."""
-        source, steps = pipeline.source, pipeline.steps
-        n_tasks = min(self._workers.width, max(source.n_rows // TASK_ROWS_MIN, 1))
-        share = source.share * (steps[0].share if steps else 1.0) if source.n_rows > BLOCK_ROWS_MIN else 1.0
-        block_rows = int(BLOCK_ROWS_MIN / max(share, BLOCK_ROWS_MIN / BLOCK_ROWS_MAX))
+    def _scan(
+        self, source: Source, pipeline: Pipeline, create: Callable[[], S], *, is_last: bool
+    ) -> Resumable[list[S]]:
+        """Pass all rows of a source through a pipeline, to one sink per scan task."""
+        n_tasks = min(self._workers.width, max(source.n_scanned // TASK_ROWS_MIN, 1))
+        block_rows = BLOCK_ROWS if pipeline.sets is None else SHARED_BLOCK_ROWS
         sinks = [create() for _ in range(n_tasks)]
 
         def task(blocks: Iterator[JoinedRows], sink: S) -> Iterator[None]:
             for block in blocks:
-                has_cancelled = is_last and self.wanted >= 0
-                start = block.with_sets(block.each_set & np.uint64(self.wanted)) if has_cancelled else block
-                for rows in flow(start, steps):
+                if is_last and self.wanted >= 0:
+                    block.sets = block.each_set & np.uint64(self.wanted)
+                    wanted = packed(block.sets != 0)[0]
+                    block.selection = wanted if block.selection is None else block.selection & wanted
+                for rows in pipeline.flow(block):
                     if rows.n_rows:
                         sink.add(rows)
                         self._check_memory(sum(each.n_bytes for each in sinks))
@@ -302,10 +306,3 @@ class JoinPass:
 
 def _columns_of(join: Join) -> set[int]:
     return columns_in([*join.probes, *join.keys, join.condition])
-
-
-def _all_sets(chunks: Sequence[HeldRows]) -> U64:
-    first = chunks[0].sets[:1]
-    if all((each.sets == first).all() for each in chunks):
-        return first
-    return np.concatenate([each.rows().each_set for each in chunks])

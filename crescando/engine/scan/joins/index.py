@@ -1,80 +1,52 @@
-"""An index on the join keys of rows in memory.
+"""An index on the join keys of rows in memory, and the instructions that search it.
 
-Each distinct key has a *slot*, with the union of its rows' sets. A first key column that is dense enough
-indexes a bitmap, in which a key's slot is its rank. Any other column is hashed together with the slot that
-the columns before it have found. Strings are compared by their codes in the indexed column's dictionary.
+Each distinct key has a *slot*. A first key column that is dense enough indexes a bitmap, in which a key's
+slot is its rank. Any other column is hashed together with the slot that the columns before it have found.
+Strings are compared by their codes in the indexed column's dictionary.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from typing import Any
+from collections.abc import Callable, Iterator, Sequence
+from functools import cached_property, partial
 
 import numpy as np
-from numpy.typing import NDArray
 
 from crescando.engine import kernels
-from crescando.engine.columns.frame_of_reference import FrameOfReference
 from crescando.engine.columns.scaled import scale_up
-from crescando.engine.columns.sort_keys import I64
+from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.values import Value, both_valid
-from crescando.engine.kernels.base import U8, U64
+from crescando.engine.kernels.base import U64
 from crescando.engine.kernels.grouping import group_order
-from crescando.engine.kernels.joining import ALL_ROWS, find_hashed, probe_dense, probe_direct
+from crescando.engine.kernels.joining import list_matches, mark_keys, rank_keys
+from crescando.engine.kernels.pipelines import FIND, RANK, Lane
 from crescando.engine.kernels.query_sets import factorize_hashed
-from crescando.engine.scan.joins.rows import (
-    PAIRS_MAX,
-    HeldRows,
-    JoinedRows,
-    Part,
-    Queries,
-    RowsBySlot,
-    StoredPart,
-    unite,
-    value_of,
-)
-from crescando.engine.statement.relations import split_id
-from crescando.engine.statement.shape import ColumnRef, Term
+from crescando.engine.scan.pipeline.program import FALSE, TRUE, Linear, Program, constant
+from crescando.engine.scan.pipeline.rows import PAIRS_MAX, unite
+from crescando.engine.statement.shape import Term
 
 SPAN_MAX, SPAN_PER_KEY, SPAN_MIN = 1 << 27, 128, 1 << 23
 """Keys index a bitmap if their range is at most the first, and at most the second per key plus the third."""
 
-DIRECT_MAX = 1 << 17
-"""Unique keys index an array of sets directly if their range is at most this, or twice their number."""
+DIRECT_MAX = 1 << 18
+"""Keys index an array of sets directly if their range is at most this, or twice their number."""
 
-EVERY_QUERY: U64 = np.array([(1 << 64) - 1], np.uint64)
-
-Found = tuple[I64, U64, I64]
-"""The rows that have a match, the queries that accept both, and the slots."""
-
-_Numbers = tuple[U8, int, int, int, I64]
-"""The first arguments of `probe_dense`."""
+Probe = tuple[Linear, Linear]
+"""A key column of the probing rows, and the mask of those that are not NULL."""
 
 
 class _Bitmap:
     def __init__(self, keys: I64, low: int, high: int) -> None:
         self.low, self.span, n_words = low, high - low + 1, (high - low) // 64 + 2
-        if 64 * len(keys) < high - low:
-            self._bits = np.zeros(n_words, np.uint64)
-            unite(self._bits, keys - low >> 6, np.uint64(1) << (keys - low & 63).view(np.uint64))
-        else:
-            is_present = np.zeros(64 * n_words, np.bool_)
-            is_present[keys - low] = True
-            self._bits = np.packbits(is_present, bitorder="little").view(np.uint64)
-        self._ranks = np.zeros(n_words, np.uint32)
-        np.cumsum(np.bitwise_count(self._bits[:-1]), dtype=np.uint32, out=self._ranks[1:])
-        self.n_slots, self.n_bytes = int(self._ranks[-1]), 12 * n_words
-
-    def probe(self, numbers: _Numbers, sets: U64, slot_sets: U64) -> Found:
-        return kernels.selected(probe_dense)(
-            *_from(self.low, numbers), sets, self._bits, self._ranks, slot_sets
-        )
+        self.bits, self.ranks = np.zeros(n_words, np.uint64), np.empty(n_words, np.uint32)
+        self.ascends = kernels.selected(mark_keys)(keys, low, self.bits, self.ranks)
+        self.n_slots, self.n_bytes = int(self.ranks[-1]), 12 * n_words
 
 
 class KeyIndex:
-    """An index on `keys`, for lookups of the expressions `probes`. `sets` has one element or one per row."""
+    """An index on the `keys` of `n_rows` rows, for lookups of the expressions `probes`."""
 
-    def __init__(self, keys: Sequence[Value], probes: Sequence[Term], sets: U64, n_rows: int) -> None:
+    def __init__(self, keys: Sequence[Value], probes: Sequence[Term], n_rows: int) -> None:
         keys = [_in_units_of(key, probe) for key, probe in zip(keys, probes, strict=True)]
         valid = None
         for key in keys:
@@ -83,114 +55,153 @@ class KeyIndex:
         """The rows whose keys can match; None for all."""
         if self._rows is not None:
             keys, n_rows = [key.take(self._rows) for key in keys], len(self._rows)
-            sets = sets if len(sets) == 1 else sets[self._rows]
         # Selecting rows can give a computed key another dictionary.
-        self._probes, self._dictionaries = probes, [key.dictionary for key in keys]
-        self._bitmap: _Bitmap | None = None
-        self._tables: list[I64] = []
-        self._slots, self.n_slots = np.zeros(n_rows, np.int64), min(n_rows, 1)
-        for key in keys if n_rows else ():
-            self._add_column(np.require(key.data, np.int64, ("C", "W")))
+        self.dictionaries = [key.dictionary for key in keys]
+        self._keys = [np.require(key.data, np.int64, ("C", "W")) for key in keys] if n_rows else []
+        self._n_rows, self.n_slots = n_rows, min(n_rows, 1)
+        self.bitmap: _Bitmap | None = None
+        self.tables: list[I64] = []
+        for key in self._keys:
+            self._add_column(key)
         self.is_unique = self.n_slots == n_rows
-        self._sets, self._slot_sets = sets, sets[:1]
-        self._is_uniform = len(sets) <= 1 or bool(sets.min() == sets.max())
-        self._low: int | None = None
-        """Set if a key minus this is its slot, which saves the bitmap where it would reject few rows."""
-        if not self._is_uniform:
-            n_sets, bitmap = self.n_slots, self._bitmap
-            if bitmap and self.is_unique and not self._tables and bitmap.span <= max(DIRECT_MAX, 2 * n_rows):
-                self._low, n_sets = bitmap.low, bitmap.span + 1
-                self._slots = keys[0].data.astype(np.int64) - bitmap.low
-            self._slot_sets = np.zeros(n_sets, np.uint64)
-            unite(self._slot_sets, self._slots, sets)
-        self.n_bytes = 24 * n_rows + sum(each.nbytes for each in self._tables)
-        self.n_bytes += self._bitmap.n_bytes if self._bitmap else 0
+        self.n_bytes = 24 * n_rows + sum(each.nbytes for each in self.tables)
+        self.n_bytes += self.bitmap.n_bytes if self.bitmap else 0
 
     def _add_column(self, keys: I64) -> None:
-        if self._bitmap is None and not self._tables:
+        if self.bitmap is None and not self.tables:
             low, high = int(keys.min()), int(keys.max())
             if high - low <= min(SPAN_MAX, SPAN_PER_KEY * len(keys) + SPAN_MIN):
-                self._bitmap = _Bitmap(keys, low, high)
-                self._slots = self._bitmap.probe(_plain(keys), EVERY_QUERY, EVERY_QUERY)[2]
-                self.n_slots = self._bitmap.n_slots
+                self.bitmap = _Bitmap(keys, low, high)
+                self.n_slots = self.bitmap.n_slots
                 return
         table = np.full((2 << len(keys).bit_length(), 2), -1)
         parents, self._slots, firsts = self._slots, np.empty_like(keys), np.empty_like(keys)
         self.n_slots = kernels.selected(factorize_hashed)(table, 0, parents, keys, self._slots, firsts)[1]
-        self._tables.append(table)
+        self.tables.append(table)
 
-    def probe(self, rows: JoinedRows, queries: Queries) -> Found:
-        """Look up rows, which may have gaps only if the first probe is a column."""
+    @cached_property
+    def _slots(self) -> I64:
+        """The slot of each row that can match."""
+        if (bitmap := self.bitmap) is None:
+            return np.zeros(self._n_rows, np.int64)
+        return kernels.selected(rank_keys)(self._keys[0], bitmap.low, bitmap.bits, bitmap.ranks)
+
+    def overlaps(self, lows: I64, highs: I64) -> Mask:
+        """Return which closed intervals may contain a key of the first column."""
         if not self.n_slots:
-            return ALL_ROWS, np.zeros(0, np.uint64), ALL_ROWS
-        if self._bitmap is None:
-            kept, sets, slots = np.arange(rows.n_rows), rows.each_set, np.zeros(rows.n_rows, np.int64)
+            return np.zeros(len(lows), np.bool_)
+        if (bitmap := self.bitmap) is None:
+            keys = np.sort(self._keys[0])
+            return keys.searchsorted(highs, "right") > keys.searchsorted(lows)
+        low, high = bitmap.low, bitmap.low + bitmap.span - 1
+        first, last = (np.minimum(np.maximum(each, low), high) - low >> 6 for each in (lows, highs))
+        found: Mask = (bitmap.ranks[last + 1] > bitmap.ranks[first]) & (lows <= high) & (highs >= low)
+        return found
+
+    @property
+    def is_direct(self) -> bool:
+        """Whether an array with an element for every possible key is affordable."""
+        bitmap = self.bitmap
+        return bitmap is not None and not self.tables and bitmap.span <= max(DIRECT_MAX, 2 * self._n_rows)
+
+    def united(self, sets: U64) -> U64:
+        """Return the union of the rows' sets by key if it `is_direct`, else by slot, and a last 0."""
+        sets = sets if self._rows is None else sets[self._rows]
+        if self.bitmap and self.is_direct:
+            found, at = np.zeros(self.bitmap.span + 1, np.uint64), self._keys[0] - self.bitmap.low
         else:
-            numbers, sets = _stored_numbers(rows, self._probes[0]), rows.sets
-            if numbers is None:
-                keys, sets = self._keys(0, rows, None, sets, queries)
-                numbers = _plain(keys)
-            if self._low is not None:
-                return kernels.selected(probe_direct)(*_from(self._low, numbers), sets, self._slot_sets)
-            slot_sets = EVERY_QUERY if self._tables else self._slot_sets
-            kept, sets, slots = self._bitmap.probe(numbers, sets, slot_sets)
-            if not self._tables:
-                return kept, sets, slots
-        for level, table in enumerate(self._tables, self._bitmap is not None):
-            keys, sets = self._keys(level, rows, kept, sets, queries)
-            slots = kernels.selected(find_hashed)(table, slots, np.require(keys, np.int64, "C"))
-            left = ((slots >= 0) & (sets != 0)).nonzero()[0]
-            kept, sets, slots = kept[left], sets[left], slots[left]
-        sets = sets & (self._slot_sets if self._is_uniform else self._slot_sets[slots])
-        left = (sets != 0).nonzero()[0]
-        return kept[left], sets[left], slots[left]
+            found, at = np.zeros(self.n_slots + 1, np.uint64), self._slots
+        unite(found, at, sets)
+        return found
 
-    def _keys(
-        self, level: int, rows: JoinedRows, kept: I64 | None, sets: U64, queries: Queries
-    ) -> tuple[NDArray[Any], U64]:
-        """Return a key column of the probing rows as integers, and their sets, emptied where it is NULL."""
-        value, dictionary = (
-            value_of(self._probes[level], queries.frame(rows, kept)),
-            self._dictionaries[level],
-        )
-        keys = value.data
-        if dictionary is not None and value.dictionary is not dictionary:
-            keys = value.get_dictionary().codes_in(dictionary).take(keys)
-        return keys, sets if value.valid is None else sets * value.valid
+    @cached_property
+    def row_of_slot(self) -> Lane | None:
+        """For unique keys, the row of each slot and then -1; None if that is the slot itself."""
+        if self._rows is None and (self.bitmap is None or self.tables or self.bitmap.ascends):
+            return None
+        rows = np.full(self.n_slots + 1, -1, np.int32)
+        rows[self._slots] = np.arange(self._n_rows) if self._rows is None else self._rows
+        return Lane(rows)
 
-    def prepare_matches(self, held: HeldRows) -> Part:
-        """Order the indexed rows by slot, which `matches` requires; return the part whose rows it yields."""
-        if self.is_unique and self._low is None and (self._slots[1:] > self._slots[:-1]).all():
-            return held if self._rows is None else RowsBySlot(held, self._rows)
-        if self.is_unique:
-            order = np.zeros(max(self.n_slots, len(self._slot_sets)), np.int64)
-            order[self._slots] = np.arange(len(self._slots)) if self._rows is None else self._rows
-            return RowsBySlot(held, order)
+    @cached_property
+    def _rows_by_slot(self) -> tuple[I64, I64]:
         order, offsets = kernels.selected(group_order)(self._slots, self.n_slots)
-        sets = self._sets if self._is_uniform else self._sets[order]
-        self._duplicates = order if self._rows is None else self._rows[order], offsets, sets
-        return held
+        return order if self._rows is None else self._rows[order], offsets
 
-    def matches(self, found: Found) -> Iterator[Found]:
-        """Yield the result of `probe` with an indexed row in place of each slot, in chunks."""
-        if self.is_unique:
-            yield found
+    def matches(self, slots: I64) -> Iterator[tuple[I64, I64]]:
+        """Yield the pairs of an index into `slots`, where -1 has none, and a row of that slot, in chunks."""
+        found = (slots >= 0).nonzero()[0]
+        if not len(found):
             return
-        (kept, sets, slots), (order, offsets, own_sets) = found, self._duplicates
-        counts = offsets[slots + 1] - offsets[slots]
-        ends = counts.cumsum()
-        for start in range(0, int(ends[-1]) if len(ends) else 0, PAIRS_MAX):
+        slots, (order, offsets) = slots[found], self._rows_by_slot
+        ends = (offsets[1:].take(slots) - offsets.take(slots)).cumsum()
+        for start in range(0, int(ends[-1]), PAIRS_MAX):
             stop = min(start + PAIRS_MAX, int(ends[-1]))
-            first, last = ends.searchsorted((start, stop - 1), "right").tolist()
-            sizes = np.diff(np.minimum(ends[first : last + 1], stop), prepend=start)
-            owners = np.arange(first, last + 1).repeat(sizes)
-            at = offsets[slots[owners] + 1] - ends[owners] + np.arange(start, stop)
-            both = sets[owners]
-            if not self._is_uniform:
-                both &= own_sets[at]
-                left = (both != 0).nonzero()[0]
-                owners, both, at = owners[left], both[left], at[left]
-            yield kept[owners], both, order[at]
+            owners, positions = kernels.selected(list_matches)(slots, offsets, ends, start, stop)
+            yield found.take(owners), order.take(positions)
+
+
+class Search:
+    """Emits the lookups of some probes in an index. Each is computed for the rows that are left by then."""
+
+    def __init__(self, index: KeyIndex, program: Program, probes: Sequence[Probe]) -> None:
+        self._index, self._program = index, program
+        self._hashed = probes[1:] if index.bitmap else probes
+        self._tables = [program.lane(Lane(each.reshape(-1))) for each in index.tables]
+        self._hashed_slots: Linear | None = None
+        if bitmap := index.bitmap:
+            self._offsets = program.choose(probes[0][1], probes[0][0], constant(bitmap.low - 1)).plus(
+                -bitmap.low
+            )
+            self._bits, self._ranks = program.lane(Lane(bitmap.bits)), program.lane(Lane(bitmap.ranks))
+
+    def has_first_key(self) -> Linear:
+        """Return a mask that the bitmap has cleared for the rows without a match."""
+        program, bitmap = self._program, self._index.bitmap
+        if bitmap is None:
+            return TRUE if self._index.n_slots else FALSE
+        if bitmap.n_slots == bitmap.span:
+            return program.within(self._offsets, 0, bitmap.span - 1)
+        lane = Lane(bitmap.bits.view(np.uint8), scale=-1, first_bit=0)
+        if bitmap.span <= DIRECT_MAX:
+            lane = Lane(np.negative(np.unpackbits(lane.numbers, bitorder="little").view(np.int8)))
+        return program.load(program.lane(lane), self._offsets)
+
+    def has_match(self) -> Linear:
+        """Return the mask of the rows with a match."""
+        if not self._tables:
+            return self.has_first_key()
+        return self._program.within(self.slots(), 0, self._index.n_slots)
+
+    def sets(self, sets: U64, queries: int) -> Linear:
+        """Return the union of the sets of each row's matches, given those of the indexed rows."""
+        narrow = self._index.united(sets).astype(np.min_scalar_type(queries), copy=False)
+        at = self._offsets if self._index.is_direct else self.slots()
+        return self._program.load(self._program.lane(Lane(narrow)), at)
+
+    def slots(self, *, all_match: bool = False) -> Linear:
+        """Return each row's slot, or -1."""
+        program, bitmap = self._program, self._index.bitmap
+        if self._hashed_slots is not None:
+            return self._hashed_slots
+        if bitmap is None:
+            slots = constant(0 if self._index.n_slots else -1)
+        elif bitmap.n_slots == bitmap.span:
+            slots = self._offsets if all_match else program.choose(self.has_first_key(), self._offsets, TRUE)
+        else:
+            offset = self._offsets.offset
+            slots = program.emit(RANK, self._offsets.plus(-offset), x=self._bits, y=self._ranks, z=offset)
+        for table, (keys, valid) in zip(self._tables, self._hashed, strict=False):
+            slots = self._hashed_slots = program.either(program.emit(FIND, slots, keys, x=table), ~valid)
+        return slots
+
+    def rows(self, *, all_match: bool) -> Callable[[], Linear]:
+        """Return the function that emits the row of each unique key, or -1."""
+        slots = partial(self.slots, all_match=all_match)
+        if (rows := self._index.row_of_slot) is None:
+            return slots
+        lane = self._program.lane(rows)
+        return lambda: self._program.load(lane, slots())
 
 
 def _in_units_of(key: Value, probe: Term) -> Value:
@@ -205,40 +216,3 @@ def _in_units_of(key: Value, probe: Term) -> Value:
         units, rest = np.divmod(key.data.astype(np.int64), 10**-steps)
         fits = rest == 0
     return Value(probe.type, units, both_valid(key.valid, fits))
-
-
-def _from(low: int, numbers: _Numbers) -> _Numbers:
-    """Subtract a number from all keys, modulo 2**64."""
-    data, width, base, scale, rows = numbers
-    return data, width, (base - low + (1 << 63)) % (1 << 64) - (1 << 63), scale, rows
-
-
-def _plain(keys: NDArray[Any]) -> _Numbers:
-    keys = np.ascontiguousarray(keys, np.int64 if keys.dtype.kind == "u" else None)
-    return keys.view(np.uint8), keys.itemsize, 0, 1, ALL_ROWS
-
-
-def _stored_numbers(rows: JoinedRows, term: Term) -> _Numbers | None:
-    """Return a key column in its stored encoding, if the kernel can read that."""
-    if not isinstance(term, ColumnRef) or term.type.is_textual:
-        return None
-    part, at = rows.locate(term.column)
-    if not isinstance(part, StoredPart) or (column := split_id(term.column)[1]) in part.block.segment.valid:
-        return None
-    block, at = part.block, ALL_ROWS if at is None else at
-    lane = block.segment.data[column]
-    if isinstance(lane, np.ndarray) and lane.dtype.kind == "i":
-        return (*_plain(lane[block.start : block.stop])[:4], at)
-    if not isinstance(lane, FrameOfReference):
-        return None
-    # The kernel computes in 64 bits, so a narrower type must not wrap around.
-    largest = abs(lane.base) + (lane.scale << 8 * lane.width - 1)
-    if lane.dtype.itemsize < 8 and largest >> 8 * lane.dtype.itemsize - 1:
-        return None
-    return (
-        lane.numbers[block.start : block.stop].ravel().view(np.uint8),
-        lane.width,
-        lane.base,
-        lane.scale,
-        at,
-    )

@@ -22,9 +22,9 @@ from crescando.engine.expressions.values import Value, from_column, recode
 from crescando.engine.join_plan import JoinPlan
 from crescando.engine.parallel import Workers
 from crescando.engine.scan.joins.execution import JoinPass
-from crescando.engine.scan.joins.rows import PassFailed, Queries
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.sampling import SampledTable, TableSample
+from crescando.engine.scan.pipeline.rows import PassFailed, Queries
 from crescando.engine.scan.read.collector import Collector
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.statement.operations import by_shape

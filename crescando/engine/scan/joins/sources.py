@@ -5,27 +5,40 @@ A table's filter is matched like any shared read, once for each distinct combina
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import cached_property
 
 import numpy as np
 
 from crescando.engine import kernels
-from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.engine.columns.sort_keys import Mask
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.evaluate import satisfied
 from crescando.engine.expressions.frame import Frame
 from crescando.engine.expressions.values import both_valid
-from crescando.engine.kernels.query_sets import list_rows, transpose
+from crescando.engine.kernels.base import U64
+from crescando.engine.kernels.query_sets import transpose
 from crescando.engine.plan import ShapePlan
-from crescando.engine.scan.joins.rows import HeldRows, JoinedRows, Queries, StoredPart, check_errors, unite
+from crescando.engine.scan.joins.index import KeyIndex
 from crescando.engine.scan.match.batch import BatchMatcher
-from crescando.engine.scan.match.bitmaps import Bitmaps
+from crescando.engine.scan.match.bitmaps import Bitmaps, packed
+from crescando.engine.scan.match.extents import Extent, ZoneMap, divided
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.matcher import Matched
 from crescando.engine.scan.match.sampling import SampledTable
+from crescando.engine.scan.pipeline.rows import (
+    HeldRows,
+    JoinedRows,
+    Queries,
+    StoredColumns,
+    StoredPart,
+    check_errors,
+    unite,
+)
 from crescando.engine.statement.operations import OperationArrays
 from crescando.engine.statement.owned_ranges import NONE, PART, coverage
+from crescando.engine.statement.relations import column_id, split_id
+from crescando.engine.statement.shape import ColumnRef, Term
 from crescando.engine.storage.segment import Block
 from crescando.types import Scope
 
@@ -38,20 +51,27 @@ class HeldSource:
     share = 1.0
 
     def __init__(self, held: HeldRows) -> None:
-        self._held, self.n_rows = held, held.n_rows
+        self.columns, self.n_rows = held, held.n_rows
+        self.n_scanned = held.n_rows
+
+    def restrict(self, probes: Sequence[Term], index: KeyIndex) -> None:
+        """Do nothing, since these rows have no zones."""
 
     def parts(self, n_parts: int, block_rows: int) -> list[Iterator[JoinedRows]]:
         """Divide the rows among scan tasks, in blocks."""
 
         def blocks(first: int, end: int) -> Iterator[JoinedRows]:
             for start in range(first, end, block_rows):
-                yield self._held.slice(start, min(start + block_rows, end)).rows()
+                yield self.columns.slice(start, min(start + block_rows, end)).rows()
 
         return [blocks(self.n_rows * n // n_parts, self.n_rows * (n + 1) // n_parts) for n in range(n_parts)]
 
 
 class TableSource:
-    """The rows of relation `number` that pass its filter, which is the predicate of `plan`."""
+    """The rows of relation `number` that pass its filter, which is the predicate of `plan`.
+
+    The table has `n_rows`, of which `n_scanned` lie in the zones that some query needs.
+    """
 
     def __init__(
         self, number: int, source: SampledTable, plan: ShapePlan | None, queries: Queries, scope: Scope | None
@@ -60,6 +80,8 @@ class TableSource:
         self._table, self._sample = source
         self.n_rows = self._table.n_stored
         self._matcher: BatchMatcher | None = None
+        zone_map = ZoneMap(*source)
+        self.columns = StoredColumns(Extent(zone_map, None, None, queries.constants), column_id(number, 0))
         if plan is None or not self.n_rows:
             return
         variants = queries.variants([each.index for each in plan.parameters])
@@ -72,6 +94,21 @@ class TableSource:
         members = OperationArrays(every, every, every, every, every, every, [], [], [parameters])
         group = ShapeGroup(plan, members, self._constants)
         self._matcher = BatchMatcher(self._table, [group], len(every), queries.evaluator, self._sample)
+        selected = zone_map.select(plan, self._constants)
+        extent = Extent(zone_map, None if selected is None else selected.any(axis=0), plan, self._constants)
+        self.columns = self.columns._replace(extent=extent)
+
+    @property
+    def n_scanned(self) -> int:
+        return self.columns.extent.n_rows
+
+    def restrict(self, probes: Sequence[Term], index: KeyIndex) -> None:
+        """Skip the zones in which no row can find a key in an index."""
+        extent, first = self.columns.extent, probes[0] if probes else None
+        if isinstance(first, ColumnRef) and not first.type.is_textual:
+            number, column = split_id(first.column)
+            if number == self._number and extent.zone_map.is_selective(column):
+                extent.selected = both_valid(extent.selected, index.overlaps(*extent.zone_map.bounds(column)))
 
     @cached_property
     def share(self) -> float:
@@ -92,7 +129,8 @@ class TableSource:
             block_rows = min(block_rows, self._matcher.block_rows(with_unfiltered=False))
             if n_parts > 1:
                 self._matcher.build_indexes()
-        return [self._scan(blocks) for blocks in self._table.parts(n_parts, block_rows)]
+        extent = self.columns.extent
+        return list(map(self._scan, divided(extent.zone_map.runs(extent.selected), n_parts, block_rows)))
 
     def _scan(self, blocks: list[Block]) -> Iterator[JoinedRows]:
         for block in blocks:
@@ -102,14 +140,14 @@ class TableSource:
                 if covered == NONE:
                     continue
                 live = both_valid(live, _in_scope(block, self._scope)) if covered == PART else live
-            part = StoredPart(block, self._number)
+            part = StoredPart(block, self.columns.first_id)
             if self._matcher is None:
-                yield self._uniform(part, None if live is None else live.nonzero()[0])
+                yield self._uniform(part, None if live is None else packed(live)[0])
             else:
                 yield self._filtered(part, list(self._matches(self._matcher, block, live)))
 
-    def _uniform(self, part: StoredPart, rows: I64 | None) -> JoinedRows:
-        return JoinedRows(part.block.n_rows if rows is None else len(rows), self._queries.sets, part, rows)
+    def _uniform(self, part: StoredPart, selection: U64 | None) -> JoinedRows:
+        return JoinedRows(part.block.n_rows, self._queries.sets, [(part, None)], selection)
 
     def _matches(self, matcher: BatchMatcher, block: Block, live: Mask | None) -> Iterator[Bitmaps | Matched]:
         as_bitmaps = matcher.uses_bitmaps
@@ -121,14 +159,16 @@ class TableSource:
     def _filtered(self, part: StoredPart, found: list[Bitmaps | Matched]) -> JoinedRows:
         bitmaps = [each for each in found if isinstance(each, Bitmaps)]
         pairs = [each for each in found if isinstance(each, Matched)]
+        n_rows = part.block.n_rows
+        selection = np.zeros(-(-n_rows // 64), np.uint64)
+        for chunk in bitmaps:
+            selection |= np.bitwise_or.reduce(chunk.words)
         for each in pairs:
             check_errors(each.errors)
-        if len(self._sets) == 1:
-            listed = [kernels.selected(list_rows)(each.words, each.counts) for each in bitmaps]
-            listed += (each.rows for each in pairs)
-            rows = listed[0] if len(listed) == 1 else np.concatenate([np.zeros(0, np.int64), *listed])
-            return self._uniform(part, np.ascontiguousarray(rows, np.int64))
-        n_rows = part.block.n_rows
+            rows = np.ascontiguousarray(each.rows, np.int64)
+            unite(selection, rows >> 6, np.uint64(1) << (rows & 63).view(np.uint64))
+        if len(self._sets) == 1 or not selection.any():
+            return self._uniform(part, selection)
         if bitmaps:
             words = np.zeros((len(self._sets) + 1, -(-n_rows // 64)), np.uint64)
             for chunk in bitmaps:
@@ -138,10 +178,7 @@ class TableSource:
             sets = np.zeros(n_rows, np.uint64)
         for each in pairs:
             unite(sets, np.ascontiguousarray(each.rows, np.int64), self._sets[each.operations])
-        whole = JoinedRows(n_rows, sets, part, None)
-        n_kept = int(np.count_nonzero(sets))
-        whole.has_gaps = n_kept < n_rows
-        return whole if 2 * n_kept > n_rows else whole.without_gaps()
+        return JoinedRows(n_rows, sets, [(part, None)], selection)
 
 
 def _in_scope(block: Block, scope: Scope) -> Mask:

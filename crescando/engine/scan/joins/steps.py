@@ -3,14 +3,29 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
+from functools import cached_property, partial
 
 import numpy as np
 
+from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.expressions.evaluate import satisfied
-from crescando.engine.join_plan import columns_in, indexes_in
-from crescando.engine.kernels.base import U64
-from crescando.engine.scan.joins.index import EVERY_QUERY, KeyIndex
-from crescando.engine.scan.joins.rows import HeldRows, JoinedRows, Queries, check_errors, unite, value_of
+from crescando.engine.expressions.values import Value
+from crescando.engine.join_plan import columns_in
+from crescando.engine.kernels.base import I64, U64
+from crescando.engine.scan.joins.index import KeyIndex, Probe, Search
+from crescando.engine.scan.pipeline.operands import Operands, is_small
+from crescando.engine.scan.pipeline.program import FALSE, TRUE, Linear, constant
+from crescando.engine.scan.pipeline.rows import (
+    HeldRows,
+    JoinedRows,
+    Queries,
+    check_errors,
+    lane_of,
+    mask_lane,
+    unite,
+    value_of,
+)
+from crescando.engine.scan.pipeline.stages import Pipeline
 from crescando.engine.statement.relations import Join
 from crescando.engine.statement.shape import ColumnRef, Term
 
@@ -34,8 +49,8 @@ class Step:
     adds: Collection[int] = ()
     share = rank = 1.0
 
-    def apply(self, rows: JoinedRows) -> Iterator[JoinedRows]:
-        """Yield the output in chunks. An empty one lets the scan pause."""
+    def emit(self, pipeline: Pipeline) -> None:
+        """Append the step to a pipeline."""
         raise NotImplementedError
 
 
@@ -46,7 +61,7 @@ class Condition(Step):
 
     def __init__(self, term: Term, queries: Queries) -> None:
         self._term, self._queries, self.needs = term, queries, columns_in([term])
-        self._is_shared = len(queries.variants(indexes_in([term]))) == 1
+        self._is_shared = queries.agree_on(term)
 
     def sets(self, rows: JoinedRows) -> U64:
         """Return each row's set without the queries for which the predicate is not true."""
@@ -61,9 +76,14 @@ class Condition(Step):
             unite(sets, at, is_true.astype(np.uint64) << owners.view(np.uint64))
         return sets
 
-    def apply(self, rows: JoinedRows) -> Iterator[JoinedRows]:
-        rows = rows.without_gaps()
-        yield rows.with_sets(self.sets(rows)) if rows.n_rows else rows
+    def emit(self, pipeline: Pipeline) -> None:
+        if is_small(self._term) and (truth := Operands(pipeline).truth(self._term)):
+            pipeline.keep(truth.true)
+        else:
+            pipeline.interrupt(self._filter)
+
+    def _filter(self, rows: JoinedRows) -> Iterator[JoinedRows]:
+        yield rows.with_sets(self.sets(rows))
 
 
 class KeyFilter(Step):
@@ -75,14 +95,15 @@ class KeyFilter(Step):
         self.column, self.term, self.held, self._queries = column, term, held, queries
         self.needs = {column.column}
 
+    @cached_property
     def index(self) -> KeyIndex:
-        """Build the index, which `apply` requires."""
+        """The index of those values."""
         keys = value_of(self.term, self._queries.frame(self.held.rows()))
-        self._index = KeyIndex([keys], [self.column], EVERY_QUERY, self.held.n_rows)
-        return self._index
+        return KeyIndex([keys], [self.column], self.held.n_rows)
 
-    def apply(self, rows: JoinedRows) -> Iterator[JoinedRows]:
-        yield rows.joined(*self._index.probe(rows, self._queries)[:2])
+    def emit(self, pipeline: Pipeline) -> None:
+        probes = _probes(pipeline, [self.column], self.index)
+        pipeline.keep(Search(self.index, pipeline.program, probes).has_match())
 
 
 class Lookup(Step):
@@ -91,56 +112,120 @@ class Lookup(Step):
     def __init__(self, join: Join, held: HeldRows, share: float, queries: Queries) -> None:
         self._join, self._held, self._queries = join, held, queries
         frame = queries.frame(held.rows())
-        keys = [value_of(each, frame) for each in join.keys]
-        self.index = KeyIndex(keys, join.probes, held.sets, held.n_rows)
+        self._keys = [value_of(each, frame) for each in join.keys]
+        self.index = KeyIndex(self._keys, join.probes, held.n_rows)
         self._condition = None if join.condition is None else Condition(join.condition, queries)
         self._lists_matches = join.adds_columns or join.condition is not None
-        self._part = self.index.prepare_matches(held) if self._lists_matches else held
+        self._part = held.with_null_row if join.kind == "left" else held
+        self._is_for_all = len(queries.numbers) == 1 or bool((held.sets == queries.sets).all())
+        self.needs_match = join.kind in ("inner", "semi")
         self.needs = columns_in([*join.probes, join.condition]) - held.columns.keys()
         self.adds = held.columns.keys() if join.adds_columns else ()
-        self.share = min(share, 1.0) if join.kind in ("inner", "semi") and join.keys else 1.0
+        self.share = min(share, 1.0) if self.needs_match and join.keys else 1.0
         self.rank = _EXPANSION_RANK if self._lists_matches and not self.index.is_unique else self.share
-        if join.kind == "not in":
-            sets, valid = held.rows().each_set, keys[0].valid
-            self._has_rows = np.bitwise_or.reduce(sets)
-            self._has_null = np.bitwise_or.reduce(sets[:0] if valid is None else sets[~valid])
 
-    def apply(self, rows: JoinedRows) -> Iterator[JoinedRows]:
-        kind, probes = self._join.kind, self._join.probes
-        if rows.has_gaps and not (probes and isinstance(probes[0], ColumnRef)):
-            rows = rows.without_gaps()
-        found = self.index.probe(rows, self._queries)
-        if kind == "semi" and not self._lists_matches:
-            yield rows.joined(*found[:2])
-            return
-        matched = np.zeros(0 if kind == "inner" else rows.n_rows, np.uint64)
+    def emit(self, pipeline: Pipeline) -> None:
+        kind, index = self._join.kind, self.index
+        probes = _probes(pipeline, self._join.probes, index)
+        search = Search(index, pipeline.program, probes)
+        if self.needs_match:
+            if index.tables:
+                pipeline.keep(search.has_first_key())
+            pipeline.keep(self._matched(search))
+        elif not self._lists_matches:
+            unknown = self._unknown(pipeline, probes[0]) if kind == "not in" else FALSE
+            pipeline.keep(~pipeline.program.either(self._matched(search), unknown))
         if not self._lists_matches:
-            matched[found[0]] = found[1]
-        for kept, sets, at in self.index.matches(found) if self._lists_matches else ():
-            both = rows.joined(kept, sets, self._part, at)
-            both.kept = both.kept if self.index.is_unique else kept  # Otherwise rows can repeat.
+            return
+        keeps_sets = self._is_for_all and self._condition is None
+        if index.is_unique and (self.needs_match or keeps_sets):
+            pipeline.join(self._part, search.rows(all_match=self.needs_match))
+        elif self._join.adds_columns:
+            pipeline.interrupt(self._expand, [search.slots()], self._part)
+            pipeline.n_rows *= max(self._held.n_rows / max(index.n_slots, 1), 1)
+            pipeline.n_rows_max *= self._held.n_rows + 1
+        else:
+            pipeline.interrupt(self._expand, [search.slots()])
+        if self._condition is not None and index.is_unique and self.needs_match:
+            self._condition.emit(pipeline)
+
+    def _matched(self, search: Search) -> Linear:
+        """Return the queries for which each row has a match."""
+        if self._is_for_all or not self.index.n_slots:
+            return search.has_match()
+        return search.sets(self._held.rows().each_set, self._queries.mask)
+
+    def _unknown(self, pipeline: Pipeline, probe: Probe) -> Linear:
+        """Return the queries for which NOT IN meets a NULL on either side, and the subquery has rows."""
+
+        def union(sets: U64) -> Linear:
+            queries = int(np.bitwise_or.reduce(sets))
+            return TRUE if queries == self._queries.mask else constant(queries)
+
+        sets, valid = self._held.rows().each_set, self._keys[0].valid
+        return pipeline.program.choose(probe[1], FALSE if valid is None else union(sets[~valid]), union(sets))
+
+    def _expand(self, rows: JoinedRows) -> Iterator[JoinedRows]:
+        """Pair each row with all rows of its slot."""
+        kind, own_sets, held_sets = self._join.kind, rows.each_set, self._held.sets
+        matched = np.zeros(0 if kind == "inner" else rows.n_rows, np.uint64)
+        for kept, at in self.index.matches(rows.computed[0]):
+            sets = own_sets.take(kept)
+            if not self._is_for_all:
+                sets &= held_sets if len(held_sets) == 1 else held_sets.take(at)
+                left = (sets != 0).nonzero()[0]
+                kept, sets, at = kept[left], sets[left], at[left]
+            both = rows.joined(kept, sets, (self._part, at))
             if self._condition is not None and len(kept):
                 sets = self._condition.sets(both)
                 both = both.with_sets(sets if self._join.adds_columns else sets[:0])
             if kind != "inner":
                 unite(matched, kept, sets)
             yield both
-        if kind == "semi":
-            yield rows.with_sets(matched)
-        elif kind != "inner":
-            yield self._unmatched(rows, rows.sets & ~matched)
+        if kind != "inner":
+            rest = rows.with_sets(matched if kind == "semi" else own_sets & ~matched)
+            if kind == "left":
+                rest.parts = [*rest.parts, (self._part, np.full(rest.n_rows, -1))]
+            yield rest
 
-    def _unmatched(self, rows: JoinedRows, sets: U64) -> JoinedRows:
-        if self._join.kind == "not in":
-            # With a NULL on either side, the test is unknown unless the subquery has no rows.
-            valid = value_of(self._join.probes[0], self._queries.frame(rows)).valid
-            sets &= ~self._has_null
-            if valid is not None:
-                sets[~valid] &= ~self._has_rows
-        rest = rows.with_sets(sets)
-        if self._join.kind != "left":
-            return rest
-        return JoinedRows(rest.n_rows, rest.sets, self._held.nulls(), np.zeros(rest.n_rows, np.int64), rest)
+
+def _probes(pipeline: Pipeline, terms: Sequence[Term], index: KeyIndex) -> list[Probe]:
+    """Return the keys to look up in an index. If one needs the evaluator, a new stage begins."""
+    found = [x for x in map(partial(_translated, pipeline), terms, index.dictionaries) if x is not None]
+    if len(found) == len(terms):
+        return found
+    queries = pipeline.queries
+
+    def evaluated(rows: JoinedRows) -> Iterator[JoinedRows]:
+        values = [value_of(each, queries.frame(rows)) for each in terms]
+        rows.computed = [
+            *map(_codes, values, index.dictionaries),
+            *(mask_lane(x.valid).numbers for x in values),
+        ]
+        yield rows
+
+    pipeline.interrupt(evaluated)
+    return [(pipeline.computed(n), pipeline.computed(len(terms) + n)) for n in range(len(terms))]
+
+
+def _translated(pipeline: Pipeline, term: Term, dictionary: Dictionary | None) -> Probe | None:
+    if dictionary is None:
+        number = Operands(pipeline).number(term) if is_small(term) else None
+        return None if number is None else (number.numbers, number.valid)
+    column, program = pipeline.column(term.column) if isinstance(term, ColumnRef) else None, pipeline.program
+    if column is None or column.dictionary is None:
+        return None
+    if column.dictionary is dictionary:
+        return column.numbers, column.valid
+    return program.load(
+        program.lane(lane_of(column.dictionary.codes_in(dictionary))), column.numbers
+    ), column.valid
+
+
+def _codes(value: Value, dictionary: Dictionary | None) -> I64:
+    if dictionary is None or value.dictionary is dictionary:
+        return value.data
+    return value.get_dictionary().codes_in(dictionary).take(value.data)
 
 
 def in_order(steps: Sequence[Step], absent: set[int]) -> tuple[list[Step], list[Step]]:
@@ -151,12 +236,3 @@ def in_order(steps: Sequence[Step], absent: set[int]) -> tuple[list[Step], list[
         ordered.append(step)
         absent = absent.difference(step.adds)
     return ordered, left
-
-
-def flow(rows: JoinedRows, steps: Sequence[Step]) -> Iterator[JoinedRows]:
-    """Pass rows through all steps."""
-    if not (steps and rows.n_rows):
-        yield rows.without_gaps()
-        return
-    for each in steps[0].apply(rows):
-        yield from flow(each, steps[1:])

@@ -47,7 +47,7 @@ INDEX_TESTS_MIN = 1 << 20
 BITMAP_ROWS_MIN = 2_048
 """Fewer matches of an operation are cheaper to process as pairs."""
 
-_FEW_STRINGS = 2
+_FEW_STRINGS, _FEW_CONSTANTS = 2, 32
 
 _BASE_MAX = 1 << 62
 """Offsets from a larger base may wrap around, which breaks their order."""
@@ -233,8 +233,32 @@ def intervals(table: ScanTable, uses: list[tuple[ColumnPath, Constants]]) -> tup
         return [max(code, 0) for code in codes] if -1 in codes else codes, codes
     if _are_keys(kind, comparisons) and None not in lists[0] and None not in lists[-1]:
         return lists[0], lists[-1]
+    if len(lists[0]) <= _FEW_CONSTANTS and dictionary is None and _are_exact(kind, comparisons):
+        bounds = [_exact_interval(kind, comparisons, each) for each in zip(*lists, strict=True)]
+        return [each[0] for each in bounds], [each[1] for each in bounds]
     low, high, _ = bounds_of(comparisons, kind, dictionary, Constants([list(zip(*lists, strict=True))]))
     return low.tolist(), high.tolist()
+
+
+def _are_exact(kind: DataType, comparisons: tuple[tuple[str, Parameter], ...]) -> bool:
+    return not (kind.is_float or any(parameter.type.is_float for _, parameter in comparisons))
+
+
+def _exact_interval(
+    kind: DataType, comparisons: tuple[tuple[str, Parameter], ...], constants: Sequence[int | None]
+) -> tuple[int, int]:
+    """Like `bounds_of` for one operation, without NumPy's cost per call."""
+    low, high = -(1 << 63), (1 << 63) - 1
+    for (op, parameter), constant in zip(comparisons, constants, strict=True):
+        if constant is None:
+            return 1, 0
+        below, rest = divmod(constant * 10**kind.scale, 10**parameter.type.scale)
+        above = below + bool(rest)
+        if op in ("=", ">=", ">"):
+            low = max(low, below + 1 if op == ">" else above)
+        if op in ("=", "<=", "<"):
+            high = min(high, above - 1 if op == "<" else below)
+    return (low, high) if low <= high else (1, 0)
 
 
 @lru_cache(maxsize=256)

@@ -12,12 +12,15 @@ from typing import NamedTuple
 
 import numpy as np
 
+from crescando.engine.columns.sort_keys import order_keys
 from crescando.engine.expressions.values import Value, concatenate, empty
 from crescando.engine.plan import ColumnPath
 from crescando.engine.scan.match.join import access_keys
 from crescando.engine.storage.table import ScanTable
 
 SAMPLE_ROWS = 1_024
+
+CLUSTERING_MIN = 3
 
 STALE_SHARE = 1 / 16
 """The share of rows that may be added, changed or removed before the statistics are collected again."""
@@ -35,6 +38,7 @@ class TableSample:
         self._ordered: dict[tuple[int, bool], list[int]] = {}
         self._frequencies: dict[int, Counter[int]] = {}
         self._peaks: dict[int, float] = {}
+        self._clustered: dict[int, bool] = {}
         self.n_rows = min(SAMPLE_ROWS, self._n_stored)
 
     def note_changed(self, n_rows: int) -> None:
@@ -75,6 +79,17 @@ class TableSample:
             keys = self.sorted_keys(access)
             self._peaks[access.column] = max(self.counts(access, keys, keys), default=1) / max(self.n_rows, 1)
         return self._peaks[access.column]
+
+    def is_clustered(self, column_id: int) -> bool:
+        """Whether neighbouring rows have much closer keys than random ones."""
+        if column_id not in self._clustered:
+            column = self.column(column_id)
+            keys = order_keys(column.data[column.known()])
+            ranks = np.sort(keys).searchsorted(keys)
+            scattered = ranks[np.arange(len(ranks)) ** 3 % max(len(ranks), 1)]
+            near, far = np.abs(ranks[1:] - ranks[:-1]).sum(), np.abs(ranks - scattered).sum()
+            self._clustered[column_id] = bool(CLUSTERING_MIN * near <= far)
+        return self._clustered[column_id]
 
     def sorted_keys(self, access: ColumnPath) -> list[int]:
         """Return the sampled keys of a column in ascending order, without NULLs."""

@@ -42,6 +42,7 @@ from crescando.engine.scan.read.paging import (
     result_sizes,
     row_sizes,
 )
+from crescando.engine.scan.read.pipelined import PipelinedTotals, ReadPipelines
 from crescando.engine.scan.read.rowset import AllRows, TopRows
 from crescando.engine.scan.read.totals import Totals
 from crescando.engine.statement.operations import OperationArrays
@@ -72,6 +73,9 @@ SHARED_MATCHES_MIN = (1.0, 1 / 96)
 DENSE_SHARE_MIN = 1 / 8
 """With few reads, one that matches this share of a block is tried on the stored encoding (`whole_blocks`)."""
 
+PIPELINE_ROWS_MIN, _PIPELINE_COST = 2_048, 16
+"""A lone read gets a pipeline from this many matches on, and others from up to the second times that."""
+
 _FEW_READS = 4
 
 _CACHED_PAIRS = 1 << 16
@@ -86,7 +90,13 @@ class Collector:
     `key_ids` are the primary or hidden key columns, by which a failed row is reported.
     """
 
-    def __init__(self, group: ShapeGroup, key_ids: tuple[int, ...], evaluator: Evaluator) -> None:
+    def __init__(
+        self,
+        group: ShapeGroup,
+        key_ids: tuple[int, ...],
+        evaluator: Evaluator,
+        pipelines: ReadPipelines | None = None,
+    ) -> None:
         self._group = group
         self._key_ids = key_ids
         self._evaluator = evaluator
@@ -98,9 +108,11 @@ class Collector:
         shape = group.plan.shape
         self._grouping: Grouping | None = None
         self._totals: Totals | None = None
+        self._pipelined: PipelinedTotals | None = None
         self._top: TopRows | None = None
         if shape.is_grouped:
             self._grouping = Grouping(shape.aggregates, len(shape.group_by), len(group.members))
+            self._pipelined = None if pipelines is None else PipelinedTotals(pipelines, self._grouping)
             self._terms = [*shape.group_by, *(aggregate.term for aggregate in shape.aggregates)]
         else:
             self._terms = [projection.term for projection in shape.projections]
@@ -123,6 +135,11 @@ class Collector:
         """
         sinks = (self._rows, self._grouping, self._totals)
         return sum(each.n_entries for each in sinks if each is not None), len(self._terms)
+
+    @property
+    def pipelined_bytes(self) -> int:
+        """The memory that `usage` does not cover."""
+        return 0 if self._pipelined is None else self._pipelined.n_bytes // 2
 
     def cancel(self, names: Collection[tuple[ProcessId, int]]) -> None:
         """Cancel reads by (sender, number). They get no result, not even a failure."""
@@ -152,9 +169,20 @@ class Collector:
 
     def add_block(self, block: Block, operations: I64, visible: Mask | None) -> None:
         """Add a block whose rows in `visible` (all if None) match all these aggregate or LIMIT reads."""
-        sink = self._grouping or self._top
-        assert sink is not None
-        if whole_blocks.add_block(sink, self._group.plan.shape, block, operations, visible):
+        shape = self._group.plan.shape
+        if self._grouping is not None and self._grouping.counts is not None:
+            self._grouping.counts[operations] += (
+                block.n_rows if visible is None else np.count_nonzero(visible)
+            )
+            return
+        if self._pipelined is not None and self._has_shared_outputs:
+            selection = None if visible is None else packed(visible)[0]
+            is_added = self._pipelined.add(block, operations, selection, 1.0, PIPELINE_ROWS_MIN)
+        else:
+            is_added = self._top is not None and whole_blocks.add_block(
+                self._top, shape, block, operations, visible
+            )
+        if is_added:
             self._drop_oversized()
             return
         words = packed(np.ones(block.n_rows, np.bool_) if visible is None else visible)
@@ -175,7 +203,7 @@ class Collector:
         has_cells = bool(shape.group_by) or any(
             each.function == "count_distinct" for each in shape.aggregates
         )
-        if n_reads <= _FEW_READS and (shape.group_by or self._top) and dense.any():
+        if n_reads <= _FEW_READS and isinstance(sink, TopRows) and dense.any():
             for index in dense.nonzero()[0].tolist():
                 one, mask = found.operations[index : index + 1], found.mask(index, block.n_rows)
                 dense[index] = whole_blocks.add_block(sink, shape, block, one, mask)
@@ -183,11 +211,24 @@ class Collector:
         fixed, each = (x if has_cells else x / 4 for x in SHARED_MATCHES_MIN)
         is_shared = found.counts.sum() >= max((fixed + each * len(found.counts)) * block.n_rows, 1)
         is_shared = is_shared and self._has_shared_outputs
+        if self._pipelined is not None and (n_reads <= _FEW_READS or not is_shared):
+            found, is_shared = self._add_pipelined(self._pipelined, block, found), False
         n_rows = min(VALUES_MAX // len(self._terms), 2 * _CACHED_PAIRS) if is_shared else block.n_rows + 63
         for sub_block, subset in found.split(block, n_rows):
             for pairs in (self._add_shared(sub_block, subset) if is_shared else subset).pairs():
                 self.add(sub_block, pairs.rows, pairs.operations, None)
         self._drop_oversized()
+
+    def _add_pipelined(self, totals: PipelinedTotals, block: Block, found: Bitmaps) -> Bitmaps:
+        """Aggregate each read with many matches on its own; return the other matches."""
+        # Pairs share their fixed cost among the reads.
+        n_rows_min = PIPELINE_ROWS_MIN * min(len(self.members), _PIPELINE_COST)
+        is_left = np.ones(len(found.counts), np.bool_)
+        is_eligible = found.counts >= (n_rows_min // 4 if len(self.members) > 1 else 1)
+        for index in is_eligible.nonzero()[0].tolist():
+            one, share = found.operations[index : index + 1], found.counts.item(index) / block.n_rows
+            is_left[index] = not totals.add(block, one, found.words[index], share, n_rows_min)
+        return found.pick(is_left.nonzero()[0])
 
     def _add_shared(self, block: Block, found: Bitmaps) -> Bitmaps:
         """Compute the outputs once per row and aggregate or prune the bitmaps; return the matches left to
@@ -237,6 +278,8 @@ class Collector:
     def _flush(self) -> None:
         if self._totals is not None:
             self._totals.flush()
+        if self._pipelined is not None:
+            self._pipelined.flush()
 
     def _drop_oversized(self) -> None:
         if self._grouping is not None:
@@ -283,6 +326,8 @@ class Collector:
             self.cancelled = other.cancelled if known is None else known | other.cancelled
         if self._grouping is not None:
             assert other._grouping is not None
+            if self._pipelined is not None and other._pipelined is not None:
+                self._pipelined.merge(other._pipelined)
             other._flush()
             self._grouping.join(other._grouping)
         else:

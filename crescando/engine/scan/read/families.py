@@ -18,10 +18,12 @@ from crescando.engine.expressions.frame import RowSource
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.values import Errors
 from crescando.engine.scan.match.bitmaps import Bitmaps
+from crescando.engine.scan.match.extents import BatchExtents
 from crescando.engine.scan.match.group import ShapeGroup, index_groups
 from crescando.engine.scan.match.matcher import Matched
 from crescando.engine.scan.read import collector
 from crescando.engine.scan.read.collector import Collector
+from crescando.engine.scan.read.pipelined import ReadPipelines
 from crescando.engine.statement.operations import join
 from crescando.engine.statement.shape import Shape
 from crescando.engine.storage.segment import Block
@@ -41,7 +43,12 @@ class Families:
     """
 
     def __init__(
-        self, groups: Sequence[ShapeGroup], n_operations: int, key_ids: tuple[int, ...], evaluator: Evaluator
+        self,
+        groups: Sequence[ShapeGroup],
+        n_operations: int,
+        key_ids: tuple[int, ...],
+        evaluator: Evaluator,
+        extents: BatchExtents,
     ) -> None:
         self.groups = groups
         self._key_ids = key_ids
@@ -51,6 +58,7 @@ class Families:
             if group.plan.is_read:
                 by_output.setdefault(group.plan.output or index, []).append(group)
         self._merged = list(map(_merge_groups, by_output.values()))
+        self._pipelines = [ReadPipelines(each, extents.of, evaluator) for each in self._merged]
         self.family_of, self.number_of = index_groups(self._merged, n_operations)
 
     def __len__(self) -> int:
@@ -63,7 +71,7 @@ class Families:
 
     def new_collector(self, family: int) -> Collector:
         """Return a new, empty collector."""
-        return Collector(self._merged[family], self._key_ids, self._evaluator)
+        return Collector(self._merged[family], self._key_ids, self._evaluator, self._pipelines[family])
 
 
 class Collectors:
@@ -130,6 +138,9 @@ class Collectors:
 
     def add_bitmaps(self, block: Block, found: Bitmaps) -> None:
         """Add the matches of any grouped or limited reads; see `Collector.add_bitmaps`."""
+        if len(self._families.family_of) == 1:
+            self._collector(0).add_bitmaps(block, found)
+            return
         families = self._families.family_of[found.operations]
         # Few matches are not worth a call for each family.
         n_matches = np.bincount(families, found.counts, len(self._families))

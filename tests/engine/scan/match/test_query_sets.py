@@ -12,7 +12,8 @@ from crescando.engine.expressions.grouping import merge_groups
 from crescando.engine.kv.engine import KvEngine
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.match import batch, bitmaps, comparisons, domains, operands, programs, query_sets
-from crescando.engine.scan.read import collector, leading, numbering, totals
+from crescando.engine.scan.pipeline import numbering
+from crescando.engine.scan.read import collector, leading, totals
 from crescando.engine.statement.shape import Aggregate, Kind, Projection, Shape, Sort
 from crescando.errors import ReadFailedError
 from crescando.schema import DataType
@@ -275,7 +276,7 @@ def test_the_random_statements_reach_every_operand_and_reader(monkeypatch):
     [
         (operands, "_failing", lambda value: None),
         (programs, "IS_NULL", programs.NOT_NULL),
-        (totals, "_magnitude", lambda numbers: 0),
+        (totals, "magnitude_of", lambda numbers: 0),
         (leading, "_bounds", lambda minima, limits: minima.min(axis=1)),
     ],
 )

@@ -9,7 +9,7 @@ from crescando.engine import kernels
 from crescando.engine.expressions.aggregate import finish
 from crescando.engine.kernels import reducing
 from crescando.engine.kv.engine import KvEngine
-from crescando.engine.scan.read import whole_blocks
+from crescando.engine.scan.read import collector, whole_blocks
 from crescando.engine.statement.shape import Aggregate, Kind, Projection, Shape, Sort
 from crescando.errors import ReadFailedError
 from crescando.schema import DataType
@@ -50,6 +50,7 @@ def accepted(monkeypatch):
 
     for name, value in {"ROWS_MIN": 1, "_STRIPES": 4, "_TIES_MAX": 0, "add_block": recording}.items():
         monkeypatch.setattr(whole_blocks, name, value)
+    monkeypatch.setattr(collector, "PIPELINE_ROWS_MIN", 0)
     return outcomes
 
 
@@ -113,7 +114,7 @@ def test_every_encoding(seed, kernel_set, accepted):
         if turn >= 40:
             batch += [bench.operation(delete, random.randrange(450)), bench.operation(shape, 100, 3)]
         check(*batch)
-    assert sum(accepted) > 40
+    assert sum(accepted) > 20
 
 
 def test_ties_in_leading_columns_leave_few_candidates(monkeypatch):

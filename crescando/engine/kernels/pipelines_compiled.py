@@ -1,0 +1,431 @@
+"""The numba version of `crescando.engine.kernels.pipelines`.
+
+Registers are plain pointers, since a view of an array would cost an atomic operation per instruction.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import numpy as np
+from llvmlite import ir
+from numba import types
+from numba.extending import intrinsic
+
+from crescando.engine.kernels.addresses import (
+    add,
+    address_of,
+    copy_bytes,
+    count_bits,
+    float_bits,
+    load_i8,
+    load_i16,
+    load_i32,
+    load_i64,
+    load_u8,
+    load_u16,
+    load_u32,
+    lowest_bit,
+    multiply,
+    shift_right,
+    subtract,
+)
+from crescando.engine.kernels.base import I64, U64
+from crescando.engine.kernels.jit import compiled, inlined, readable
+from crescando.engine.kernels.joining import ADD
+from crescando.engine.kernels.pipelines import (
+    AND,
+    CHOOSE,
+    COLLECT,
+    DIVIDE,
+    FIND,
+    KEEP,
+    LINEAR,
+    LOAD,
+    MERGE,
+    MULTIPLY,
+    NONE,
+    OR,
+    RANK,
+    ROWS,
+    SLOTS,
+    TAKE,
+    TILE_ROWS,
+    WITHIN,
+    Lane,
+)
+from crescando.engine.kernels.query_sets import HASH_KEY, HASH_PARENT
+
+_STRIDE = TILE_ROWS + 72
+"""Leaves room for loops that overshoot, and puts the registers into different sets of the cache."""
+
+_PAIRS_MAX = 64 * _STRIDE
+
+_ADDRESS, _LAST, _FORM, _BASE, _SCALE, _FIRST_BIT, _DIVISOR, _LANE_WORDS = range(8)
+"""The fields of a lane. `_FORM` is the bytes per number, negated if it is signed, or 0 for bits."""
+
+_INT, _MATRIX, _WORD, _INDEX = types.int64, types.int64[:, ::1], ir.IntType(64), ir.IntType(32)
+_intrinsic: Callable[[Any], Any] = intrinsic
+_pointer_to: Callable[[Any], Any] = types.CPointer
+
+
+@_intrinsic
+def _words(context: Any, address: Any) -> Any:
+    def generate(target: Any, builder: Any, signature: Any, arguments: Any) -> Any:
+        return builder.inttoptr(arguments[0], _WORD.as_pointer())
+
+    return _pointer_to(_INT)(_INT), generate
+
+
+@_intrinsic
+def _high_product(context: Any, a: Any, b: Any) -> Any:
+    def generate(target: Any, builder: Any, signature: Any, arguments: Any) -> Any:
+        wide = ir.IntType(128)
+        product = builder.mul(*(builder.zext(each, wide) for each in arguments))
+        return builder.trunc(builder.lshr(product, wide(64)), _WORD)
+
+    return _INT(_INT, _INT), generate
+
+
+@_intrinsic
+def _nonzero_bits(context: Any, address: Any) -> Any:
+    """Return a bit for each of 64 words."""
+
+    def generate(target: Any, builder: Any, signature: Any, arguments: Any) -> Any:
+        vector, found = ir.VectorType(_WORD, 8), _WORD(0)
+        for first in range(0, 64, 8):
+            at = builder.inttoptr(builder.add(arguments[0], _WORD(8 * first)), vector.as_pointer())
+            is_set = builder.icmp_unsigned("!=", builder.load(at, align=8), vector(None))
+            bits = builder.zext(builder.bitcast(is_set, ir.IntType(8)), _WORD)
+            found = builder.or_(found, builder.shl(bits, _WORD(first)))
+        return found
+
+    return _INT(_INT), generate
+
+
+@_intrinsic
+def _widen_triples(context: Any, into: Any, address: Any, base: Any) -> Any:
+    """Store four three-byte numbers, plus `base`, as words. It reads 16 bytes."""
+
+    def generate(target: Any, builder: Any, signature: Any, arguments: Any) -> Any:
+        into, address, base = arguments
+        narrow, wide = ir.VectorType(_INDEX, 4), ir.VectorType(_WORD, 4)
+        data = builder.load(builder.inttoptr(address, ir.VectorType(ir.IntType(8), 16).as_pointer()), align=1)
+        order = ir.VectorType(_INDEX, 16)([3 * i + j for i in range(4) for j in (0, 0, 1, 2)])
+        numbers = builder.ashr(builder.bitcast(builder.shuffle_vector(data, data, order), narrow), narrow(8))
+        first = builder.insert_element(wide(ir.Undefined), base, _INDEX(0))
+        words = builder.add(builder.sext(numbers, wide), builder.shuffle_vector(first, first, narrow(None)))
+        builder.store(words, builder.inttoptr(into, wide.as_pointer()), align=8)
+
+    return types.void(_INT, _INT, _INT), generate
+
+
+@inlined
+def _clamped(index: Any, last: Any) -> Any:
+    return np.int64(min(np.uint64(index), np.uint64(last)))
+
+
+@inlined
+def _load_triple(address: Any) -> Any:
+    return load_i8(address + 2) << 16 | load_u16(address)
+
+
+def _reader(load: Any, width: int) -> Any:
+    """Return a function that reads numbers plus `base`: from `first` on, or if that is `NONE`, by index."""
+
+    def read(into: Any, n: Any, lane: Any, base: Any, first: Any, indices: Any, offset: Any) -> None:
+        out, address, last = _words(into), lane[_ADDRESS], lane[_LAST]
+        if first == NONE:
+            for i in range(n):
+                out[i] = add(load(address + width * _clamped(add(indices[i], offset), last)), base)
+            return
+        address += width * first
+        n_whole = max(n - 2, 0) // 4 * 4 if width == 3 else 0
+        for i in range(0, n_whole, 4):
+            _widen_triples(into + 8 * i, address + 3 * i, base)
+        for i in range(n_whole, n):
+            out[i] = add(load(address + width * i), base)
+
+    return inlined(read)
+
+
+_read_u8, _read_u16, _read_u32 = _reader(load_u8, 1), _reader(load_u16, 2), _reader(load_u32, 4)
+_read_i8, _read_i16, _read_i24 = _reader(load_i8, 1), _reader(load_i16, 2), _reader(_load_triple, 3)
+_read_i32, _read_i64 = _reader(load_i32, 4), _reader(load_i64, 8)
+
+
+@compiled(types.void(*[_INT] * 6))
+def _load(into: int, n: int, described: int, first: int, at: int, offset: int) -> None:
+    """Execute `LOAD`. Unless `first` is `NONE`, the indices are known to ascend from it by one."""
+    out, lane, indices = _words(into), _words(described), _words(at)
+    form, scale, final_base = lane[_FORM], lane[_SCALE], lane[_BASE]
+    base = final_base if scale == 1 else 0
+    if offset or first + n - 1 > lane[_LAST]:
+        first = NONE
+    if form == 0:
+        address, last, skipped, n_whole = lane[_ADDRESS], lane[_LAST], lane[_FIRST_BIT], 0
+        if first != NONE and (first + skipped) % 8 == 0:
+            n_whole = n // 64 * 64
+        for start in range(0, n_whole, 64):
+            word = load_i64(address + (first + skipped + start >> 3))
+            for i in range(64):
+                out[start + i] = add(-(shift_right(word, i) & 1) & scale, final_base)
+        for i in range(n_whole, n):
+            bit = _clamped(add(indices[i], offset), last) + skipped
+            out[i] = add(-(load_u8(address + (bit >> 3)) >> (bit & 7) & 1) & scale, final_base)
+        return
+    if form == 1:
+        _read_u8(into, n, lane, base, first, indices, offset)
+    elif form == 2:
+        _read_u16(into, n, lane, base, first, indices, offset)
+    elif form == 4:
+        _read_u32(into, n, lane, base, first, indices, offset)
+    elif form == -1:
+        _read_i8(into, n, lane, base, first, indices, offset)
+    elif form == -2:
+        _read_i16(into, n, lane, base, first, indices, offset)
+    elif form == -3:
+        _read_i24(into, n, lane, base, first, indices, offset)
+    elif form == -4:
+        _read_i32(into, n, lane, base, first, indices, offset)
+    else:
+        _read_i64(into, n, lane, base, first, indices, offset)
+    if scale != 1:
+        for i in range(n):
+            out[i] = add(multiply(out[i], scale), final_base)
+    if lane[_DIVISOR]:
+        divisor = np.float64(lane[_DIVISOR])
+        for i in range(n):
+            out[i] = float_bits(np.float64(out[i]) / divisor)
+
+
+@inlined
+def _list_bits(out: Any, n: Any, word: Any, first: Any) -> Any:
+    """Append ``first + bit`` for each bit of a word to `n` numbers, and return their new count."""
+    end = n + count_bits(word)
+    if word == -1:
+        for i in range(64):
+            out[n + i] = first + i
+        return end
+    # Writing four numbers whether they exist or not avoids a mispredicted branch per bit.
+    while True:
+        for i in range(4):
+            out[n + i] = first + lowest_bit(word)
+            word &= subtract(word, 1)
+        n += 4
+        if word == 0:
+            return end
+
+
+@inlined
+def _register(registers: Any, number: Any) -> Any:
+    return registers + 8 * _STRIDE * number
+
+
+@compiled(types.void(*[_INT] * 4))
+def _compute(at: int, n: int, registers: int, lanes: int) -> None:
+    """Execute an instruction that only fills its target from registers and indexes."""
+    code = _words(at)
+    operation, x, y, z = code[0], code[5], code[6], code[7]
+    out, a = _words(_register(registers, code[1])), _words(_register(registers, code[2]))
+    b, c = _words(_register(registers, code[3])), _words(_register(registers, code[4]))
+    if operation == TAKE:
+        for i in range(n):
+            out[i] = a[b[i]]
+    elif operation == LINEAR:
+        if code[2] == NONE:
+            for i in range(n):
+                out[i] = z
+        elif code[3] == NONE:
+            for i in range(n):
+                out[i] = add(multiply(a[i], x), z)
+        elif y == 1:
+            for i in range(n):
+                out[i] = add(add(multiply(a[i], x), b[i]), z)
+        else:
+            for i in range(n):
+                out[i] = add(add(multiply(a[i], x), multiply(b[i], y)), z)
+    elif operation == MULTIPLY:
+        for i in range(n):
+            out[i] = multiply(a[i], b[i])
+    elif operation == AND:
+        for i in range(n):
+            out[i] = a[i] & b[i]
+    elif operation == OR:
+        for i in range(n):
+            out[i] = a[i] | b[i]
+    elif operation == WITHIN:
+        for i in range(n):
+            out[i] = -np.int64(np.uint64(add(a[i], x)) <= np.uint64(y))
+    elif operation == CHOOSE:
+        for i in range(n):
+            out[i] = c[i] ^ (b[i] ^ c[i]) & a[i]
+    elif operation == DIVIDE:
+        # The product with the reciprocal is the quotient, or one less.
+        reciprocal = np.int64(np.uint64(-1) // np.uint64(y))
+        for i in range(n):
+            number = add(a[i], x)
+            quotient = _high_product(number, reciprocal)
+            rest = subtract(number, multiply(quotient, y))
+            out[i] = add(quotient, np.int64(np.uint64(rest) >= np.uint64(y)))
+    elif operation == RANK:
+        lane, ranks = _words(lanes + 8 * _LANE_WORDS * x), load_i64(lanes + 8 * _LANE_WORDS * y)
+        bitmap, end = _words(lane[_ADDRESS]), 64 * lane[_LAST]
+        for i in range(n):
+            key = _clamped(add(a[i], z), end)
+            up_to_key = bitmap[key >> 6] << (~key & 63)
+            out[i] = (load_u32(ranks + 4 * (key >> 6)) + count_bits(up_to_key) & up_to_key >> 63) - 1
+    elif operation == FIND:
+        lane = _words(lanes + 8 * _LANE_WORDS * x)
+        table, last = _words(lane[_ADDRESS]), lane[_LAST] >> 1
+        shift = 64 - count_bits(last)
+        for i in range(n):
+            parent, key = a[i], b[i]
+            slot = shift_right(np.int64((np.uint64(key) ^ np.uint64(parent) * HASH_PARENT) * HASH_KEY), shift)
+            while table[2 * slot + 1] >= 0 and (
+                table[2 * slot] != key or table[2 * slot + 1] >> 32 != parent
+            ):
+                slot = slot + 1 & last
+            out[i] = table[2 * slot + 1] & 0xFFFF_FFFF if table[2 * slot + 1] >= 0 else -1
+
+
+@compiled(_INT(*[_INT] * 4))
+def _assign_slots(at: int, n: int, registers: int, scratch: int) -> int:
+    """Execute `SLOTS`: write the slot and the row of each pair to `scratch`, and return their number."""
+    code, slots, rows = _words(at), _words(scratch), _words(scratch + 8 * _PAIRS_MAX)
+    cells, sets = _words(_register(registers, max(code[2], ROWS))), _words(_register(registers, code[3]))
+    last, width = code[5] - 1 if code[2] != NONE else 0, code[6]
+    if code[3] == NONE:
+        # Consecutive rows of one cell take turns among its slots, so that none waits for the last one's sum.
+        shift = lowest_bit(width)
+        for i in range(n):
+            slots[i] = _clamped(cells[i], last) << shift | i & width - 1
+        return n
+    n_pairs, allowed = 0, shift_right(-1, 64 - width)
+    for i in range(n):
+        word, first, pair = sets[i] & allowed, _clamped(cells[i], last) * width, n_pairs
+        n_pairs += count_bits(word)
+        while True:
+            for j in range(4):
+                slots[pair + j], rows[pair + j] = first + lowest_bit(word), i
+                word &= subtract(word, 1)
+            pair += 4
+            if word == 0:
+                break
+    return n_pairs
+
+
+@compiled(types.void(*[_INT] * 7))
+def _merge(
+    at: int, directed_by: int, n: int, registers: int, scratch: int, totals: int, n_slots: int
+) -> None:
+    """Execute `MERGE` or `ADD_FLOAT` on `n` pairs. `directed_by` points to the `SLOTS` instruction."""
+    code, slots, rows = _words(at), _words(scratch), _words(scratch + 8 * _PAIRS_MAX)
+    numbers, out = _words(_register(registers, code[2])), _words(totals + 8 * n_slots * code[5])
+    has_cells, has_sets = _words(directed_by)[2] != NONE, _words(directed_by)[3] != NONE
+    is_sum, constant = code[6] == ADD, code[7]
+    if code[0] != MERGE:
+        for i in range(n):
+            word = numbers[rows[i] if has_sets else i]
+            exponent, sign = word >> 52 & 0x7FF, word >> 63 | 1
+            mantissa, shift = word & (1 << 52) - 1 | min(exponent, 1) << 52, max(exponent, 1) + 52
+            low = (mantissa & 0xFFFF_FFFF) << (shift & 31)
+            high = (mantissa >> 32 << (shift & 31)) + (low >> 32)
+            slot = (shift >> 5) * n_slots + slots[i]
+            out[slot] += sign * (low & 0xFFFF_FFFF)
+            out[slot + n_slots] += sign * (high & 0xFFFF_FFFF)
+            out[slot + 2 * n_slots] += sign * (high >> 32)
+    elif not (has_cells or has_sets):
+        total = out[0]
+        if code[2] == NONE:
+            total = total + n * constant if is_sum else min(total, constant)
+        elif is_sum:
+            for i in range(n):
+                total += numbers[i]
+        else:
+            for i in range(n):
+                total = min(total, numbers[i])
+        out[0] = total
+    elif not is_sum:
+        for i in range(n):
+            number = constant if code[2] == NONE else numbers[rows[i] if has_sets else i]
+            out[slots[i]] = min(out[slots[i]], number)
+    elif code[2] == NONE:
+        for i in range(n):
+            out[slots[i]] += constant
+    elif has_sets:
+        for i in range(n):
+            out[slots[i]] += numbers[rows[i]]
+    else:
+        for i in range(n):
+            out[slots[i]] += numbers[i]
+
+
+@compiled((_MATRIX, _INT[::1], readable(types.uint64), _INT, _INT, _MATRIX, _MATRIX, _INT[::1]))
+def _run(
+    code: I64, described: I64, selection: U64, start: int, stop: int, outputs: I64, totals: I64, memory: I64
+) -> tuple[int, int]:
+    scratch, lanes = address_of(memory) + 63 & ~63, address_of(described)
+    registers, n_collected = scratch + 16 * _PAIRS_MAX, 0
+    rows = _words(registers)
+    while start < stop:
+        n, room = 0, min(outputs.shape[1] - n_collected, TILE_ROWS) if outputs.shape[0] else TILE_ROWS
+        while start < stop:
+            word = np.int64(selection[start >> 6]) if selection.size else -1
+            if stop - start < 64:
+                word &= (1 << stop - start) - 1
+            if word:
+                if n + count_bits(word) > room:
+                    break
+                n = _list_bits(rows, n, word, start)
+            start += 64
+        if n == 0:
+            break
+        first = rows[0] if rows[n - 1] - rows[0] == n - 1 else NONE
+        directed_by = n_pairs = 0
+        for number in range(code.shape[0]):
+            at, operation = address_of(code) + 64 * number, code[number, 0]
+            target, a = _register(registers, code[number, 1]), _register(registers, code[number, 2])
+            if operation == LOAD:
+                lane = lanes + 8 * _LANE_WORDS * code[number, 5]
+                _load(target, n, lane, first if code[number, 2] == ROWS else NONE, a, code[number, 6])
+            elif operation == KEEP:
+                n_kept = 0
+                for i in range(0, n, 64):
+                    word = _nonzero_bits(a + 8 * i) & shift_right(-1, max(i + 64 - n, 0))
+                    n_kept = _list_bits(_words(target), n_kept, word, i)
+                n = n_kept
+                if n == 0:
+                    break
+            elif operation == COLLECT:
+                into = address_of(outputs) + 8 * (code[number, 5] * outputs.shape[1] + n_collected)
+                copy_bytes(into, a, 8 * n)
+            elif operation == SLOTS:
+                directed_by, n_pairs = at, _assign_slots(at, n, registers, scratch)
+            elif operation >= MERGE:
+                _merge(at, directed_by, n_pairs, registers, scratch, address_of(totals), totals.shape[1])
+            else:
+                _compute(at, n, registers, lanes)
+        n_collected += n
+    return min(start, stop), n_collected
+
+
+def run_program(
+    code: I64, lanes: Sequence[Lane], selection: U64, start: int, stop: int, outputs: I64, totals: I64
+) -> tuple[int, int]:
+    """Run a program; see `pipelines.run_program`."""
+    described: list[int] = []
+    for numbers, base, scale, first_bit, divisor in lanes:
+        size, form = len(numbers), -3 if numbers.ndim == 2 else numbers.itemsize
+        if first_bit is not None:
+            size, form = 8 * size - first_bit, 0
+        elif numbers.dtype.kind == "i":
+            form = -form
+        described += numbers.ctypes.data, size - 1, form, base, scale, first_bit or 0, divisor
+    # Only the pages that a program touches become resident.
+    memory = np.empty(2 * _PAIRS_MAX + (len(code) + 2) * _STRIDE, np.int64)
+    found: tuple[int, int] = _run(
+        code, np.array(described, np.int64), selection, start, stop, outputs, totals, memory
+    )
+    return found

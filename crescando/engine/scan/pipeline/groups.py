@@ -1,0 +1,166 @@
+"""Translate the keys and the aggregates of GROUP BY into a program.
+
+Each key becomes a small number, and these are packed into *words*. Each aggregate becomes the fields of
+`slots`. Whatever cannot be translated is left to the evaluator.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+import numpy as np
+
+from crescando.engine.columns import limbs
+from crescando.engine.columns.sort_keys import I64, KEY_MAX, float_keys
+from crescando.engine.expressions.distinct import equality_keys, factorise
+from crescando.engine.expressions.values import Value, normalise_zero
+from crescando.engine.expressions.wide_sums import POINT
+from crescando.engine.kernels.query_sets import NO_MINIMUM
+from crescando.engine.scan.pipeline.operands import Operands, is_small
+from crescando.engine.scan.pipeline.program import Linear, constant
+from crescando.engine.scan.pipeline.slots import LEAST, NULLS, ROW_COUNT, Field, fields_of
+from crescando.engine.scan.pipeline.stages import Operand, Pipeline
+from crescando.engine.scan.pipeline.tables import Digit
+from crescando.engine.statement.functions import SUMS
+from crescando.engine.statement.shape import Aggregate, ColumnRef, Term
+
+WORD_MAX = 1 << 62
+
+_ROWS_PER_PART_ROW = 32
+"""A key of a part that is this much smaller than the input is renumbered, which leaves fewer empty groups."""
+
+_INFINITE_KEY = int(float_keys(np.array([np.inf]))[0])
+
+
+class _Key(NamedTuple):
+    numbers: Linear
+    size: int
+    values: Callable[[I64], Value]
+
+
+@dataclass(slots=True)
+class Word:
+    """Some keys, by their index, as one number below `size`."""
+
+    numbers: Linear
+    size: int = 1
+    keys: dict[int, _Key] = field(default_factory=dict)
+
+    def decode(self, numbers: I64) -> Iterator[tuple[int, Value]]:
+        """Yield the index and the values of each key."""
+        for index, key in reversed(self.keys.items()):
+            rest = numbers // key.size
+            yield index, key.values(numbers - rest * key.size)
+            numbers = rest
+
+
+class Groups:
+    """The keys and aggregates in the last stage of a pipeline.
+
+    Attributes
+    ----------
+    words : list of Word
+    fields : dict
+    floats : dict
+        By the index of a sum, the column of finite floats that it adds.
+    evaluated_keys, evaluated_arguments : dict
+        The expressions that have no word or field, by the index of their key or aggregate.
+    """
+
+    def __init__(self, pipeline: Pipeline, keys: Sequence[Term], aggregates: Sequence[Aggregate]) -> None:
+        self.keys, self.aggregates, self.queries = keys, aggregates, pipeline.queries
+        self.words: list[Word] = []
+        self.fields: dict[Field, Linear] = {ROW_COUNT: constant(1)}
+        self.floats: dict[int, Operand] = {}
+        self.evaluated_keys: dict[int, Term] = {}
+        self.evaluated_arguments: dict[int, Term] = {}
+        self._pipeline, self._program, operands = pipeline, pipeline.program, Operands(pipeline)
+        for index, term in enumerate(keys):
+            if self._is_eligible(term) and (key := self._key(operands, term)):
+                self._pack(index, key)
+            else:
+                self.evaluated_keys[index] = term
+        for index, each in enumerate(aggregates):
+            if each.term is None:
+                continue
+            found = self._fields(operands, each.function, each.term) if self._is_eligible(each.term) else None
+            if found is not None:
+                self.fields |= {(index, kind): numbers for kind, numbers in found.items()}
+                continue
+            self.evaluated_arguments[index] = each.term
+            if each.function in SUMS and (column := self._finite_floats(each.term)):
+                self.floats[index] = column
+
+    def _is_eligible(self, term: Term) -> bool:
+        return is_small(term) and self.queries.agree_on(term)
+
+    def _key(self, operands: Operands, term: Term) -> _Key | None:
+        pipeline, wants_table = self._pipeline, True
+        if isinstance(term, ColumnRef):
+            part = pipeline.part_of(term.column)
+            wants_table = part is not None and part.n_rows * _ROWS_PER_PART_ROW <= pipeline.n_rows
+        if wants_table and (table := operands.tables.of(term)):
+            firsts, numbers = factorise(equality_keys(value := table.value))
+            distinct = Value(term.type, value.data, value.valid, None, value.dictionary).take(firsts)
+            return _Key(table.gather(self._program, numbers), len(firsts), normalise_zero(distinct).take)
+        if term.type.is_float:
+            return None
+        operand = pipeline.column(term.column) if isinstance(term, ColumnRef) else operands.number(term)
+        if operand is None or (digit := Digit(operand, term.type)).size > WORD_MAX:
+            return None
+        return _Key(digit.emit(self._program), digit.size, digit.values)
+
+    def _pack(self, index: int, key: _Key) -> None:
+        if not self.words or self.words[-1].size * key.size > WORD_MAX:
+            self.words.append(Word(constant(0)))
+        word = self.words[-1]
+        word.numbers = self._program.add(word.numbers.times(key.size), key.numbers)
+        word.size *= key.size
+        word.keys[index] = key
+
+    def _fields(self, operands: Operands, function: str, term: Term) -> dict[int, Linear] | None:
+        """Like `fields_of`."""
+        is_extreme, program = function in ("min", "max"), self._program
+        if function == "count_distinct" or (is_extreme and term.type.is_textual):
+            return None
+        if function == "count" and isinstance(term, ColumnRef):
+            operand = self._pipeline.column(term.column)
+        elif is_extreme and (operand := self._finite_floats(term)):
+            bits = operand.numbers
+            keys = program.choose(program.within(bits, 0, int(KEY_MAX)), bits, (~bits).plus(1 << 63))
+            operand = operand._replace(numbers=keys)
+        else:
+            operand = operands.number(term)
+        if operand is None:
+            table = operands.tables.of(term)
+            if table is None or (found := fields_of(function, table.value, splits_floats=True)) is None:
+                return None
+            return {kind: table.gather(program, numbers) for kind, numbers in found.items()}
+        fields = {NULLS: operand.valid.plus(1)} if operand.is_nullable else {}
+        if is_extreme:
+            keys = ~operand.numbers if function == "max" else operand.numbers
+            return fields | {LEAST: program.choose(operand.valid, keys, constant(NO_MINIMUM))}
+        return fields if function == "count" else fields | self._digits(operand, term)
+
+    def _digits(self, operand: Operand, term: Term) -> dict[int, Linear]:
+        """Return the fields of a sum: the numbers themselves if their total must fit, else smaller digits."""
+        program, fields = self._program, dict[int, Linear]()
+        place, step, base = 0, 1, 1 << 32
+        if term.type.is_wide_decimal:
+            place, step, base = POINT - operand.scale, limbs.DIGITS, limbs.BASE
+            if not term.type.precision:
+                fields[LEAST] = program.both(constant(~operand.scale), operand.valid)
+        numbers = program.both(operand.numbers, operand.valid)
+        if operand.magnitude * self._pipeline.n_rows_max < 1 << 63:
+            return fields | {place: numbers}
+        lowest = min(operand.low, 0) // base
+        high = program.divide(numbers.plus(-lowest * base), base).plus(lowest)
+        return fields | {place: program.add(high.times(-base), numbers), place + step: high}
+
+    def _finite_floats(self, term: Term) -> Operand | None:
+        if not (isinstance(term, ColumnRef) and term.type.is_float):
+            return None
+        column = self._pipeline.column(term.column)
+        return column if column is not None and column.magnitude < _INFINITE_KEY else None

@@ -1,0 +1,200 @@
+"""The aggregates of groups as arrays with a *slot* per read and group.
+
+Counts, exact sums and extremes of numbers become *fields*: integers per row that are summed or minimized
+per slot. A field is computed once per row however many reads match it. Other aggregates receive each
+distinct value of a slot once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from math import frexp
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from crescando.engine import kernels
+from crescando.engine.columns.dtypes import PHYSICAL
+from crescando.engine.columns.sort_keys import I64, key_floats, order_keys
+from crescando.engine.expressions.aggregate import FLOAT_SCALE, Accumulator, accumulator_of
+from crescando.engine.expressions.arithmetic import magnitude
+from crescando.engine.expressions.unpacked import unpacked
+from crescando.engine.expressions.values import Value
+from crescando.engine.expressions.wide_sums import digits_of
+from crescando.engine.kernels.joining import ADD, ALL_ROWS, MINIMUM, merge_at
+from crescando.engine.kernels.query_sets import NO_MINIMUM
+from crescando.engine.scan.pipeline.numbering import Numbering
+from crescando.engine.statement.functions import SUMS
+from crescando.engine.statement.shape import Aggregate, Apply
+
+_FLOAT_LIMBS_MAX = 6
+_ROWS, NULLS, LEAST = -1, -2, -3
+
+Numbers = NDArray[Any]
+"""Signed integers of any width."""
+
+Field = tuple[int, int]
+"""An aggregate's index, and `NULLS`, `LEAST` or a 32-bit *limb* of its sum; `ROW_COUNT` counts rows.
+
+A sum of wide decimals has the places of `wide_sums` as limbs, and the complement of its scale as `LEAST`.
+"""
+
+ROW_COUNT: Field = 0, _ROWS
+
+
+class SlotTotals:
+    """The aggregates of `_n_slots` slots. Subclasses decide which slot a row belongs to."""
+
+    def __init__(self, aggregates: Sequence[Aggregate]) -> None:
+        self._aggregates = aggregates
+        self._takes_distinct = list(map(_takes_distinct, aggregates))
+        self._clear()
+
+    def _clear(self) -> None:
+        self._n_slots = 0
+        self._fields: dict[Field, I64] = {}
+        self._distinct: dict[int, Numbering] = {}
+        self._accumulators = [accumulator_of(each) for each in self._aggregates]
+
+    @property
+    def n_entries(self) -> int:
+        """The number of slots and distinct values that are held."""
+        return self._n_slots + sum(each.size for each in self._distinct.values())
+
+    def _split(
+        self, values: Sequence[Value | None], *, splits_floats: bool
+    ) -> tuple[dict[Field, Numbers], dict[int, Value]]:
+        """Return the fields of the aggregates' arguments, and the arguments that have none."""
+        fields, others = dict[Field, Numbers](), dict[int, Value]()
+        for index, (aggregate, value) in enumerate(zip(self._aggregates, values, strict=True)):
+            found = {} if value is None else fields_of(aggregate.function, value, splits_floats)
+            if found is not None:
+                fields |= {(index, kind): numbers for kind, numbers in found.items()}
+            elif value is not None:
+                others[index] = value
+        return fields, others
+
+    def _merge(self, field: Field, slots: I64, numbers: Numbers, rows: I64 = ALL_ROWS) -> None:
+        """Merge numbers into their slots; see `merge_at`."""
+        slots, numbers = np.ascontiguousarray(slots, np.int64), np.ascontiguousarray(numbers, np.int64)
+        operator = MINIMUM if field[1] == LEAST else ADD
+        kernels.selected(merge_at)(self._field(field), slots, numbers, rows, operator)
+
+    def _field(self, field: Field) -> I64:
+        totals = self._fields.get(field)
+        if totals is None or len(totals) < self._n_slots:
+            grown = self._fields[field] = np.full(2 * self._n_slots, NO_MINIMUM if field[1] == LEAST else 0)
+            if totals is not None:
+                grown[: len(totals)] = totals
+        return self._fields[field][: self._n_slots]
+
+    def _add_others(self, slots: I64, others: dict[int, Value]) -> None:
+        for index, value in others.items():
+            if not self._takes_distinct[index]:
+                self._accumulators[index].add(slots, self._n_slots, value)
+                # The accumulator has counted these rows itself.
+                self._field((index, NULLS))[:] += np.bincount(slots, minlength=self._n_slots)
+                continue
+            _, firsts = self._distinct.setdefault(index, Numbering()).number(slots, self._n_slots, value)
+            self._accumulators[index].add_distinct(slots[firsts], value.take(firsts))
+
+    def _finished(self) -> list[Accumulator]:
+        """Move the fields into the accumulators, and return those."""
+        for index, accumulator in enumerate(self._accumulators):
+            if index not in self._distinct:
+                self._finish(index, accumulator)
+        return self._accumulators
+
+    def _finish(self, index: int, accumulator: Accumulator) -> None:
+        aggregate, counts = self._aggregates[index], self._field(ROW_COUNT)
+        if (index, NULLS) in self._fields:
+            counts = counts - self._field((index, NULLS))
+        if aggregate.function in ("min", "max"):
+            assert aggregate.term is not None
+            kind, groups = aggregate.term.type, counts.nonzero()[0]
+            keys = self._field((index, LEAST))[groups]
+            keys = ~keys if aggregate.function == "max" else keys
+            data = (key_floats(keys) if kind.is_float else keys).astype(PHYSICAL[kind])
+            accumulator.add(groups, self._n_slots, Value(kind, data))
+            return
+        accumulator.add_totals(counts, None)
+        is_wide = aggregate.term is not None and aggregate.term.type.is_wide_decimal
+        add = accumulator.add_decimal_digits if is_wide else accumulator.add_digits
+        if (index, LEAST) in self._fields:
+            accumulator.add_scales(np.maximum(~self._field((index, LEAST)), 0))
+        for owner, limb in list(self._fields):
+            if owner == index and limb >= 0:
+                add(self._field((owner, limb)), limb)
+
+
+def _takes_distinct(aggregate: Aggregate) -> bool:
+    """Whether an argument without fields is reduced to its distinct values, which packs wide decimals."""
+    if aggregate.function in ("min", "max"):
+        return not (isinstance(aggregate.term, Apply) and aggregate.term.type.is_wide_decimal)
+    return aggregate.function == "count_distinct"
+
+
+def fields_of(function: str, value: Value, splits_floats: bool) -> dict[int, Numbers] | None:
+    """Return the fields of an aggregate's argument, or None if it cannot be expressed by a few."""
+    if function in SUMS and value.type.is_wide_decimal:
+        return _wide_fields(value)
+    if function == "count_distinct" or (value.type.is_textual and function != "count"):
+        return None
+    if function in SUMS and value.type.is_float and not splits_floats:
+        return None
+    valid = None if value.valid is None or value.valid.all() else value.valid
+    fields: dict[int, Numbers] = {} if valid is None else {NULLS: (~valid).view(np.int8)}
+    if function in ("min", "max"):
+        keys = value.data if value.data.dtype.kind == "i" else order_keys(value.data)
+        keys = ~keys if function == "max" else keys
+        if valid is not None:
+            # The filler must lose against the values of other blocks too, which may be wider than these.
+            widest = PHYSICAL[value.type] if value.data.dtype.kind == "i" else keys.dtype
+            keys = np.where(valid, keys, widest.type(np.iinfo(widest).max))
+        fields[LEAST] = keys
+    elif function != "count" and value.type.is_float:
+        floats = (
+            value.data.astype(np.float64) if valid is None else np.where(valid, value.data, np.float64(0))
+        )
+        limbs = dict(_float_limbs(floats))
+        if floats.any():
+            return None
+        fields |= limbs
+    elif function != "count":
+        numbers = value.data if valid is None else value.data * valid
+        fields |= (
+            {0: numbers} if magnitude_of(numbers) < 1 << 32 else {0: numbers & 0xFFFF_FFFF, 1: numbers >> 32}
+        )
+    return fields
+
+
+def _wide_fields(value: Value) -> dict[int, Numbers] | None:
+    if (numbers := unpacked(value)) is None:
+        return None
+    fields: dict[int, Numbers] = digits_of(numbers)
+    if not value.type.precision:
+        fields[LEAST] = ~np.broadcast_to(numbers.row_scales, numbers.n_rows)
+    if value.valid is None or value.valid.all():
+        return fields
+    return {place: each * value.valid for place, each in fields.items()} | {
+        NULLS: (~value.valid).view(np.int8)
+    }
+
+
+def _float_limbs(rest: NDArray[np.float64]) -> Iterator[tuple[int, I64]]:
+    """Yield the leading 32-bit digits of floats by limb, and subtract them from `rest`; both are exact."""
+    largest = max(float(rest.max(initial=0)), -float(rest.min(initial=0)))
+    if not 2.0**-700 < largest < 2.0**900:
+        return
+    top = (frexp(largest)[1] + FLOAT_SCALE - 1) // 32
+    for limb in range(top, top - _FLOAT_LIMBS_MAX, -1):
+        digits = np.trunc(rest * 2.0 ** (FLOAT_SCALE - 32 * limb))
+        yield limb, digits.astype(np.int64)
+        rest -= np.multiply(digits, 2.0 ** (32 * limb - FLOAT_SCALE), out=digits)
+        if not rest.any():
+            return
+
+
+def magnitude_of(numbers: Numbers) -> int:
+    return 1 << 15 if numbers.itemsize <= 2 else magnitude(numbers)

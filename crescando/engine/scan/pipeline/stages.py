@@ -1,0 +1,200 @@
+"""A pipeline is a sequence of *stages*: programs, with the code that interrupts them in between.
+
+Only row numbers and sets pass from one stage to the next, in chunks. Most pipelines have a single stage.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Sequence
+from functools import partial
+from typing import NamedTuple
+
+import numpy as np
+
+from crescando.engine.columns.dictionary import Dictionary
+from crescando.engine.columns.dtypes import PHYSICAL
+from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.engine.expressions.unpacked import Unpacked
+from crescando.engine.expressions.values import Value
+from crescando.engine.kernels.base import U64
+from crescando.engine.kernels.pipelines import COLLECT, TILE_ROWS, Lane
+from crescando.engine.scan.pipeline.program import (
+    FALSE,
+    NO_MATRIX,
+    ROW_NUMBERS,
+    TRUE,
+    Assembled,
+    Linear,
+    Program,
+    constant,
+)
+from crescando.engine.scan.pipeline.rows import Domain, HeldRows, JoinedRows, Queries, StoredColumns, lane_of
+from crescando.schema import DataType
+
+CHUNK_ROWS = 64 * TILE_ROWS
+"""The rows that a stage collects at a time."""
+
+Operator = Callable[[JoinedRows], Iterator[JoinedRows]]
+"""Turns rows into chunks of other rows. An empty chunk lets the scan pause."""
+
+
+class Operand(NamedTuple):
+    """An expression in a program; see `Domain`. `numbers` is arbitrary where the mask `valid` is clear."""
+
+    numbers: Linear
+    valid: Linear
+    low: int
+    high: int
+    scale: int = 0
+    dictionary: Dictionary | None = None
+
+    @property
+    def is_nullable(self) -> bool:
+        """Whether a row may be NULL."""
+        return not self.valid.equals(-1)
+
+    @property
+    def magnitude(self) -> int:
+        """A bound on the absolute values."""
+        return max(self.high, -self.low)
+
+    def value(self, kind: DataType, numbers: I64, valid: Mask | None) -> Value:
+        """Return a copy of some of its numbers as a vector of its type, which is not a float."""
+        if kind.is_wide_decimal and self.dictionary is None:
+            return Unpacked(kind, [numbers.copy()], self.scale, None, valid)
+        return Value(kind, numbers.astype(PHYSICAL[kind]), valid, None, self.dictionary)
+
+
+class _Collecting(NamedTuple):
+    """A stage whose outputs are the row numbers in some parts, further numbers, and perhaps the sets."""
+
+    program: Assembled
+    parts: Sequence[HeldRows | None]
+    """None stands for the source."""
+    n_computed: int
+    sets: U64 | None
+    """Given if all rows have one set."""
+
+    def __call__(self, rows: JoinedRows) -> Iterator[JoinedRows]:
+        start, n_parts = 0, len(self.parts)
+        parts = [each or rows.parts[0][0] for each in self.parts]
+        shape = max(n_parts + self.n_computed + (self.sets is None), 1), min(rows.n_rows, CHUNK_ROWS)
+        while start < rows.n_rows:
+            outputs = np.empty(shape, np.int64)
+            start, n_rows = self.program.run(rows, start, outputs, NO_MATRIX)
+            columns = list(outputs[:, :n_rows])
+            sets = columns[-1].view(np.uint64) if self.sets is None else self.sets
+            chunk = JoinedRows(n_rows, sets, list(zip(parts, columns, strict=False)))
+            chunk.computed = columns[n_parts : n_parts + self.n_computed]
+            yield chunk
+
+
+class Pipeline:
+    """Builds the stages for the rows of `source`, and then passes blocks through them.
+
+    Attributes
+    ----------
+    program : Program
+        That of the last stage.
+    sets : Linear or None
+        The set of each row, if there are several queries.
+    n_rows : float
+        The estimated number of rows that are left, which decides what is worth preparing.
+    n_rows_max : int
+        An upper bound on it.
+    """
+
+    def __init__(
+        self, source: StoredColumns | HeldRows, queries: Queries, n_rows: float, n_rows_max: int
+    ) -> None:
+        self.queries, self.n_rows, self.n_rows_max = queries, n_rows, n_rows_max
+        self._source = source
+        self._domains: dict[int, Domain | None] = {}
+        self._operators: list[Operator] = []
+        self._row_numbers: dict[HeldRows | None, Callable[[], Linear]] = {None: lambda: ROW_NUMBERS}
+        self._begin_stage()
+
+    def _begin_stage(self) -> None:
+        self.program = Program()
+        self._lanes: dict[int, tuple[int, int]] = {}
+        self.sets = self._input(lambda rows: lane_of(rows.sets))() if len(self.queries.numbers) > 1 else None
+
+    def _input(self, lane: Callable[[JoinedRows], Lane]) -> Callable[[], Linear]:
+        return partial(self.program.load, self.program.lane(lane), ROW_NUMBERS)
+
+    def computed(self, index: int) -> Linear:
+        """Return an array that the last interruption has left in `JoinedRows.computed`."""
+        return self._input(lambda rows: lane_of(rows.computed[index]))()
+
+    def part_of(self, column: int) -> HeldRows | None:
+        """Return the joined part that has a column, or None for the source."""
+        return next((each for each in self._row_numbers if each and each.has(column)), None)
+
+    def row_numbers(self, part: HeldRows | None) -> Linear:
+        """Return each row's number in a part."""
+        return self._row_numbers[part]()
+
+    def column(self, column: int) -> Operand | None:
+        """Return a column, if the kernel can read it."""
+        part, program = self.part_of(column), self.program
+        if column not in self._domains:
+            self._domains[column] = (part or self._source).domain(column)
+        if (domain := self._domains[column]) is None:
+            return None
+        if domain.low > domain.high:
+            return Operand(constant(0), FALSE, 0, 0, domain.scale, domain.dictionary)
+        if column not in self._lanes:
+            self._lanes[column] = (
+                program.lane(lambda rows: (part or rows.parts[0][0]).lane(column)),
+                program.lane(lambda rows: (part or rows.parts[0][0]).validity(column)),
+            )
+        (numbers, validity), at = self._lanes[column], self.row_numbers(part)
+        valid = program.load(validity, at) if domain.is_nullable else TRUE
+        return Operand(
+            program.load(numbers, at), valid, domain.low, domain.high, domain.scale, domain.dictionary
+        )
+
+    def keep(self, accepted: Linear) -> None:
+        """Intersect the sets with a set or a mask, and drop the rows that no query is left for."""
+        if self.sets is not None and not accepted.equals(-1):
+            self.sets = accepted = self.program.both(self.sets, accepted)
+        self.program.keep(accepted)
+
+    def join(self, part: HeldRows, row_numbers: Callable[[], Linear]) -> None:
+        """Add a part. Its row numbers are emitted where they are needed, for the rows left by then."""
+        self._row_numbers[part] = row_numbers
+
+    def collect(self, computed: Sequence[Linear] = (), columns: Collection[int] | None = None) -> None:
+        """End the last stage. Its rows have `computed`, and the parts of some columns, or all parts."""
+        parts = list(self._row_numbers if columns is None else dict.fromkeys(map(self.part_of, columns)))
+        outputs = [*map(self.row_numbers, parts), *computed]
+        if self.sets is not None:
+            outputs.append(self.sets)
+        for index, each in enumerate(outputs):
+            self.program.emit(COLLECT, each, x=index)
+        sets = self.queries.sets if self.sets is None else None
+        self._operators.append(_Collecting(self.program.assemble(), parts, len(computed), sets))
+
+    def interrupt(
+        self, operator: Operator, computed: Sequence[Linear] = (), adds: HeldRows | None = None
+    ) -> None:
+        """Pass the rows through an operator, which may add a part, and begin another stage."""
+        self.collect(computed)
+        self._operators.append(operator)
+        self._begin_stage()
+        parts = list(self._row_numbers) if adds is None else [*self._row_numbers, adds]
+        self._row_numbers = {each: self._input(partial(_row_lane, n)) for n, each in enumerate(parts)}
+
+    def flow(self, rows: JoinedRows, first: int = 0) -> Iterator[JoinedRows]:
+        """Pass a block through the stages that have ended."""
+        if first == len(self._operators) or not rows.n_rows:
+            yield rows
+            return
+        for each in self._operators[first](rows):
+            yield from self.flow(each, first + 1)
+
+
+def _row_lane(index: int, rows: JoinedRows) -> Lane:
+    numbers = rows.parts[index][1]
+    assert numbers is not None
+    return lane_of(numbers)

@@ -1,0 +1,323 @@
+"""Aggregate the rows of a pipeline for all its queries.
+
+Each distinct combination of keys is a *cell*. Cells and arguments are computed once per row, and then each
+query of the row's set adds them to its own group, the *slot* of that cell and query.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import NamedTuple, Self
+
+import numpy as np
+
+from crescando.engine import kernels
+from crescando.engine.columns.dictionary import Dictionary
+from crescando.engine.columns.sort_keys import I64
+from crescando.engine.expressions.aggregate import Accumulator
+from crescando.engine.expressions.frame import Frame
+from crescando.engine.expressions.values import (
+    Value,
+    concatenate,
+    empty,
+    new_dictionary,
+    normalise_zero,
+    recode,
+)
+from crescando.engine.join_plan import columns_in
+from crescando.engine.kernels.grouping import group_order
+from crescando.engine.kernels.joining import ADD, ALL_ROWS, MINIMUM
+from crescando.engine.kernels.pipelines import ADD_FLOAT, MERGE, NONE, SLOTS
+from crescando.engine.kernels.query_sets import NO_MINIMUM
+from crescando.engine.kernels.reducing import FLOAT_LIMBS
+from crescando.engine.scan.pipeline.groups import Groups
+from crescando.engine.scan.pipeline.numbering import Numbering
+from crescando.engine.scan.pipeline.program import NO_MATRIX, Assembled, Linear
+from crescando.engine.scan.pipeline.rows import JoinedRows, PassFailed, value_of
+from crescando.engine.scan.pipeline.slots import LEAST, NULLS, ROW_COUNT, Field, SlotTotals
+from crescando.engine.scan.pipeline.stages import Pipeline
+from crescando.engine.statement.shape import Aggregate, ColumnRef, Term
+from crescando.schema import DataType
+
+ROWS_MAX = 1 << 30
+"""The rows that one scan task can aggregate. More could overflow a sum of 32-bit digits."""
+
+DENSE_MIN, DENSE_MAX, DENSE_PER_ROW = 1 << 15, 1 << 22, 8
+"""Dense totals can have the first many numbers, or up to the second at the third many per row."""
+
+_STRIPED_CELLS, _STRIPES = 1 << 10, 4
+"""Few cells of a single query have several slots each; see `kernels.pipelines.SLOTS`."""
+
+
+class Finished(NamedTuple):
+    """The query, the keys and the aggregates of each group, ordered by query."""
+
+    owners: I64
+    keys: list[Value]
+    accumulators: list[Accumulator]
+
+
+class GroupTotals(SlotTotals):
+    """The groups that one scan task has found."""
+
+    def __init__(self, groups: Groups) -> None:
+        super().__init__(groups.aggregates)
+        self._groups, self._queries, self._n_rows = groups, groups.queries, 0
+
+    @property
+    def n_bytes(self) -> int:
+        """The estimated memory, including what `finish` needs."""
+        raise NotImplementedError
+
+    @property
+    def is_nearly_full(self) -> bool:
+        """Whether further blocks could exceed `ROWS_MAX`."""
+        return 2 * self._n_rows > ROWS_MAX
+
+    def add(self, rows: JoinedRows) -> None:
+        """Add rows that have passed through the pipeline."""
+        self._n_rows += rows.n_rows
+        if self._n_rows > ROWS_MAX:
+            raise PassFailed(f"the join aggregates more than {ROWS_MAX} rows; check its conditions")
+
+    def merge(self, other: Self) -> None:
+        """Add the groups of another task, consuming it."""
+        raise NotImplementedError
+
+    def finish(self) -> Finished:
+        """Return the groups, consuming them."""
+        raise NotImplementedError
+
+    def _keys(self, words: Sequence[I64], evaluated: Sequence[Value]) -> list[Value]:
+        keys = dict(zip(self._groups.evaluated_keys, evaluated, strict=True))
+        for word, numbers in zip(self._groups.words, words, strict=True):
+            keys.update(word.decode(numbers))
+        return [keys[index] for index in range(len(keys))]
+
+
+def aggregation(
+    pipeline: Pipeline, keys: Sequence[Term], aggregates: Sequence[Aggregate]
+) -> Callable[[], GroupTotals]:
+    """End a pipeline with GROUP BY, and return the function that creates the totals of a scan task."""
+    groups = Groups(pipeline, keys, aggregates)
+    if (layout := _dense_layout(pipeline, groups)) is not None:
+        return partial(_DenseTotals, groups, layout)
+    varying = list(dict.fromkeys(each for each in groups.fields.values() if each.register != NONE))
+    evaluated = columns_in([*groups.evaluated_keys.values(), *groups.evaluated_arguments.values()])
+    pipeline.collect([*(each.numbers for each in groups.words), *varying], evaluated)
+    return partial(_NumberedTotals, groups, varying)
+
+
+class _Layout(NamedTuple):
+    """A program that aggregates into a matrix, with a column for each of the `width` slots of every cell."""
+
+    program: Assembled
+    rows: dict[Field, int]
+    n_cells: int
+    width: int
+
+
+def _dense_layout(pipeline: Pipeline, groups: Groups) -> _Layout | None:
+    if groups.evaluated_keys or len(groups.words) > 1 or len(groups.evaluated_arguments) > len(groups.floats):
+        return None
+    program, word = pipeline.program, groups.words[0] if groups.words else None
+    n_cells, n_queries = (
+        word.size if word else 1,
+        1 if pipeline.sets is None else groups.queries.numbers[-1] + 1,
+    )
+    n_numbers = n_cells * n_queries * (len(groups.fields) + FLOAT_LIMBS * len(groups.floats))
+    if n_numbers > min(max(DENSE_PER_ROW * pipeline.n_rows, DENSE_MIN), DENSE_MAX):
+        return None
+    width = _STRIPES if n_queries == 1 and n_cells <= _STRIPED_CELLS else n_queries
+    program.emit(SLOTS, word.numbers if word else None, pipeline.sets, x=n_cells, y=width)
+    nulls = {(index, NULLS): each.valid.plus(1) for index, each in groups.floats.items() if each.is_nullable}
+    rows, merged = dict[Field, int](), dict[tuple[Linear, int], int]()
+    for field, numbers in (groups.fields | nulls).items():
+        operator = MINIMUM if field[1] == LEAST else ADD
+        rows[field] = merged.setdefault((numbers, operator), len(merged))
+        varying = None if numbers.register == NONE else numbers
+        program.emit(MERGE, varying, x=rows[field], y=operator, z=numbers.offset)
+    for number, (index, column) in enumerate(groups.floats.items()):
+        first = len(merged) + number * FLOAT_LIMBS
+        rows |= {(index, limb): first + limb for limb in range(FLOAT_LIMBS)}
+        program.emit(ADD_FLOAT, program.both(column.numbers, column.valid), x=first)
+    return _Layout(program.assemble(), rows, n_cells, width)
+
+
+class _DenseTotals(GroupTotals):
+    """Has a slot for every possible group, so the last stage aggregates its rows itself."""
+
+    def __init__(self, groups: Groups, layout: _Layout) -> None:
+        super().__init__(groups)
+        self._layout = layout
+        self._minima = {row for field, row in layout.rows.items() if field[1] == LEAST}
+        self._totals = np.zeros((max(layout.rows.values()) + 1, layout.n_cells * layout.width), np.int64)
+        for row in self._minima:
+            self._totals[row] = NO_MINIMUM
+
+    @property
+    def n_bytes(self) -> int:
+        return 2 * self._totals.nbytes
+
+    def add(self, rows: JoinedRows) -> None:
+        super().add(rows)
+        start = 0
+        while start < rows.n_rows:
+            start, _ = self._layout.program.run(rows, start, NO_MATRIX, self._totals)
+
+    def merge(self, other: Self) -> None:
+        minima = {row: np.minimum(self._totals[row], other._totals[row]) for row in self._minima}
+        self._totals += other._totals
+        for row, numbers in minima.items():
+            self._totals[row] = numbers
+
+    def finish(self) -> Finished:
+        layout, numbers = self._layout, self._queries.numbers
+        totals = self._totals.reshape(-1, layout.n_cells, layout.width)
+        if len(numbers) == 1 < layout.width:
+            striped, totals = totals, totals.sum(axis=2, keepdims=True)
+            for row in self._minima:
+                totals[row] = striped[row].min(axis=1, keepdims=True)
+        is_used = totals[layout.rows[ROW_COUNT]] != 0
+        if not self._groups.keys:
+            is_used[0, numbers if len(numbers) > 1 else 0] = True
+        if len(numbers) == 1:
+            cells = slots = is_used.ravel().nonzero()[0]
+            owners = np.full(len(cells), numbers[0])
+        else:
+            owners, cells = np.divmod(is_used.T.ravel().nonzero()[0], layout.n_cells)
+            slots = cells * layout.width + owners
+        used = totals.reshape(len(totals), -1).take(slots, axis=1)
+        has_digits = used.any(axis=1).tolist()
+        self._fields = {
+            field: used[row] for field, row in layout.rows.items() if field[1] < 0 or has_digits[row]
+        }
+        self._n_slots = len(slots)
+        return Finished(owners, self._keys([cells] * len(self._groups.words), ()), self._finished())
+
+
+class _NumberedTotals(GroupTotals):
+    """Numbers the groups that occur. Its rows bring their words, and then the numbers `varying`."""
+
+    def __init__(self, groups: Groups, varying: Sequence[Linear]) -> None:
+        super().__init__(groups)
+        self._varying, numbers = varying, self._queries.numbers
+        self._is_shared = self._queries.agree_on(
+            *groups.evaluated_keys.values(), *groups.evaluated_arguments.values()
+        )
+        self._key_types = [DataType.INT64] * len(groups.words) + [
+            x.type for x in groups.evaluated_keys.values()
+        ]
+        self._dictionaries: dict[Term, Dictionary] = {}
+        self._numberings = [Numbering() for _ in self._key_types]
+        self._cell_keys: list[list[Value]] = []
+        self._n_cells = int(not groups.keys)
+        self._pairs = Numbering() if len(numbers) > 1 else None
+        """Numbers the (cell, query) pairs. With one query, the slots are the cells."""
+        self._slot_pairs: list[tuple[I64, I64]] = [(ALL_ROWS, ALL_ROWS)]
+        if not groups.keys:
+            self._slots(np.zeros(len(numbers), np.int64), np.array(numbers))
+
+    @property
+    def n_bytes(self) -> int:
+        n_values = len(self._groups.keys) + 4 * len(self._aggregates)
+        return 8 * (self.n_entries * (n_values + 6) + self._n_cells * 6 * len(self._key_types))
+
+    def add(self, rows: JoinedRows) -> None:
+        super().add(rows)
+        if self._pairs is None:
+            self._add(self._queries.frame(rows), rows.computed, [(ALL_ROWS, ALL_ROWS)])
+        elif self._is_shared:
+            self._add(self._queries.frame(rows), rows.computed, rows.pairs())
+        else:
+            for at, owners in rows.pairs():
+                computed = [each.take(at) for each in rows.computed]
+                self._add(self._queries.frame(rows, at, owners), computed, [(ALL_ROWS, owners)])
+
+    def _add(self, frame: Frame, computed: Sequence[I64], chunks: Iterable[tuple[I64, I64]]) -> None:
+        groups, n_words = self._groups, len(self._groups.words)
+        keys = [Value(DataType.INT64, each) for each in computed[:n_words]]
+        cells = self._cells(keys + [value_of(x, frame) for x in groups.evaluated_keys.values()], frame.n_rows)
+        arguments: list[Value | None] = [None] * len(self._aggregates)
+        for index, term in groups.evaluated_arguments.items():
+            value = value_of(term, frame)
+            arguments[index] = self._stable(term, value) if self._takes_distinct[index] else value
+        # With few slots, the kernel for exact float sums is faster than splitting them into fields.
+        has_few_slots = self._pairs is None and 16 * self._n_cells <= frame.n_rows
+        found, others = self._split(arguments, splits_floats=not has_few_slots)
+        fields = {field: np.require(each, np.int64, "C") for field, each in found.items()}
+        varying = dict(zip(self._varying, computed[n_words:], strict=True))
+        fields |= {
+            x: np.array([y.offset]) if y.register == NONE else varying[y] for x, y in groups.fields.items()
+        }
+        for at, owners in chunks:
+            slots = self._slots(cells.take(at) if len(at) else cells, owners)
+            for field, numbers in fields.items():
+                self._merge(field, slots, numbers, at)
+            self._add_others(slots, {n: each.take(at) if len(at) else each for n, each in others.items()})
+
+    def _stable(self, term: Term, value: Value) -> Value:
+        """Recode computed strings, which come with a new dictionary each time."""
+        if not value.type.is_textual or (isinstance(term, ColumnRef) and not value.type.is_wide_decimal):
+            return value
+        return recode(value, self._dictionaries.setdefault(term, new_dictionary(value.type)))
+
+    def _cells(self, keys: Sequence[Value], n_rows: int) -> I64:
+        n_words, terms = len(self._groups.words), self._groups.evaluated_keys.values()
+        keys = [*keys[:n_words], *map(self._stable, terms, keys[n_words:])]
+        cells, firsts, n_cells = np.zeros(n_rows, np.int64), ALL_ROWS, 1
+        for numbering, key in zip(self._numberings, keys, strict=True):
+            cells, firsts = numbering.number(cells, n_cells, key)
+            n_cells = numbering.size
+        if len(firsts):
+            self._cell_keys.append([normalise_zero(key.take(firsts)) for key in keys])
+            self._n_cells = n_cells
+        return cells
+
+    def _slots(self, cells: I64, owners: I64) -> I64:
+        if self._pairs is None:
+            self._n_slots = self._n_cells
+            return cells
+        slots, firsts = self._pairs.number(cells, self._n_cells, Value(DataType.INT64, owners))
+        if len(firsts):
+            self._slot_pairs.append((cells[firsts], owners[firsts]))
+            self._n_slots = self._pairs.size
+        return slots
+
+    def _listed(self) -> tuple[list[Value], I64, I64]:
+        """Return the words and evaluated keys of each cell, and the cell and the query of each slot."""
+        lengths = [len(each[0].data) for each in self._cell_keys]
+        keys = [concatenate(each, lengths) for each in zip(*self._cell_keys, strict=True)]
+        keys = keys or list(map(empty, self._key_types))
+        if self._pairs is None:
+            return keys, np.arange(self._n_slots), np.full(self._n_slots, self._queries.numbers[0])
+        cells, owners = map(np.concatenate, zip(*self._slot_pairs, strict=True))
+        return keys, cells, owners
+
+    def merge(self, other: Self) -> None:
+        if not other._n_slots:
+            return
+        keys, cells, owners = other._listed()
+        slots = self._slots(self._cells(keys, other._n_cells)[cells], owners)
+        for field in list(other._fields):
+            self._merge(field, slots, other._field(field))
+        for accumulator, theirs in zip(self._accumulators, other._accumulators, strict=True):
+            theirs.renumber(slots)
+            accumulator.join(theirs, 0)
+        self._distinct = other._distinct | self._distinct
+
+    def finish(self) -> Finished:
+        (keys, cells, owners), n_words = self._listed(), len(self._groups.words)
+        if self._pairs is not None:
+            order = kernels.selected(group_order)(owners, 64)[0]
+            cells, owners, ranks = cells[order], owners[order], np.empty_like(order)
+            ranks[order] = np.arange(len(order))
+            keys = [each.take(cells) for each in keys]
+            self._fields = {field: self._field(field)[order] for field in list(self._fields)}
+            for accumulator in self._accumulators:
+                if accumulator.n_entries:
+                    accumulator.renumber(ranks, merges=False)
+        return Finished(
+            owners, self._keys([x.data for x in keys[:n_words]], keys[n_words:]), self._finished()
+        )
