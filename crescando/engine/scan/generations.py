@@ -27,7 +27,7 @@ from crescando.engine.expressions import string_cost
 from crescando.engine.plan import ShapePlan
 from crescando.engine.scan import pacing
 from crescando.engine.scan.cycle import LONG_STRING
-from crescando.engine.scan.match.sampling import SampledTable, TableSample
+from crescando.engine.scan.match.sampling import SampledTable, Statistics, TableSample
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.statement.operations import DataEntry, Operations, last_position
 from crescando.engine.statement.shape import Apply, Column, Kind, Operation, Row, Shape
@@ -122,7 +122,8 @@ class Generation:
         for table, cached in self.snapshots.items():
             cached.snapshot.freeze_dictionaries()
             if cached.sample is None or not cached.sample.is_fresh():
-                cached.sample = TableSample(cached.snapshot.table)
+                cached.sample = TableSample(cached.snapshot.table, self._owner.statistics.get(table))
+                self._owner.statistics[table] = cached.sample.statistics
             self.tables[table] = SampledTable(cached.snapshot.table, cached.sample)
         self._builder = ResultBuilder(each.sender for each in self.entries)
         self._steps = self._run(self, self._builder)
@@ -171,6 +172,8 @@ class Generations:
     ----------
     pending : list of Generation
         Oldest first.
+    statistics : dict
+        By table, those of its latest snapshot.
     on_removed : callable or None
         Called after a generation has been removed.
     """
@@ -179,6 +182,7 @@ class Generations:
         self._tables, self._long_rows = tables, long_rows
         self.pending: list[Generation] = []
         self.on_removed: Callable[[], None] | None = None
+        self.statistics: dict[int, Statistics] = {}
         self._open: dict[Lane, Generation] = {}
         self._current: dict[int, list[CachedSnapshot]] = {}
         self._string_work: dict[int, tuple[ShapePlan, bool, list[int]]] = {}
@@ -336,6 +340,7 @@ class Generations:
     def close_all(self) -> None:
         """Close every generation, before a change that cannot be logged."""
         self._open.clear()
+        self.statistics.clear()
         self.release_unused()
 
     def release_unused(self) -> None:

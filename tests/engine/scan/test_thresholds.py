@@ -98,6 +98,7 @@ THRESHOLDS: tuple[tuple[Any, str, tuple[Any, ...]], ...] = (
     (predicates, "ROWS_MIN", (1, 1 << 15)),
     (query_sets, "ROWS_MIN", (1, 1 << 15)),
     (query_sets, "PAIR_COST", (0, 1 << 30)),
+    (query_sets, "SAMPLING_NS", (0, 200_000)),
     (batch, "PATH_COST_MIN", (1, 1 << 60)),
     (comparisons, "BITMAP_ROWS_MIN", (0,)),
     (domains, "ROWS_PER_VALUE", (1,)),

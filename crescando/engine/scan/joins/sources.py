@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from functools import cached_property
+from math import prod
 
 import numpy as np
 
@@ -22,6 +23,7 @@ from crescando.engine.plan import ShapePlan
 from crescando.engine.scan.joins.index import KeyIndex
 from crescando.engine.scan.match.batch import BatchMatcher
 from crescando.engine.scan.match.bitmaps import Bitmaps, packed
+from crescando.engine.scan.match.comparisons import intervals
 from crescando.engine.scan.match.extents import Extent, ZoneMap, divided
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.matcher import Matched
@@ -43,6 +45,9 @@ from crescando.engine.storage.segment import Block
 from crescando.types import Scope
 
 _SAMPLED_VARIANTS = 8
+
+_SAMPLED_ROWS_MIN = 1 << 13
+"""On a smaller table, evaluating a filter on the sample costs about as much as the scan."""
 
 
 class HeldSource:
@@ -117,6 +122,16 @@ class TableSource:
             return 1.0
         if self._plan.fixes_key:
             return len(self._sets) / self.n_rows
+        if not self._plan.residual:
+            shares = [1.0] * len(self._sets)
+            for access in self._plan.comparisons:
+                counts = self._sample.counts(access, *intervals(self._table, [(access, self._constants)]))
+                shares = [
+                    x * min((y + 0.5) / self._sample.n_rows, 1) for x, y in zip(shares, counts, strict=True)
+                ]
+            return 1 - prod([1 - each for each in shares])
+        if self.n_rows < _SAMPLED_ROWS_MIN:
+            return 1.0
         n, size = min(len(self._sets), _SAMPLED_VARIANTS), self._sample.n_rows
         rows, variants = np.tile(np.arange(size), n), np.arange(n).repeat(size)
         frame = Frame(self._sample, self._constants, rows, variants if n > 1 else 0, self._queries.evaluator)

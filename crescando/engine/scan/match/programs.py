@@ -29,8 +29,9 @@ from crescando.engine.expressions.values import Value
 from crescando.engine.functions.vectors import interpreted
 from crescando.engine.kernels import comparing
 from crescando.engine.kernels.comparing import HAS_BIT, INSIDE, IS_NULL, NOT_NULL, OUTSIDE
-from crescando.engine.plan import calls_in, comparison_of, n_nodes
+from crescando.engine.plan import ColumnPath, calls_in, comparison_of, n_nodes
 from crescando.engine.scan.match import bitmaps, operands, pattern_tests
+from crescando.engine.scan.match.comparisons import intervals
 from crescando.engine.scan.match.computed import variants
 from crescando.engine.scan.match.domains import Domain, small_domain
 from crescando.engine.scan.match.join import bounds_of
@@ -253,7 +254,12 @@ class ProgramCompiler:
         constants = self._constants
 
         def compare() -> Code:
-            low, high, _ = bounds_of((("=" if op == "<>" else op, right),), left.type, dictionary, constants)
+            comparisons = (("=" if op == "<>" else op, right),)
+            if isinstance(left, ColumnRef):
+                access = ColumnPath(left.column, comparisons, (), ())
+                low, high = np.array(intervals(self._table, [(access, constants)]), np.int64)
+            else:
+                low, high, _ = bounds_of(comparisons, left.type, dictionary, constants)
             return self._interval(
                 slots(), low, high, is_negated != (op == "<>"), constants.scalar(right).valid
             )

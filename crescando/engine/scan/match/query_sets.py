@@ -34,6 +34,9 @@ ROWS_MIN = 1 << 15
 PAIR_COST = 15.0
 """The nanoseconds to list a pair and gather its values; see `programs` for the other costs."""
 
+SAMPLING_NS = 200_000
+"""A program that takes less time than this per conjunct is not worth ordering by the sample."""
+
 CONJUNCTS_MAX = 64
 
 _OPERAND_BYTES_MAX = 16 << 20
@@ -91,6 +94,9 @@ class QuerySets:
             for i, term in enumerate(conjuncts)
             if programs.is_small(term) and (x := compiler.strategy(term))
         }
+        total = sum([each.cost for each in strategies.values()])
+        if len(strategies) == len(conjuncts) and total * self._table.n_stored <= SAMPLING_NS * len(conjuncts):
+            return Choice([(conjuncts[i], each) for i, each in strategies.items()], (), total)
         n_pairs, cost, shares = float(n), 0.0, dict[int, float]()
         for index, strategy in sorted(strategies.items(), key=lambda each: each[1].cost):
             if shares and strategy.cost > n_pairs * self._pair_cost(conjuncts[index], n_pairs):

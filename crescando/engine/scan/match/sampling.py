@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections import Counter
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 import numpy as np
@@ -21,24 +22,45 @@ from crescando.engine.storage.table import ScanTable
 SAMPLE_ROWS = 1_024
 
 CLUSTERING_MIN = 3
+"""A column is clustered if the ranks of random rows are this many times further apart than of neighbours."""
+
+SNAPSHOTS_MAX = 256
+"""The consecutive snapshots of a table that share their statistics."""
 
 STALE_SHARE = 1 / 16
 """The share of rows that may be added, changed or removed before the statistics are collected again."""
 
 
+@dataclass(slots=True)
+class Statistics:
+    """What samples have shown of a table with `n_stored` rows. It references no row or dictionary."""
+
+    n_stored: int
+    n_samples: int = 0
+    ordered: dict[tuple[int, bool], list[int]] = field(default_factory=dict)
+    frequencies: dict[int, Counter[int]] = field(default_factory=dict)
+    peaks: dict[int, float] = field(default_factory=dict)
+    clustered: dict[int, bool] = field(default_factory=dict)
+
+    def still_describe(self, n_stored: int) -> bool:
+        """Whether the sample of a later snapshot can adopt them."""
+        is_similar = abs(n_stored - self.n_stored) <= STALE_SHARE * self.n_stored
+        return is_similar and min(n_stored, self.n_stored) >= SAMPLE_ROWS and self.n_samples < SNAPSHOTS_MAX
+
+
 class TableSample:
     """Up to `SAMPLE_ROWS` evenly spaced rows of a table, usable as a source of columns."""
 
-    def __init__(self, table: ScanTable) -> None:
+    def __init__(self, table: ScanTable, earlier: Statistics | None = None) -> None:
         self._table = table
         self._n_changed = 0
         self._n_stored = table.n_stored
         self._dictionary_ids = list(map(id, table.dictionaries.values()))
         self._columns: dict[int, Value] = {}
-        self._ordered: dict[tuple[int, bool], list[int]] = {}
-        self._frequencies: dict[int, Counter[int]] = {}
-        self._peaks: dict[int, float] = {}
-        self._clustered: dict[int, bool] = {}
+        if earlier is None or not earlier.still_describe(self._n_stored):
+            earlier = Statistics(self._n_stored)
+        self.statistics = earlier
+        earlier.n_samples += 1
         self.n_rows = min(SAMPLE_ROWS, self._n_stored)
 
     def note_changed(self, n_rows: int) -> None:
@@ -62,9 +84,9 @@ class TableSample:
         """Count the sampled rows in each closed interval of keys; see `join.Bounds`."""
         keys = self.sorted_keys(access)
         if access.is_point:
-            if access.column not in self._frequencies:
-                self._frequencies[access.column] = Counter(keys)
-            count = self._frequencies[access.column].get
+            if access.column not in self.statistics.frequencies:
+                self.statistics.frequencies[access.column] = Counter(keys)
+            count = self.statistics.frequencies[access.column].get
             return [count(a, 0) if a == b else 0 for a, b in zip(low, high, strict=True)]
         return [max(bisect_right(keys, b) - bisect_left(keys, a), 0) for a, b in zip(low, high, strict=True)]
 
@@ -75,30 +97,32 @@ class TableSample:
 
     def peak(self, access: ColumnPath) -> float:
         """Estimate the largest share of rows that an equality can select."""
-        if access.column not in self._peaks:
+        if access.column not in self.statistics.peaks:
             keys = self.sorted_keys(access)
-            self._peaks[access.column] = max(self.counts(access, keys, keys), default=1) / max(self.n_rows, 1)
-        return self._peaks[access.column]
+            self.statistics.peaks[access.column] = max(self.counts(access, keys, keys), default=1) / max(
+                self.n_rows, 1
+            )
+        return self.statistics.peaks[access.column]
 
     def is_clustered(self, column_id: int) -> bool:
         """Whether neighbouring rows have much closer keys than random ones."""
-        if column_id not in self._clustered:
+        if column_id not in self.statistics.clustered:
             column = self.column(column_id)
             keys = order_keys(column.data[column.known()])
             ranks = np.sort(keys).searchsorted(keys)
             scattered = ranks[np.arange(len(ranks)) ** 3 % max(len(ranks), 1)]
             near, far = np.abs(ranks[1:] - ranks[:-1]).sum(), np.abs(ranks - scattered).sum()
-            self._clustered[column_id] = bool(CLUSTERING_MIN * near <= far)
-        return self._clustered[column_id]
+            self.statistics.clustered[column_id] = bool(CLUSTERING_MIN * near <= far)
+        return self.statistics.clustered[column_id]
 
     def sorted_keys(self, access: ColumnPath) -> list[int]:
         """Return the sampled keys of a column in ascending order, without NULLs."""
         key = access.column, access.is_point
-        keys = self._ordered.get(key)
+        keys = self.statistics.ordered.get(key)
         if keys is None:
             column = self.column(access.column)
             values = access_keys(access, column)
-            keys = self._ordered[key] = np.sort(values[column.known()]).tolist()
+            keys = self.statistics.ordered[key] = np.sort(values[column.known()]).tolist()
         return keys
 
     def _gather(self, column_id: int) -> Value:
