@@ -43,7 +43,7 @@ class ColumnRows:
 class ValueRows(NamedTuple):
     """A `RowSource` of values by position."""
 
-    values: Sequence[Value]
+    values: Sequence[Value] | Mapping[int, Value]
     n_rows: int
 
     def column(self, column_id: int) -> Value:

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import partial
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from crescando.client.expressions.expression import Call, Expr, InList, Literal, Placeholder
+from crescando.client.expressions.expression import Call, Expr, InList, Literal, Placeholder, identity_of
 from crescando.client.expressions.parameters import UNBOUND
 from crescando.errors import StatementError
 from crescando.query.cut.fragments import Fragment, KeyList, read_of, reduces
@@ -17,7 +18,7 @@ from crescando.query.execute.joins.query import UnshareableError
 from crescando.query.execute.merging import UnmergeableError
 from crescando.query.execute.plans import ParamValues, PlanContext, constant
 from crescando.query.logical import plan, walk
-from crescando.query.rewrite import pushdown, splits
+from crescando.query.rewrite import pages, pushdown, splits
 from crescando.query.rewrite.divisions import Division, divisions
 from crescando.query.typer import Typing
 from crescando.schema import DataType
@@ -28,6 +29,13 @@ SPLITS = splits.GroupsBelow, splits.PartialGroupsBelow, splits.RowsBelow
 FRAGMENTS_MAX = 64
 
 _DECLINED = UnmergeableError, UnshareableError, splits.UnsplittableError, StatementError
+
+
+class _LimitedKey(NamedTuple):
+    probe: Expr
+    query: plan.Query
+    column: int
+    matches_null: bool
 
 
 class Cutter:
@@ -104,6 +112,9 @@ class Cutter:
             or any(map(walk.is_dependent, walk.leaves(query.root)))
         ):
             return False
+        with suppress(*_DECLINED):
+            self._apply_page(query)
+            return True
         candidates = list(divisions(query))
         for rule in SPLITS:
             for division in candidates:
@@ -116,12 +127,13 @@ class Cutter:
         split = rule(query, division, partial(self._type_of, query))
         added: dict[plan.Query, Fragment] = {}
         key_lists = []
-        for probe, limited, column in self._limited_keys(query, division):
+        for probe, limited, column, matches_null in self._limited_keys(query, division):
             with suppress(*_DECLINED):
                 added[limited] = self._fragment(limited)
-                key_lists.append(KeyList(parameter := f"\0keys {len(self._values)}", limited, column))
-                self._values[parameter] = ()
-                test = InList(probe, Placeholder(parameter))
+                key_lists.append(keys := self._key_list(limited, column))
+                test: Expr = InList(probe, Placeholder(keys.parameter))
+                if matches_null:
+                    test |= probe.is_null()
                 split.lower.rewrite(walk.with_row_filter(split.lower, [test]))
         for lower in splits.below_union(split, self._types) or [split.lower]:
             added[lower] = self._fragment(lower, key_lists)
@@ -130,7 +142,29 @@ class Cutter:
         query.rewrite(split.upper.root)
         self.fragments |= added
 
-    def _limited_keys(self, query: plan.Query, division: Division) -> Iterator[tuple[Expr, plan.Query, int]]:
+    def _apply_page(self, query: plan.Query) -> None:
+        page = pages.page_below(query)
+        if not self._has_few_rows(query):
+            raise splits.UnsplittableError
+        self.typing.columns(query)
+        added, roots = {page.scan.query: self._fragment(page.scan.query)}, {query: page.upper}
+        for lookup in page.lookups:
+            if not _can_list(self.typing.column(lookup.probe).type, self.typing.of(lookup.key).type):
+                raise splits.UnsplittableError
+            keys = self._key_list(page.scan.query, page.scan.fields.index(lookup.key))
+            scan = lookup.narrowed(InList(lookup.probe, Placeholder(keys.parameter)))
+            added[scan.query] = self._fragment(scan.query, [keys])
+            roots[lookup.query] = walk.replaced(lookup.query.root, lookup.query.pipeline.source, scan)
+        for each, root in roots.items():
+            each.rewrite(root)
+        self.fragments |= added
+
+    def _key_list(self, query: plan.Query, column: int) -> KeyList:
+        keys = KeyList(f"\0keys {len(self._values)}", query, column)
+        self._values[keys.parameter] = ()
+        return keys
+
+    def _limited_keys(self, query: plan.Query, division: Division) -> Iterator[_LimitedKey]:
         """Yield each lower column that must equal a column of a query with few rows, with that column."""
         columns: dict[plan.Operand, tuple[plan.Query, int]] = {}
         for operand in plan.operands(division.upper_conditions):
@@ -142,17 +176,16 @@ class Cutter:
             if isinstance(scan, plan.SubqueryScan) and not scan.view and self._has_few_rows(scan.query):
                 columns |= {field: (scan.query, n) for n, field in enumerate(scan.fields)}
         for condition in division.upper_conditions:
-            if not (isinstance(condition, Call) and condition.op == "="):
+            if (equality := _equality_in(condition)) is None:
                 continue
-            for probe, key in (condition.args, condition.args[::-1]):
+            for probe, key in (equality.args, equality.args[::-1]):
                 if (
                     walk.as_field(probe) in division.fields
                     and isinstance(key, plan.Reference)
                     and key.target in columns
+                    and _can_list(self._type_of(query, probe), self._type_of(query, key))
                 ):
-                    kind = self._type_of(query, probe)
-                    if kind is self._type_of(query, key) and (kind.is_integer or kind is DataType.STRING):
-                        yield probe, *columns[key.target]
+                    yield _LimitedKey(probe, *columns[key.target], matches_null=equality is not condition)
 
     def _has_few_rows(self, query: plan.Query) -> bool:
         limit = query.pipeline.limit
@@ -160,6 +193,21 @@ class Cutter:
             return False
         count = constant(limit.count, self._values, "LIMIT")
         return type(count) is int and count <= KEYS_MAX
+
+
+def _equality_in(condition: Expr) -> Call | None:
+    """Return the comparison of a condition that is ``=`` or IS NOT DISTINCT FROM."""
+    match condition:
+        case Call(op="="):
+            return condition
+        case Call(op="or", args=(Call(op="is_true", args=(Call(op="=", args=(a, b)) as equality,)), _)):
+            return equality if identity_of(condition) == identity_of(a.is_not_distinct_from(b)) else None
+    return None
+
+
+def _can_list(probe: DataType, key: DataType) -> bool:
+    """Return whether stored keys, as an IN list, select the same rows as an equality."""
+    return (probe.is_integer and key.is_integer) or probe is key is DataType.STRING
 
 
 def _is_recursive(query: plan.Query) -> bool:

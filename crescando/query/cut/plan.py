@@ -19,11 +19,8 @@ from crescando.errors import ReadFailedError, StatementError, counted
 from crescando.query.cut.cutter import Cutter
 from crescando.query.cut.fragments import Fragment
 from crescando.query.cut.reading import Part, Reading
-from crescando.query.execute.analytic import Cancellation
+from crescando.query.cut.remainder import Remainder
 from crescando.query.execute.analytic.compiler import Program
-from crescando.query.execute.analytic.database import database
-from crescando.query.execute.analytic.programs import Programs
-from crescando.query.execute.analytic.query import run_interruptibly
 from crescando.query.execute.joins.binding import JoinTemplate
 from crescando.query.execute.joins.plan import FALLBACK_ERRORS, SharedJoin, has_duckdb, join_lines
 from crescando.query.execute.joins.query import JoinQuery, UnshareableError
@@ -70,18 +67,18 @@ def _type_key(value: object) -> tuple[type, object]:
 
 
 class _Cut:
-    """The fragments and the remainder of a query, with the remainder's recent programs."""
+    """The fragments and the remainder of a query."""
 
     def __init__(self, context: PlanContext, query: plan.Query, values: ParamValues) -> None:
         root, cutter = copied(query), Cutter(context, values)
         cutter.cut(root)
         self.fragments = cutter.fragments
-        inputs = {each: fragment.columns for each, fragment in self.fragments.items()}
-        self.programs = Programs(root, cutter.remainder, inputs, cutter.typing.kept)
+        self.remainder = Remainder(root, cutter)
 
 
 class _Execution(NamedTuple):
     fragments: dict[plan.Query, Fragment]
+    remainder: Remainder
     program: Program
     values: ParamValues
 
@@ -115,7 +112,7 @@ class CutPlan(SqlPlan):
             execution = self._prepare(params)
             with self._on_current_catalog(run):
                 reading = _read(run, execution, is_timed=False)
-            return _remainder(run, execution, reading)
+            return _remainder(run, execution, reading)[0]
         except (*FALLBACK_ERRORS, RecursionError) as error:
             if reading and isinstance(error, ReadFailedError) and error.sqlstate == _OUT_OF_MEMORY:
                 raise  # Whole tables would need more.
@@ -149,7 +146,7 @@ class CutPlan(SqlPlan):
             self._cuts = {**self._cuts, key: cut} if len(self._cuts) < PLANS_MAX else {key: cut}
         if not cut.fragments:
             raise UnshareableError
-        return _Execution(cut.fragments, cut.programs.get(values), values)
+        return _Execution(cut.fragments, cut.remainder, cut.remainder.programs.get(values), values)
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the fragments, the extracts and the remainder."""
@@ -163,11 +160,11 @@ class CutPlan(SqlPlan):
         with suppress(*FALLBACK_ERRORS, RecursionError), self._on_current_catalog(run):
             execution = self._prepare(params)
             reading, read_at = _read(run, execution, is_timed=True), time.perf_counter()
-            answer, ended = _remainder(run, execution, reading), time.perf_counter()
+            (answer, executor), ended = _remainder(run, execution, reading), time.perf_counter()
             notes = {x: measured(reading.answers[x], reading.seconds[x]) for x in execution.parts}
             return [
                 *_described(run, execution, notes),
-                f"Remainder: {measured(answer, ended - read_at)}",
+                f"Remainder: {measured(answer, ended - read_at)}, by {executor}",
                 f"Total: {measured(answer, ended - began)}",
             ]
         answer = self.uncut.run(run, params)
@@ -183,14 +180,9 @@ def _read(run: StatementRun, execution: _Execution, *, is_timed: bool) -> Readin
     return reading
 
 
-def _remainder(run: StatementRun, execution: _Execution, reading: Reading) -> Answer:
-    program, answers = execution.program, [reading.answers[each] for each in execution.parts]
-
-    def compute(worker: Cancellation) -> Answer:
-        columns = database().run(program, [[each] for each in answers], worker)
-        return Answer.of(answers[0].position, tuple(each.name for each in program.fields), columns)
-
-    return run_interruptibly(compute, run.left_s, run.track(Cancellation()))
+def _remainder(run: StatementRun, execution: _Execution, reading: Reading) -> tuple[Answer, str]:
+    inputs = [reading.answers[each] for each in execution.parts]
+    return execution.remainder.run(run, execution.program, execution.values, inputs)
 
 
 def _described(run: StatementRun, execution: _Execution, notes: dict[Part, str]) -> list[str]:

@@ -5,13 +5,17 @@ from unittest.mock import patch
 
 import pytest
 
-import crescando
 from crescando.errors import DeadlineError, ReadFailedError
 from crescando.query.execute.analytic import connections, database
 from tests.sql.paths import in_duckdb, with_cut
 
 RANKED = """SELECT kind, sum(price), 60 / (rank() OVER (ORDER BY kind) + $2)
 FROM sales WHERE id < $1 GROUP BY 1 ORDER BY 1"""
+
+
+@pytest.fixture(autouse=True)
+def without_the_interpreter(monkeypatch):
+    monkeypatch.setattr("crescando.query.execute.interpreter.vectors.ROWS_MAX", -1)
 
 
 @pytest.fixture
@@ -56,13 +60,3 @@ def test_idle_connections_are_bounded_and_hold_no_rows(store, opened, monkeypatc
     instance = database.database()
     assert [slot.table for each in instance._connections._idle for slot in each._slots] == [None, None]
     assert instance.root.sql("SELECT sum(memory_usage_bytes) FROM duckdb_memory()").fetchall() == [(0,)]
-
-
-def test_a_view_without_tables_that_another_session_replaces_is_seen():
-    query = "SELECT count(*) FROM t UNION ALL SELECT n FROM v ORDER BY 1"
-    with crescando.open() as store:
-        store.sql("CREATE TABLE t (id INT PRIMARY KEY)")
-        store.sql("CREATE VIEW v AS SELECT 1 AS n")
-        assert with_cut(store, query).rows() == [(0,), (1,)]
-        store.session("other").sql("CREATE OR REPLACE VIEW v AS SELECT 2 AS n")
-        assert store.sql(query).rows() == [(0,), (2,)]

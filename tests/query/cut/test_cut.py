@@ -69,6 +69,17 @@ REDUCED = {
         0,
     ),
     "keys of a top N": (f"SELECT kind, count(*) FROM sales JOIN {TOP} ON shop = best GROUP BY 1", 10),
+    "keys of a top N with NULL": (
+        "SELECT shop, count(*) FROM sales JOIN (SELECT shop AS best FROM sales GROUP BY 1 ORDER BY 1 DESC "
+        "LIMIT 2) t ON shop IS NOT DISTINCT FROM best GROUP BY 1",
+        4,
+    ),
+    "a page below its subqueries": (
+        "SELECT upper(kind) AS k, (SELECT price FROM refunds r WHERE s.kind = r.kind AND price < s.price "
+        "ORDER BY 1 DESC LIMIT 1), (SELECT count(*) FROM sales WHERE id = s.shop) FROM sales s "
+        "WHERE weight > 0.2 ORDER BY k, id DESC LIMIT 9 OFFSET 3",
+        45,
+    ),
     "a merged subquery": (f"SELECT sum(p) FROM (SELECT price p FROM sales JOIN {TOP} ON shop = best) q", 4),
     "joined rows": (
         "SELECT percentile_cont(0.5) WITHIN GROUP (ORDER BY price) FROM sales JOIN shops s ON s.id = shop "

@@ -1,0 +1,97 @@
+"""Computes aggregates over ranges of sorted rows, which are groups or the frames of a window."""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from crescando.datatypes.vardecimal import VARDECIMAL
+from crescando.engine.columns import limbs
+from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.engine.expressions.unpacked import Unpacked
+from crescando.engine.expressions.values import Value
+from crescando.query.execute.interpreter.expressions import Expressions
+from crescando.query.execute.interpreter.vectors import (
+    DeclinedError,
+    Rows,
+    UnimplementedError,
+    applied,
+    converted,
+    keys_of,
+    numbered,
+    numbers_of,
+    padded,
+    spelling_of,
+)
+from crescando.query.logical import plan
+from crescando.schema import DataType
+
+_NAMES = "count", "sum", "avg", "min", "max"
+
+_VISITS_MAX = 1 << 24
+"""The total size of the ranges of a maximum, which visits all their rows."""
+
+
+class Ranges(NamedTuple):
+    """Range n has the rows ``order[starts[n] : stops[n]]``."""
+
+    order: I64
+    starts: I64
+    stops: I64
+
+    def sums(self, numbers: NDArray[Any]) -> I64:
+        """Return the sum of each range."""
+        totals = np.zeros(len(self.order) + 1, np.int64)
+        np.cumsum(numbers[self.order], out=totals[1:])
+        return totals[self.stops] - totals[self.starts]
+
+    def maxima(self, numbers: NDArray[Any]) -> I64:
+        """Return the greatest of the non-negative numbers of each range, or 0."""
+        sizes = self.stops - self.starts
+        if sizes.sum() > _VISITS_MAX:
+            raise DeclinedError
+        bounds = np.stack([self.starts, self.stops], axis=1).ravel()
+        return np.where(sizes > 0, np.maximum.reduceat(np.append(numbers[self.order], 0), bounds)[::2], 0)
+
+
+def aggregated(expressions: Expressions, call: plan.Aggregation, rows: Rows, ranges: Ranges) -> Value:
+    """Return an aggregate of each range."""
+    if call.name not in _NAMES or call.is_distinct or call.order or call.within or call.ignores_nulls:
+        raise UnimplementedError
+    typed = expressions.typing.call(call)
+    arguments = [expressions.typed(each, rows) for each in typed.arguments]
+    is_counted = arguments[0].known() if arguments else np.ones(rows.n_rows, np.bool_)
+    if call.filter is not None:
+        is_counted = is_counted & expressions.holds(
+            expressions.typing.expression(call.filter, DataType.BOOL), rows
+        )
+    counts = Value(DataType.INT64, ranges.sums(is_counted))
+    if call.name == "count":
+        return counts
+    if call.name in ("min", "max"):
+        return _extremes(arguments[0], is_counted, ranges, is_greatest=call.name == "max")
+    if typed.result.is_float:
+        raise UnimplementedError
+    totals = _totals(numbers_of(arguments[0]), is_counted, ranges)
+    if not counts.data.all():
+        totals.valid = counts.data > 0
+    if call.name == "avg":
+        return applied("div", typed.result, [totals, counts], totals.n_rows)
+    return converted(totals, typed.result, totals.n_rows)
+
+
+def _totals(numbers: Unpacked, is_counted: Mask, ranges: Ranges) -> Unpacked:
+    units = limbs.carried([ranges.sums(each * is_counted) for each in limbs.spread(numbers.units)])
+    scales = None if numbers.scales is None else ranges.maxima(numbers.scales * is_counted)
+    return Unpacked(VARDECIMAL, units, numbers.scale, scales)
+
+
+def _extremes(value: Value, is_counted: Mask, ranges: Ranges, *, is_greatest: bool) -> Value:
+    keys = [each if is_greatest else ~each for each in keys_of(value) + spelling_of(value)]
+    counted = is_counted.nonzero()[0]
+    firsts, ranks = numbered([each[counted] for each in keys], len(counted))
+    scores = np.zeros(len(is_counted), np.int64)
+    scores[counted] = ranks + 1
+    return padded(value, np.append(-1, counted[firsts])[ranges.maxima(scores)])

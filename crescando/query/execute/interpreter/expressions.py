@@ -1,0 +1,132 @@
+"""Evaluates the typed expressions of a plan on the interpreter's rows."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+
+import numpy as np
+
+from crescando.client.expressions.expression import Expr, Ordering
+from crescando.client.expressions.parameters import UNBOUND
+from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.engine.expressions import wide
+from crescando.engine.expressions.constants import as_value
+from crescando.engine.expressions.values import Value
+from crescando.engine.functions.registry import FAMILY_OF, FUNCTIONS
+from crescando.engine.statement.shape import Apply, Term
+from crescando.query.execute.interpreter.vectors import (
+    DeclinedError,
+    Rows,
+    UnimplementedError,
+    converted,
+    evaluated,
+    keys_of,
+)
+from crescando.query.logical import plan
+from crescando.query.typer import Typing
+from crescando.query.typer.columns import TypedColumn, typed_constant
+from crescando.query.typer.expressions import TypedExpression
+from crescando.schema import DataType
+
+_STRING_BYTES_MAX = 1 << 22
+"""What one string operand can amount to in all rows."""
+
+_SLOW_FAMILIES = "regexes", "arrays"
+_CHEAP_SCALARS = "parse_date", "parse_timestamp", "parse_instant", "concat_ws"
+
+
+def _is_fast(term: Term) -> bool:
+    """Return whether a term ends soon, since its evaluation cannot be cancelled."""
+    if not isinstance(term, Apply):
+        return True
+    if (function := FUNCTIONS.get(term.op)) and term.op not in _CHEAP_SCALARS:
+        family = FAMILY_OF[term.op]
+        is_vectorised = function.vector or (family == "wide decimals" and term.op in wide.OPERATORS)
+        if not is_vectorised or family in _SLOW_FAMILIES:
+            return False
+    return all(map(_is_fast, term.args))
+
+
+def coerced(value: Value, column: TypedColumn, kind: DataType, n_rows: int) -> Value:
+    """Convert a column to the type that `shared_type` chose for it."""
+    if value.type is not kind and column.constant is not UNBOUND:
+        own, stored = typed_constant(column.constant, kind)
+        value = as_value([stored], kind if stored is None else own).take(np.zeros(n_rows, np.int64))
+    return converted(value, kind, n_rows)
+
+
+class Expressions:
+    """Evaluates expressions. `subquery` evaluates a subquery in some rows, and `check` raises to cancel."""
+
+    def __init__(
+        self, typing: Typing, subquery: Callable[[plan.Subquery, Rows], Value], check: Callable[[], None]
+    ) -> None:
+        self.typing, self._subquery, self._check = typing, subquery, check
+
+    def value(self, term: Expr, rows: Rows) -> Value:
+        """Return an expression's value in each row."""
+        if isinstance(term, plan.Reference) and term.target in rows.values:
+            return rows.values[term.target]
+        return self.typed(self.typing.expression(term), rows)
+
+    def typed(self, expression: TypedExpression, rows: Rows) -> Value:
+        """Like `value`, for an expression that is already typed."""
+        return self.part(expression, expression.term, range(len(expression.inputs)), rows)
+
+    def part(self, expression: TypedExpression, term: Term, columns: Iterable[int], rows: Rows) -> Value:
+        """Evaluate a part of an expression's term, which reads these of its inputs."""
+        self._check()
+        if not _is_fast(term):
+            raise UnimplementedError
+        wanted = list(expression.inputs.values())
+        inputs = {n: self._operand(wanted[n].source, rows) for n in columns}
+        if any(each.type is not wanted[n].column.type for n, each in inputs.items()):
+            raise UnimplementedError
+        strings = [each for each in inputs.values() if each.type.is_textual and not each.type.is_numeric]
+        lengths = [len(each) for each in expression.constants if isinstance(each, str | bytes)]
+        lengths += (each.get_dictionary().longest for each in strings)
+        if max(lengths, default=0) * rows.n_rows > _STRING_BYTES_MAX:
+            raise DeclinedError
+        return evaluated(term, inputs, rows.n_rows, expression.constants)
+
+    def _operand(self, source: plan.Operand | TypedExpression, rows: Rows) -> Value:
+        if not isinstance(source, TypedExpression) and source in rows.values:
+            return rows.values[source]
+        if isinstance(source, plan.Output):
+            return self.value(source.term, rows)
+        if isinstance(source, plan.Subquery):
+            return self._subquery(source, rows)
+        raise UnimplementedError
+
+    def holds(self, condition: TypedExpression, rows: Rows) -> Mask:
+        """Return the rows in which a predicate is true."""
+        value = self.typed(condition, rows)
+        return value.data if value.valid is None else value.data & value.valid
+
+    def matching(self, conditions: Sequence[TypedExpression], rows: Rows) -> I64:
+        """Return the rows that satisfy all conditions. Each sees only those that passed the ones before."""
+        index = np.arange(rows.n_rows)
+        for each in conditions:
+            index = index[self.holds(each, rows if len(index) == rows.n_rows else rows.take(index))]
+        return index
+
+    def filtered(self, conditions: Sequence[TypedExpression], rows: Rows) -> Rows:
+        """Return the `matching` rows."""
+        for each in conditions:
+            rows = rows.take(self.holds(each, rows).nonzero()[0])
+        return rows
+
+    def sort_keys(self, order: Sequence[Ordering], rows: Rows) -> list[I64]:
+        """Return the keys of an ORDER BY clause."""
+        keys = []
+        for each in order:
+            value = self.value(each.term, rows)
+            keys += keys_of(value, is_descending=each.is_descending, are_nulls_first=each.are_nulls_first)
+        return keys
+
+    def row_count(self, term: Expr) -> int:
+        """Return a limit or an offset."""
+        value = self.value(term, Rows({}, 1))
+        if not (value.type.is_integer and value.known()[0] and 0 <= value.data[0] < 1 << 32):
+            raise DeclinedError
+        return int(value.data[0])

@@ -1,0 +1,200 @@
+"""Evaluates the queries of a plan, operator by operator. All sorts are stable, which keeps implied orders."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Mapping, Sequence
+from typing import NamedTuple
+
+import numpy as np
+
+from crescando.engine.columns.sort_keys import I64
+from crescando.engine.expressions.unpacked import Unpacked
+from crescando.engine.expressions.values import Value, concatenate, to_column
+from crescando.engine.statement.shape import Column
+from crescando.query.execute.interpreter.expressions import Expressions, coerced
+from crescando.query.execute.interpreter.groups import grouped
+from crescando.query.execute.interpreter.joins import joined, membership
+from crescando.query.execute.interpreter.vectors import (
+    DeclinedError,
+    Rows,
+    UnimplementedError,
+    bounded,
+    identities,
+    keys_of,
+    numbered,
+    padded,
+    spelling_of,
+    value_of,
+)
+from crescando.query.execute.interpreter.windows import with_windows
+from crescando.query.logical import plan, walk
+from crescando.query.typer import Typing
+from crescando.query.typer.columns import TypedColumn
+from crescando.query.typer.expressions import TypedExpression
+from crescando.schema import DataType
+
+_VALUES_MAX = 32
+"""DuckDB evaluates a longer VALUES list faster."""
+
+
+class _Result(NamedTuple):
+    values: Sequence[Value]
+    n_rows: int
+
+    def take(self, index: I64) -> _Result:
+        return _Result([each.take(index) for each in self.values], len(index))
+
+
+class Interpreter:
+    """One execution over the results of fragments. `check` raises if it is cancelled or late."""
+
+    def __init__(
+        self, typing: Typing, inputs: Mapping[plan.Query, Sequence[Column]], check: Callable[[], None]
+    ) -> None:
+        self._typing, self._inputs, self._check = typing, inputs, check
+        self._expressions = Expressions(typing, self._subquery, check)
+        self._results: dict[plan.Query, _Result] = {}
+
+    def run(self, query: plan.Query) -> list[Column]:
+        """Return the columns of a typed query, or raise `DeclinedError`."""
+        bounded(sum(len(columns[0]) for columns in self._inputs.values()))
+        return [x.column() if isinstance(x, Unpacked) else to_column(x) for x in self._result(query).values]
+
+    def _result(self, query: plan.Query) -> _Result:
+        if query not in self._results:
+            self._check()
+            if columns := self._inputs.get(query):
+                self._results[query] = _Result(list(map(value_of, columns)), len(columns[0]))
+            else:
+                self._results[query] = self._pipeline(query)
+        return self._results[query]
+
+    def _subquery(self, subquery: plan.Subquery, rows: Rows) -> Value:
+        values, n_rows = self._result(subquery.query)
+        if subquery.form == "EXISTS":
+            return Value(DataType.BOOL, np.full(rows.n_rows, n_rows > 0))
+        if subquery.form == "IN" and len(values) == 1:
+            return membership(
+                self._expressions.value(subquery.tested[0], rows), rows.n_rows, values[0], n_rows
+            )
+        if subquery.form != "VALUE":
+            raise UnimplementedError
+        if n_rows > 1:
+            raise DeclinedError
+        return padded(values[0], np.full(rows.n_rows, n_rows - 1))
+
+    def _pipeline(self, query: plan.Query) -> _Result:
+        if query.outer or any(each.is_recursive or not each.is_used for each in walk.common_tables(query)):
+            raise UnimplementedError
+        pipeline, expressions = query.pipeline, self._expressions
+        pending = self._conditions(pipeline.row_filter)
+        rows = self._source(pipeline.source, pending)
+        rows = expressions.filtered(pending, rows)
+        if pipeline.aggregate:
+            rows = grouped(expressions, query, pipeline.aggregate, rows)
+            rows = expressions.filtered(self._conditions(pipeline.group_filter), rows)
+        if pipeline.window:
+            rows = with_windows(expressions, pipeline.window, rows)
+            rows = expressions.filtered(self._conditions(pipeline.window_filter), rows)
+        for output in pipeline.outputs:
+            rows.values[output] = expressions.value(output.term, rows)
+        result = _Result([rows.values[each] for each in query.root.columns()], rows.n_rows)
+        if pipeline.distinct or pipeline.sort or pipeline.limit:
+            return result.take(self._chosen(pipeline, rows, result.values))
+        return result
+
+    def _chosen(self, pipeline: plan.Pipeline, rows: Rows, outputs: Sequence[Value]) -> I64:
+        """Return the rows that DISTINCT and LIMIT keep, in the order of ORDER BY."""
+        index = np.arange(rows.n_rows)
+        if pipeline.sort:
+            firsts, ranks = numbered(self._expressions.sort_keys(pipeline.sort.keys, rows), rows.n_rows)
+            if pipeline.limit and len(firsts) < rows.n_rows:  # Pages must not overlap where the keys tie.
+                further = [key for each in outputs for key in keys_of(each) + spelling_of(each)]
+                _, ranks = numbered([ranks, *further], rows.n_rows)
+            index = np.argsort(ranks, kind="stable")
+        if pipeline.distinct:
+            keys = identities([self._expressions.value(x, rows) for x in pipeline.distinct.keys] or outputs)
+            firsts, _ = numbered([each[index] for each in keys], rows.n_rows)
+            index = index[np.sort(firsts)]
+        if pipeline.limit and pipeline.limit.offset is not None:
+            index = index[self._expressions.row_count(pipeline.limit.offset) :]
+        if pipeline.limit and pipeline.limit.count is not None:
+            index = index[: self._expressions.row_count(pipeline.limit.count)]
+        return index
+
+    def _conditions(self, operator: plan.Filter | plan.Join | None) -> list[TypedExpression]:
+        return [self._typing.expression(each, DataType.BOOL) for each in walk.tests_of(operator)]
+
+    def _source(self, operator: plan.Operator, pending: list[TypedExpression]) -> Rows:
+        """Evaluate a leaf or join. It removes from `pending` the conditions that it has applied."""
+        if isinstance(operator, plan.Join):
+            rows = self._join(operator, pending)
+        else:
+            values, n_rows = self._leaf(operator)
+            rows = Rows(dict(zip(operator.columns(), values, strict=True)), n_rows)
+        return self._expressions.filtered(_take_ready(pending, rows.values), rows)
+
+    def _join(self, join: plan.Join, pending: list[TypedExpression]) -> Rows:
+        if join.merged:
+            raise UnimplementedError
+        is_inner, conditions = join.side in ("INNER", plan.COMMA), self._conditions(join)
+        left = self._source(join.left, pending if is_inner or join.side == "LEFT" else [])
+        right = self._source(join.right, pending if is_inner else [])
+        if is_inner:
+            conditions += _take_ready(pending, left.values | right.values)
+        return joined(self._expressions, join.side, left, right, conditions)
+
+    def _leaf(self, leaf: plan.Operator) -> _Result:
+        match leaf:
+            case plan.OneRow():
+                return _Result([], 1)
+            case plan.SubqueryScan():
+                values, n_rows = self._result(leaf.common.query if leaf.common else leaf.query)
+                return _Result([values[at] for at in leaf.positions], n_rows)
+            case plan.Values() if len(leaf.rows) <= _VALUES_MAX:
+                parts = [
+                    _Result([self._expressions.value(x, Rows({}, 1)) for x in row], 1) for row in leaf.rows
+                ]
+                return self._appended(leaf, parts, [list(map(self._typing.column, row)) for row in leaf.rows])
+            case plan.SetOperation():
+                parts = list(map(self._result, leaf.operands))
+                result = self._appended(leaf, parts, list(map(self._typing.columns, leaf.operands)))
+                return _combined(result, [each.n_rows for each in parts], leaf.operators)
+        raise UnimplementedError
+
+    def _appended(
+        self, leaf: plan.Leaf, parts: Sequence[_Result], columns: Sequence[Sequence[TypedColumn]]
+    ) -> _Result:
+        lengths, values = [each.n_rows for each in parts], []
+        n_rows = bounded(sum(lengths))
+        for at, field in enumerate(leaf.fields):
+            kind, pairs = self._typing.of(field).type, zip(parts, columns, strict=True)
+            values.append(
+                concatenate([coerced(x.values[at], own[at], kind, x.n_rows) for x, own in pairs], lengths)
+            )
+        return _Result(values, n_rows)
+
+
+def _take_ready(pending: list[TypedExpression], known: Container[object]) -> list[TypedExpression]:
+    """Remove and return the conditions whose operands are all known."""
+    ready = [each for each in pending if all(x.source in known for x in each.inputs.values())]
+    pending[:] = [each for each in pending if each not in ready]
+    return ready
+
+
+def _combined(rows: _Result, lengths: Sequence[int], operators: Sequence[str]) -> _Result:
+    """Apply set operators from left to right, given the rows of all operands."""
+    if set(operators) == {"UNION ALL"}:
+        return rows
+    _, ids = numbered(identities(rows.values), rows.n_rows)
+    kept, *operands = np.split(np.arange(rows.n_rows), np.cumsum(lengths[:-1]))
+    for operator, operand in zip(operators, operands, strict=True):
+        if operator in ("UNION", "UNION ALL"):
+            kept = np.append(kept, operand)
+        elif operator in ("INTERSECT", "EXCEPT"):
+            kept = kept[np.isin(ids[kept], ids[operand], invert=operator == "EXCEPT")]
+        else:
+            raise UnimplementedError
+        if operator != "UNION ALL":
+            kept = kept[np.sort(numbered([ids[kept]], len(kept))[0])]
+    return rows.take(kept)

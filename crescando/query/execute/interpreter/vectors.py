@@ -1,0 +1,144 @@
+"""The rows that the interpreter's operators exchange, and the keys by which they are sorted and grouped."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from crescando.client.data.column_rows import ValueRows
+from crescando.datatypes.vardecimal import VARDECIMAL
+from crescando.engine.columns.sort_keys import I64
+from crescando.engine.expressions.constants import as_value
+from crescando.engine.expressions.distinct import factorise
+from crescando.engine.expressions.unpacked import Unpacked, decoded, unpacked
+from crescando.engine.expressions.values import Value, both_valid, from_column
+from crescando.engine.statement.functions import TEMPORAL
+from crescando.engine.statement.shape import Apply, Column, ColumnRef, Term
+from crescando.query.logical import plan
+from crescando.schema import DataType
+
+ROWS_MAX = 65_536
+"""The rows of all inputs, and of each intermediate result. It bounds the time between deadline checks."""
+
+
+class DeclinedError(Exception):
+    """DuckDB must run this execution."""
+
+
+class UnimplementedError(DeclinedError):
+    """DuckDB must run every execution of this plan."""
+
+
+class Rows(NamedTuple):
+    """Values of full length and without errors."""
+
+    values: dict[plan.Operand, Value]
+    n_rows: int
+
+    def take(self, index: I64) -> Rows:
+        """Return some of the rows."""
+        return Rows({x: value.take(index) for x, value in self.values.items()}, len(index))
+
+
+def bounded(n_rows: int) -> int:
+    """Return a number of rows, or decline it."""
+    if n_rows > ROWS_MAX:
+        raise DeclinedError
+    return n_rows
+
+
+def value_of(column: Column) -> Value:
+    """Like `from_column`, without a dictionary for wide decimals."""
+    if not (column.type.is_wide_decimal and len(strings := column.strings)):
+        return from_column(column)
+    entries = decoded(strings.heap, strings.starts, strings.lengths)
+    if entries.valid is not None:
+        return from_column(column)
+    found = entries.take(column.values if column.valid is None else column.values * column.valid)
+    found.type, found.valid = column.type, column.valid
+    return found
+
+
+def numbers_of(value: Value) -> Unpacked:
+    """Return exact numbers as scaled integers."""
+    if (numbers := unpacked(value)) is None:
+        raise DeclinedError
+    return numbers
+
+
+def evaluated(
+    term: Term, inputs: Sequence[Value] | Mapping[int, Value], n_rows: int, constants: Sequence[Any] = ()
+) -> Value:
+    """Evaluate a term whose columns are `inputs`."""
+    if isinstance(term, ColumnRef):
+        return inputs[term.column]
+    value = ValueRows(inputs, n_rows).evaluated(term, tuple(constants))
+    if value.error is not None and value.error.any():
+        raise DeclinedError
+    return value
+
+
+def applied(op: str, kind: DataType, arguments: Sequence[Value], n_rows: int) -> Value:
+    """Apply an operator with the result type `kind`."""
+    columns = tuple(ColumnRef(n, each.type) for n, each in enumerate(arguments))
+    return evaluated(Apply(op, columns, kind), arguments, n_rows)
+
+
+def converted(value: Value, kind: DataType, n_rows: int) -> Value:
+    """Convert numbers or times to a type that holds them."""
+    if value.type is kind:
+        return value
+    if not ((value.type.is_numeric and kind.is_numeric) or (value.type in TEMPORAL and kind in TEMPORAL)):
+        raise UnimplementedError
+    return applied("cast", kind, [value], n_rows)
+
+
+def padded(value: Value, index: I64) -> Value:
+    """Like `Value.take`, with NULL for the index -1."""
+    is_present = index >= 0
+    if is_present.all():
+        return value.take(index)
+    if not is_present.any():
+        return as_value([None], value.type).take(index)
+    found = value.take(index)
+    found.valid = both_valid(found.valid, is_present)
+    return found
+
+
+def keys_of(value: Value, *, is_descending: bool = False, are_nulls_first: bool = True) -> list[I64]:
+    """Return integer columns that sort as a value does, the most significant first."""
+    if value.type.is_wide_decimal:
+        keys = numbers_of(value).units[::-1]
+    elif value.type.descriptor.canonical:
+        raise UnimplementedError
+    else:
+        keys = [value.keys().astype(np.int64, copy=False)]
+    if is_descending:
+        keys = [~each for each in keys]
+    if value.valid is None:
+        return keys
+    is_later = value.valid if are_nulls_first else ~value.valid
+    return [is_later.astype(np.int64), *(each * value.valid for each in keys)]
+
+
+def spelling_of(value: Value) -> list[I64]:
+    """Return further keys that distinguish equal values, such as 1.0 and 1.00."""
+    if value.type is not VARDECIMAL or (scales := numbers_of(value).scales) is None:
+        return []
+    return [scales.astype(np.int64) * value.known()]
+
+
+def identities(values: Sequence[Value]) -> list[I64]:
+    """Like `keys_of`, for tests of equality, which need not sort strings."""
+    keys = []
+    for each in values:
+        is_string = each.type is DataType.STRING
+        keys += keys_of(Value(DataType.INT64, each.data, each.valid) if is_string else each)
+    return keys
+
+
+def numbered(keys: Sequence[I64], n_rows: int) -> tuple[I64, I64]:
+    """Return the first row of each distinct key, and each row's dense rank."""
+    return factorise(keys or [np.zeros(n_rows, np.int64)])
