@@ -280,7 +280,8 @@ def _square_root(x: I64, n: int, root: I64, rest: I64, quotient: I64) -> Any:
 def square_roots(squares: I64, scale: int, scales: I64) -> I64:
     """Return the roots at the same common scale, each rounded to its own scale."""
     n_digits = _DIGITS * (len(squares) + 2) + scale
-    matrix, size = _new_matrix(n_digits // 2 + 1, len(scales)), n_digits // _DIGITS + 6
+    matrix: I64 = _new_matrix(n_digits // 2 + 1, len(scales))
+    size = n_digits // _DIGITS + 6
     x, root = np.zeros(size, np.int64), np.zeros(size, np.int64)
     rest, quotient = np.zeros(size, np.int64), np.zeros(size, np.int64)
     for row in range(len(scales)):

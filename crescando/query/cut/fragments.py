@@ -7,14 +7,18 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
+from crescando.client.data.answer import Answer
+from crescando.client.data.column_rows import ColumnRows
+from crescando.engine.expressions.values import to_column
+from crescando.engine.statement.shape import Apply, Column, ColumnRef
 from crescando.query.execute.joins.binding import ASSUMED_ROWS, JoinTemplate
-from crescando.query.execute.joins.query import JoinQuery, tables_of
+from crescando.query.execute.joins.query import JoinQuery, UnshareableError, tables_of
 from crescando.query.execute.merging import Select, UnmergeableError
 from crescando.query.execute.plans import ParamValues, PlanContext
 from crescando.query.execute.select import TableQuery
 from crescando.query.logical import plan
 from crescando.query.typer import TypedColumn, Typing
-from crescando.schema import TableSchema
+from crescando.schema import DataType, TableSchema
 
 Read = TableQuery | JoinTemplate
 
@@ -39,6 +43,23 @@ class Fragment:
     def schemas(self) -> list[TableSchema]:
         """The tables that it reads."""
         return [self.read.schema] if isinstance(self.read, TableQuery) else list(self.read.schemas.values())
+
+    def conformed(self, answer: Answer) -> Answer:
+        """Return its result with the expected types, or raise `UnshareableError`."""
+        pairs = zip(answer._columns, self.columns, strict=True)
+        return Answer.of(answer.position, answer.names, [_with_type(x, each.type) for x, each in pairs])
+
+
+def _with_type(column: Column, kind: DataType) -> Column:
+    """Adjust the precision of decimals. A read treats literals as parameters, and so reserves more digits."""
+    if column.type is kind:
+        return column
+    if not (column.type.precision and kind.precision and column.type.scale == kind.scale):
+        raise UnshareableError
+    value = ColumnRows([column], len(column)).evaluated(Apply("cast", (ColumnRef(0, column.type),), kind))
+    if value.error is not None and value.error.any():
+        raise UnshareableError
+    return to_column(value)
 
 
 def read_of(context: PlanContext, query: plan.Query, typing: Typing) -> tuple[Read, Select]:

@@ -175,8 +175,7 @@ def _read(run: StatementRun, execution: _Execution, *, is_timed: bool) -> Readin
     reading = Reading(run, execution.fragments, execution.program.extracts, execution.values)
     reading.read(is_timed=is_timed)
     for fragment in execution.fragments.values():
-        if list(reading.answers[fragment].types) != [each.type for each in fragment.columns]:
-            raise UnshareableError
+        reading.answers[fragment] = fragment.conformed(reading.answers[fragment])
     return reading
 
 

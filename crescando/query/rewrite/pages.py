@@ -86,6 +86,7 @@ def _lookup(query: plan.Query, page_fields: Sequence[plan.Field]) -> Lookup:
     for test in walk.tests_of(query.pipeline.row_filter):
         if isinstance(test, Call) and test.op == "=":
             for probe, other in (test.args, test.args[::-1]):
-                if walk.as_field(probe) in table.fields and (key := walk.as_field(other)) in page_fields:
+                key = walk.as_field(other)
+                if key and key in page_fields and walk.as_field(probe) in table.fields:
                     return Lookup(query, probe, key)
     raise UnsplittableError
