@@ -146,6 +146,13 @@ def common_tables(query: plan.Query) -> Sequence[plan.CommonTable]:
 
 def queries(root: plan.Query) -> list[plan.Query]:
     """Return a query and all that it reads or defines, each once and after a query that uses it."""
+    pipeline = root.pipeline
+    if (
+        isinstance(pipeline.source, plan.Scan)
+        and not pipeline.with_
+        and plan.Subquery not in map(type, root.operands)
+    ):
+        return [root]  # Most statements.
     found, seen = [root], {root}
     for query in found:
         for child in children(query) + [each.query for each in common_tables(query)]:
