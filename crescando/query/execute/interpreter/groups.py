@@ -88,6 +88,7 @@ def grouped(expressions: Expressions, query: plan.Query, operator: plan.Aggregat
     if operator.infers_keys or not all(_is_grouped(each, keys) for each in above):
         raise UnimplementedError
     sets = _combined(list(map(_sets_of, operator.keys)))
+    bounded(len(sets) * rows.n_rows // 2)  # An estimate, so that little work precedes a refusal.
     groups = [_groups([expressions.value(key, rows) for key in each], rows.n_rows) for each in sets]
     counts, firsts = [len(each) for each, _ in groups], np.concatenate([each for each, _ in groups])
     sizes = np.concatenate([np.bincount(ids, minlength=len(each)) for each, ids in groups])
