@@ -4,7 +4,7 @@ from collections import Counter
 from datetime import datetime, timedelta
 from decimal import Decimal, localcontext
 from random import Random
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import numpy as np
 import pytest
@@ -72,7 +72,8 @@ def test_rounded_quotients_next_to_integers_and_halves(op):
         arguments = [apply("div", *operands)]
         if op in ("numeric_round", "numeric_trunc") and seed % 2:
             arguments.append(rows.add(INT, [rng.choice([None, -1, 0, 2, 6, 17])] * len(divisors)))
-        with patch.object(wide, "_leading", wraps=wide._leading) as long_division:
+        long_division = Mock(wraps=wide.OPERATORS["div"])
+        with patch.dict(wide.OPERATORS, div=long_division):
             rows.check(apply(op, *arguments))
         n_fused += not long_division.called
     assert n_seeds / 4 < n_fused < n_seeds
