@@ -424,7 +424,7 @@ def run_program(
             form = -form
         described += numbers.ctypes.data, size - 1, form, base, scale, first_bit or 0, divisor
     # Only the pages that a program touches become resident.
-    memory = np.empty(2 * _PAIRS_MAX + (len(code) + 2) * _STRIDE, np.int64)
+    memory = np.empty(2 * _PAIRS_MAX + (max(code[:, 1].tolist(), default=0) + 2) * _STRIDE, np.int64)
     found: tuple[int, int] = _run(
         code, np.array(described, np.int64), selection, start, stop, outputs, totals, memory
     )

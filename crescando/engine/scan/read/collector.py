@@ -76,6 +76,9 @@ DENSE_SHARE_MIN = 1 / 8
 PIPELINE_ROWS_MIN, _PIPELINE_COST = 2_048, 16
 """A lone read gets a pipeline from this many matches on, and others from up to the second times that."""
 
+_PIPELINE_OUTPUTS_MAX = 32
+"""A pipeline computes its outputs for whole chunks, so more would exceed `VALUES_MAX`."""
+
 _FEW_READS = 4
 
 _CACHED_PAIRS = 1 << 16
@@ -112,7 +115,8 @@ class Collector:
         self._top: TopRows | None = None
         if shape.is_grouped:
             self._grouping = Grouping(shape.aggregates, len(shape.group_by), len(group.members))
-            self._pipelined = None if pipelines is None else PipelinedTotals(pipelines, self._grouping)
+            if pipelines is not None and len(shape.group_by) + len(shape.aggregates) <= _PIPELINE_OUTPUTS_MAX:
+                self._pipelined = PipelinedTotals(pipelines, self._grouping)
             self._terms = [*shape.group_by, *(aggregate.term for aggregate in shape.aggregates)]
         else:
             self._terms = [projection.term for projection in shape.projections]
