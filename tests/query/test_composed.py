@@ -34,6 +34,11 @@ def test_all_executors_agree(oracle, seed):
         assert counts[path], path
 
 
+@pytest.mark.parametrize(("seed", "number"), [(7297, 36), (7374, 44)])
+def test_a_query_survives_an_internal_error_of_duckdb(oracle, seed, number):
+    assert list(map(str, differences(oracle, seed, numbers=[number]))) == []
+
+
 def test_a_wrong_rewrite_is_found(oracle, monkeypatch):
     divide = Split.__init__
 

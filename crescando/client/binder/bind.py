@@ -129,6 +129,9 @@ class Binder:
     `row_key` has the columns that distinguish rows for `DRAWS`; a single row needs none.
     """
 
+    derives_ranges = True
+    """Whether a comparison of a function of a time may become a range of its column, for an index."""
+
     def __init__(
         self, schema: TableSchema, values: Mapping[int | str, Value], row_key: Sequence[ColumnDef] = ()
     ) -> None:
@@ -588,7 +591,7 @@ class Binder:
 
     def _as_range(self, comparison: Term, first: int) -> Term:
         """Apply `as_range` to a comparison whose parameters are ``slots[first:]``."""
-        if self._draws or not isinstance(comparison, Apply):
+        if not self.derives_ranges or self._draws or not isinstance(comparison, Apply):
             return comparison
         op, (left, right) = comparison.op, comparison.args
         if is_constant(left):

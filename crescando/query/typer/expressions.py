@@ -92,6 +92,7 @@ class ExpressionTyper:
             for n, (name, (_, each)) in enumerate(inputs.items())
         )
         binder = Binder(TableSchema("query", columns, ""), self._values)
+        binder.derives_ranges = False  # Above GROUP BY, the function can be a key whose column is gone.
         term = binder.predicate(expression) if is_predicate else binder.projection(expression)
         constant = constant_of(expression, self._values)
         scale = literal_scale(constant) if term.type is DataType.FLOAT64 else None

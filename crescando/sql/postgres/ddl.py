@@ -113,6 +113,8 @@ def _stored_query(
         value = named(value)
         if index < len(replaced) and _was_stored_as(value, replaced[index]):
             return cast(value.node, type_of(replaced[index]))
+        if index < len(replaced) and _was_network(value, replaced[index]):
+            return converted(value, type_of(replaced[index]))
         if value.type.name == "numeric" and not value.type.is_array:
             # pg_dump can declare a view as a row of NULLs, and replace it when other views use it.
             old = type_of(replaced[index]) if index < len(replaced) else None
@@ -144,6 +146,12 @@ def _was_stored_as(value: Value, column: ColumnDef) -> bool:
     if value.type.name == "numeric":
         return not value.type.length and column.type is DataType.FLOAT64
     return value.type.is_integer and value.type != INT8 and column.type is DataType.INT64
+
+
+def _was_network(value: Value, column: ColumnDef) -> bool:
+    """Return whether an earlier release chose ``cidr`` for this result of ``nullif``."""
+    has_changed = (value.type.name, column.type.value) == ("inet", "cidr")
+    return has_changed and any(each.this == "nullif" for each in value.node.parts())
 
 
 def _in_narrow_column(value: Value, column: ColumnDef) -> Value | None:
@@ -178,7 +186,8 @@ def _bind_copy(node: Node, binder: Binder) -> None:
             or each.type.name == "numeric"
             or declared_of(each.type)
         ):
-            columns[-1].args["to"] = kind = column_type_of(each.type)
+            drops_length = each.type.only_pads and each.type not in unenforced
+            columns[-1].args["to"] = kind = column_type_of(each.type.base if drops_length else each.type)
             if each.type in unenforced:
                 kind.value = replace(kind.value, max_length=0)
             if each.type in unchecked:  # The source may hold values that the type rejects.

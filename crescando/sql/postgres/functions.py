@@ -150,6 +150,8 @@ def _nullif(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
     if len(arguments) != 2:
         return None
     a, b = operators.comparable(list(map(_no_composite, arguments)), "=")
+    if a.type == Type("cidr"):  # The result has the operand type of =, which only inet defines.
+        a, b = converted(a, Type("inet")), converted(b, Type("inet"))
     has_two_types = a.type.category == "time" and arguments[0].type.base not in (UNKNOWN, a.type.base)
     if a.type.category in rules.KEYS or has_two_types:  # The result is the value, not what is compared.
         value = (

@@ -29,7 +29,7 @@ from crescando.sql.postgres.scope import (
     selected_from,
 )
 from crescando.sql.postgres.sources import Sources, has_late_sets, renamed
-from crescando.sql.postgres.stages import with_early_values, with_late_sets
+from crescando.sql.postgres.stages import with_early_values, with_late_sets, with_matching_keys
 from crescando.sql.postgres.types import INT8, RECORD, UNKNOWN
 from crescando.sql.postgres.values import (
     Value,
@@ -83,6 +83,7 @@ class Queries(Sources):
             tree = Node(tree.key, node.start, lock, **tree.args, **{x: y for x, y in clauses.items() if y})
             if node.key != "select" or not isinstance(body, _Select):
                 return tree
+            tree = with_matching_keys(tree)
             if (scope.has_draws or body.computed) and not scope.has_outer_aggregate:
                 tree = with_early_values(tree, scope, body.computed)
             return with_late_sets(tree) if has_late_sets(node) else tree

@@ -119,7 +119,9 @@ def column_type_of(kind: Type) -> Node:
 def declared_of(kind: Type) -> str:
     """Return the `ColumnDef.declared` from which `type_of` recovers what the store's type does not convey."""
     element = kind.element
-    if element.is_stored_as_string and element.name not in ("text", "anyenum"):
+    if kind.only_pads:
+        name = f"bpchar({kind.length})"
+    elif element.is_stored_as_string and element.name not in ("text", "anyenum"):
         name = str(StringType(kind.name, kind.length))
     elif kind.name in WITH_PRECISION and kind.length:
         name = f"{kind.name}({kind.length - 1})"

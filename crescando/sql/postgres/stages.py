@@ -8,13 +8,17 @@ from typing import Any
 
 from crescando.sql.aggregates import ARRAY_OF_ROWS, SIGNATURES
 from crescando.sql.postgres.bound_values import is_draw, is_same
+from crescando.sql.postgres.families import intervals
 from crescando.sql.postgres.scope import Scope
-from crescando.sql.tree import QUERIES, Node, column, identifier, literal, table_alias
+from crescando.sql.tree import GROUPINGS, QUERIES, Node, column, function, identifier, literal, table_alias
 
 _LABEL = "earlier stage"
 
 _FRAGMENTS = ("if", "tuple", "any", "all")
 """The nodes that contain expressions, but cannot be selected themselves."""
+
+_JUNCTIONS = ("and", "or", "between", "in", "nullsafeeq")
+"""The nodes that the store can bind as AND or OR."""
 
 _CLAUSES = ("distinct", "where", "window", "order", "ordered")
 
@@ -138,6 +142,67 @@ def with_early_values(select: Node, scope: Scope, keys: Mapping[Node, Node]) -> 
         result.args["group"].args["expressions"] += dependents
     result.args.update(stage.source(stage.query(inner)), with_=ctes)
     return result
+
+
+def with_matching_keys(select: Node) -> Node:
+    """Keep the keys of GROUP BY recognisable in the expressions that take them apart.
+
+    A condition would merge into an enclosing AND or OR, so it is wrapped. Operators on a computed interval
+    use its integer part instead, which then becomes a key too.
+    """
+    if not (group := select.args.get("group")):
+        return select
+    keys = _group_keys(group)
+    amounts = {key: _amounts(key) for key in keys}
+    if not any(amounts[key] or key.key in _JUNCTIONS for key in keys):
+        return select
+    used = set[Node]()
+
+    @cache
+    def matched(node: Node, is_merged: bool) -> Node:
+        if node.key in QUERIES or (_is_aggregate(node) and not node.args.get("over")):
+            return node
+        if any(is_same(node, key) for key in keys):
+            is_wrapped = is_merged and node.unnest().key in _JUNCTIONS
+            return function("coalesce", node, literal(None)) if is_wrapped else node
+        if found := [each for key in keys for each in amounts[key] if is_same(node, each)]:
+            used.update(found)
+            return node
+        copy = _mapped(node, lambda child: matched(child, node.key in ("and", "or", "having")))
+        return node if _children(copy) == _children(node) else copy  # Volatile calls keep their identity.
+
+    def extended(item: Node, parent: Node) -> list[Node]:
+        if item is group or item.key in GROUPINGS:
+            items = [new for each in item.expressions for new in extended(each, item)]
+            return [Node(item.key, item.start, item.value, **item.args | {"expressions": items})]
+        added = [each for each in amounts[item.unnest()] if each in used]
+        if added and parent is not group and parent.key != "tuple":
+            return [Node("tuple", expressions=[item, *added])]
+        return [item, *added]
+
+    above = [*select.expressions, *map(select.args.get, ("having", "distinct", "order"))]
+    above += select.args.get("windows", ())
+    result = _mapped(select, lambda child: matched(child, False) if child in above else child)
+    [result.args["group"]] = extended(group, select)
+    return result
+
+
+def _group_keys(group: Node) -> list[Node]:
+    keys = []
+    for item in group.expressions:
+        keys += _group_keys(item) if item.key in GROUPINGS else [item.unnest()]
+    return keys
+
+
+def _amounts(key: Node) -> list[Node]:
+    """Return the integers that each represent a computed interval as a whole, and so form the same groups."""
+    found: list[Node] = []
+    if key.key == "function" and _reads_rows(key):
+        for merges_days in (True, False):
+            parts = list(filter(None, intervals.parts(key, merges_days=merges_days) or ()))
+            if len(parts) == 1 and not any(is_same(parts[0], each) for each in found):
+                found += parts
+    return found
 
 
 def _volatile_arguments(calls: Sequence[Node]) -> set[Node]:

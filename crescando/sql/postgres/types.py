@@ -46,6 +46,8 @@ class Type(NamedTuple):
     is_vardecimal: bool = False
     is_array: bool = False
     enum: EnumType | None = None
+    only_pads: bool = False
+    """Whether PostgreSQL drops the length of this char(n), which is kept only to restore the padding."""
 
     def __str__(self) -> str:
         return (self.enum.name if self.enum else _FACTS[self.name].title) + "[]" * self.is_array
@@ -65,7 +67,7 @@ class Type(NamedTuple):
     @property
     def base(self) -> Type:
         """The type without its length, precision and scale."""
-        return self._replace(length=0, scale=0) if self.length else self
+        return self._replace(length=0, scale=0, only_pads=False) if self.length else self
 
     @property
     def is_integer(self) -> bool:
@@ -162,6 +164,8 @@ def type_of(column: ColumnDef) -> Type:
         return Type("numeric", column.type.precision, column.type.scale)
     if column.declared[:-3] in WITH_PRECISION and column.declared[-2].isdigit():
         return OF_STORED[column.type]._replace(length=int(column.declared[-2]) + 1)
+    if column.declared.startswith("bpchar(") and not column.max_length:
+        return Type(*column.string_type, only_pads=True)
     return Type(*column.string_type) if column.type is DataType.STRING else OF_STORED[column.type]
 
 

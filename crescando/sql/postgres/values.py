@@ -345,8 +345,8 @@ def common_type(values: Sequence[Value], place: str) -> Type:
     if len(kinds) == len(values) and len(set(kinds)) == 1 and kinds[0] != NUMERIC:
         return kinds[0]
     known = [each.type for each in values if each.type != UNKNOWN or not each.is_null]
-    if kinds[0].base == BPCHAR and len(set(known)) == 1:
-        return kinds[0]  # Only the length restores the padding, and NULL needs none.
+    if kinds[0].length and {(each.base, each.length) for each in known} == {(BPCHAR, kinds[0].length)}:
+        return kinds[0]._replace(only_pads=True)  # Only the length restores the padding, and NULL needs none.
     if kinds[0].category == "array" and len(set(kinds)) > 1:
         return common_type([Value.of(each.element) for each in kinds], place).array
     if kinds[0].category in ("string", "array"):

@@ -77,3 +77,69 @@ def test_padding_survives_a_choice_with_null(both):
         DELETE FROM codes WHERE id = 1 RETURNING CASE WHEN id = 1 THEN code END
     """
     compare(both, script)
+
+
+def test_a_copy_of_a_choice_with_null_has_no_length(both):
+    script = """
+        CREATE TABLE tags (id int, tag char(3))
+        INSERT INTO tags VALUES (1, 'abc')
+        CREATE VIEW chosen_tags AS SELECT tag, CASE WHEN id > 0 THEN tag END AS chosen FROM tags
+        CREATE TABLE of_table AS SELECT tag, CASE WHEN id > 0 THEN tag END AS chosen FROM tags
+        CREATE TABLE of_view AS SELECT * FROM chosen_tags
+    """
+    compare(both, script)
+    for table in ("of_table", "of_view"):
+        compare(both, f"INSERT INTO {table} VALUES ('a', 'abcdef')")
+        compare(both, f"INSERT INTO {table} VALUES ('abcdef', 'a')")
+        compare(both, f"SELECT * FROM {table} ORDER BY 1")
+
+
+def test_nullif_of_networks_is_an_address(both):
+    compare(
+        both,
+        "SELECT nullif(x, '10.0.0.0/8') FROM (VALUES ('1.2.3.4'::cidr), ('10.0.0.0/8')) v (x) ORDER BY 1",
+    )
+
+
+@pytest.mark.parametrize(
+    ("key", "test"),
+    [
+        ("z AT TIME ZONE 'Asia/Tokyo'", "= timestamp '2024-03-01 09:00'"),
+        ("date_trunc('month', z)", "< timestamptz '2024-04-01'"),
+        ("time '23:00' - t", "< interval '5 hours'"),
+        ("n * interval '1 day'", "< interval '30 hours'"),
+        ("n BETWEEN 0 AND 1", "AND 1 > 0"),
+        ("n IN (1, n + 1)", "OR 1 > 5"),
+    ],
+)
+def test_conditions_on_computed_group_keys(both, key, test):
+    condition, groups = f"({key}) {test}", f"FROM keyed GROUP BY {key}"
+    script = f"""
+        CREATE TABLE keyed (n int, z timestamptz, t time)
+        INSERT INTO keyed VALUES (1, '2024-03-01Z', '20:00'), (2, '2024-06-01Z', '1:00'), (NULL, NULL, NULL)
+        SELECT {key}, sum(n) {groups} HAVING {condition} ORDER BY 2
+        SELECT sum(n), count(*) FILTER (WHERE {condition}) OVER () {groups} ORDER BY {condition}, 1
+        SELECT sum(n), count(*) OVER w {groups} WINDOW w AS (ORDER BY {condition}) ORDER BY 1
+        CREATE VIEW keyed_sums AS SELECT sum(n), {condition} AS holds {groups} HAVING {condition}
+        SELECT * FROM keyed_sums ORDER BY 1
+    """
+    try:
+        compare(both, script)
+        # PostgreSQL 15 does not set a key to NULL in the total once it has merged it into an AND or OR.
+        totals = f"SELECT {condition}, sum(n) FROM keyed GROUP BY ROLLUP (({key})) ORDER BY 2"
+        assert outcome(both[0], totals)[1] == [[b"t", b"1"], [b"f", b"2"], [None, b"3"], [None, None]]
+    finally:
+        compare(both, "DROP TABLE keyed CASCADE")
+
+
+def test_a_key_with_a_constant_value_is_null_in_the_total(both):
+    """PostgreSQL 15 takes this key for a constant, so its DISTINCT drops the total."""
+    query = "SELECT DISTINCT coalesce(2, n) FROM (VALUES (1)) v (n) GROUP BY CUBE (coalesce(2, n)) ORDER BY 1"
+    assert outcome(both[0], query)[1] == [[b"2"], [None]]
+
+
+def test_a_view_with_nullif_of_networks_stays_replaceable(both):
+    start = "CREATE OR REPLACE VIEW networks AS SELECT nullif('1.2.3.4'::cidr, '::/0')"
+    outcome(both[0], f"{start}::cidr AS net", is_kept=True)
+    outcome(both[0], f"{start} AS net, 1 AS n", is_kept=True)
+    assert outcome(both[0], "SELECT * FROM networks")[1] == [[b"1.2.3.4/32", b"1"]]

@@ -46,6 +46,9 @@ _CONFIG: dict[str, Any] = {
     "arrow_large_buffer_size": True,
 }
 
+_FRAGILE_OPTIMIZERS = ("projection_pullup", "join_elimination", "distinct_aggregate_rewrite")
+"""These can produce an invalid plan for a correlated subquery, which DuckDB reports as an internal error."""
+
 MEMORY_VARIABLE = "CRESCANDO_QUERY_MEMORY"
 _SIZE = re.compile(r"(?ai)[1-9]\d{0,5}(\.\d+)? ?[MGT]i?B")
 
@@ -111,7 +114,7 @@ def _memory_config() -> dict[str, str]:
 class Database:
     """An empty in-memory database. Each running query has its own connection, which holds its inputs."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_fallback: bool = False) -> None:
         needed = "joins, subqueries, window functions and similar queries need DuckDB 2.0 or newer"
         fix = "run: pip install 'duckdb>=2'"
         try:
@@ -135,10 +138,23 @@ class Database:
         for is_volatile, name in routines.NAMES.items():
             options = {"null_handling": "special", "side_effects": is_volatile}
             self.root.create_function(name, routines.dispatch, [*arguments], result, **options)
+        if is_fallback:
+            known = self.root.execute("SELECT name FROM duckdb_optimizers()").fetchall()
+            names = ",".join(name for (name,) in known if name in _FRAGILE_OPTIMIZERS)
+            self.root.execute(f"SET disabled_optimizers = '{names}'")
         self.root.execute("SET disabled_filesystems = 'LocalFileSystem'; SET lock_configuration = true")
 
     def run(self, program: Program, tables: list[Pages], cancellation: Cancellation) -> list[Column]:
         """Run a query over the pages of its extracts and return the result columns."""
+        try:
+            return self._run(program, tables, cancellation)
+        except ReadFailedError as error:
+            if not (program.is_repeatable and str(error.__cause__).startswith("INTERNAL")):
+                raise
+        # Optimizers can be disabled only for a whole instance.
+        return Database(is_fallback=True)._run(program, tables, cancellation)
+
+    def _run(self, program: Program, tables: list[Pages], cancellation: Cancellation) -> list[Column]:
         result = self._admission.run(
             partial(self._execute, program, tables, cancellation),
             cancellation,
