@@ -144,10 +144,15 @@ class Comparison(ExitStack):
         oracle.main.execute("; ".join(["DROP SCHEMA public CASCADE", "CREATE SCHEMA public", *setup]))
         for sql in setup:
             store.sql(sql)
+        self._reader = store if self.dialect == "postgres" else self.sessions["auto"]
         if self.dialect == "postgres":
             for session in self.sessions.values():
                 session.sql(zone)
-        self._initial_rows = {table: _rows(store.sql(f"SELECT * FROM {table}")) for table in TABLES}
+        self._initial_rows = {table: self._stored_rows(table) for table in TABLES}
+
+    def _stored_rows(self, table):
+        """Read a table in the dialect of RETURNING, since only PostgreSQL's pads char(n)."""
+        return _rows(self._reader.sql(f"SELECT * FROM {table}"))
 
     def create_views(self):
         """Yield a difference for each view that only PostgreSQL accepts."""
@@ -228,7 +233,7 @@ class Comparison(ExitStack):
                     return Outcome(rows, unlocked=_rows(observer.sql(_UNLOCKED.format(statement.locked))))
         if table is None:
             return Outcome(rows)
-        stored = _rows(self._store.sql(f"SELECT * FROM {table}"))
+        stored = self._stored_rows(table)
         if stored != self._initial_rows[table]:
             for restoring in self._contents[table]:
                 self._store.sql(restoring)
