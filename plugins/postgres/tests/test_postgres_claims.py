@@ -36,12 +36,16 @@ def connect(server):
 def claim(connection, choice):
     """Commit the claim of one job, and return its id."""
     for _ in range(200):
-        with suppress(psycopg.errors.SerializationFailure), connection.transaction():
-            [(job,)] = connection.execute(CLAIM.format(choice))
-            connection.execute("INSERT INTO receipts VALUES (%s)", [job])
-            connection.execute(
-                "UPDATE tally SET total = total + n_claims FROM jobs WHERE jobs.id = %s", [job]
-            )
+        with suppress(psycopg.errors.SerializationFailure):
+            with connection.transaction():
+                rows = connection.execute(CLAIM.format(choice)).fetchall()
+                for row in rows:
+                    connection.execute("INSERT INTO receipts VALUES (%s)", row)
+                    connection.execute(
+                        "UPDATE tally SET total = total + n_claims FROM jobs WHERE jobs.id = %s", row
+                    )
+            # Another server can change the locked row, which only the commit must report.
+            [(job,)] = rows
             return job
     pytest.fail("the claim conflicted in every attempt")
 
