@@ -10,6 +10,7 @@ from crescando.engine.expressions.unpacked import Unpacked
 from crescando.engine.expressions.values import Value, concatenate, empty
 from crescando.engine.join_plan import Types
 from crescando.engine.kernels.base import U64
+from crescando.engine.scan.pipeline.program import Linear
 from crescando.engine.scan.pipeline.rows import HeldRows, JoinedRows
 from crescando.engine.scan.pipeline.stages import Operand, Pipeline
 
@@ -22,7 +23,7 @@ class Holding:
 
     def __init__(self, pipeline: Pipeline, types: Types) -> None:
         self.types, self._loaded = types, dict[int, Operand]()
-        computed = []
+        computed: list[Linear] = []
         for column, kind in types.items():
             if (
                 pipeline.n_rows >= LOADED_ROWS_MIN

@@ -61,8 +61,8 @@ class KeyIndex:
         self._n_rows, self.n_slots = n_rows, min(n_rows, 1)
         self.bitmap: _Bitmap | None = None
         self.tables: list[I64] = []
-        for key in self._keys:
-            self._add_column(key)
+        for numbers in self._keys:
+            self._add_column(numbers)
         self.is_unique = self.n_slots == n_rows
         self.n_bytes = 24 * n_rows + sum(each.nbytes for each in self.tables)
         self.n_bytes += self.bitmap.n_bytes if self.bitmap else 0

@@ -100,7 +100,9 @@ class TableSource:
         group = ShapeGroup(plan, members, self._constants)
         self._matcher = BatchMatcher(self._table, [group], len(every), queries.evaluator, self._sample)
         selected = zone_map.select(plan, self._constants)
-        extent = Extent(zone_map, None if selected is None else selected.any(axis=0), plan, self._constants)
+        extent = Extent(
+            zone_map, None if selected is None else np.logical_or.reduce(selected), plan, self._constants
+        )
         self.columns = self.columns._replace(extent=extent)
 
     @property

@@ -173,7 +173,7 @@ class BatchExtents:
         """Return the rows that some operation needs."""
         if len(self._selected) < len(self._groups):
             return self._zone_map.runs(None)
-        return self._zone_map.runs(np.concatenate(list(self._selected.values())).any(axis=0))
+        return self._zone_map.runs(np.logical_or.reduce(np.concatenate(list(self._selected.values()))))
 
     def wanted(self, block: Block) -> Mask | None:
         """Return the operations that need a block of `runs`, or None for all."""

@@ -131,7 +131,9 @@ class Operands:
                 return None
             numbers = program.choose(truth.true, branch.numbers, numbers)
             valid = program.choose(truth.true, branch.valid, valid)
-        return Operand(numbers, valid, min(x.low for x in branches), max(x.high for x in branches), *scales)
+        return Operand(
+            numbers, valid, min(x.low for x in branches), max(x.high for x in branches), min(scales)
+        )
 
     def truth(self, term: Term) -> Truth | None:
         """Return a predicate."""

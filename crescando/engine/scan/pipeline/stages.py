@@ -75,7 +75,7 @@ class _Collecting(NamedTuple):
     sets: U64 | None
     """Given if all rows have one set."""
 
-    def __call__(self, rows: JoinedRows) -> Iterator[JoinedRows]:
+    def chunks(self, rows: JoinedRows) -> Iterator[JoinedRows]:
         start, n_parts = 0, len(self.parts)
         parts = [each or rows.parts[0][0] for each in self.parts]
         shape = max(n_parts + self.n_computed + (self.sets is None), 1), min(rows.n_rows, CHUNK_ROWS)
@@ -173,7 +173,7 @@ class Pipeline:
         for index, each in enumerate(outputs):
             self.program.emit(COLLECT, each, x=index)
         sets = self.queries.sets if self.sets is None else None
-        self._operators.append(_Collecting(self.program.assemble(), parts, len(computed), sets))
+        self._operators.append(_Collecting(self.program.assemble(), parts, len(computed), sets).chunks)
 
     def interrupt(
         self, operator: Operator, computed: Sequence[Linear] = (), adds: HeldRows | None = None

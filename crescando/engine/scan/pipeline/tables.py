@@ -74,10 +74,10 @@ class Digit(NamedTuple):
 
 
 class Table(NamedTuple):
-    """The results of an expression, one run of `size` for each of `sets`, and each row's index among them."""
+    """The results of an expression, one run of `size` for each of `sets`, and each row's entry among them."""
 
     value: Value
-    index: Linear
+    entry: Linear
     size: int
     sets: list[int]
     """The queries that agree on the parameters."""
@@ -91,7 +91,7 @@ class Table(NamedTuple):
             if low == high:
                 return constant(low)
             numbers = numbers.astype(np.min_scalar_type(high if low >= 0 else min(low, ~high)))
-        return program.load(program.lane(Lane(np.ascontiguousarray(numbers))), self.index)
+        return program.load(program.lane(Lane(np.ascontiguousarray(numbers))), self.entry)
 
 
 class Tables:
