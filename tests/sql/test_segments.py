@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 import crescando
-from crescando.engine.scan.read import totals
+from crescando.engine.scan.pipeline import groups, slots
 from tests.engine.compiled import using
 from tests.scale import scaled
 
@@ -26,19 +26,20 @@ def test_queries_agree_with_duckdb(seed):
 
 
 def test_a_filler_that_loses_only_against_narrow_values_is_found(monkeypatch):
-    fields = totals._fields
+    fields = slots.fields_of
 
     def narrowed(function, value, splits_floats):
         found = fields(function, value, splits_floats)
-        if found and totals._MINIMUM in found and value.data.dtype == np.int32:
-            found[totals._MINIMUM] = np.minimum(found[totals._MINIMUM], np.iinfo(np.int32).max)
+        if found and slots.LEAST in found and value.data.dtype == np.int32:
+            found[slots.LEAST] = np.minimum(found[slots.LEAST], np.iinfo(np.int32).max)
         return found
 
     def first_difference(seed):
         with closing(segments.Tables(seed)) as tables:
             return next(segments.differences(tables, 10, Counter(), "aggregate"), None)
 
-    monkeypatch.setattr(totals, "_fields", narrowed)
+    monkeypatch.setattr(slots, "fields_of", narrowed)
+    monkeypatch.setattr(groups, "NO_MINIMUM", np.iinfo(np.int32).max)
 
     assert " instead of " in next(filter(None, map(first_difference, range(4))), "")
 
