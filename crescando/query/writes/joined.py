@@ -46,7 +46,6 @@ from crescando.query.locks.query import LockingClauses
 from crescando.query.locks.rows import rows_to_write
 from crescando.query.logical.plan import Invocation, Subquery, operands
 from crescando.query.logical.volatility import uses_sequence
-from crescando.query.logical.walk import invocations
 from crescando.query.logical.writes import Change, Write
 from crescando.query.writes.base import WritePlan
 from crescando.query.writes.equal_rows import drawn_separately
@@ -70,7 +69,8 @@ def needs_query(change: Change) -> bool:
         return True
     for each in operands(change.terms()):
         if isinstance(each, Subquery):
-            if each.query.outer or each.form == "ARRAY" or any(map(uses_sequence, invocations(each.query))):
+            # A sequence in a view is left to `Subqueries`, which runs the copies of a subquery only once.
+            if each.query.outer or each.form == "ARRAY" or any(map(uses_sequence, each.query.operands)):
                 return True
         elif uses_sequence(each):
             return True
