@@ -1,8 +1,8 @@
 """Convert the rows of an insert or upsert to requests.
 
-Each request is one atomic operation. An input above `ROWS_MAX` rows or the request size limit is split by
-ring position, so that each operation involves few storage processes. Rows with equal positions keep their
-order. Single rows take a fast path, `RowPlan`.
+Each request is one atomic operation. An input above `ROWS_MAX` rows or the request size limit is split into
+consecutive parts, because generated keys, skipped duplicates and the bounds of zones depend on the order of
+the rows. Single rows take a fast path, `RowPlan`.
 """
 
 from __future__ import annotations
@@ -62,9 +62,6 @@ PART_BYTES = 8 << 20
 
 PARTS_PER_PASS = 40
 """Operations extracted in one pass over each column, while that column is in the CPU cache."""
-
-_BUCKET_BITS = 16
-"""The leading bits of a ring position that determine a row's part."""
 
 
 def submit_rows(
@@ -269,10 +266,10 @@ def load_requests(
         yield Request(shape, columns, ranges_of_positions(positions), schema=schema)
         return
     rows_max = max(1, min(ROWS_MAX, min(PART_BYTES, bytes_max) * n_rows // n_bytes))
-    # Generated keys and skipped duplicates depend on the order of the rows.
-    part_of = np.arange(n_rows) // rows_max if schema.has_rules else _parts_along_ring(positions, rows_max)
-    for first in range(0, int(part_of.max()) + 1, PARTS_PER_PASS):
-        split = RowSplit.of_parts(part_of, first, PARTS_PER_PASS)
+    for start in range(0, n_rows, PARTS_PER_PASS * rows_max):
+        offsets = np.arange(min(PARTS_PER_PASS * rows_max, n_rows - start))
+        part_of = (offsets // rows_max).astype(np.uint8)
+        split = RowSplit.of(start + offsets, part_of, int(part_of[-1]) + 1)
         parts = [split_column(column, split) for column in columns]
         for parameters, rows in zip(zip(*parts, strict=True), split.parts(), strict=True):
             yield from _split_to_fit(schema, shape, parameters, positions[rows], bytes_max)
@@ -311,29 +308,6 @@ def _split_to_fit(
         yield from _split_to_fit(
             schema, shape, tuple(take(column, half) for column in columns), positions[half], bytes_max
         )
-
-
-def _parts_along_ring(positions: NDArray[np.uint64], rows_max: int) -> NDArray[Any]:
-    """Return each row's part number. Parts are consecutive on the ring and have at most `rows_max` rows.
-
-    If rows with the same position span several parts, earlier rows go to earlier parts.
-    """
-    # Parts need not be full, so a histogram can replace sorting.
-    bucket = (positions >> np.uint64(64 - _BUCKET_BITS)).astype(np.uint16)
-    counts = np.bincount(bucket, minlength=1 << _BUCKET_BITS)
-    if 2 * int(counts.max()) > rows_max:
-        # The rows are too concentrated for the buckets; sort them instead.
-        part = np.empty(len(positions), np.int64)
-        part[np.argsort(positions, kind="stable")] = np.arange(len(positions)) // rows_max
-        return part
-    ends = np.cumsum(counts)
-    part_of_bucket = np.zeros(1 << _BUCKET_BITS, np.int64)
-    done, number = 0, 0
-    while done < len(positions):
-        last = int(np.searchsorted(ends, done + rows_max, side="right"))
-        part_of_bucket[last:] = number + 1
-        done, number = int(ends[last - 1]), number + 1
-    return part_of_bucket[bucket]
 
 
 @dataclass(frozen=True, slots=True)

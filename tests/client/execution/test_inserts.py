@@ -1,4 +1,4 @@
-"""Large loads are cut along the ring: every row once, equal positions in their order."""
+"""Large inserts are split into operations that contain every row once, in order."""
 
 from __future__ import annotations
 
@@ -42,9 +42,7 @@ def loaded(columns: dict[str, list[Any]]) -> list[list[tuple[Any, ...]]]:
 
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("n_keys", [2, 40, 10_000])
-def test_every_row_is_sent_once_and_equal_keys_in_order(
-    seed: int, n_keys: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_every_row_is_sent_once_and_in_order(seed: int, n_keys: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(loading, "ROWS_MAX", 16)
     monkeypatch.setattr(loading, "PARTS_PER_PASS", 3)
     rng = np.random.default_rng(seed)
@@ -57,13 +55,8 @@ def test_every_row_is_sent_once_and_equal_keys_in_order(
     }
     operations = loaded(columns)
     assert max(map(len, operations)) <= 16
-    # Few operations are sent half full.
-    assert len(operations) <= -(-n // 8)
-    sent = [row for rows in operations for row in rows]
-    assert sorted(sent, key=lambda row: row[1]) == list(zip(*columns.values(), strict=True))
-    for key in set(columns["k"]):
-        numbers = [row[1] for row in sent if row[0] == key]
-        assert numbers == sorted(numbers)
+    assert len(operations) == -(-n // 16)
+    assert [row for rows in operations for row in rows] == list(zip(*columns.values(), strict=True))
 
 
 @pytest.mark.parametrize("kind", ["few", "many", "all NULL"])
