@@ -10,7 +10,6 @@ from __future__ import annotations
 import weakref
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from functools import partial
 from itertools import chain, groupby
 from math import inf
 from operator import attrgetter, itemgetter
@@ -349,20 +348,20 @@ class ScanEngine(OldEngineMethods):
         for plan, joins in by_plan.items():
             if defers:
                 for each in joins:
-                    self._generations.add_join(plan, plan.schemas, each, partial(self._run_joins, plan))
+                    self._generations.add_join(plan, plan.schemas, each, self._run_joins)
                 continue
             self._count(len(joins))
             tables = {x: SampledTable(self._tables[x], self._sample(self._tables[x])) for x in plan.schemas}
             with np.errstate(all="ignore"):
-                deque(self._joins.run(JoinRun(plan, tables, builder, bool, cancelled or tuple), joins), 0)
+                deque(self._joins.run(JoinRun(tables, builder, bool, cancelled or tuple), joins), 0)
         self._executed = max(self._executed, last_position(entries[-1]))
         return builder.take(self._executed)
 
-    def _run_joins(self, plan: JoinPlan, generation: Generation, builder: ResultBuilder) -> Iterator[bool]:
+    def _run_joins(self, generation: Generation, builder: ResultBuilder) -> Iterator[bool]:
         """Execute a generation of joins; see `generations.Runner`."""
         self._count(generation.n_reads)
         self._counters["rows_scanned"] += sum(each.table.n_stored for each in generation.tables.values())
-        run = JoinRun(plan, generation.tables, builder, generation.must_pause, lambda: generation.cancelled)
+        run = JoinRun(generation.tables, builder, generation.must_pause, lambda: generation.cancelled)
         return self._joins.run(run, singles(generation.entries))
 
     def limit_memory(self, n_bytes: int) -> None:

@@ -82,9 +82,8 @@ class TableCopy:
 
 
 class JoinRun(NamedTuple):
-    """What all passes over the joins of one plan share."""
+    """What all passes over some joins share. `tables` has those of every join, by id."""
 
-    plan: JoinPlan
     tables: Mapping[int, SampledTable]
     builder: ResultBuilder
     should_pause: Callable[[], bool]
@@ -119,7 +118,7 @@ class JoinReads:
         return plan
 
     def admit(self, plan: JoinPlan, operation: Operation, ranges: tuple[KeyRange, ...]) -> Operation:
-        """Return a valid join with a `TableCopy` for each token, or raise the reason for refusing it."""
+        """Return a valid join with a `TableCopy` for each token and then its plan, or raise its refusal."""
         shape = plan.shape
         n_own = len(operation.parameters) - 2 * len(shape.copies)
         if n_own < 0 or not plan.schemas.keys() >= set(shape.copies):
@@ -137,7 +136,7 @@ class JoinReads:
                 or not copy.columns.keys() >= plan.stored[table]
             ):
                 raise JoinRefusedError(COPY_MISSING)
-        return msgspec.structs.replace(operation, shape=shape, parameters=(*own, *copies))
+        return msgspec.structs.replace(operation, shape=shape, parameters=(*own, *copies, plan))
 
     def _copy(self, sender: ProcessId, schema: TableSchema, token: Any, data: Any) -> TableCopy | None:
         if type(token) is not int:
@@ -160,12 +159,13 @@ class JoinReads:
         return self._copies[key][0]
 
     def run(self, run: JoinRun, operations: Sequence[Operation]) -> Iterator[bool]:
-        """Execute admitted joins of one plan; see `generations.Runner`."""
-        plan, _, builder, _, cancelled = run
+        """Execute admitted joins of any plans; see `generations.Runner`."""
+        _, builder, _, cancelled = run
         alike: dict[Hashable, list[Operation]] = {}
         for each in operations:
+            plan = each.parameters[-1]
             keys = msgspec.msgpack.encode([each.parameters[index] for index in plan.key_parameters])
-            alike.setdefault((each.scope, keys, *_copies_of(plan, each).values()), []).append(each)
+            alike.setdefault((plan, each.scope, keys, *_copies_of(plan, each).values()), []).append(each)
         passes = [x[at : at + QUERIES_MAX] for x in alike.values() for at in range(0, len(x), QUERIES_MAX)]
         while passes:
             chosen = [each for each in passes.pop(0) if (each.sender, each.number) not in cancelled()]
@@ -182,7 +182,7 @@ class JoinReads:
                 yield True
 
     def _run_pass(self, run: JoinRun, operations: Sequence[Operation]) -> Iterator[bool]:
-        plan, tables, builder, should_pause, cancelled = run
+        (tables, builder, should_pause, cancelled), plan = run, operations[0].parameters[-1]
         ((_, members),), copies = by_shape(operations), _copies_of(plan, operations[0])
         group = ShapeGroup(plan.output, members, Constants(members.parameters))
         queries = Queries(members.rows(), group.constants, self._evaluator, (1 << len(members)) - 1)
@@ -224,7 +224,7 @@ class JoinReads:
 
 def _copies_of(plan: JoinPlan, operation: Operation) -> dict[int, TableCopy]:
     copies = plan.shape.copies
-    return dict(zip(copies, operation.parameters[len(operation.parameters) - len(copies) :], strict=True))
+    return dict(zip(copies, operation.parameters[-1 - len(copies) : -1], strict=True))
 
 
 def read_stamp(read: Operation, schemas: Mapping[int, TableSchema], stamps: dict[int, list[int]]) -> Rows:
