@@ -71,7 +71,7 @@ def _canonical(value):
     return repr(list(value) if isinstance(value, tuple) else value)
 
 
-def _rows(rows, *, is_sorted=False):
+def canonical_rows(rows, *, is_sorted=False):
     shown = [" ".join(map(_canonical, row)) for row in rows]
     return shown if is_sorted else sorted(shown)
 
@@ -152,7 +152,7 @@ class Comparison(ExitStack):
 
     def _stored_rows(self, table):
         """Read a table in the dialect of RETURNING, since only PostgreSQL's pads char(n)."""
-        return _rows(self._reader.sql(f"SELECT * FROM {table}"))
+        return canonical_rows(self._reader.sql(f"SELECT * FROM {table}"))
 
     def create_views(self):
         """Yield a difference for each view that only PostgreSQL accepts."""
@@ -160,7 +160,7 @@ class Comparison(ExitStack):
             rng, name = Random(f"{self.seed} view {number}"), f"v{number}"
             query = Statements(rng, self.dialect, self._views).query(depth)
             sql, _, _ = render(f"CREATE VIEW {name} AS {query.sql}", rng, self.dialect, has_parameters=False)
-            if _attempt(self._in_postgres, Statement(sql), sql).error:
+            if attempt(self._in_postgres, Statement(sql), sql).error:
                 continue
             self.oracle.main.execute(sql)
             try:
@@ -192,13 +192,13 @@ class Comparison(ExitStack):
         """Return the outcome of each executor, or none if the reference rejects the statement."""
         outcomes = {}
         if self.dialect == "postgres":
-            outcomes["postgres"] = _attempt(self._in_postgres, statement, literal)
+            outcomes["postgres"] = attempt(self._in_postgres, statement, literal)
             if outcomes["postgres"].error:
                 self.counts[f"rejected by PostgreSQL: {outcomes['postgres'].error.partition(':')[0]}"] += 1
                 return {}
-        outcomes["duckdb"] = _attempt(self._in_store, "duckdb", statement, sql, values, in_transaction)
+        outcomes["duckdb"] = attempt(self._in_store, "duckdb", statement, sql, values, in_transaction)
         with _counting_paths(self.counts):
-            outcomes["auto"] = _attempt(self._in_store, "auto", statement, sql, values, in_transaction)
+            outcomes["auto"] = attempt(self._in_store, "auto", statement, sql, values, in_transaction)
         if all(each.error and not each.is_internal_error for each in outcomes.values()):
             self.counts["rejected by the store's dialect"] += 1
             return {}
@@ -216,21 +216,27 @@ class Comparison(ExitStack):
         main, observer = self.oracle
         with main.transaction(force_rollback=True):
             cursor = main.execute(sql)
-            rows = _rows(cursor, is_sorted=statement.is_sorted) if cursor.description else []
+            rows = canonical_rows(cursor, is_sorted=statement.is_sorted) if cursor.description else []
             if statement.locked:
-                return Outcome(rows, unlocked=_rows(observer.execute(_UNLOCKED.format(statement.locked))))
+                return Outcome(
+                    rows, unlocked=canonical_rows(observer.execute(_UNLOCKED.format(statement.locked)))
+                )
             if statement.table is None:
                 return Outcome(rows)
-            return Outcome(rows, cursor.rowcount, _rows(main.execute(f"SELECT * FROM {statement.table}")))
+            return Outcome(
+                rows, cursor.rowcount, canonical_rows(main.execute(f"SELECT * FROM {statement.table}"))
+            )
 
     def _in_store(self, execution, statement, sql, values, in_transaction):
         session, table = self.sessions[execution], statement.table
         with session.begin(locks=True) if in_transaction else nullcontext(session) as runner:
             result = runner.sql(sql, values)
-            rows = _rows(result.rows(), is_sorted=statement.is_sorted)
+            rows = canonical_rows(result.rows(), is_sorted=statement.is_sorted)
             if statement.locked:
                 with self._store.begin(locks=True) as observer:
-                    return Outcome(rows, unlocked=_rows(observer.sql(_UNLOCKED.format(statement.locked))))
+                    return Outcome(
+                        rows, unlocked=canonical_rows(observer.sql(_UNLOCKED.format(statement.locked)))
+                    )
         if table is None:
             return Outcome(rows)
         stored = self._stored_rows(table)
@@ -240,7 +246,7 @@ class Comparison(ExitStack):
         return Outcome(rows, result.affected, stored)
 
 
-def _attempt(run, *args):
+def attempt(run, *args):
     try:
         return run(*args)
     except Exception as error:  # noqa: BLE001 - an internal error is a difference too

@@ -1,0 +1,1 @@
+"""Runs composed queries concurrently on large tables, while these change."""

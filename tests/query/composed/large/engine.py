@@ -1,0 +1,62 @@
+"""Scales the engine's thresholds to the size of the tables, and counts the paths that it takes."""
+
+import pkgutil
+import re
+import sys
+from contextlib import ExitStack, contextmanager
+from unittest.mock import patch
+
+from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.scan.generations import LONG_ROWS
+
+REAL_ROWS = 1 << 20
+"""Tables of more than half this size run with the engine's own thresholds."""
+
+_PACKAGES = "crescando.engine.scan.", "crescando.engine.storage."
+_THRESHOLD = re.compile(
+    r"\w*ROWS_MIN|TASK_COST_MIN|SEGMENT_ROWS_MAX|DIRECT_MAX|(ZONE|GAP|TAIL|SMALL|\w*BLOCK)_ROWS"
+)
+_WORD_ROWS = 64
+
+PATHS = {
+    "scans that skip zones": (
+        "crescando.engine.scan.match.extents.ZoneMap.runs",
+        lambda zone_map, selected, *_: selected is not None and not selected.all(),
+    ),
+    "pipelines": ("crescando.engine.scan.pipeline.program.Program.assemble", None),
+    "deferred scans": ("crescando.engine.scan.generations.Generation.start", None),
+    "shared deferred scans": ("crescando.engine.scan.generations.Generation.start", lambda x: x.n_reads > 1),
+    "join passes": ("crescando.engine.scan.joins.execution.JoinPass.run", None),
+    "remainders": ("crescando.query.cut.plan._remainder", None),
+}
+"""The function that each path calls, and a test of the arguments unless all calls count."""
+
+
+@contextmanager
+def scaled_thresholds(n_rows):
+    shift = max((REAL_ROWS // n_rows).bit_length() - 1, 0)
+    initialize = ScanEngine.__init__
+    defaults = tuple(each >> shift if each is LONG_ROWS else each for each in initialize.__defaults__)
+    with ExitStack() as stack:
+        stack.enter_context(patch.object(initialize, "__defaults__", defaults))
+        for module in [each for name, each in list(sys.modules.items()) if name.startswith(_PACKAGES)]:
+            for name, value in list(vars(module).items()):
+                if _THRESHOLD.fullmatch(name) and value > _WORD_ROWS:
+                    stack.enter_context(patch.object(module, name, max(value >> shift, _WORD_ROWS)))
+        yield
+
+
+@contextmanager
+def counting_paths(counts):
+    def counting(label, function, test):
+        def counted(*args, **options):
+            if test is None or test(*args):
+                counts[label] += 1
+            return function(*args, **options)
+
+        return counted
+
+    with ExitStack() as stack:
+        for label, (name, test) in PATHS.items():
+            stack.enter_context(patch(name, counting(label, pkgutil.resolve_name(name), test)))
+        yield

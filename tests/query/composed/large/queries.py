@@ -1,0 +1,170 @@
+"""Composes queries whose joins follow references, so that their cost stays linear in the rows."""
+
+from tests.query.composed import vocabulary as words
+from tests.query.composed.expressions import Term, listed, of_kind
+from tests.query.composed.large.tables import REFERENCES, TABLES
+from tests.query.composed.queries import Queries, Query
+
+BALANCES = [
+    "SELECT sum(o.amount) - sum(i.amount) FROM orders o JOIN items i ON i.ord = o.ord WHERE i.line = 0",
+    "SELECT (SELECT sum(amount) FROM orders) - (SELECT sum(amount) FROM items)",
+    "SELECT count(*) - count(o.ord) FROM items i LEFT JOIN orders o ON o.ord = i.ord",
+    "SELECT count(*) FROM orders o WHERE NOT EXISTS (SELECT 1 FROM items i WHERE i.ord = o.ord)",
+]
+"""The transactions on an order and its items keep these in balance, which a part of one would not."""
+
+_BUCKETS = {
+    "timestamptz": [
+        ("timestamptz", "date_trunc('week', {})"),
+        ("date", "CAST({} AS date)"),
+        ("numeric", "extract(dow FROM {})"),
+        ("numeric", "floor(extract(epoch FROM {}) / 43200) * 43200"),
+    ],
+    "timestamp": [
+        ("timestamp", "date_trunc('month', {})"),
+        ("numeric", "extract(hour FROM {})"),
+        ("text", "to_char({}, 'YYYY-MM')"),
+    ],
+    "numeric": [("numeric", "floor({} / 25) * 25"), ("int", "width_bucket({}, 0, 400, 8)")],
+    "float8": [("float8", "floor({} / 16)")],
+    "int": [("int", "({} / 1000)"), ("text", "CAST({} % 7 AS text)")],
+}
+_STATISTICS = "sum({})", "round(avg({}), 4)", "round(stddev({}), 2)", "round(var_pop({} % 100), 2)"
+
+
+class LargeQueries(Queries):
+    """Generators with equal `rng` give the same query, with other constants from `values`."""
+
+    def __init__(self, rng, values):
+        super().__init__(rng, "postgres", {})
+        self.kinds = [*words.COMMON_TYPES, "timestamp", "timestamptz", "interval", "jsonb", "grade"]
+        self._values, self._tables = values, {}
+
+    def statement(self):
+        (form,) = self.rng.choices([self._report, self._top, self.query], [5, 2, 3])
+        return form(self.rng.choice([0, 1, 1, 2]))
+
+    def _report(self, depth):
+        source, scope = self.source(depth)
+        where = self.where(depth, scope)
+        keys = list(dict.fromkeys(self.key(scope) for _ in range(self.rng.randrange(3))))
+        outputs = [*keys, Term("count(*)", "int"), self.aggregate(scope), self.aggregate(scope)]
+        grouping = f" GROUP BY {listed(keys)}" if keys else ""
+        query = _selecting(outputs, f"{source}{where}{grouping}")
+        return self._sorted(query, has_limit=True) if keys and self.chance(0.25) else query
+
+    def _top(self, depth):
+        source, scope = self.source(depth)
+        first = self.rng.choice(scope[:3])  # The ordered columns of a table come first.
+        query = _selecting([first, *self.some(scope, 3)], f"{source}{self.where(depth, scope)}")
+        others = self.order(list(query.columns)[1:])
+        direction = self.rng.choice(["", " DESC", " DESC NULLS LAST"])
+        limit = self.rng.choice(["1", "10", "10 OFFSET 5", "200"])
+        return Query(
+            f"{query.sql} ORDER BY c0{direction}, {others} LIMIT {limit}", query.kinds, is_sorted=True
+        )
+
+    def key(self, scope):
+        column = self.rng.choice(scope)
+        if column.kind in _BUCKETS and self.chance(0.6):
+            kind, form = self.rng.choice(_BUCKETS[column.kind])
+            return Term(f"({form.format(column.sql)})", kind)
+        return super().key(scope)
+
+    def aggregate(self, scope, over=""):
+        numbers = of_kind(scope, "int") + of_kind(scope, "numeric")
+        if over or not numbers or self.chance(0.7):
+            return super().aggregate(scope, over)
+        return Term(self.rng.choice(_STATISTICS).format(self.rng.choice(numbers).sql), "numeric")
+
+    def table(self, name):
+        # Arithmetic on the number of a card could overflow, so only joins and periods use it.
+        declared = {column: kind for column, kind in TABLES[name].columns.items() if column != "card"}
+        sql, scope = self._aliased(name, {x: words.DECLARED.get(kind, kind) for x, kind in declared.items()})
+        self._tables[_alias(scope[0])] = name
+        return sql, scope
+
+    def item(self, depth):
+        """Return the only table that is small enough for an arbitrary join."""
+        return self.table("regions")
+
+    def source(self, depth):
+        if self._common and self.chance(0.7):
+            return self._aliased(*self.rng.choice(list(self._common.items())))
+        if depth and self.chance(0.15):
+            query = self.rng.choice([self._report, self._top, self.query])(depth - 1)
+            return self._aliased(f"({query.sql})", query.columns)
+        sql, scope = self.table(self.rng.choice(["accounts", "orders", "orders", "items", "items", "events"]))
+        for number in range(self.rng.choice([0, 0, 1, 1, 1, 2, 2, 3])):
+            item, added, on = self._related(scope, may_expand=number == 0, is_grouped=self.chance(0.1))
+            if self.chance(0.2):
+                on += f" AND {self.condition(self.rng.choice([added, scope + added]))}"
+            (side,) = self.rng.choices(["JOIN", "LEFT JOIN", "RIGHT JOIN", "FULL JOIN"], [24, 12, 2, 1])
+            sql, scope = f"{sql} {side} {item} ON {on}", scope + added
+        return sql, scope
+
+    def _aliases(self, scope):
+        return [each for each in dict.fromkeys(map(_alias, scope)) if each in self._tables]
+
+    def _related(self, scope, *, may_expand, is_grouped=False):
+        """Return a FROM item, its scope, and the condition that joins it to a table of `scope`."""
+        choices = []
+        for alias in self._aliases(scope):
+            for child, parent, columns in REFERENCES:
+                if child == self._tables[alias]:
+                    choices.append((alias, parent, columns))
+                if parent == self._tables[alias] and (may_expand or is_grouped or "ord" in columns):
+                    choices.append((alias, child, columns))
+        alias, name, columns = self.rng.choice(choices)
+        item, added = self.table(name)
+        if is_grouped:
+            keys, value = ", ".join(columns), self.aggregate(added)
+            groups = f"(SELECT {keys}, {value.sql} AS c0 FROM {item}{self.where(0, added)} GROUP BY {keys})"
+            item, added = self._aliased(groups, {"c0": value.kind})
+        return item, added, " AND ".join(f"{alias}.{x} = {_alias(added[0])}.{x}" for x in columns)
+
+    def where(self, depth, scope, outer=()):
+        conditions = [self.condition(scope)] if self.chance(0.3) else []
+        if aliases := self._aliases(scope):
+            if self.chance(0.7):
+                conditions.append(self._period(self.rng.choice(aliases[:2])))
+            if depth and self.chance(0.25):
+                conditions.append(self._correlated_test(scope))
+        return f" WHERE {' AND '.join(conditions)}" if conditions else ""
+
+    def _period(self, alias):
+        name = self._tables[alias]
+        column, middle = self.rng.choice(list(TABLES[name].ordered)), self._values.position()
+        radius = self._values.rng.choice([0.002, 0.01, 0.05, 0.3])
+        low, value, high = (self._values.at(name, column, middle + x) for x in (-radius, 0, radius))
+        term = f"{alias}.{column}"
+        weights = {
+            f"{term} >= {low} AND {term} < {high}": 4,
+            f"{term} BETWEEN {low} AND {high}": 2,
+            f"{term} > {low}": 2,
+            f"{term} <= {value}": 1,
+            f"({term} > {high} OR {term} IS NULL)": 1,
+        }
+        if column not in ("ts", "tz"):
+            weights |= {f"{term} = {value}": 2, f"{term} IN ({low}, {value}, {high})": 2}
+        return self.rng.choices(list(weights), list(weights.values()))[0]
+
+    def _correlated_test(self, scope):
+        item, inner, on = self._related(scope, may_expand=len(self._aliases(scope)) == 1)
+        where = self.where(0, inner) or " WHERE TRUE"
+        if " AND " not in on and self.chance(0.3):
+            tested, selected = on.split(" = ")
+            return (
+                f"{tested} {self.rng.choice(['IN', 'IN', 'NOT IN'])} (SELECT {selected} FROM {item}{where})"
+            )
+        forms = ["EXISTS (SELECT 1 {})", "NOT EXISTS (SELECT 1 {})", "(SELECT count(*) {}) = 1"]
+        return self.rng.choice(forms).format(f"FROM {item}{where} AND {on}")
+
+
+def _alias(column):
+    return column.sql.partition(".")[0]
+
+
+def _selecting(outputs, clauses):
+    columns = ", ".join(f"{each.sql} AS c{n}" for n, each in enumerate(outputs))
+    return Query(f"SELECT {columns} FROM {clauses}", [each.kind for each in outputs])
