@@ -316,6 +316,7 @@ def submit_once(
 
 def _plan(origin: _Origin, n_literals: int = 0, options: tuple[Any, ...] = ()) -> _CachedPlan:
     prepared, constants = shared_plan(origin.dispatcher, origin.statement.template, origin.schema, n_literals)
+    prepared.check()
     return _CachedPlan(origin, prepared, constants, options, origin.handle_maker())
 
 
@@ -329,7 +330,11 @@ def shared_plan(
     if prepared is None:
         keys = tuple(map(constant_key, range(n_literals + len(constants))))
         prepared = Prepared(
-            without_constants(template, n_literals), schema, dispatcher.backend.request_bytes_max, keys
+            without_constants(template, n_literals),
+            schema,
+            dispatcher.backend.request_bytes_max,
+            keys,
+            is_lazy=True,
         )
         dispatcher.cache(key, prepared)
     return prepared, constants

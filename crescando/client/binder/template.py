@@ -239,7 +239,7 @@ class Prepared:
     """A template with its cached plans, one per combination of the values' Python types.
 
     `constants` are the keys of the placeholders that `normalize` substituted for literals. There is no lock,
-    because a race only binds the same plan twice.
+    because a race only binds the same plan twice. If it `is_lazy`, errors wait for `check` or a request.
     """
 
     def __init__(
@@ -248,6 +248,8 @@ class Prepared:
         schema: TableSchema,
         bytes_max: int = REQUEST_BYTES_MAX,
         constants: Sequence[str] = (),
+        *,
+        is_lazy: bool = False,
     ) -> None:
         if schema.view:
             raise StatementError(
@@ -266,10 +268,17 @@ class Prepared:
         self._assigns_key = _assigns_key(template, schema)
         self._plans: dict[tuple[type, ...], BoundPlan] = {}
         self._fast: dict[tuple[type, ...] | None, tuple[BoundPlan, FastFill]] = {}
-        if self._keys:
-            check_template(template, schema)
-        else:
+        self._is_checked = not self._keys
+        if not self._keys:
             self._plans[()] = bind_template(template, schema, {})
+        elif not is_lazy:
+            self.check()
+
+    def check(self) -> None:
+        """Raise the errors that do not depend on the values."""
+        if not self._is_checked:
+            check_template(self.template, self.schema)
+            self._is_checked = True
 
     def request(self, params: Params, constants: tuple[Value, ...] = (), is_exact: bool = False) -> Request:
         """Return the request for one set of values, or raise `StatementError`. See also `exact_shape`."""

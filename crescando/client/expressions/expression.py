@@ -483,11 +483,12 @@ _INFIX = {
     "%": "%",
 }
 _PREFIX = {"not": "~", "neg": "-"}
+_SYMBOLIC = {*_INFIX, *_PREFIX}
 
 
 def _parenthesized(expression: Expr) -> str:
     text = repr(expression)
-    return f"({text})" if isinstance(expression, Call) and expression.op in {**_INFIX, **_PREFIX} else text
+    return f"({text})" if isinstance(expression, Call) and expression.op in _SYMBOLIC else text
 
 
 def with_children(expression: Expr, convert: Callable[[Expr], Expr]) -> Expr:
@@ -508,9 +509,14 @@ def with_columns(expression: Expr, replace: Callable[[ColumnName], Expr]) -> Exp
 
 def references(expression: Expr) -> list[ColumnName]:
     """Return the column references of an expression, from left to right."""
-    if isinstance(expression, ColumnName):
-        return [expression]
-    return [column for each in expression.children() for column in references(each)]
+    found: list[ColumnName] = []
+    pending = [expression]
+    while pending:
+        if isinstance(node := pending.pop(), ColumnName):
+            found.append(node)
+        else:
+            pending += node.children()
+    return found[::-1]
 
 
 def conjuncts(predicate: Expr) -> Sequence[Expr]:

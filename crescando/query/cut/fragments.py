@@ -67,11 +67,12 @@ def read_of(context: PlanContext, query: plan.Query, typing: Typing) -> tuple[Re
     with suppress(UnmergeableError):
         select = Select(query, typing=typing)
         if select.names:
-            single = TableQuery(replace(context, is_exact=True), select)
+            single = TableQuery(replace(context, is_exact=True), select, is_lazy=True)
             single.bind(ParamValues(typing.values))
             return single, select
     template = JoinTemplate(JoinQuery(query, typing=typing))
-    template.bind(ParamValues(typing.values), dict.fromkeys(template.schemas, ASSUMED_ROWS))
+    bound, _, _ = template.bind(ParamValues(typing.values), dict.fromkeys(template.schemas, ASSUMED_ROWS))
+    bound.validate()
     return template, template.query
 
 

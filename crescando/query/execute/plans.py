@@ -134,9 +134,9 @@ class RequestPlan(SqlPlan):
         # Trees are large and rarely needed again, so a cached plan does not keep its own.
         return PlanContext(self._home, parsed_from(self._statement), catalog)
 
-    def bound(self, template: Template) -> Binding:
+    def bound(self, template: Template, *, is_lazy: bool = False) -> Binding:
         """Return the binding of a template on the plan's table."""
-        binding = Binding(self._home, template, self.schema)
+        binding = Binding(self._home, template, self.schema, is_lazy=is_lazy)
         # A write may contain the defaults of this version.
         binding.is_for_one_version = self.is_exact or (self.is_write and self.schema.has_rules)
         return binding
@@ -147,16 +147,23 @@ class RequestPlan(SqlPlan):
 
 
 class Binding:
-    """Makes the requests of a template. Templates that differ only in constants share their plans."""
+    """Makes the requests of a template. Templates that differ only in constants share their plans.
+
+    If it `is_lazy`, the first request reports the template's errors, which saves binding it twice.
+    """
 
     is_for_one_version = False
     """Whether every schema change makes the requests stale, even one that leaves their columns alone."""
 
-    def __init__(self, dispatcher: Dispatcher, template: Template, schema: TableSchema) -> None:
+    def __init__(
+        self, dispatcher: Dispatcher, template: Template, schema: TableSchema, *, is_lazy: bool = False
+    ) -> None:
         self.keys = template.keys()
         self._written = template, schema, dispatcher.backend.request_bytes_max
         try:
             self._prepared, self._constants = shared_plan(dispatcher, template, schema)
+            if not is_lazy:
+                self._prepared.check()
         except (StatementError, Uncacheable):
             self._prepared, self._constants = Prepared(*self._written), ()
 

@@ -93,10 +93,10 @@ def plan_query(context: PlanContext, query: Query, *, is_statement: bool) -> Sql
     evaluate_once(query)
     if context.dispatcher.execution == "auto":
         normalize(query)
-    return _as_read(context, query) or AnalyticPlan(context, query, is_statement=is_statement)
+    return _as_read(context, query, is_statement) or AnalyticPlan(context, query, is_statement=is_statement)
 
 
-def _as_read(context: PlanContext, query: Query) -> SqlPlan | None:
+def _as_read(context: PlanContext, query: Query, is_statement: bool) -> SqlPlan | None:
     if context.dispatcher.execution == "auto":
         with suppress(UnmergeableError):
             select = Select(query)
@@ -104,7 +104,7 @@ def _as_read(context: PlanContext, query: Query) -> SqlPlan | None:
                 return _ConstantQuery(context, select)
             if is_system_table(select.schema):
                 return _SystemQuery(context, select)
-            return TableQuery(context, select)
+            return TableQuery(context, select, is_lazy=is_statement)  # A part might never run.
     return None
 
 
@@ -291,7 +291,7 @@ class TableQuery(RequestPlan):
     _was_direct = False
     """Whether the latest execution completed at once, so that the next one probably needs no request."""
 
-    def __init__(self, context: PlanContext, select: Select) -> None:
+    def __init__(self, context: PlanContext, select: Select, *, is_lazy: bool = False) -> None:
         super().__init__(context)
         self.schema, self._bounds = select.schema, select.bounds
         self._names = select.query.column_names
@@ -311,7 +311,7 @@ class TableQuery(RequestPlan):
                 group_by=tuple((f"k{n}", each) for n, each in enumerate(groups.keys.values())),
             )
             is_fixed = is_fixed and not placeholders(groups.terms())
-        self._binding = self.bound(template)
+        self._binding = self.bound(template, is_lazy=is_lazy)
         # Replacing or dropping a view gives its tables a new version.
         self._binding.is_for_one_version |= select.view is not None
         # Usually all parameters belong to the request, and one function builds every result.

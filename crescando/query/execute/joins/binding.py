@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cached_property, partial
 from typing import Any
 
 from msgspec.structs import replace
@@ -29,6 +29,8 @@ from crescando.schema import ColumnDef, DataType, TableSchema
 
 _LIMIT = Placeholder("\0limit")
 
+_UNCHECKED_BYTES_MAX = 1 << 14
+"""A larger shape is validated before it is sent, because it may exceed the limits of a message."""
 
 ASSUMED_ROWS = 1 << 20
 """The size of every table, for decisions that precede the statistics."""
@@ -36,6 +38,11 @@ ASSUMED_ROWS = 1 << 20
 
 class _JoinBinder(Binder):
     """Binds the value of a scalar subquery as if it were a column."""
+
+    def __init__(self, schema: TableSchema, values: Mapping[int | str, Any]) -> None:
+        super().__init__(schema, values)
+        self._sides: dict[Key, tuple[Term, ...]] = {}
+        """Those of the keys without constants, which are the same at each use."""
 
     def _call(self, expression: Call) -> Any:
         if expression.op != SCALAR:
@@ -63,6 +70,15 @@ class _JoinBinder(Binder):
         bound = self.predicate(Call("=", key))
         return bound.args if isinstance(bound, Apply) and bound.op == "=" else ()
 
+    def is_lookup(self, key: Key) -> bool:
+        """Return whether an equality can be the key of a join. It adds no slots."""
+        if (sides := self._sides.get(key)) is None:
+            trial = _JoinBinder(self._schema, self._values)
+            sides = trial.sides(key)
+            if not trial.slots:
+                self._sides[key] = sides
+        return bool(sides) and can_be_keys(*(each.type for each in sides))
+
     def relation(self, branch: Branch) -> Relation:
         source = branch.table.source
         rows: Stored | Grouped
@@ -81,23 +97,33 @@ class _JoinBinder(Binder):
         )
 
     def _join(self, link: Link) -> Join:
-        pairs = list(map(self.sides, link.keys))
+        pairs = [self._sides.get(key) or self.sides(key) for key in link.keys]
         probes, keys = (tuple(pair[side] for pair in pairs) for side in (0, 1))
         return Join(link.kind, self.relation(link.branch), probes, keys, self.conjunction(link.conditions))
 
 
-@dataclass(frozen=True, slots=True, eq=False)
+@dataclass(frozen=True, eq=False)
 class BoundJoin:
     """A join for some sizes of its tables and some types of its parameters."""
 
     tree: Branch
-    plan: JoinPlan
+    shape: JoinShape
+    schemas: Mapping[int, TableSchema]
     slots: Sequence[Slot]
     _with_copies: dict[tuple[int, ...], JoinShape] = field(default_factory=dict)
 
+    @cached_property
+    def plan(self) -> JoinPlan:
+        """Its analysis, which raises `StatementError` if storage would refuse it."""
+        return JoinPlan(self.shape, self.schemas)
+
+    def validate(self) -> None:
+        """Raise the error of `plan`. A join that has a fallback can leave that to storage."""
+        _ = self.plan
+
     def with_copies(self, tables: tuple[int, ...]) -> JoinShape:
         """Return the shape for copies of some tables; it is kept, because shapes are cached by identity."""
-        return self._with_copies.setdefault(tables, replace(self.plan.shape, copies=tables))
+        return self._with_copies.setdefault(tables, replace(self.shape, copies=tables))
 
 
 class JoinTemplate:
@@ -179,14 +205,12 @@ class JoinTemplate:
         if (bound := self._bound.get(key)) is not None:
             with suppress(Rebind, TypeMismatchError):
                 return bound, fill(bound.slots, values), finish
-        binder = _JoinBinder(schema := self._columns(values), values)
-
-        def is_lookup(key: Key) -> bool:
-            sides = _JoinBinder(schema, values).sides(key)
-            return bool(sides) and can_be_keys(*(each.type for each in sides))
-
-        tree = TreeBuilder(magnitudes, is_lookup).branch(self.query.tables, self.query.conditions)
-        bound = BoundJoin(tree, JoinPlan(self._shape(binder, tree), self.schemas), binder.slots)
+        has_subqueries = any(isinstance(each.source, Body) for each in self.query.all_tables)
+        binder = _JoinBinder(self._columns(values) if has_subqueries else self._schema, values)
+        tree = TreeBuilder(magnitudes, binder.is_lookup).branch(self.query.tables, self.query.conditions)
+        bound = BoundJoin(tree, self._shape(binder, tree), self.schemas, binder.slots)
+        if len(bound.shape.encode()) > _UNCHECKED_BYTES_MAX:
+            bound.validate()
         if binder.is_reusable:
             self._bound = {**self._bound, key: bound} if len(self._bound) < PLANS_MAX else {}
         return bound, tuple(slot.stored for slot in binder.slots), finish

@@ -65,10 +65,12 @@ class Statistics:
 
     def remote_tables(self, bound: BoundJoin) -> set[int]:
         """Return the tables of a join that are expected to need copies."""
-        (reason, until_s), plan = self._refusal, bound.plan
+        reason, until_s = self._refusal
         if time.monotonic() >= until_s:
             return set()
-        return plan.placement.remote if reason == NOT_LOCAL else set(plan.schemas) - {plan.root.table}
+        return (
+            bound.plan.placement.remote if reason == NOT_LOCAL else set(bound.schemas) - {bound.shape.table}
+        )
 
 
 @dataclass(eq=False, slots=True)
@@ -157,13 +159,14 @@ class JoinRound:
         for each in self.statements:
             try:
                 bound, parameters, finish = each.template.bind(each.values, sizes)
+                self._statistics.remote_tables(bound)  # An invalid join must fail alone.
             except Exception as error:  # noqa: BLE001  # The waiter receives it.
                 each.outcome = each.outcome or error
                 continue
             if bound not in shapes:
-                shapes[bound] = by_encoding.setdefault(bound.plan.shape.encode(), bound)
+                shapes[bound] = by_encoding.setdefault(bound.shape.encode(), bound)
             # Python's equality would merge 0.0 and -0.0.
-            key = shapes[bound], encode_parameters(bound.plan.shape, parameters)
+            key = shapes[bound], encode_parameters(bound.shape, parameters)
             reads.setdefault(key, _Read(shapes[bound], parameters)).statements.append((each, finish))
         self._reads = list(reads.values())
 
@@ -172,12 +175,12 @@ class JoinRound:
         requests, bytes_max = [], self._reader.backend.request_bytes_max
         shapes: dict[BoundJoin, tuple[JoinShape, tuple[Any, ...]]] = {}
         for each in reads:
-            plan, sent = each.bound.plan, list[Any]()
+            schemas, sent = each.bound.schemas, list[Any]()
             if each.bound not in shapes:
-                shapes[each.bound] = plan.shape, ()
+                shapes[each.bound] = each.bound.shape, ()
                 if remote := tuple(sorted(self._statistics.remote_tables(each.bound))):
                     yield from self._reader.pin()
-                    wanted = {plan.schemas[table]: frozenset(plan.stored[table]) for table in remote}
+                    wanted = {schemas[table]: frozenset(each.bound.plan.stored[table]) for table in remote}
                     for copy in (yield from self._statistics.copies.current(self._reader, wanted)):
                         sent += copy.token, copy.data if resends or not copy.is_sent else None
                         copy.is_sent = True
@@ -185,7 +188,7 @@ class JoinRound:
                     shapes[each.bound] = each.bound.with_copies(remote), tokens
             shape, tokens = shapes[each.bound]
             parameters = *each.parameters, *(sent or tokens)
-            request = Request(shape, parameters, (FULL_RING,), schema=plan.schemas[shape.table])
+            request = Request(shape, parameters, (FULL_RING,), schema=schemas[shape.table])
             requests.append(request if are_short(parameters) else checked_size(request, bytes_max))
         return requests
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cache
 from itertools import chain
 
 from crescando.client.expressions.expression import Call, ColumnName, Expr, conjuncts, connect, identity_of
@@ -62,6 +63,7 @@ class TreeBuilder:
 
     def __init__(self, magnitudes: Mapping[int, int], is_lookup: Callable[[Key], bool]) -> None:
         self._magnitudes, self._is_lookup = magnitudes, is_lookup
+        self._tables_of = cache(tables_of)
 
     def branch(self, tables: Sequence[JoinTable], conditions: Sequence[Expr]) -> Branch:
         """Return the tree of one query level, or raise `UnshareableError` if no equality connects a table."""
@@ -83,12 +85,19 @@ class TreeBuilder:
         """Return the conditions that can look up the tables `own` by the tables `outer`, with their sides."""
         found: list[tuple[Expr, Key]] = []
         for each in conditions:
-            if isinstance(each, Call) and each.op == "=" and not placeholders([each]):
-                probe, key = sorted(each.args, key=lambda side: tables_of(side) <= own)
-                is_split = set() < tables_of(key) <= own and set() < tables_of(probe) <= outer
-                if is_split and self._is_lookup((probe, key)):
-                    found.append((each, (probe, key)))
+            if isinstance(each, Call) and each.op == "=":
+                for probe, key in (each.args, each.args[::-1]):
+                    is_split = set() < self._tables_of(key) <= own and set() < self._tables_of(probe) <= outer
+                    if is_split and not placeholders([each]) and self._is_lookup((probe, key)):
+                        found.append((each, (probe, key)))
         return found
+
+    def _taken(self, pool: list[Expr], numbers: set[int]) -> list[Expr]:
+        """Remove and return the conditions that read only some tables."""
+        taken = [each for each in pool if self._tables_of(each) <= numbers]
+        if taken:
+            pool[:] = [each for each in pool if not self._tables_of(each) <= numbers]
+        return taken
 
     def _parents(
         self, tables: Sequence[JoinTable], pool: Sequence[Expr]
@@ -112,7 +121,7 @@ class TreeBuilder:
                     continue
                 by_parent: dict[JoinTable, list[Key]] = {root: []} if self._size(table) < 0 else {}
                 for _, key in self._keys(pool, set(paths), table.numbers):
-                    by_parent.setdefault(above(tables_of(key[0])), []).append(key)
+                    by_parent.setdefault(above(self._tables_of(key[0])), []).append(key)
                 options += (((_is_unique(table, y), self._size(x)), table, x) for x, y in by_parent.items())
             if not options:
                 raise UnshareableError
@@ -133,7 +142,7 @@ class TreeBuilder:
         self, table: JoinTable, parents: Mapping[JoinTable, JoinTable | None], pool: list[Expr]
     ) -> Branch:
         """Return the branch of an inner-joined table, and remove the conditions that it takes from `pool`."""
-        branch = self._leaf(table, _taken(pool, table.numbers))
+        branch = self._leaf(table, self._taken(pool, table.numbers))
         for child in (each for each, parent in parents.items() if parent is table):
             if child.kind != "inner":
                 branch.links.append(self._outer_link(child, branch.numbers))
@@ -144,12 +153,12 @@ class TreeBuilder:
                 keys = self._keys(pool, branch.numbers, joined.numbers)
             pool[:] = [each for each in pool if all(each is not used for used, _ in keys)]
             branch.links.append(Link("inner", joined, [key for _, key in keys], []))
-        branch.conditions = _taken(pool, branch.numbers)
+        branch.conditions = self._taken(pool, branch.numbers)
         return branch
 
     def _outer_link(self, table: JoinTable, outer: set[int]) -> Link:
         conditions = list(table.conditions)
-        joined = self._leaf(table, _taken(conditions, table.numbers))
+        joined = self._leaf(table, self._taken(conditions, table.numbers))
         keys = self._keys(conditions, outer, table.numbers)
         rest = [each for each in conditions if all(each is not used for used, _ in keys)]
         link = Link(table.kind, joined, [key for _, key in keys], rest)
@@ -179,13 +188,6 @@ def _is_unique(table: JoinTable, keys: Sequence[Key]) -> bool:
     if isinstance(source, Body):
         return source.is_grouped and names >= source.keys.keys()
     return bool(source.primary_key) and names >= {f"{table.number}.{each}" for each in source.primary_key}
-
-
-def _taken(pool: list[Expr], numbers: set[int]) -> list[Expr]:
-    """Remove and return the conditions that read only some tables."""
-    taken = [each for each in pool if tables_of(each) <= numbers]
-    pool[:] = [each for each in pool if not tables_of(each) <= numbers]
-    return taken
 
 
 def _factored(condition: Expr, inner: set[int]) -> list[Expr]:
