@@ -5,6 +5,10 @@ from tests.query.composed.large.tables import TABLES, UNIQUE_CARD, definition
 _KEYED = [name for name, table in TABLES.items() if table.key]
 
 
+def _inserting(name, *rows):
+    return f"INSERT INTO {name} VALUES {', '.join(f'({each})' for each in rows)}"
+
+
 class Changes:
     def __init__(self, values):
         self._values, self._rng = values, values.rng
@@ -60,8 +64,8 @@ class Changes:
         if table.key and n_rows == 1:
             copied = ", ".join(f"{each} = excluded.{each}" for each in table.columns if each not in table.key)
             action = f"({', '.join(table.key)}) DO UPDATE SET {copied}"
-        rows = ", ".join(self._values.row(name, self._values.position()) for _ in range(n_rows))
-        return [f"INSERT INTO {name} VALUES {rows} ON CONFLICT {action}"]
+        rows = (self._values.row(name, self._values.position()) for _ in range(n_rows))
+        return [f"{_inserting(name, *rows)} ON CONFLICT {action}"]
 
     def _change_key(self):
         """Give a row the key of another, so that the references to that one get a new partner."""
@@ -78,7 +82,7 @@ class Changes:
         column = TABLES[name].key[0]
         return [
             f"DELETE FROM {name} WHERE {column} = {self._values.at(name, column, position)}",
-            f"INSERT INTO {name} VALUES {self._values.row(name, position)}",
+            _inserting(name, self._values.row(name, position)),
         ]
 
     def _place_order(self):
@@ -86,7 +90,7 @@ class Changes:
         given = {"ord": self._next_order, "line": 0, "amount": self._value("orders", "amount")}
         position = self._next_order / self._values.sizes["orders"]
         return [
-            f"INSERT INTO {name} VALUES {self._values.row(name, position, **given)}"
+            _inserting(name, self._values.row(name, position, **given))
             for name in ("orders", "items", "events")
         ]
 
@@ -109,17 +113,16 @@ class Changes:
 
     def schema_change(self):
         """Return DDL that leaves the names and order of the columns as they are."""
-        large, small = (
-            self._rng.choice(["accounts", "orders", "items"]),
-            self._rng.choice(["regions", "products"]),
-        )
+        large = self._rng.choice(["accounts", "orders", "items"])
+        small = self._rng.choice(["regions", "products"])
+        refill = _inserting(small, *self._values.rows(small))
         forms = [
             [f"ALTER TABLE {large} DROP COLUMN k", f"ALTER TABLE {large} ADD COLUMN k int DEFAULT 2"],
             [f"ALTER TABLE {large} ALTER COLUMN k TYPE bigint USING k + 1"],
             ["ALTER TABLE events ALTER COLUMN ord TYPE bigint"],
             ["ALTER TABLE accounts DROP CONSTRAINT one_card"],
             [UNIQUE_CARD],
-            [f"TRUNCATE {small}", *self._values.inserts(small)],
-            [f"DROP TABLE {small}", definition(small), *self._values.inserts(small)],
+            [f"TRUNCATE {small}", refill],
+            [f"DROP TABLE {small}", definition(small), refill],
         ]
         return self._rng.choice(forms)

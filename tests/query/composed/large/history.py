@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 import crescando
 from crescando import warming
+from crescando.files import load_file
 from crescando.spec import ClusterSpec
 from tests.engine.compiled import using
 from tests.query.composed.comparison import Outcome, attempt, canonical_rows
@@ -84,21 +85,28 @@ class History(ExitStack):
         self._path = Path(self.enter_context(TemporaryDirectory())) / "store"
         self._open()
         self._postgres.execute(f"DROP SCHEMA public CASCADE; CREATE SCHEMA public; {self._zone}")
-        for sql in self._setup():
-            self._postgres.execute(sql)
-            self._store.sql(sql)
+        self._define(*USER_TYPES, *map(tables.definition, tables.TABLES))
+        for name in tables.TABLES:
+            self._fill(name)
+        self._define(tables.UNIQUE_CARD)
+        if self._seed % 2:
+            self._define(*tables.FOREIGN_KEYS)
         for each in tables.REFERENCES:
             self._postgres.execute(f"CREATE INDEX ON {each.child} ({', '.join(each.columns)})")
         self._postgres.execute("ANALYZE " + ", ".join(tables.TABLES))
 
-    def _setup(self):
-        yield from USER_TYPES
-        for name in tables.TABLES:
-            yield tables.definition(name)
-            yield from self._values.inserts(name)
-        yield tables.UNIQUE_CARD
-        if self._seed % 2:
-            yield from tables.FOREIGN_KEYS
+    def _define(self, *statements):
+        for sql in statements:
+            self._postgres.execute(sql)
+            self._store.sql(sql)
+
+    def _fill(self, name):
+        file = self._path.with_name("rows.csv")
+        file.write_text("\n".join([",".join(tables.TABLES[name].columns), *self._values.rows(name)]))
+        options = "FORMAT csv, HEADER, QUOTE '''', NULL 'NULL'"
+        with self._postgres.cursor().copy(f"COPY {name} FROM STDIN ({options})") as copy:
+            copy.write(file.read_bytes())
+        load_file(self._store, file, name, delimiter=",", quote="'", null="NULL", header=True)
 
     def _open(self):
         spec = ClusterSpec(storages=self._n_storages, replication=self._replication, scan_threads=2)

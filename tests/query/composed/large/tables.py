@@ -76,7 +76,6 @@ FOREIGN_KEYS = [
 """The other references can always dangle."""
 
 _START, _HISTORY = datetime.fromisoformat("2023-01-01"), timedelta(days=730)
-_INSERT_ROWS = 50_000
 
 
 def definition(name):
@@ -128,7 +127,7 @@ class Values:
         return self.rng.choice(words.VALUES[words.DECLARED.get(kind, kind)])
 
     def row(self, name, position, **given):
-        """Return a row of VALUES. One row in 500 is late, and references are skewed."""
+        """Return the literals of a row. One row in 500 is late, and references are skewed."""
         table, random, values = TABLES[name], self.rng.random, []
         lateness = random() / 4 if random() < 0.002 else 0
         for column in table.columns:
@@ -141,12 +140,9 @@ class Values:
             else:
                 own = position - lateness if column in table.ordered else random() ** 2
                 values.append(self.at(name, column, own))
-        return f"({', '.join(values)})"
+        return ",".join(values)
 
-    def inserts(self, name):
-        """Yield the statements that fill a table."""
+    def rows(self, name):
+        """Return the initial rows of a table."""
         size = self.sizes[name]
-        for start in range(0, size, _INSERT_ROWS):
-            numbers = range(start, min(start + _INSERT_ROWS, size))
-            rows = (self.row(name, (n + 0.5) / size, line=n % 2) for n in numbers)
-            yield f"INSERT INTO {name} VALUES {', '.join(rows)}"
+        return [self.row(name, (n + 0.5) / size, line=n % 2) for n in range(size)]
