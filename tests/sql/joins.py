@@ -13,7 +13,7 @@ from unittest.mock import Mock, patch
 
 import crescando
 from crescando.engine.scan.joins import execution, holding, index
-from crescando.engine.scan.match import extents, query_sets, sampling
+from crescando.engine.scan.match import query_sets, sampling
 from crescando.engine.scan.pipeline import operands, rows, stages, tables, totals
 from crescando.errors import CrescandoError
 from crescando.query.execute.joins import scheduler
@@ -189,7 +189,7 @@ SMALL_LIMITS = [
     (stages, "CHUNK_ROWS", 64),
     (tables, "ENTRIES_MIN", 1),
     (totals, "DENSE_MAX", 0),
-    (extents, "ROWS_MIN", 0),
+    (sampling, "ZONED_ROWS_MIN", 0),
     (sampling, "CLUSTERING_MIN", 0),
     (query_sets, "ROWS_MIN", 1),
 ]

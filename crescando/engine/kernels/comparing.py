@@ -4,6 +4,8 @@
 instruction is a row ``(column, low, high, kind)``: an index into the list of columns, a closed interval of
 order keys (see `columns.sort_keys`), and one of the kinds below. Each test narrows the rows that the previous
 ones left; a *union* is an OR of such sequences. A test whose column is None is skipped.
+
+With `zones`, the compiled versions omit each test that the ends of a zone decide.
 """
 
 from __future__ import annotations
@@ -16,6 +18,7 @@ from numpy.typing import NDArray
 
 from crescando.engine.kernels.base import I64, U64, Mask, kernel
 from crescando.engine.kernels.packing import take_bits, widen_bytes
+from crescando.engine.kernels.zones import BlockZones
 
 COMPARE, INSIDE, OUTSIDE, HAS_BIT, IS_NULL, NOT_NULL, OR_BEGIN, OR_NEXT, OR_END = range(9)
 """`COMPARE` keeps the rows within the interval that are not NULL, and may not occur inside a union.
@@ -45,7 +48,13 @@ _DENSE = 256
 
 @kernel
 def sweep(
-    columns: Columns, n_rows: int, starts: I64, table: I64, operations: I64, n_pairs: int
+    columns: Columns,
+    n_rows: int,
+    starts: I64,
+    table: I64,
+    operations: I64,
+    n_pairs: int,
+    zones: BlockZones | None = None,
 ) -> Iterator[tuple[I64, I64]]:
     """Yield the matching rows and operations, in chunks of roughly `n_pairs` pairs or fewer.
 
@@ -67,7 +76,13 @@ def sweep(
 
 @kernel
 def select(
-    columns: Columns, n_rows: int, starts: I64, table: I64, operations: I64, among: U64 | None
+    columns: Columns,
+    n_rows: int,
+    starts: I64,
+    table: I64,
+    operations: I64,
+    among: U64 | None,
+    zones: BlockZones | None = None,
 ) -> tuple[U64, I64]:
     """Return a bitmap of the matching rows for each operation, and their numbers.
 

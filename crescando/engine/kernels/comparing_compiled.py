@@ -7,6 +7,7 @@ wrappers keep the arrays alive, and no load reaches beyond the requested rows.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from itertools import zip_longest
 from typing import Any
 
 import numpy as np
@@ -28,12 +29,16 @@ from crescando.engine.kernels.comparing import (
     OUTSIDE,
     Columns,
 )
+from crescando.engine.kernels.jit import inlined
 from crescando.engine.kernels.simd import count_bits
+from crescando.engine.kernels.zones import BlockZones
+from crescando.engine.kernels.zones_compiled import may_overlap
 
 _CHUNK = 64 * 64
 """Rows that all operations test before the next ones are loaded, so that they stay in the cache."""
 
-_ADDRESS, _WIDTH, _MINIMUM, _BASE, _SCALE, _VALID, _FIRST = range(7)
+_N_FIELDS = 10
+_ADDRESS, _WIDTH, _MINIMUM, _BASE, _SCALE, _VALID, _FIRST, _ENDS, _N_ZONES, _N_ENDS = range(_N_FIELDS)
 """The fields of a column descriptor. `_MINIMUM` is the smallest representable number."""
 
 _NONE, _SOME, _EVERY = range(3)
@@ -43,6 +48,7 @@ _OPTIONS: dict[str, Any] = {"cache": True, "nogil": True, "error_model": "numpy"
 _intrinsic: Callable[[Any], Any] = intrinsic
 _ONE, _ALL = np.uint64(1), ~np.uint64(0)
 _NO_BITMAPS: U64 = np.zeros((0, 0), np.uint64)
+_NO_ZONES = BlockZones((), 0, 0)
 _INDEX, _WORD = ir.IntType(32), ir.IntType(64)
 
 
@@ -253,6 +259,13 @@ def _filter(
 def _filter_nulls(valid: int, first: int, last: int, keeps_nulls: bool, words: int, live: Any) -> Any:
     """Keep the NULL rows of a chunk, or the others; `words` is an address. See `_filter`."""
     kept, flip = np.uint64(0), _ALL if keeps_nulls else np.uint64(0)
+    if count_bits(live) > 8 and first & 7 == 0 and last >= _CHUNK - 64:
+        for at in range(0, _CHUNK // 8, 8):
+            _store(
+                words + at,
+                np.uint64(_load8(words + at)) & (np.uint64(_load8(valid + (first >> 3) + at)) ^ flip),
+            )
+        return ~_test8(words, 0, 0)
     while live:
         j = _lowest_bit(live)
         offset: Any = np.int64(j)
@@ -272,9 +285,20 @@ def _filter_nulls(valid: int, first: int, last: int, keeps_nulls: bool, words: i
     return kept
 
 
+@inlined
+def _zone_verdict(ends: int, n_ends: int, first: int, last: int, low: int, high: int) -> Any:
+    """Return which keys of the zones from `first` to `last` lie in an interval; `ends` is an address."""
+    are_inside, overlaps = True, False
+    for zone in range(first, last + 1):
+        address = ends + 8 * n_ends * zone
+        are_inside = are_inside and low <= _load8(address) and _load8(address + 8 * n_ends - 8) <= high
+        overlaps = overlaps or are_inside or may_overlap(address, n_ends, low, high)
+    return _EVERY if are_inside else _SOME if overlaps else _NONE
+
+
 @njit(
     "UniTuple(int64, 2)(int64[:, ::1], int64, int64[::1], int64[:, ::1], int64[::1], int64, int64[:, ::1],"
-    " uint64[:, ::1], uint64[:, ::1])",
+    " uint64[:, ::1], uint64[:, ::1], int64, int64)",
     **_OPTIONS,
 )
 def _sweep(
@@ -287,12 +311,16 @@ def _sweep(
     pairs: I64,
     among: U64,
     bitmaps: U64,
+    first_row: int,
+    zone_rows: int,
 ) -> tuple[int, int]:
     """Fill `pairs`; return their number, and the cursor to resume from or -1.
 
-    If `bitmaps` has rows, fill these instead, and add their populations to ``pairs[0]``.
+    If `bitmaps` has rows, fill these instead, and add their populations to ``pairs[0]``. `zone_rows` is 0
+    if no column has zones.
     """
-    tests = np.empty((table.shape[0], 3), np.int64)
+    # For each instruction, the results of `_encode`, and the verdict on the current chunk.
+    tests = np.empty((table.shape[0], 4), np.int64)
     for operation in operations:
         for at in range(starts[operation], starts[operation + 1]):
             c, kind = table[at, 0], table[at, 3]
@@ -306,6 +334,7 @@ def _sweep(
                     columns[c, _BASE],
                     columns[c, _SCALE],
                 )
+                tests[at, 3] = tests[at, 0]
     words = np.empty(64, np.uint64)
     # For each open union: the rows that entered it, and those that its finished branches kept.
     unions = np.empty((DEPTH_MAX, 128), np.uint64)
@@ -316,10 +345,34 @@ def _sweep(
         # The last word overlaps its predecessor rather than reading past the end.
         last = n_rows - 64 - start
         overlap = np.uint64(max(64 * (n_words - 1) - last, 0))
+        first_zone = (first_row + start) // max(zone_rows, 1)
+        last_zone = (first_row + min(start + _CHUNK, n_rows) - 1) // max(zone_rows, 1)
         for position in range(resume, operations.size):
             if bitmaps.shape[0] == 0 and n_pairs + _CHUNK > pairs.shape[1]:
                 return n_pairs, start // _CHUNK * operations.size + position
             operation, live, depth = operations[position], _ALL >> np.uint64(64 - n_words), 0
+            for at in range(starts[operation], starts[operation + 1] if zone_rows else 0):
+                c, kind = table[at, 0], table[at, 3]
+                depth += (kind == OR_BEGIN) - (kind == OR_END)
+                if kind < HAS_BIT and columns[c, _N_ZONES]:
+                    verdict = tests[at, 0]
+                    if verdict == _SOME and last_zone < columns[c, _N_ZONES]:
+                        verdict = _zone_verdict(
+                            columns[c, _ENDS],
+                            columns[c, _N_ENDS],
+                            first_zone,
+                            last_zone,
+                            table[at, 1],
+                            table[at, 2],
+                        )
+                        verdict = _EVERY - verdict if kind == OUTSIDE else verdict
+                    tests[at, 3] = verdict
+                    if verdict == _NONE and depth == 0:
+                        live = np.uint64(0)
+            if live == 0:
+                for i in range(n_words if bitmaps.shape[0] else 0):
+                    bitmaps[np.uint64(position), np.uint64(start // 64 + i)] = 0
+                continue
             for i in range(64):
                 words[i] = _ALL if i < n_words else np.uint64(0)
             if among.shape[0]:
@@ -348,7 +401,7 @@ def _sweep(
                 if width == 0 or live == 0:
                     continue
                 address += start * width
-                verdict, low, span = tests[at, 0], tests[at, 1], tests[at, 2]
+                verdict, low, span = tests[at, 3], tests[at, 1], tests[at, 2]
                 if kind in (IS_NULL, NOT_NULL):
                     verdict = _NONE if kind == IS_NULL and columns[c, _VALID] == 0 else _EVERY
                     if columns[c, _VALID]:
@@ -413,31 +466,49 @@ def _sweep(
     return n_pairs, -1
 
 
-def _describe(columns: Columns) -> I64:
-    descriptors = []
-    for column in columns:
+def _describe(columns: Columns, zones: BlockZones) -> I64:
+    fields: list[int] = []
+    for column, ends in zip_longest(columns, zones.ends):
         if column is None:
-            descriptors.append((0, 0, 0, 0, 0, 0, 0))
+            fields += [0] * _N_FIELDS
             continue
         numbers, base, scale, valid, first = column
         width = numbers.itemsize if numbers.ndim == 1 else 3
         minimum = 0 if width == 1 and numbers.dtype.kind == "u" else -1 << 8 * width - 1
         nulls = 0 if valid is None else valid.ctypes.data
-        descriptors.append((numbers.ctypes.data + first * width, width, minimum, base, scale, nulls, first))
-    return np.array(descriptors, np.int64).reshape(-1, 7)
+        fields += numbers.ctypes.data + first * width, width, minimum, base, scale, nulls, first
+        fields += (0, 0, 0) if ends is None else (ends.ctypes.data, *ends.shape)
+    return np.array(fields, np.int64).reshape(-1, _N_FIELDS)
 
 
 def sweep(
-    columns: Columns, n_rows: int, starts: I64, table: I64, operations: I64, n_pairs: int
+    columns: Columns,
+    n_rows: int,
+    starts: I64,
+    table: I64,
+    operations: I64,
+    n_pairs: int,
+    zones: BlockZones | None = None,
 ) -> Iterator[tuple[I64, I64]]:
     """Yield the matching pairs; see `comparing.sweep`."""
-    described, cursor = _describe(columns), 0 if len(operations) else -1
+    zones = zones or _NO_ZONES
+    described, cursor = _describe(columns, zones), 0 if len(operations) else -1
     # Most sweeps find little, and a large buffer would need fresh pages each time.
     capacity = min(2_048 + 64 * len(operations), n_pairs)
     while cursor >= 0:
         pairs = np.empty((2, capacity + _CHUNK), np.int64)
         n, cursor = _sweep(
-            described, n_rows, starts, table, operations, cursor, pairs, _NO_BITMAPS, _NO_BITMAPS
+            described,
+            n_rows,
+            starts,
+            table,
+            operations,
+            cursor,
+            pairs,
+            _NO_BITMAPS,
+            _NO_BITMAPS,
+            zones.first_row,
+            zones.zone_rows,
         )
         if n:
             found = pairs[:, :n] if cursor >= 0 else pairs[:, :n].copy()
@@ -446,19 +517,38 @@ def sweep(
 
 
 def select(
-    columns: Columns, n_rows: int, starts: I64, table: I64, operations: I64, among: U64 | None
+    columns: Columns,
+    n_rows: int,
+    starts: I64,
+    table: I64,
+    operations: I64,
+    among: U64 | None,
+    zones: BlockZones | None = None,
 ) -> tuple[U64, I64]:
     """Return the bitmaps of the matching rows, and their numbers; see `comparing.select`."""
     bitmaps = np.empty((len(operations), -(-n_rows // 64)), np.uint64)
     counts = np.zeros((1, len(operations)), np.int64)
     if len(operations):
         among = _NO_BITMAPS if among is None else among
-        _sweep(_describe(columns), n_rows, starts, table, operations, 0, counts, among, bitmaps)
+        zones = zones or _NO_ZONES
+        _sweep(
+            _describe(columns, zones),
+            n_rows,
+            starts,
+            table,
+            operations,
+            0,
+            counts,
+            among,
+            bitmaps,
+            zones.first_row,
+            zones.zone_rows,
+        )
     return bitmaps, counts[0]
 
 
 def verify(columns: Columns, starts: I64, table: I64, rows: I64, operations: I64) -> tuple[I64, I64]:
     """Return the matching pairs; see `comparing.verify`."""
     rows, operations = rows.copy(), operations.copy()
-    n = _verify(_describe(columns), starts, table, rows, operations)
+    n = _verify(_describe(columns, _NO_ZONES), starts, table, rows, operations)
     return rows[:n].copy(), operations[:n].copy()

@@ -149,8 +149,8 @@ class Cycle:
 
     def _divide(self, block_rows: int, workers: Workers) -> list[list[Block]]:
         """Return the blocks of each scan task."""
-        runs, n_tasks = self._extents.runs(), 1
-        self.n_scanned = sum([each.n_rows for each in runs])
+        runs, n_tasks = self._extents.runs(block_rows), 1
+        self.n_scanned = self._extents.n_rows
         if workers.width > 1:
             probe_cost = self._matcher.probe_cost + (0 if self._slots is None else self._slots.probe_cost)
             n_tasks = min(workers.width, max(int(self.n_scanned * probe_cost) // TASK_COST_MIN, 1))

@@ -267,8 +267,15 @@ class Segment(SegmentData):
 
     def bounds(self, column_id: int) -> I64:
         """Return the least and the greatest key of a column in each zone."""
+        return self.ends(column_id).T
+
+    def ends(self, column_id: int, *, with_strays: bool = False) -> I64:
+        """Return the ends of each zone. `with_strays` omits a partial zone, which every insert changes."""
+        depth, n_rows = 1, self.n_rows
+        if with_strays:
+            depth, n_rows = zones.STRAYS_MAX, n_rows - n_rows % zones.ZONE_ROWS
         version, valid = self.versions.get(column_id, 0), self.valid.get(column_id)
-        return self.zones.bounds(column_id, version, self.data[column_id], valid, self.n_rows)
+        return self.zones.ends(column_id, depth, version, self.data[column_id], valid, n_rows)
 
     def note_update(self, column_ids: Iterable[int], rows: I64 | int) -> None:
         """Record that rows in use are overwritten; every writer of the arrays must call this."""

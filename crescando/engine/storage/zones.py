@@ -1,8 +1,8 @@
-"""The least and the greatest key of each *zone*, a run of `ZONE_ROWS` rows of a segment.
+"""The least and the greatest keys of each *zone*, a run of `ZONE_ROWS` rows of a segment.
 
-A scan computes the bounds of a column when it first needs them, and leaves them for later ones. An update
-only records its zone and its *version*, the count of the column's updates. A scan of any version, in any
-thread, therefore knows which bounds to compute again. Bounds ignore NULL, but not tombstones.
+A scan computes these *ends* (`kernels.zones`) of a column when it first needs them, and leaves them for later
+ones. An update only records its zone and its *version*, the count of the column's updates. A scan of any
+version, in any thread, therefore knows which zones to read again. Ends ignore NULL, but not tombstones.
 
 A segment and its snapshots share a `Zones` for as long as no row moves and no code changes.
 """
@@ -15,9 +15,12 @@ from typing import NamedTuple
 import numpy as np
 
 from crescando.engine.columns.encoded import BitColumn, ColumnData
-from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN, order_keys
+from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN, Mask, order_keys
 
 ZONE_ROWS = 1 << 12
+
+STRAYS_MAX = 128
+"""The depth of the ends in a column with stray rows. A zone tolerates fewer than this many on each side."""
 
 _DECODED_ZONES = 16
 """Zones that are decoded at a time, which keeps them in the cache."""
@@ -26,23 +29,21 @@ _DECODED_ZONES = 16
 class _Computed(NamedTuple):
     version: int
     n_rows: int
-    bounds: I64
-
-
-_NOTHING = _Computed(0, 0, np.zeros((2, 0), np.int64))
+    ends: I64
 
 
 class Zones:
     """The known bounds of a segment's columns, and the last update of each zone."""
 
     def __init__(self) -> None:
-        self._computed: dict[int, _Computed] = {}
+        self._computed: dict[tuple[int, int], _Computed] = {}
+        """By column and depth."""
         self._updated: dict[int, dict[int, int]] = {}
 
     @property
     def n_bytes(self) -> int:
         """The memory of the bounds."""
-        return sum([each.bounds.nbytes for each in list(self._computed.values())])
+        return sum([each.ends.nbytes for each in list(self._computed.values())])
 
     def drop_bounds(self) -> None:
         """Free the bounds until a scan needs them again."""
@@ -54,27 +55,60 @@ class Zones:
         for zone in zones:
             updated[zone] = version
 
-    def bounds(
-        self, column: int, version: int, data: ColumnData, valid: BitColumn | None, n_rows: int
+    def tracks_strays(self, column: int) -> bool:
+        """Return whether a scan has asked for the ends of depth `STRAYS_MAX`."""
+        return (column, STRAYS_MAX) in self._computed
+
+    def ends(
+        self, column: int, depth: int, version: int, data: ColumnData, valid: BitColumn | None, n_rows: int
     ) -> I64:
-        """Return the lows and the highs of one version. A zone of NULLs has a low above its high."""
-        known, n_zones = self._computed.get(column, _NOTHING), -(-n_rows // ZONE_ROWS)
+        """Return a row of ends for each zone of one version."""
+        known, n_zones = self._computed.get((column, depth)), -(-n_rows // ZONE_ROWS)
+        if known is None:
+            known = _Computed(version, 0, np.zeros((0, 2 * depth), np.int64))
         if known.version == version and known.n_rows >= n_rows:
-            return known.bounds[:, :n_zones]
+            return known.ends[:n_zones]
         n_known = n_zones if known.n_rows >= n_rows else known.n_rows // ZONE_ROWS
-        runs = [(at, min(at + _DECODED_ZONES, n_zones)) for at in range(n_known, n_zones, _DECODED_ZONES)]
+        stale: list[int] = []
         if known.version != version:
             common, updated = min(known.version, version), self._updated[column].copy()
-            runs += [(zone, zone + 1) for zone, last in updated.items() if last > common and zone < n_known]
-        found = np.empty((2, n_zones), np.int64)
-        found[:, :n_known] = known.bounds[:, :n_known]
-        for first, end in runs:
+            stale = sorted([zone for zone, last in updated.items() if last > common and zone < n_known])
+        found = np.empty((n_zones, 2 * depth), np.int64)
+        found[:n_known] = known.ends[:n_known]
+        for first, end in _runs([*stale, *range(n_known, n_zones)]):
             rows = slice(first * ZONE_ROWS, min(end * ZONE_ROWS, n_rows))
-            lows = highs = order_keys(data[rows])
-            if valid is not None and not (is_valid := valid[rows]).all():
-                lows, highs = np.where(is_valid, lows, KEY_MAX), np.where(is_valid, highs, KEY_MIN)
-            starts = np.arange(0, len(lows), ZONE_ROWS)
-            found[:, first:end] = np.minimum.reduceat(lows, starts), np.maximum.reduceat(highs, starts)
+            fill = _fill_bounds if depth == 1 else _fill_ends
+            fill(found[first:end], order_keys(data[rows]), None if valid is None else valid[rows])
         if version >= known.version and n_rows >= known.n_rows:
-            self._computed[column] = _Computed(version, n_rows, found)
+            self._computed[column, depth] = _Computed(version, n_rows, found)
         return found
+
+
+def _runs(zones: Iterable[int]) -> list[tuple[int, int]]:
+    """Group ascending zones into short runs, each given by its first zone and the one after its last."""
+    runs: list[tuple[int, int]] = []
+    for zone in zones:
+        is_adjacent = runs and runs[-1][1] == zone and zone - runs[-1][0] < _DECODED_ZONES
+        runs.append((runs.pop()[0] if is_adjacent else zone, zone + 1))
+    return runs
+
+
+def _fill_bounds(bounds: I64, keys: I64, valid: Mask | None) -> None:
+    """Compute ends of depth 1. A zone of NULLs gets a low above its high."""
+    lows = highs = keys
+    if valid is not None and np.count_nonzero(valid) < len(valid):
+        lows, highs = np.where(valid, keys, KEY_MAX), np.where(valid, keys, KEY_MIN)
+    starts = np.arange(0, len(keys), ZONE_ROWS)
+    bounds[:, 0], bounds[:, 1] = np.minimum.reduceat(lows, starts), np.maximum.reduceat(highs, starts)
+
+
+def _fill_ends(ends: I64, keys: I64, valid: Mask | None) -> None:
+    """Compute the ends of full zones. A zone with few keys repeats some."""
+    last = np.full((len(ends), 1), ZONE_ROWS - 1)
+    if valid is not None:
+        keys = np.where(valid, keys, KEY_MAX)
+        last = np.count_nonzero(valid.reshape(-1, ZONE_ROWS), axis=1, keepdims=True) - 1
+    ranks = np.arange(ends.shape[1] // 2)
+    least = np.minimum(ranks, last)
+    greatest = np.maximum(last - ranks[::-1], least[:, -1:])
+    ends[:] = np.take_along_axis(np.sort(keys.reshape(-1, ZONE_ROWS)), np.hstack((least, greatest)), axis=1)

@@ -23,6 +23,7 @@ from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.frame import RowSource, gather
 from crescando.engine.expressions.values import Value
 from crescando.engine.kernels.comparing import Encoded, select, sweep, verify
+from crescando.engine.kernels.zones import BlockZones
 from crescando.engine.plan import ColumnPath
 from crescando.engine.scan.match.bitmaps import Bitmaps, packed, slices
 from crescando.engine.scan.match.group import ShapeGroup
@@ -64,7 +65,7 @@ class ComparisonTable:
     def __init__(
         self, table: ScanTable, groups: Sequence[ShapeGroup], n_operations: int, sample: TableSample
     ) -> None:
-        self._table = table
+        self._table, self._sample = table, sample
         by_form: dict[object, list[tuple[ColumnPath, ShapeGroup]]] = {}
         for group in groups:
             for access in group.plan.comparisons:
@@ -136,8 +137,15 @@ class ComparisonTable:
             column_id = self._accesses[slot].column
             columns[slot] = encoded(source, column_id) or decoded(source, column_id)
         kernel, among = kernels.selected(select), None if visible is None else packed(visible)
+        zones = self._zones(source, columns)
         for subset in slices(self._operations[wanted[self._operations]]):
-            yield Bitmaps(subset, *kernel(columns, source.n_rows, self._starts, self._entries, subset, among))
+            yield Bitmaps(
+                subset, *kernel(columns, source.n_rows, self._starts, self._entries, subset, among, zones)
+            )
+
+    def _zones(self, source: RowSource, columns: Sequence[Encoded | None]) -> BlockZones | None:
+        loaded = zip(self._accesses, columns, strict=True)
+        return self._sample.zones_of(source, [None if each is None else x.column for x, each in loaded])
 
     def match(self, source: RowSource, wanted: Mask | None) -> Iterator[Pairs]:
         """Yield the pairs of rows, including tombstones, and wanted operations whose comparisons hold."""
@@ -163,8 +171,8 @@ class ComparisonTable:
         for slot in [slot for slot in skipped if slot in leading]:
             columns[slot] = decoded(source, self._accesses[slot].column)
             skipped.remove(slot)
-        table = self._starts, self._entries
-        for pairs in kernels.selected(sweep)(columns, source.n_rows, *table, operations, CHUNK_PAIRS):
+        table, zones = (self._starts, self._entries), self._zones(source, columns)
+        for pairs in kernels.selected(sweep)(columns, source.n_rows, *table, operations, CHUNK_PAIRS, zones):
             yield self._test_skipped(source, skipped, *pairs)
 
     def _is_worth_probing(self, source: RowSource, slot: int, n_operations: int) -> bool:

@@ -8,28 +8,30 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from functools import cached_property
-from itertools import accumulate
 from typing import Any
 
 import numpy as np
 
+from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN, Mask
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.values import both_valid
-from crescando.engine.plan import ShapePlan
+from crescando.engine.kernels.zones import exclude_zones
+from crescando.engine.plan import ColumnPath, ShapePlan
 from crescando.engine.scan.match.comparisons import intervals
 from crescando.engine.scan.match.group import ShapeGroup, index_groups
 from crescando.engine.scan.match.join import bounds_of
+from crescando.engine.scan.match.matcher import WIDE_BLOCK_ROWS
 from crescando.engine.scan.match.sampling import TableSample
 from crescando.engine.storage import zones
 from crescando.engine.storage.segment import Block, Segment
 from crescando.engine.storage.table import ScanTable
 
-ROWS_MIN = 1 << 16
-"""Scanning a smaller table costs less than selecting its zones."""
+GAP_ROWS = 1 << 19
+"""Passing over this many unwanted rows, or half a block if that is less, beats starting another block."""
 
-GAP_ROWS = 1 << 15
-"""Scanning up to this many unwanted rows costs less than starting another block."""
+STRADDLING_MAX = 48
+"""If more zones than this straddle each interval on average, stray rows are presumably the cause."""
 
 TESTS_MAX = 1 << 22
 """The most pairs of a zone and a constant that are compared for one column."""
@@ -39,75 +41,109 @@ class ZoneMap:
     """The zones of a table that does not change meanwhile."""
 
     def __init__(self, table: ScanTable, sample: TableSample) -> None:
-        self.table, self._sample = table, sample
+        self.table, self.sample = table, sample
         self._bounds: dict[int, I64] = {}
-
-    @cached_property
-    def _zones(self) -> dict[Segment, slice]:
-        segments = [each for each in self.table.all_segments() if each.n_rows]
-        starts = [0, *accumulate(-(-each.n_rows // zones.ZONE_ROWS) for each in segments)]
-        return dict(zip(segments, map(slice, starts, starts[1:]), strict=True))
+        self._zones: dict[Segment, slice] = {}
+        self.n_stored = n_zones = 0
+        for segments in table.segments:
+            for segment in segments:
+                if n_rows := segment.n_rows:
+                    own = self._zones[segment] = slice(n_zones, n_zones - (-n_rows // zones.ZONE_ROWS))
+                    self.n_stored, n_zones = self.n_stored + n_rows, own.stop
 
     def bounds(self, column: int) -> I64:
         """Return the lows and the highs of a column."""
         if column not in self._bounds:
-            parts = [each.bounds(column) for each in self._zones] or [np.zeros((2, 0), np.int64)]
-            self._bounds[column] = np.concatenate(parts, axis=1)
+            parts = [each.ends(column) for each in self._zones] or [np.zeros((0, 2), np.int64)]
+            self._bounds[column] = np.concatenate(parts).T.copy()
         return self._bounds[column]
+
+    def range_in(self, column: int, selected: Mask | None) -> tuple[int, int]:
+        """Return the least and the greatest key in some zones, or in all, without reading other segments."""
+        if selected is None:
+            lows, highs = self.bounds(column)
+        else:
+            parts = [x.ends(column)[selected[self._zones[x]]] for x in self._segments_of(selected.tobytes())]
+            lows, highs = np.concatenate(parts or [np.zeros((0, 2), np.int64)]).T
+        return int(np.minimum.reduce(lows, initial=KEY_MAX)), int(np.maximum.reduce(highs, initial=KEY_MIN))
+
+    def _segments_of(self, flags: bytes) -> list[Segment]:
+        return [segment for segment, own in self._zones.items() if 1 in flags[own]]
+
+    def n_rows(self, selected: Mask | None) -> int:
+        """Return an upper bound on the rows of some zones, or the number of all rows."""
+        if selected is None:
+            return self.n_stored
+        return min(int(np.count_nonzero(selected)) * zones.ZONE_ROWS, self.n_stored)
 
     def is_selective(self, column: int) -> bool:
         """Whether the bounds of a column are worth testing."""
-        return self.table.n_stored >= ROWS_MIN and self._sample.is_clustered(column)
+        return self.sample.is_clustered(column)
 
     def select(self, plan: ShapePlan, constants: Constants) -> Mask | None:
         """Return a row of zones for each operation, or None if they need all."""
         selected = None
+        for access in plan.comparisons:
+            if self.is_selective(access.column):
+                low, high = intervals(self.table, [(access, constants)])
+                selected = both_valid(selected, self.overlapping(access.column, low, high))
         for access in plan.column_paths:
-            column, is_list = access.column, access.comparisons[0][0] == "in"
-            if not (self.is_selective(column) and (is_list or access in plan.comparisons)):
-                continue
-            if is_list:
-                kind, dictionary = self.table.types[column], self.table.dictionaries.get(column)
-                low, high, owners = bounds_of(access.comparisons, kind, dictionary, constants)
-            else:
-                low, high = np.array(intervals(self.table, [(access, constants)]), np.int64)
-            lows, highs = self.bounds(column)
-            if len(low) * len(lows) > TESTS_MAX:
-                continue
-            overlaps = (lows <= high[:, None]) & (highs >= low[:, None])
-            if is_list:
-                items, needed = overlaps.nonzero()
-                overlaps = np.zeros((constants.n, len(lows)), np.bool_)
-                overlaps[owners[items], needed] = True
-            selected = both_valid(selected, overlaps)
+            if access.comparisons[0][0] == "in" and self.is_selective(access.column):
+                selected = both_valid(selected, self._listing(access, constants))
         return selected
+
+    def _listing(self, access: ColumnPath, constants: Constants) -> Mask | None:
+        kind, dictionary = self.table.types[access.column], self.table.dictionaries.get(access.column)
+        low, high, owners = bounds_of(access.comparisons, kind, dictionary, constants)
+        if (overlaps := self.overlapping(access.column, low, high)) is None:
+            return None
+        items, needed = overlaps.nonzero()
+        selected = np.zeros((constants.n, overlaps.shape[1]), np.bool_)
+        selected[owners[items], needed] = True
+        return selected
+
+    def overlapping(self, column: int, low: Sequence[int] | I64, high: Sequence[int] | I64) -> Mask | None:
+        """Return a row of zones for each closed interval of keys, or None if there are too many."""
+        bounds, limits = self.bounds(column), np.array((low, high), np.int64)
+        lows, highs, starts, ends = bounds[0], bounds[1], limits[0, :, None], limits[1, :, None]
+        if len(low) * len(lows) > TESTS_MAX:
+            return None
+        overlaps: Mask = (lows <= ends) & (highs >= starts)
+        n_max = STRADDLING_MAX * len(low)
+        if np.count_nonzero(overlaps) > n_max:
+            straddling = overlaps & ((lows < starts) | (highs > ends))
+            if np.count_nonzero(straddling) > n_max:
+                exclude = kernels.selected(exclude_zones)
+                for segment in self._segments_of(np.logical_or.reduce(straddling).tobytes()):
+                    deep = segment.ends(column, with_strays=True)
+                    exclude(deep, limits[0], limits[1], overlaps, self._zones[segment].start)
+        return overlaps
 
     def zones_of(self, block: Block) -> slice:
         """Return the zones that a block overlaps."""
         first = self._zones[block.segment].start
         return slice(first + block.start // zones.ZONE_ROWS, first - (-block.stop // zones.ZONE_ROWS))
 
-    def runs(self, selected: Mask | None) -> list[Block]:
-        """Return the longest blocks that cover some zones, or all."""
+    def runs(self, selected: Mask | None, block_rows: int = WIDE_BLOCK_ROWS) -> list[Block]:
+        """Return the longest blocks that cover some zones, or all, for a scan in blocks of `block_rows`."""
         table, size = self.table, zones.ZONE_ROWS
         if selected is None:
-            return list(table.blocks(max(table.n_stored, 1)))
+            return [Block(each, 0, each.n_rows, table.types, table.dictionaries) for each in self._zones]
+        flags, gap_max = selected.tobytes(), min(GAP_ROWS, block_rows // 2) // size
         return [
             Block(segment, first * size, min(end * size, segment.n_rows), table.types, table.dictionaries)
-            for segment, own in self._zones.items()
-            for first, end in _runs(selected[own].nonzero()[0], GAP_ROWS // size)
+            for segment in self._segments_of(flags)
+            for first, end in _runs(flags[self._zones[segment]], gap_max)
         ]
 
 
-def _runs(numbers: I64, gap_max: int) -> Iterator[tuple[int, int]]:
-    if not len(numbers):
-        return
-    first, last = numbers.item(0), numbers.item(-1)
-    if last - first >= len(numbers) + gap_max:
-        for at in (numbers[1:] - numbers[:-1] > gap_max + 1).nonzero()[0].tolist():
-            yield first, numbers.item(at) + 1
-            first = numbers.item(at + 1)
-    yield first, last + 1
+def _runs(flags: bytes, gap_max: int) -> Iterator[tuple[int, int]]:
+    """Yield the first and the end of each run of ones, in which up to `gap_max` zeros may be adjacent."""
+    gap, end = bytes(gap_max + 1), 0
+    flags += gap
+    while (first := flags.find(1, end)) >= 0:
+        end = flags.find(gap, first)
+        yield first, end
 
 
 def divided(runs: Sequence[Block], n_parts: int, n_rows_max: int) -> list[list[Block]]:
@@ -137,16 +173,11 @@ class Extent:
     @property
     def n_rows(self) -> int:
         """An upper bound on the rows."""
-        n_stored = self.zone_map.table.n_stored
-        if self.selected is None:
-            return n_stored
-        return min(int(np.count_nonzero(self.selected)) * zones.ZONE_ROWS, n_stored)
+        return self.zone_map.n_rows(self.selected)
 
     def bounds(self, column: int) -> tuple[int, int]:
         """Return bounds on a column's keys in the matching rows; the first is greater if there are none."""
-        bounds = self.zone_map.bounds(column)
-        lows, highs = bounds if self.selected is None else bounds[:, self.selected]
-        low, high = int(lows.min(initial=KEY_MAX)), int(highs.max(initial=KEY_MIN))
+        low, high = self.zone_map.range_in(column, self.selected)
         for access in self._plan.comparisons if self._plan else ():
             if access.column == column:
                 starts, ends = intervals(self.zone_map.table, [(access, self.constants)])
@@ -168,12 +199,18 @@ class BatchExtents:
                 and (found := zone_map.select(group.plan, group.constants)) is not None
             ):
                 self._selected[index] = found
+        self._needed: Mask | None = None
+        if len(self._selected) == len(groups):
+            self._needed = np.logical_or.reduce(np.concatenate(list(self._selected.values())))
 
-    def runs(self) -> list[Block]:
-        """Return the rows that some operation needs."""
-        if len(self._selected) < len(self._groups):
-            return self._zone_map.runs(None)
-        return self._zone_map.runs(np.logical_or.reduce(np.concatenate(list(self._selected.values()))))
+    @property
+    def n_rows(self) -> int:
+        """The rows in the zones that some operation needs."""
+        return self._zone_map.n_rows(self._needed)
+
+    def runs(self, block_rows: int) -> list[Block]:
+        """Return blocks that cover those rows; see `ZoneMap.runs`."""
+        return self._zone_map.runs(self._needed, block_rows)
 
     def wanted(self, block: Block) -> Mask | None:
         """Return the operations that need a block of `runs`, or None for all."""

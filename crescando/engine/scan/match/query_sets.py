@@ -169,11 +169,18 @@ class QuerySets:
             slots = self._code[tests, 0]
             columns: list[Encoded | None] = [None] * len(self._registry.operands)
             doubtful_by_slot: dict[int, Mask] = {}
+            stored: list[int | None] = [None] * len(columns)
             for slot in np.bincount(slots).nonzero()[0].tolist():
-                columns[slot], doubtful = self._registry.operands[slot].load(shared)
+                operand = self._registry.operands[slot]
+                columns[slot], doubtful = operand.load(shared)
+                if isinstance(operand, operands.StoredColumn):
+                    stored[slot] = operand.column
                 if doubtful is not None:
                     doubtful_by_slot[slot] = doubtful
-            run = partial(kernels.selected(select), columns, source.n_rows, self._starts, self._code)
+            zones = self._sample.zones_of(source, stored)
+            run = partial(
+                kernels.selected(select), columns, source.n_rows, self._starts, self._code, zones=zones
+            )
             if doubtful_by_slot:
                 affected = np.unique(self._owners[tests[np.isin(slots, list(doubtful_by_slot))]])
                 doubtful = np.logical_or.reduce(list(doubtful_by_slot.values()))

@@ -8,18 +8,26 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections import Counter
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import order_keys
+from crescando.engine.columns.sort_keys import I64, order_keys
+from crescando.engine.expressions.frame import RowSource
 from crescando.engine.expressions.values import Value, concatenate, empty
+from crescando.engine.kernels.zones import BlockZones
 from crescando.engine.plan import ColumnPath
 from crescando.engine.scan.match.join import access_keys
+from crescando.engine.storage import zones
+from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import ScanTable
 
 SAMPLE_ROWS = 1_024
+
+ZONED_ROWS_MIN = 1 << 16
+"""Scanning a smaller table costs less than selecting its zones."""
 
 CLUSTERING_MIN = 3
 """A column is clustered if the ranks of random rows are this many times further apart than of neighbours."""
@@ -40,6 +48,8 @@ class Statistics:
     ordered: dict[tuple[int, bool], list[int]] = field(default_factory=dict)
     frequencies: dict[int, Counter[int]] = field(default_factory=dict)
     peaks: dict[int, float] = field(default_factory=dict)
+    columns: dict[int, tuple[int, Value]] = field(default_factory=dict)
+    """The sampled values without their dictionary, each after the number of strings that they need."""
     clustered: dict[int, bool] = field(default_factory=dict)
 
     def still_describe(self, n_stored: int) -> bool:
@@ -77,7 +87,7 @@ class TableSample:
         """Return a column of the sampled rows."""
         found = self._columns.get(column_id)
         if found is None:
-            found = self._columns[column_id] = self._gather(column_id)
+            found = self._columns[column_id] = self._adopt_or_gather(column_id)
         return found
 
     def counts(self, access: ColumnPath, low: list[int], high: list[int]) -> list[int]:
@@ -105,7 +115,9 @@ class TableSample:
         return self.statistics.peaks[access.column]
 
     def is_clustered(self, column_id: int) -> bool:
-        """Whether neighbouring rows have much closer keys than random ones."""
+        """Whether neighbouring rows have much closer keys than random ones, in a table of many zones."""
+        if self._n_stored < ZONED_ROWS_MIN:
+            return False
         if column_id not in self.statistics.clustered:
             column = self.column(column_id)
             keys = order_keys(column.data[column.known()])
@@ -114,6 +126,20 @@ class TableSample:
             near, far = np.abs(ranks[1:] - ranks[:-1]).sum(), np.abs(ranks - scattered).sum()
             self.statistics.clustered[column_id] = bool(CLUSTERING_MIN * near <= far)
         return self.statistics.clustered[column_id]
+
+    def zones_of(self, source: RowSource, columns: Iterable[int | None]) -> BlockZones | None:
+        """Return the zones of the clustered columns, if the rows are stored ones."""
+        if not isinstance(source, Block) or self._n_stored < ZONED_ROWS_MIN:
+            return None
+        segment, is_zoned = source.segment, False
+        ends: list[I64 | None] = []
+        for column in columns:
+            if column is not None and self.is_clustered(column):
+                ends.append(segment.ends(column, with_strays=segment.zones.tracks_strays(column)))
+                is_zoned = True
+            else:
+                ends.append(None)
+        return BlockZones(ends, source.start, zones.ZONE_ROWS) if is_zoned else None
 
     def sorted_keys(self, access: ColumnPath) -> list[int]:
         """Return the sampled keys of a column in ascending order, without NULLs."""
@@ -124,6 +150,16 @@ class TableSample:
             values = access_keys(access, column)
             keys = self.statistics.ordered[key] = np.sort(values[column.known()]).tolist()
         return keys
+
+    def _adopt_or_gather(self, column_id: int) -> Value:
+        """Reuse the values of an earlier snapshot, since gathering visits every segment."""
+        dictionary, known = self._table.dictionaries.get(column_id), self.statistics.columns.get(column_id)
+        n_strings = 0 if dictionary is None else len(dictionary)
+        if known is not None and known[0] <= n_strings:
+            return Value(known[1].type, known[1].data, known[1].valid, None, dictionary)
+        found = self._gather(column_id)
+        self.statistics.columns[column_id] = n_strings, Value(found.type, found.data, found.valid)
+        return found
 
     def _gather(self, column_id: int) -> Value:
         values = [block.take(column_id, rows) for block, rows in self._table.sample(SAMPLE_ROWS)]
