@@ -41,20 +41,30 @@ FIND = 9
 """The number of parent a and key b in the table of `query_sets.factorize_hashed` in lane x, or -1."""
 TAKE = 10
 """Register a, which precedes the `KEEP` whose result is b, at the rows that are left."""
-KEEP = 11
+GATHER = 11
+"""Element ``a % 2**ROW_BITS`` of lane ``a >> ROW_BITS`` among the y lanes from x on; 0 if there is none."""
+KEEP = 12
 """Drops the rows where a is 0; the result has the former position of each other row."""
-COLLECT = 12
+COLLECT = 13
 """Appends a to row x of the outputs."""
-SLOTS = 13
+STORE = 14
+"""Writes ``a + z``, or else z, to element ``b + y`` of the unsigned numbers of lane x, if that exists."""
+MARK = 15
+"""Writes whether ``a & y`` is not 0 to the row's bit in the words of lane x. No row may have been skipped."""
+SLOTS = 16
 """Directs the merges that follow. Each of x cells has y slots, and a row's cell is a, or else 0.
 
 A row goes to the slot of each bit of b, of which it has at least one. Without b, it goes to an unspecified
 one, and y is a power of two.
 """
-MERGE = 14
+MERGE = 17
 """Merges a, or else z, into row x of the totals with the operator y of `joining.merge_at`."""
-ADD_FLOAT = 15
+ADD_FLOAT = 18
 """Adds the `reducing.float_digits` of the finite float whose bits are a to the totals, from row x on."""
+TALLY = 19
+"""Counts a in its slot's y counters, which lie in the totals from row x on. With z, they are single bits."""
+
+ROW_BITS = 20
 
 TILE_ROWS = 1_024
 """The outputs must have room for this many rows, or for all."""
@@ -63,7 +73,7 @@ _NUMPY_ROWS = 1 << 16
 
 
 class Lane(NamedTuple):
-    """A contiguous array that is not empty. Element i stands for ``base + scale * numbers[i]``.
+    """A contiguous array, empty only for `GATHER`. Element i stands for ``base + scale * numbers[i]``.
 
     The numbers are integers, Booleans, or three-byte integers of shape (n, 3). Given `first_bit`, they are
     the bits of bytes from that one on. With a `divisor`, an element is the bits of the float64 quotient.
@@ -105,6 +115,14 @@ def run_program(
             n_rows = len(registers[target])
         elif operation == COLLECT:
             outputs[x, :n_rows] = a
+        elif operation == STORE:
+            exists = (b + y).view(np.uint64) < len(lanes[x].numbers)
+            lanes[x].numbers[b[exists] + y] = a[exists] + z if len(a) else np.array([z])
+        elif operation == MARK:
+            marks = np.packbits(np.append(a & y != 0, np.zeros(-n_rows % 64, np.bool_)), bitorder="little")
+            lanes[x].numbers[start // 64 : -(-stop // 64)] = marks.view(np.uint64)
+        elif operation == TALLY:
+            _tally(totals[x:].reshape(-1), slots * y + _clamped(a[pair_rows] if len(pair_rows) else a, y), z)
         elif operation == SLOTS:
             slots = _clamped(a, x) * y if len(a) else np.zeros(n_rows, np.int64)
             if len(b):
@@ -143,6 +161,8 @@ def _computed(
         return rank_keys(a + z, 0, lanes[x].numbers, lanes[y].numbers)
     if operation == FIND:
         return _find(lanes[x].numbers.reshape(-1, 2), a, b)
+    if operation == GATHER:
+        return _gather(lanes[x : x + y], a)
     if operation == TAKE:
         return a[b]
     return {MULTIPLY: np.multiply, AND: np.bitwise_and, OR: np.bitwise_or}[operation](a, b)
@@ -166,6 +186,24 @@ def _load(lane: Lane, indices: I64) -> I64:
     if lane.base or lane.scale != 1:
         found = found * lane.scale + lane.base
     return (found / lane.divisor).view(np.int64) if lane.divisor else found
+
+
+def _gather(lanes: Sequence[Lane], places: I64) -> I64:
+    found = np.zeros(len(places), np.int64)
+    for number, lane in enumerate(lanes):
+        size = len(lane.numbers) if lane.first_bit is None else 8 * len(lane.numbers) - lane.first_bit
+        indices = places - (number << ROW_BITS)
+        own = (indices.view(np.uint64) < size).nonzero()[0]
+        if len(own):
+            found[own] = _load(lane, indices[own])
+    return found
+
+
+def _tally(counters: I64, indices: I64, are_bits: int) -> None:
+    if are_bits:
+        np.bitwise_or.at(counters, indices >> 6, 1 << (indices & 63))
+    else:
+        np.add.at(counters, indices, 1)
 
 
 def _find(table: I64, parents: I64, keys: I64) -> I64:

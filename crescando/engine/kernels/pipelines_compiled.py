@@ -29,6 +29,10 @@ from crescando.engine.kernels.addresses import (
     lowest_bit,
     multiply,
     shift_right,
+    store_8,
+    store_16,
+    store_32,
+    store_64,
     subtract,
 )
 from crescando.engine.kernels.base import I64, U64
@@ -40,17 +44,22 @@ from crescando.engine.kernels.pipelines import (
     COLLECT,
     DIVIDE,
     FIND,
+    GATHER,
     KEEP,
     LINEAR,
     LOAD,
+    MARK,
     MERGE,
     MULTIPLY,
     NONE,
     OR,
     RANK,
+    ROW_BITS,
     ROWS,
     SLOTS,
+    STORE,
     TAKE,
+    TALLY,
     TILE_ROWS,
     WITHIN,
     Lane,
@@ -89,19 +98,21 @@ def _high_product(context: Any, a: Any, b: Any) -> Any:
 
 
 @_intrinsic
-def _nonzero_bits(context: Any, address: Any) -> Any:
-    """Return a bit for each of 64 words."""
+def _nonzero_bits(context: Any, address: Any, mask: Any) -> Any:
+    """Return a bit for each of 64 words: whether it has any bit of a mask."""
 
     def generate(target: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         vector, found = ir.VectorType(_WORD, 8), _WORD(0)
+        one = builder.insert_element(vector(ir.Undefined), arguments[1], _INDEX(0))
+        masks = builder.shuffle_vector(one, one, ir.VectorType(_INDEX, 8)(None))
         for first in range(0, 64, 8):
             at = builder.inttoptr(builder.add(arguments[0], _WORD(8 * first)), vector.as_pointer())
-            is_set = builder.icmp_unsigned("!=", builder.load(at, align=8), vector(None))
+            is_set = builder.icmp_unsigned("!=", builder.and_(builder.load(at, align=8), masks), vector(None))
             bits = builder.zext(builder.bitcast(is_set, ir.IntType(8)), _WORD)
             found = builder.or_(found, builder.shl(bits, _WORD(first)))
         return found
 
-    return _INT(_INT), generate
+    return _INT(_INT, _INT), generate
 
 
 @_intrinsic
@@ -201,6 +212,60 @@ def _load(into: int, n: int, described: int, first: int, at: int, offset: int) -
 
 
 @inlined
+def _element(lane: Any, index: Any) -> Any:
+    form, address = lane[_FORM], lane[_ADDRESS] + abs(lane[_FORM]) * index
+    if form == 0:
+        bit = index + lane[_FIRST_BIT]
+        number = load_u8(address + (bit >> 3)) >> (bit & 7) & 1
+    elif abs(form) == 1:
+        number = load_u8(address) if form > 0 else load_i8(address)
+    elif abs(form) == 2:
+        number = load_u16(address) if form > 0 else load_i16(address)
+    elif abs(form) == 4:
+        number = load_u32(address) if form > 0 else load_i32(address)
+    else:
+        number = _load_triple(address) if form == -3 else load_i64(address)
+    number = add(multiply(number, lane[_SCALE]), lane[_BASE])
+    return float_bits(np.float64(number) / np.float64(lane[_DIVISOR])) if lane[_DIVISOR] else number
+
+
+@compiled(types.void(*[_INT] * 5))
+def _gather(into: int, n: int, described: int, n_lanes: int, at: int) -> None:
+    """Execute `GATHER`; as a `LOAD` if all elements are in the lane of the first."""
+    out, places = _words(into), _words(at)
+    number = _clamped(places[0] >> ROW_BITS, n_lanes - 1)
+    lane, first = described + 8 * _LANE_WORDS * number, number << ROW_BITS
+    last, signs = first + _words(lane)[_LAST], 0
+    for i in range(n):
+        signs |= subtract(places[i], first) | subtract(last, places[i])
+    if signs >= 0:
+        _load(into, n, lane, NONE, at, -first)
+        return
+    for i in range(n):
+        number, index = shift_right(places[i], ROW_BITS), places[i] & (1 << ROW_BITS) - 1
+        own = _words(described + 8 * _LANE_WORDS * number)
+        out[i] = _element(own, index) if number < n_lanes and index <= own[_LAST] else 0
+
+
+def _writer(store: Any, width: int) -> Any:
+    """Return a function that executes `STORE` on numbers of one width."""
+
+    def write(code: Any, n: Any, lane: Any, numbers: Any, indices: Any) -> None:
+        address, last, offset, added = lane[_ADDRESS], lane[_LAST], code[6], code[7]
+        mask = 0 if code[2] == NONE else -1
+        for i in range(n):
+            index = add(indices[i], offset)
+            if np.uint64(index) <= np.uint64(last):
+                store(address + width * index, add(numbers[i] & mask, added))
+
+    return inlined(write)
+
+
+_write_8, _write_16 = _writer(store_8, 1), _writer(store_16, 2)
+_write_32, _write_64 = _writer(store_32, 4), _writer(store_64, 8)
+
+
+@inlined
 def _list_bits(out: Any, n: Any, word: Any, first: Any) -> Any:
     """Append ``first + bit`` for each bit of a word to `n` numbers, and return their new count."""
     end = n + count_bits(word)
@@ -290,6 +355,26 @@ def _compute(at: int, n: int, registers: int, lanes: int) -> None:
             out[i] = table[2 * slot + 1] & 0xFFFF_FFFF if table[2 * slot + 1] >= 0 else -1
 
 
+@compiled(types.void(*[_INT] * 4))
+def _write(at: int, n: int, registers: int, lanes: int) -> None:
+    """Execute `STORE` or `MARK`."""
+    code = _words(at)
+    lane, a = _words(lanes + 8 * _LANE_WORDS * code[5]), _register(registers, max(code[2], ROWS))
+    indices = _words(_register(registers, code[3]))
+    if code[0] == MARK:
+        marks, mask = _words(lane[_ADDRESS] + (_words(registers)[0] >> 3)), code[6]
+        for i in range(0, n, 64):
+            marks[i >> 6] = _nonzero_bits(a + 8 * i, mask) & shift_right(-1, max(i + 64 - n, 0))
+    elif lane[_FORM] == 1:
+        _write_8(code, n, lane, _words(a), indices)
+    elif lane[_FORM] == 2:
+        _write_16(code, n, lane, _words(a), indices)
+    elif lane[_FORM] == 4:
+        _write_32(code, n, lane, _words(a), indices)
+    else:
+        _write_64(code, n, lane, _words(a), indices)
+
+
 @compiled(_INT(*[_INT] * 4))
 def _assign_slots(at: int, n: int, registers: int, scratch: int) -> int:
     """Execute `SLOTS`: write the slot and the row of each pair to `scratch`, and return their number."""
@@ -320,12 +405,20 @@ def _assign_slots(at: int, n: int, registers: int, scratch: int) -> int:
 def _merge(
     at: int, directed_by: int, n: int, registers: int, scratch: int, totals: int, n_slots: int
 ) -> None:
-    """Execute `MERGE` or `ADD_FLOAT` on `n` pairs. `directed_by` points to the `SLOTS` instruction."""
+    """Execute `MERGE`, `ADD_FLOAT` or `TALLY` on `n` pairs. `directed_by` points to their `SLOTS`."""
     code, slots, rows = _words(at), _words(scratch), _words(scratch + 8 * _PAIRS_MAX)
     numbers, out = _words(_register(registers, code[2])), _words(totals + 8 * n_slots * code[5])
     has_cells, has_sets = _words(directed_by)[2] != NONE, _words(directed_by)[3] != NONE
     is_sum, constant = code[6] == ADD, code[7]
-    if code[0] != MERGE:
+    if code[0] == TALLY:
+        span = code[6]
+        for i in range(n):
+            counter = slots[i] * span + _clamped(numbers[rows[i] if has_sets else i], span - 1)
+            if constant:
+                out[counter >> 6] |= 1 << (counter & 63)
+            else:
+                out[counter] += 1
+    elif code[0] != MERGE:
         for i in range(n):
             word = numbers[rows[i] if has_sets else i]
             exponent, sign = word >> 52 & 0x7FF, word >> 63 | 1
@@ -384,18 +477,30 @@ def _run(
             break
         first = rows[0] if rows[n - 1] - rows[0] == n - 1 else NONE
         directed_by = n_pairs = 0
+        # While every `KEEP` keeps all rows, a copy of their numbers is still known to ascend from `first`.
+        row_numbers, has_kept_all = ROWS, False
         for number in range(code.shape[0]):
             at, operation = address_of(code) + 64 * number, code[number, 0]
             target, a = _register(registers, code[number, 1]), _register(registers, code[number, 2])
+            if code[number, 1] == row_numbers:
+                row_numbers = ROWS
+            lane = lanes + multiply(8 * _LANE_WORDS, code[number, 5])
             if operation == LOAD:
-                lane = lanes + 8 * _LANE_WORDS * code[number, 5]
-                _load(target, n, lane, first if code[number, 2] == ROWS else NONE, a, code[number, 6])
+                _load(target, n, lane, first if code[number, 2] == row_numbers else NONE, a, code[number, 6])
+            elif operation == GATHER:
+                _gather(target, n, lane, code[number, 6], a)
+            elif operation == TAKE and has_kept_all:
+                copy_bytes(target, a, 8 * n)
+                if code[number, 2] == row_numbers:
+                    row_numbers = code[number, 1]
+            elif STORE <= operation <= MARK:
+                _write(at, n, registers, lanes)
             elif operation == KEEP:
                 n_kept = 0
                 for i in range(0, n, 64):
-                    word = _nonzero_bits(a + 8 * i) & shift_right(-1, max(i + 64 - n, 0))
+                    word = _nonzero_bits(a + 8 * i, -1) & shift_right(-1, max(i + 64 - n, 0))
                     n_kept = _list_bits(_words(target), n_kept, word, i)
-                n = n_kept
+                n, has_kept_all = n_kept, n_kept == n
                 if n == 0:
                     break
             elif operation == COLLECT:

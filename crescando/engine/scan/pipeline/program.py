@@ -191,9 +191,11 @@ class Program:
                 if each not in placed:
                     placed[each] = free.pop() if free else n_registers
                     n_registers = max(n_registers, placed[each] + 1)
-            if operation in (ops.LOAD, ops.RANK, ops.FIND):
+            if operation in (ops.LOAD, ops.RANK, ops.FIND, ops.STORE, ops.MARK):
                 x = lanes.setdefault(x, len(lanes))
                 y = lanes.setdefault(y, len(lanes)) if operation == ops.RANK else y
+            elif operation == ops.GATHER:
+                x = min([lanes.setdefault(each, len(lanes)) for each in range(x, x + y)])
             a, b, c, *_ = *operands, NONE, NONE, NONE
             code.append((operation, placed[register], placed[a], placed[b], placed[c], x, y, z))
             free.append(placed[register])
