@@ -79,7 +79,10 @@ CACHED_LENGTH_MAX = 1 << 15
 """Characters above which a statement is neither cached nor parsed by the caller of ``sql_nowait``."""
 
 READERS = 8
-"""Queries of a session and its subsessions that run in workers at a time."""
+"""Queries of a session and its subsessions that may copy tables or run in DuckDB at a time."""
+
+WAITERS = 256
+"""Further queries that run in workers at a time, which mostly wait for their fragments."""
 
 
 class QueryWorkers:
@@ -87,6 +90,7 @@ class QueryWorkers:
 
     def __init__(self) -> None:
         self.readers = WorkerPool(READERS, "crescando-sql-read", is_daemon=True)
+        self.waiters = WorkerPool(WAITERS, "crescando-sql-wait", is_daemon=True)
 
 
 def plan_statement(context: PlanContext) -> SqlPlan:
@@ -214,7 +218,7 @@ class Executor:
         self._queue = WorkerPool(1, "crescando-sql", is_daemon=dispatcher.home is not dispatcher)
         shared = dispatcher.root.shared
         workers: QueryWorkers = shared.get("sql") or shared.setdefault("sql", QueryWorkers())
-        self._readers, self._joins = workers.readers, JoinScheduler.of(dispatcher)
+        self._workers, self._joins = workers, JoinScheduler.of(dispatcher)
         self._is_closed = False
 
     @property
@@ -554,7 +558,7 @@ class Executor:
         if entry is None or (entry.catalog is not catalog and entry.catalog != catalog):
             self._dispatcher.cache(key, entry := _SharedEntry(catalog))
             # The first statement runs as written, so one whose constants never change is parsed only once.
-            # A translation is lifted only from the second.
+            # The translator makes that choice for its own statements.
             if not isinstance(text, Bound):
                 return None
         entry.catalog = catalog
@@ -566,8 +570,8 @@ class Executor:
                 inner = shared.query if isinstance(shared, LockingQuery) else shared
                 is_join = isinstance(shared, SharedJoin) and not shared.query.has_output_subquery
                 # Only a translation knows which literals are safe to lift from any clause.
-                is_cut = isinstance(shared, CutPlan) and isinstance(text, Bound)
-                if is_join or is_cut or (isinstance(inner, RequestPlan) and inner.is_immediate):
+                is_report = isinstance(shared, CutPlan | SharedJoin) and isinstance(text, Bound)
+                if is_join or is_report or (isinstance(inner, RequestPlan) and inner.is_immediate):
                     entry.plan = shared
             entry.is_planned = True
         if entry.plan is None:
@@ -598,13 +602,15 @@ class Executor:
             self._dispatcher.cache(_key(parsed.source or parsed.text, is_exact), plan)
         return plan
 
-    def _retrying(self, text: Source, run: StatementRun, action: Callable[[SqlPlan], Any]) -> Any:
+    def _retrying(
+        self, text: Source, run: StatementRun, action: Callable[[SqlPlan], Any], known: SqlPlan | None = None
+    ) -> Any:
         """Apply `action` to the plan, and again if it failed without effect and may now succeed."""
         is_exact, attempts = run.planned_for is not None, count()
         while True:
             attempt = next(attempts)
             catalog = verified(run.dispatcher.catalog(), run.planned_for)
-            found = self._lookup(text, catalog, is_exact)
+            found = known if known and known.catalog is catalog else self._lookup(text, catalog, is_exact)
             try:
                 return action(found if isinstance(found, SqlPlan) else self._plan(found, catalog, is_exact))
             except ReadInterruptedError:
@@ -654,21 +660,31 @@ class Executor:
         plan: SqlPlan,
         planned_for: PlannedFor | None,
     ) -> Any:
-        read = carried(partial(self._read, dispatcher, text, params, planned_for))
+        read = carried(partial(self._read, dispatcher, text, params, plan, planned_for))
         return self._joins.submit(dispatcher, plan, params, read) if isinstance(plan, SharedJoin) else read()
 
     def _read(
-        self, dispatcher: Dispatcher, text: Source, params: Params, planned_for: PlannedFor | None
+        self,
+        dispatcher: Dispatcher,
+        text: Source,
+        params: Params,
+        plan: SqlPlan,
+        planned_for: PlannedFor | None,
     ) -> StatementHandle:
-        return self._defer(
-            dispatcher,
-            WorkerPool(1, "crescando-sql-urgent", is_daemon=True)
-            if is_urgent(params, planned_for)
-            else self._readers,
-            self._reading,
-            lambda run: self._retrying(text, run, lambda plan: plan.run(run, params)),
-            planned_for,
-        )
+        workers, shared = self._workers, plan.shared if isinstance(plan, _LiftedPlan) else plan
+        if is_urgent(params, planned_for):
+            pool = WorkerPool(1, "crescando-sql-urgent", is_daemon=True)
+        elif isinstance(shared, CutPlan) and shared.has_only_fragments:
+            pool = workers.waiters
+        else:
+            pool = workers.readers
+
+        def read(run: StatementRun) -> Any:
+            if pool is workers.waiters:
+                run.duckdb_workers = workers.readers
+            return self._retrying(text, run, lambda current: current.run(run, params), plan)
+
+        return self._defer(dispatcher, pool, self._reading, read, planned_for)
 
     def _defer(
         self,

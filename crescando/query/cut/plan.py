@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Hashable, Iterator
 from concurrent.futures import Future
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from decimal import Decimal
 from typing import NamedTuple
 
@@ -21,6 +21,7 @@ from crescando.query.cut.fragments import Fragment
 from crescando.query.cut.reading import Part, Reading
 from crescando.query.cut.remainder import Remainder
 from crescando.query.execute.analytic.compiler import Program
+from crescando.query.execute.analytic.extracts import TableExtract
 from crescando.query.execute.joins.binding import JoinTemplate
 from crescando.query.execute.joins.plan import FALLBACK_ERRORS, SharedJoin, has_duckdb, join_lines
 from crescando.query.execute.joins.query import JoinQuery, UnshareableError
@@ -29,7 +30,9 @@ from crescando.query.execute.plans import ParamValues, PlanContext, SqlPlan, ind
 from crescando.query.execute.running import StatementRun
 from crescando.query.execute.select import AnalyticPlan, plan_query
 from crescando.query.logical import plan, walk
+from crescando.query.logical.building import relation_names
 from crescando.query.logical.copying import copied
+from crescando.query.typer import Typing
 from crescando.sql.clock import CLOCK, current_time
 from crescando.sql.constant import Numeral
 from crescando.sql.information_schema import is_system_table
@@ -74,18 +77,25 @@ class _Cut:
         cutter.cut(root)
         self.fragments = cutter.fragments
         self.remainder = Remainder(root, cutter)
+        read = {schema.name for each in self.fragments.values() for schema in each.schemas}
+        self.reveals_ddl = read >= relation_names(query) and not self.remainder.has_extracts
+        """Whether storage refuses a fragment if any relation of the query has changed."""
 
 
 class _Execution(NamedTuple):
-    fragments: dict[plan.Query, Fragment]
-    remainder: Remainder
-    program: Program
+    cut: _Cut
+    prepared: Program | Typing
     values: ParamValues
 
     @property
+    def extracts(self) -> list[TableExtract]:
+        """The rows that the remainder reads from tables."""
+        return self.prepared.extracts if isinstance(self.prepared, Program) else []
+
+    @property
     def parts(self) -> list[Part]:
-        """The inputs of the program, in its order."""
-        return [*self.fragments.values(), *self.program.extracts]
+        """The inputs of the remainder, in its order."""
+        return [*self.cut.fragments.values(), *self.extracts]
 
 
 class CutPlan(SqlPlan):
@@ -96,6 +106,8 @@ class CutPlan(SqlPlan):
     """
 
     needs_duckdb = True
+    has_only_fragments = False
+    """Whether an execution has shown that it copies no tables."""
 
     def __init__(self, context: PlanContext, uncut: AnalyticPlan) -> None:
         super().__init__(context)
@@ -110,7 +122,8 @@ class CutPlan(SqlPlan):
         reading = None
         try:
             execution = self._prepare(params)
-            with self._on_current_catalog(run):
+            is_checked = execution.cut.reveals_ddl and run.dispatcher.home is run.dispatcher
+            with nullcontext() if is_checked else self._on_current_catalog(run):
                 reading = _read(run, execution, is_timed=False)
             return _remainder(run, execution, reading)[0]
         except (*FALLBACK_ERRORS, RecursionError) as error:
@@ -146,7 +159,8 @@ class CutPlan(SqlPlan):
             self._cuts = {**self._cuts, key: cut} if len(self._cuts) < PLANS_MAX else {key: cut}
         if not cut.fragments:
             raise UnshareableError
-        return _Execution(cut.fragments, cut.remainder, cut.remainder.programs.get(values), values)
+        self.has_only_fragments = not cut.remainder.has_extracts
+        return _Execution(cut, cut.remainder.prepare(values), values)
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the fragments, the extracts and the remainder."""
@@ -172,16 +186,16 @@ class CutPlan(SqlPlan):
 
 
 def _read(run: StatementRun, execution: _Execution, *, is_timed: bool) -> Reading:
-    reading = Reading(run, execution.fragments, execution.program.extracts, execution.values)
+    reading = Reading(run, execution.cut.fragments, execution.extracts, execution.values)
     reading.read(is_timed=is_timed)
-    for fragment in execution.fragments.values():
+    for fragment in execution.cut.fragments.values():
         reading.answers[fragment] = fragment.conformed(reading.answers[fragment])
     return reading
 
 
 def _remainder(run: StatementRun, execution: _Execution, reading: Reading) -> tuple[Answer, str]:
     inputs = [reading.answers[each] for each in execution.parts]
-    return execution.remainder.run(run, execution.program, execution.values, inputs)
+    return execution.cut.remainder.run(run, execution.prepared, execution.values, inputs)
 
 
 def _described(run: StatementRun, execution: _Execution, notes: dict[Part, str]) -> list[str]:
@@ -192,8 +206,9 @@ def _described(run: StatementRun, execution: _Execution, notes: dict[Part, str])
         )
         note = f": {notes[part]}" if notes else ""
         lines += [f"t{number}: {first}{note}", *details]
-    heading = f"DuckDB over {counted(len(execution.fragments), 'fragment')} at one log position"
-    return [heading, *indented([*lines, f"query: {execution.program.sql}"])]
+    program = execution.cut.remainder.programs.get(execution.values)
+    heading = f"DuckDB over {counted(len(execution.cut.fragments), 'fragment')} at one log position"
+    return [heading, *indented([*lines, f"query: {program.sql}"])]
 
 
 def _fragment_lines(run: StatementRun, fragment: Fragment, values: ParamValues) -> list[str]:

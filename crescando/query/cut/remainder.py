@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Hashable, Sequence
 from functools import partial
 
 from crescando.client.data.answer import Answer
@@ -16,7 +16,7 @@ from crescando.query.execute.analytic.query import run_interruptibly
 from crescando.query.execute.interpreter import DeclinedError, Interpreter, UnimplementedError
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
-from crescando.query.logical import plan
+from crescando.query.logical import plan, walk
 from crescando.query.typer import Typing
 
 
@@ -27,44 +27,48 @@ class Remainder:
         self._root, self._kept_types = root, cutter.typing.kept
         self._inputs = {query: fragment.columns for query, fragment in cutter.fragments.items()}
         self.programs = Programs(root, cutter.remainder, self._inputs, self._kept_types)
-        self._may_interpret = True
-        self._typed: tuple[Program, Typing] | None = None
+        leaves = (leaf for query in cutter.remainder for leaf in walk.leaves(query.root))
+        self.has_extracts = any(isinstance(each, plan.Scan) for each in leaves)
+        self._may_interpret = not self.has_extracts
+        self._typed: tuple[Hashable, Typing] | None = None
+
+    def prepare(self, values: ParamValues) -> Program | Typing:
+        """Return what `run` needs, or raise `StatementError`. The interpreter needs no program."""
+        if not self._may_interpret:
+            return self.programs.get(values)
+        key, typed = self.programs.key(values), self._typed
+        if key is None or typed is None or typed[0] != key:
+            typing = Typing(values, self._inputs, self._kept_types)
+            typing.statement(self._root)
+            self._typed = typed = key, typing
+            self._kept_types = typing.kept
+        return typed[1]
 
     def run(
-        self, run: StatementRun, program: Program, values: ParamValues, inputs: Sequence[Answer]
+        self, run: StatementRun, prepared: Program | Typing, values: ParamValues, inputs: Sequence[Answer]
     ) -> tuple[Answer, str]:
         """Return the result, and the name of what has computed it."""
         duck = database()  # A faulty installation must not go unnoticed until the tables have grown.
-        answer_of = partial(Answer.of, inputs[0].position, tuple(each.name for each in program.fields))
-        if columns := self._interpreted(run, program, values, inputs):
+        fields = prepared.columns(self._root) if isinstance(prepared, Typing) else prepared.fields
+        answer_of = partial(Answer.of, inputs[0].position, tuple(each.name for each in fields))
+        if isinstance(prepared, Typing) and (columns := self._interpreted(run, prepared, inputs)):
             return answer_of(columns), "the interpreter"
+        program = self.programs.get(values) if isinstance(prepared, Typing) else prepared
 
         def compute(worker: Cancellation) -> Answer:
             return answer_of(duck.run(program, [[each] for each in inputs], worker))
 
-        return run_interruptibly(compute, run.left_s, run.track(Cancellation())), "DuckDB"
+        return run_interruptibly(compute, run.left_s, run.track(Cancellation()), run.duckdb_workers), "DuckDB"
 
     def _interpreted(
-        self, run: StatementRun, program: Program, values: ParamValues, inputs: Sequence[Answer]
+        self, run: StatementRun, typing: Typing, inputs: Sequence[Answer]
     ) -> list[Column] | None:
-        if program.extracts or not self._may_interpret:
-            return None
         columns = {query: each._columns for query, each in zip(self._inputs, inputs, strict=True)}
         try:
-            return Interpreter(self._typing(program, values), columns, partial(_check, run)).run(self._root)
+            return Interpreter(typing, columns, partial(_check, run)).run(self._root)
         except DeclinedError as error:
             self._may_interpret = not isinstance(error, UnimplementedError)
             return None
-
-    def _typing(self, program: Program, values: ParamValues) -> Typing:
-        """Return the types and constants that a program has."""
-        typed = self._typed
-        if typed is None or typed[0] is not program:
-            typing = Typing(values, self._inputs, self._kept_types)
-            typing.statement(self._root)
-            self._typed = typed = program, typing
-            self._kept_types = typing.kept
-        return typed[1]
 
 
 def _check(run: StatementRun) -> None:

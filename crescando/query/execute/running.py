@@ -12,6 +12,7 @@ from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import PENDING, ControlHandle, WriteHandle, _Handle
 from crescando.client.futures.promise import Promise, Waitable
 from crescando.client.futures.waiting import Steps
+from crescando.client.futures.workers import WorkerPool
 from crescando.errors import DeadlineError, ReadCancelledError, TableChangedError
 from crescando.schema import TableSchema
 from crescando.transactions.dispatcher import TransactionDispatcher
@@ -47,6 +48,7 @@ class StatementRun:
         "_is_cancelled",
         "_step",
         "dispatcher",
+        "duckdb_workers",
         "is_atomic",
         "is_ddl",
         "may_change",
@@ -61,6 +63,8 @@ class StatementRun:
         self._end_s = time.monotonic() + timeout_s
         self._is_cancelled = self._is_abandoned = self.is_ddl = self.may_change = False
         self.is_atomic = dispatcher.atomic_statements
+        self.duckdb_workers: WorkerPool | None = None
+        """Where its work in DuckDB waits for its turn; by default that starts at once."""
         self._step: Any = None  # The handle or `Cancellation` of the current step.
 
     @property

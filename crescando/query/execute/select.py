@@ -129,7 +129,9 @@ class AnalyticPlan(SqlPlan):
 
     def run(self, run: StatementRun, params: Params) -> Answer:
         cancellation = run.track(analytic.Cancellation())
-        return self._query.run(run.dispatcher, params, run.left_s, cancellation, run.planned_for)
+        return self._query.run(
+            run.dispatcher, params, run.left_s, cancellation, run.planned_for, run.duckdb_workers
+        )
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         return self._query.explain(run.dispatcher, params)

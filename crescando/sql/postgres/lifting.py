@@ -19,6 +19,8 @@ from crescando.sql.tree import COMPARISONS, QUERIES, WRITES, Node
 _CONDITIONS = ("where", "on", "limit", "offset")
 _TYPING = frozenset({"cast", "in", "between", "nullsafeeq", "nullsafeneq", *COMPARISONS})
 """The nodes whose own type does not depend on that of a parameter directly below them."""
+_KEEPING_OUTPUTS = WRITES | {"rollup", "cube", "groupingsets", "routine"}
+_NOTED = _KEEPING_OUTPUTS | {"function", "frame", "eq", "exists"}
 _OWN_TYPES: dict[type, DataType] = {int: DataType.INT64, str: DataType.STRING}
 
 
@@ -31,12 +33,14 @@ def constant_in(node: Node) -> tuple[object, DataType | None]:
     return None, None
 
 
-def _is_join_key(equality: Node) -> bool:
-    """Return whether the sides read different tables. A shared join cannot have a parameter in its key."""
+def _is_computed_key(equality: Node) -> bool:
+    """Return whether it compares expressions of different tables. A join key cannot have a parameter."""
 
     def qualifiers(side: Node) -> set[str]:
         return {each.table for each in side.walk(lambda x: x.key in QUERIES) if each.key == "column"}
 
+    if {equality.this.key, equality.expression.key} <= {"column", "slot"}:
+        return False  # It has no literal, or is a filter.
     left, right = qualifiers(equality.this), qualifiers(equality.expression)
     return bool(left and right) and left != right
 
@@ -75,7 +79,8 @@ class Places:
         pending = [(tree, False)]
         while pending:
             node, is_condition = pending.pop()
-            self._note(node)
+            if node.key in _NOTED:
+                self._note(node)
             for name, value in node.args.items():
                 if node.key in WRITES:
                     is_condition = name != "returning"
@@ -97,9 +102,9 @@ class Places:
             self._keeps_outputs |= is_draw(node) or node.this in sequences.FUNCTIONS
             if node.this in SIGNATURES:
                 self._fixed.update(each.start for each in node.expressions if each.key == "slot")
-        elif node.key in WRITES or node.key in ("rollup", "cube", "groupingsets", "routine"):
+        elif node.key in _KEEPING_OUTPUTS:
             self._keeps_outputs = True
-        elif node.key == "frame" or (node.key == "eq" and _is_join_key(node)):
+        elif node.key == "frame" or (node.key == "eq" and _is_computed_key(node)):
             self._fixed.update(each.start for each in node.parts())
         elif node.key == "exists" and (limit := node.this.args.get("limit")):
             self._fixed.update(each.start for each in limit.parts())

@@ -16,6 +16,15 @@ _NODES_PER_BOUND, _NODES_MIN = 100, 1000
 """Limit the result, which can grow exponentially because some conversions repeat their operand."""
 
 
+def _join_lists(tree: Node, keys: Set[int]) -> None:
+    """Let some parameters stand for the whole IN lists that they begin."""
+    for node in tree.walk():
+        if node.key == "in" and node.expressions:
+            first = node.expressions[0]
+            if first.key == "placeholder" and first.value in keys:
+                node.args, first.arg_key = {"this": node.this, "field": first}, "field"
+
+
 class Template:
     """A bound tree, whose literals are slots and whose nodes can occur in several places.
 
@@ -90,11 +99,8 @@ class Template:
 
         def build() -> Parsed:
             tree = self._tree.filled({**self.rendered, **parameters}.__getitem__)
-            for node in tree.walk():
-                if node.key == "in" and node.expressions:
-                    first = node.expressions[0]
-                    if first.key == "placeholder" and first.value in lists:
-                        node.args, first.arg_key = {"this": node.this, "field": first}, "field"
+            if lists:
+                _join_lists(tree, lists)
             return self._parsed(tree, tuple(range(n_keys)))
 
         return Bound(self._text, build, build)

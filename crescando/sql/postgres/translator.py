@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
 from crescando.errors import PostgresError
@@ -51,10 +51,9 @@ class Translator:
             for variant in self._shapes.get((split.shape, context)) or ():
                 values = variant.lifted.values_for(split.sources)
                 if values and variant.translated.is_current(schemas):
-                    shared = variant.lifted.statement
-                    build = partial(CLOCK.get().run, _parsed, text, schemas, oids)
-                    source = Bound(text, (shared, text), build, (shared, values))
-                    return variant.translated.with_source(source)
+                    return _sharing(
+                        variant, text, values, partial(CLOCK.get().run, _parsed, text, schemas, oids)
+                    )
         if "\0" in text:
             raise PostgresError("22021", 'invalid byte sequence for encoding "UTF8": 0x00')
         statement = Statement(text)
@@ -71,9 +70,22 @@ class Translator:
             kept = [each for each in known[: VARIANTS_MAX - 1] if each.translated.is_current(schemas)]
             variants = [Variant(translated, template, split, spans, known), *kept]
             self._shapes.put((split.shape, context), variants, len(variants))
+            if translated.kind == "query" and not translated.is_locking:
+                # Planning the shared form at once spares the next statement of the shape a second plan.
+                lifted = variants[0].lifted
+                if values := lifted.values_for(split.sources):
+                    translated = _sharing(variants[0], text, values, template.statement().build)
         if translated.kind != "ddl" and len(text) <= CACHED_LENGTH_MAX:
             self._exact.put((text, context), translated)
         return translated
+
+
+def _sharing(
+    variant: Variant, text: str, values: tuple[object, ...], build: Callable[[], Parsed]
+) -> Translated:
+    """Return the translation of a statement that runs as a variant. `build` returns it as written."""
+    shared = variant.lifted.statement
+    return variant.translated.with_source(Bound(text, (shared, text), build, (shared, values)))
 
 
 def _splits(text: str) -> list[Split]:

@@ -123,7 +123,7 @@ class Variant:
 
     @cached_property
     def lifted(self) -> Lifted:
-        """Its form with parameters, which a shape that never recurs does not need."""
+        """Its form with parameters, which a write that never recurs does not need."""
         return self._lift()
 
 

@@ -16,9 +16,11 @@ from crescando.sql.postgres import statements, translator, variants
 from tests.scale import scaled
 
 SETUP = """
-CREATE TABLE hits (id int PRIMARY KEY, at timestamptz, wall timestamp, day date, tag text, price numeric(8,2), doc jsonb);
-INSERT INTO hits SELECT g, timestamptz '2024-03-01Z' + g * interval '7 hours', timestamp '2024-03-01' + g * interval '6 hours',
-    date '2024-02-20' + g / 2, 't' || g % 30, g * 1.25, jsonb_build_object('t' || g % 30, g) FROM generate_series(1, 90) g;
+CREATE TABLE hits (id int PRIMARY KEY, at timestamptz, wall timestamp, day date, tag text, price numeric(8,2),
+doc jsonb); INSERT INTO hits SELECT g, timestamptz '2024-03-01Z' + g * interval '7 hours', timestamp
+'2024-03-01' + g * interval '6 hours',
+    date '2024-02-20' + g / 2, 't' || g % 30, g * 1.25, jsonb_build_object('t' || g % 30, g) FROM
+    generate_series(1, 90) g;
 INSERT INTO hits (id) VALUES (0)
 """
 
@@ -110,10 +112,19 @@ def test_a_shared_plan_takes_the_path_of_the_statement_as_written(both, monkeypa
         return plans[-1]
 
     monkeypatch.setattr(executor, "plan_statement", recorded)
+    both[0].execute(f"EXPLAIN {filled(template, 11)} OFFSET 0")
     for n in (11, 12, 13):
         both[0].execute(filled(template, n) + " OFFSET 0")
     assert type(plans[-1]) is type(plans[0])
     assert plans[-1].keys
+
+
+def test_the_first_query_of_a_shape_plans_for_other_conditions(both, calls):
+    query = "SELECT tag, rank() OVER (ORDER BY sum(price)) FROM hits WHERE at > '{day}' AND id > {n} GROUP BY 1 ORDER BY 1"
+    for n in (11, 17, 11):
+        ours_rows, expected = (each.execute(filled(query, n)).fetchall() for each in both)
+        assert ours_rows == expected
+    assert calls == {"translations": 1, "plans": 1}
 
 
 def related(template):
@@ -185,7 +196,7 @@ def test_new_plans_do_not_evict_those_in_use(calls, monkeypatch):
         for n in range(30):
             store.sql(f"SELECT id FROM t WHERE id > {n}")
             store.sql(f"SELECT id AS new{n} FROM t")
-    assert calls["plans"] == 30 + 2
+    assert calls["plans"] == 30 + 1
 
 
 MOMENTS = ("2024-03-10", "2024-11-03", "2018-11-04", "2018-02-18", "2011-12-31", "1970-01-01", "1968-04-01")

@@ -3,6 +3,7 @@
 import re
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from threading import Event
 from unittest.mock import patch
 
 import pytest
@@ -10,6 +11,7 @@ import pytest
 from crescando.errors import CrescandoError
 from crescando.query.cut.reading import Reading
 from crescando.query.execute.analytic.compiler import QueryCompiler
+from crescando.query.executor import READERS
 from tests.scale import scaled
 from tests.sql.paths import in_duckdb, with_cut
 
@@ -166,6 +168,38 @@ def test_another_sessions_ddl_is_seen(store):
     with store.session("ddl") as other:
         other.sql("CREATE OR REPLACE VIEW target AS SELECT 2 AS n")
     assert store.sql(query).rows() == [(2, 5)]
+
+
+@pytest.mark.parametrize("rest", ["", f"JOIN {TOP} ON best = n"])
+def test_fragments_reveal_a_replaced_table(store, rest):
+    query = f"SELECT sum(count(*)) OVER () FROM swapped {rest} GROUP BY n LIMIT 1"
+    store.sql("CREATE TABLE swapped AS SELECT id AS n FROM shops")
+    ((before,),) = with_cut(store, query)
+    with store.session("swap") as other:
+        other.sql("ALTER TABLE swapped RENAME TO retired")
+        other.sql("CREATE TABLE swapped AS SELECT n FROM retired UNION ALL SELECT n FROM retired")
+    assert store.sql(query).rows() == [(2 * before,)]
+    store.sql("DROP TABLE swapped, retired")
+
+
+def test_a_query_does_not_queue_behind_those_that_wait_for_fragments(store, monkeypatch):
+    query = "SELECT sum(count(*)) OVER () FROM sales WHERE id < $1 GROUP BY id % 2 LIMIT 1"
+    store.sql(query, [50])
+    released, read = Event(), Reading.read
+
+    def slow(reading, is_timed):
+        if reading._values[0] == 50:
+            released.wait(60)
+        read(reading, is_timed=is_timed)
+
+    monkeypatch.setattr(Reading, "read", slow)
+    waiting = [store.sql_nowait(query, [50]) for _ in range(2 * READERS)]
+    try:
+        assert store.sql_nowait(query, [5]).result().rows() == [(5,)]
+        assert not any(each.done() for each in waiting)
+    finally:
+        released.set()
+    assert all(each.result().rows() == [(50,)] for each in waiting)
 
 
 BALANCES = [

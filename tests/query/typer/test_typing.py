@@ -35,12 +35,12 @@ def test_describing_and_merging_generate_no_sql(store):
     assert not compilers.called
 
 
-def test_a_cut_query_is_bound_and_compiled_once(store):
+def test_a_cut_query_is_bound_once_and_interpreted_without_a_program(store):
     query = "SELECT rank() OVER (ORDER BY sum(price)) FROM t GROUP BY ROLLUP (name) ORDER BY 1"
     with counting(QueryBinder, "plan") as bound, counting(QueryCompiler, "program") as compiled:
         assert with_cut(store, query).rows() == [(1,), (2,), (3,)]
 
-    assert (bound.call_count, compiled.call_count) == (1, 1)
+    assert (bound.call_count, compiled.call_count) == (1, 0)
 
 
 def test_a_query_without_fragments_keeps_its_types_and_programs(store):

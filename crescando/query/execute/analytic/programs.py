@@ -38,7 +38,7 @@ class Programs:
 
     def get(self, values: Mapping[int | str, Value], cancellation: Cancellation | None = None) -> Program:
         """Return the program for some values, of which those that only fragments use make no difference."""
-        key = self._key(values)
+        key = self.key(values)
         if (program := self._recent.get(key)) is None:
             compiler = QueryCompiler(values, cancellation, self._fragments, earlier=self._types)
             program, self._types = compiler.program(self.root), compiler.kept_types
@@ -46,7 +46,8 @@ class Programs:
                 self._recent = dict([*self._recent.items(), (key, program)][-_PROGRAMS_MAX:])
         return program
 
-    def _key(self, values: Mapping[int | str, Value]) -> Hashable:
+    def key(self, values: Mapping[int | str, Value]) -> Hashable:
+        """Return what executions with the same constants have in common; None if each has its own."""
         if not self._is_reusable:
             return None
         key = tuple(_identity(values[each]) for each in self._parameters)

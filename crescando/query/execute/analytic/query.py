@@ -67,7 +67,9 @@ class _QueryThreads:
         if hasattr(os, "register_at_fork"):
             os.register_at_fork(after_in_child=self._running.clear)
 
-    def start(self, function: Callable[[], Answer], cancellation: Cancellation) -> Future[Answer]:
+    def start(
+        self, function: Callable[[], Answer], cancellation: Cancellation, workers: WorkerPool | None
+    ) -> Future[Answer]:
         outcome: Future[Answer] = Future()
         self._running[outcome] = cancellation
         outcome.add_done_callback(self._running.pop)
@@ -76,7 +78,8 @@ class _QueryThreads:
                 ReadCancelledError("the query was cancelled, because the program is ending")
             )
         else:
-            WorkerPool(1, "crescando-query", is_daemon=True).submit(outcome, carried(function))
+            workers = workers or WorkerPool(1, "crescando-query", is_daemon=True)
+            workers.submit(outcome, carried(function))
         return outcome
 
     def _stop(self) -> None:
@@ -103,14 +106,17 @@ def _given_rows(query: Query, program: Program, position: Position) -> dict[Tabl
 
 
 def run_interruptibly(
-    compute: Callable[[Cancellation], Answer], seconds: float, cancellation: Cancellation
+    compute: Callable[[Cancellation], Answer],
+    seconds: float,
+    cancellation: Cancellation,
+    workers: WorkerPool | None = None,
 ) -> Answer:
     """Call `compute` in a thread. A timeout, `cancellation` or `KeyboardInterrupt` cancels its argument."""
     end_s, worker, woken = time.monotonic() + seconds, Cancellation(), threading.Event()
     late = f"the query did not complete within {seconds:g} s and was cancelled"
     # DuckDB has no timeout, and would report a signal during a Python function as a failed query.
     try:
-        outcome = _threads.start(partial(compute, worker), worker)
+        outcome = _threads.start(partial(compute, worker), worker, workers)
         outcome.add_done_callback(lambda _: woken.set())
         with cancellation.calling(woken.set):
             if not woken.wait(seconds):
@@ -157,6 +163,7 @@ class AnalyticQuery:
         timeout_s: float | None,
         cancellation: Cancellation | None = None,
         planned_for: PlannedFor | None = None,
+        workers: WorkerPool | None = None,
     ) -> Answer:
         """Return the result. A timeout, `cancellation` or `KeyboardInterrupt` stops the query."""
         dispatcher.check_usable()
@@ -196,7 +203,7 @@ class AnalyticQuery:
             use = partial(execute, worker, time.monotonic() + seconds)
             return self._compiled(dispatcher, params, worker, seconds, use, planned_for)
 
-        return run_interruptibly(compute, seconds, cancellation or Cancellation())
+        return run_interruptibly(compute, seconds, cancellation or Cancellation(), workers)
 
     def explain(self, dispatcher: Dispatcher, params: Params) -> list[str]:
         """Describe the extracts and the query that DuckDB would run."""
