@@ -11,8 +11,8 @@ import crescando
 CATALOG = "access constraints names namespaces originals sequences user_types"
 DEFINITIONS = "errors schema"
 SERVICES = (
-    "client.data.arrow client.futures.workers cluster.service_monitor mirror nodes.server.systemd "
-    "transactions.lock_listing"
+    "client.data.arrow client.data.printing client.futures.workers cluster.service_monitor mirror "
+    "nodes.server.systemd transactions.lock_listing"
 )
 PUBLIC_MODULES = {f"crescando.{name}" for name in f"{DEFINITIONS} {SERVICES}".split()}
 PUBLIC_MODULES |= {f"crescando.catalog.{name}" for name in CATALOG.split()}

@@ -161,6 +161,23 @@ def test_a_large_result_is_encoded_like_a_small_one(table, formats):
     )
 
 
+@pytest.mark.parametrize("rare", ["0", "NaN", "1e80"])
+def test_a_column_of_numerics_keeps_the_scale_of_each(rare):
+    with crescando.open(dialect="postgres") as store:
+        answer = store.sql(
+            "SELECT CASE WHEN g = 9 THEN $1::numeric "
+            "WHEN g % 11 <> 1 THEN round(g::numeric * g * g / 7000, abs(g) % 30) END "
+            "FROM generate_series(-300, 300) g",
+            [rare],
+        )
+    fields = [Field.of("n", oids.NUMERIC)]
+
+    for start, stop in ((0, None), (5, 400), (599, 601), (601, None)):
+        assert data_rows(answer, fields, (), start, stop) == data_rows_of(
+            answer.rows()[start:stop], fields, ()
+        )
+
+
 @pytest.mark.parametrize("stop", [50, 600])
 def test_a_value_beyond_the_type_of_its_field_is_an_error(table, stop):
     with pytest.raises(PgError, match="integer out of range"):

@@ -38,6 +38,7 @@ from crescando_postgres.session.settings import REPORTED, Settings, State
 from crescando_postgres.session.statements import Fields, Plan, Portal, Result, Rows
 from crescando_postgres.types import data_rows, data_rows_of
 from crescando_postgres.types.decoding import decoder
+from crescando_postgres.types.rows import row_bytes
 
 FIRST_SLICE_ROWS, SLICE_ROWS_MAX, SLICE_BYTES = 128, 8192, 256 * 1024
 """Rows are encoded in slices, whose number of rows adapts so that each has about `SLICE_BYTES`."""
@@ -424,14 +425,15 @@ class Session:
 
     def _write_rows(self, result: Result, indexes: range, formats: tuple[int, ...]) -> range:
         """Write the first slice, which is usually the only one, and return the remaining indexes."""
+        step = FIRST_SLICE_ROWS if len(indexes) <= FIRST_SLICE_ROWS else _first_slice_rows(result)
         if indexes:
             self._output.write(
-                _data_rows(result.rows, indexes[:FIRST_SLICE_ROWS], result.fields, formats, self._settings)
+                _data_rows(result.rows, indexes[:step], result.fields, formats, self._settings)
             )
-        return indexes[FIRST_SLICE_ROWS:]
+        return indexes[step:]
 
     async def _stream_rows(self, result: Result, indexes: range, formats: tuple[int, ...]) -> None:
-        step, n_bytes = FIRST_SLICE_ROWS, len(self._output.buffer)
+        step, n_bytes = _first_slice_rows(result), len(self._output.buffer)
         while indexes:
             step = max(1, min(step * SLICE_BYTES // n_bytes, 8 * step, SLICE_ROWS_MAX))
             if len(self._output.buffer) >= CHUNK_BYTES:
@@ -703,6 +705,13 @@ def _parameters(bind: messages.Bind, plan: Plan) -> tuple[Any, ...]:
     except PgError as error:
         diagnosis(plan).explain_parameter(error, count - len(list(unread)) - 1)
         raise
+
+
+def _first_slice_rows(result: Result) -> int:
+    """Return the rows of the first slice. Each slice has a fixed cost, which only a long result amortizes."""
+    if not isinstance(result.rows, crescando.Answer) or len(result.rows) > 2 * SLICE_ROWS_MAX:
+        return FIRST_SLICE_ROWS
+    return max(FIRST_SLICE_ROWS, SLICE_BYTES // row_bytes(result.rows, result.fields))
 
 
 def _data_rows(

@@ -10,6 +10,8 @@ from operator import add, call
 from typing import Any
 
 from crescando import Answer
+from crescando.client.data.printing import string_bytes_max
+from crescando.sql.postgres import oids
 from crescando.sql.postgres.fields import Field
 from crescando.sql.postgres.inputs import DESCRIBED
 from crescando_postgres.types import vectors
@@ -20,7 +22,12 @@ from crescando_postgres.types.stored import rows_of, stays_stored
 VECTOR_ROWS_MIN = 256
 """The number of rows from which encoding by columns repays its fixed cost."""
 
+_SLOW_TYPES, _SLOW_FACTOR = {oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.NUMERIC}, 4
+"""A row with one of these types takes that many times as long to encode value by value."""
+
 _STORED = {oid for oid, kind in DESCRIBED.items() if stays_stored(kind)}
+_PADDED = oids.BPCHAR, oids.TYPES[oids.BPCHAR].array_oid
+_VALUE_BYTES = 16
 _NULL = b"\xff\xff\xff\xff"
 _length = struct.Struct(">i").pack
 _header = struct.Struct(">cih").pack
@@ -40,16 +47,31 @@ def data_rows(
 
     As in a Bind message, `formats` is empty for text, or has one code for all fields, or one for each.
     """
-    n_rows = len(answer)
-    if start or (stop is not None and stop < n_rows):
-        n_rows = len(answer := answer.slice(start, stop))
-    if n_rows < VECTOR_ROWS_MIN or is_reversed or not fields:
+    n_rows = n_converted = len(answer)
+    if stop is not None and stop < n_rows:
+        n_converted = len(answer := answer.slice(start, stop))
+    elif start:
+        # Python values are converted in large slices, from which no later range would benefit.
+        answer = answer.slice(start)
+    if is_reversed or not _repays_columns(n_converted, fields) or not len(answer):
         encoders, needs_stored = _encoders(tuple(fields), tuple(formats), zone)
         rows = rows_of(answer) if needs_stored else answer.rows()
         return _encoded(rows[::-1] if is_reversed else rows, fields, formats, zone, encoders)
     are_binary = _are_binary(len(fields), formats)
     columns = map(vectors.encode_column, answer.by_column(), fields, are_binary, repeat(zone))
     return vectors.framed(b"D", vectors.tuples(list(columns)))
+
+
+def _repays_columns(n_rows: int, fields: Sequence[Field]) -> bool:
+    if n_rows * _SLOW_FACTOR < VECTOR_ROWS_MIN or not fields:
+        return False
+    return n_rows >= VECTOR_ROWS_MIN or any(each.oid in _SLOW_TYPES for each in fields)
+
+
+def row_bytes(answer: Answer, fields: Sequence[Field]) -> int:
+    """Estimate the size of the longest DataRow message of an answer."""
+    padding = sum(max(each.typmod, 0) for each in fields if each.oid in _PADDED)
+    return _VALUE_BYTES * (1 + len(fields)) + padding + string_bytes_max(answer)
 
 
 def data_rows_of(

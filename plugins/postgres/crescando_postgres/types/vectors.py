@@ -11,6 +11,7 @@ import pyarrow.compute as pc
 from numpy.typing import NDArray
 
 from crescando import Answer, DataType
+from crescando.client.data.printing import printed_decimals
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.fields import Field
 from crescando.sql.postgres.inputs.invalid import out_of_range
@@ -33,7 +34,11 @@ def encode_values(values: Iterable[Any], field: Field, is_binary: bool, zone: st
 
 def encode_column(column: Answer, field: Field, is_binary: bool, zone: str) -> pa.Array:
     """Encode an answer with one column; return an array of `BYTES`."""
-    if not fits_arrow(kind := column.types[0]):
+    kind = column.types[0]
+    keeps_scales = kind.is_wide_decimal and field.oid == oids.NUMERIC and field.typmod < 0
+    if keeps_scales and not is_binary and (printed := printed_decimals(column)) is not None:
+        return printed
+    if not fits_arrow(kind):
         distinct = pa.array([row[0] for row in column.stored_rows()]).dictionary_encode()
         values, read = distinct.dictionary.drop_null().to_pylist(), reader(kind)
         return encode_values(map(read, values) if read else values, field, is_binary, zone).take(

@@ -1,0 +1,33 @@
+"""Helps a server to print large results without a Python object for each value."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import numpy as np
+
+from crescando.client.data.answer import Answer
+from crescando.engine import kernels
+from crescando.engine.expressions.unpacked import decoded
+
+
+def string_bytes_max(answer: Answer) -> int:
+    """Return a bound on the stored size of a row's values of variable length."""
+    return sum(int(each.strings.lengths.max(initial=0)) for each in answer._columns if each.type.is_textual)
+
+
+def printed_decimals(answer: Answer) -> Any:
+    """Return the only column, of wide decimals, as Arrow strings; None if that needs Python's decimals."""
+    import pyarrow as pa
+
+    (column,), compiled = answer._columns, kernels.compiled("decimals")
+    strings = column.strings
+    if not (compiled and len(strings) and len(column)):
+        return None
+    starts = strings.offsets[:-1].take(column.values, mode="clip").astype(np.int64)
+    numbers = decoded(strings.heap, starts, strings.offsets[1:].take(column.values, mode="clip") - starts)
+    if numbers.valid is not None:
+        return None
+    heap, offsets = map(pa.py_buffer, compiled.print_decimals(*numbers.for_kernels()))
+    valid = None if column.valid is None else pa.py_buffer(np.packbits(column.valid, bitorder="little"))
+    return pa.Array.from_buffers(pa.large_binary(), len(column), [valid, offsets, heap])
