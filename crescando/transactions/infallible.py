@@ -10,24 +10,14 @@ from typing import Any
 
 from crescando.client.execution.batches import rows_of
 from crescando.client.execution.dispatcher import Dispatcher
-from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.expressions.casts import domain_errors
-from crescando.engine.functions import FUNCTIONS
+from crescando.engine.fallible import CONVERTING, branches, fallible_parts, widens
 from crescando.engine.scalar.terms import cast_for_column, compile_term
 from crescando.engine.statement.functions import TEMPORAL, Cause
 from crescando.engine.statement.shape import Apply, Column, ColumnRef, Parameter, Row, Shape, Term
 from crescando.engine.validate import columns_of
 from crescando.protocol.requests import BatchStep, Request
-from crescando.schema import ColumnDef, DataType, TableSchema
-
-_TOTAL = frozenset(
-    {"=", "<>", "<", "<=", ">", ">=", "in", "and", "or", "not", "is_null", "is_true", "is_false"}
-    | {"is_unknown", "nullif"}
-)
-"""Operators that fail on no value."""
-
-_CONVERTING = frozenset({"cast", "coalesce", "greatest", "least"})
-"""Operators that can fail only in converting an argument to their result type."""
+from crescando.schema import ColumnDef, TableSchema
 
 
 def conjuncts(where: Term | None) -> list[Term]:
@@ -49,30 +39,11 @@ def fixed_columns(where: Term | None) -> set[int]:
 
 def is_total(term: Term, constants: list[tuple[Term, ColumnDef | None]] | None = None) -> bool:
     """Return whether a term fails on no row, provided that the terms added to `constants` do not fail."""
-    if not isinstance(term, Apply):
-        return True
-    if term.op == "case" or term.op in _CONVERTING:
-        is_safe = all(_widens(each.type, term.type) for each in _branches(term))
-    elif term.op in FUNCTIONS:
-        is_safe = not FUNCTIONS[term.op].can_fail or (term.op == "like" and len(term.args) == 2)
-    else:
-        is_safe = term.op in _TOTAL
-    if is_safe:
-        return all(is_total(each, constants) for each in term.args)
-    if constants is None or columns_of(term):
-        return False
-    constants.append((term, None))
+    for part in fallible_parts(term):
+        if constants is None or columns_of(part):
+            return False
+        constants.append((part, None))
     return True
-
-
-def _branches(term: Apply) -> Sequence[Term]:
-    return (*term.args[1::2], term.args[-1]) if term.op == "case" else term.args
-
-
-def _widens(source: DataType, target: DataType) -> bool:
-    if source.is_integer and target.is_integer:
-        return PHYSICAL[source].itemsize <= PHYSICAL[target].itemsize
-    return source is target or (source.is_number and target is DataType.FLOAT64)
 
 
 class _Analysis:
@@ -93,12 +64,12 @@ class _Analysis:
         if not columns_of(term):
             self._constants.append((term, column))
             return True
-        if not (_widens(term.type, column.type) and is_total(term, self._constants)):
+        if not (widens(term.type, column.type) and is_total(term, self._constants)):
             return False
         if isinstance(term, ColumnRef):
             return column.nullable or not self._columns[term.column].nullable
-        if isinstance(term, Apply) and (term.op == "case" or term.op in _CONVERTING):
-            return all(self._fits(each, column) for each in _branches(term))
+        if isinstance(term, Apply) and (term.op == "case" or term.op in CONVERTING):
+            return all(self._fits(each, column) for each in branches(term))
         return column.nullable and column.type not in TEMPORAL
 
     def may_reject(self, parameters: tuple[Any, ...]) -> bool:

@@ -202,7 +202,9 @@ def null_group_lost(patch: pytest.MonkeyPatch) -> None:
 
 
 def ties_cut_anyhow(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(rowset.TopRows, "_prefilter", lambda self, operations, key: np.arange(len(operations))[::2])
+    patch.setattr(
+        rowset.TopRows, "within_limits", lambda self, operations, key: np.arange(len(operations))[::2]
+    )
 
 
 def nulls_last_ascending(patch: pytest.MonkeyPatch) -> None:

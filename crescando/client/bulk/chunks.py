@@ -4,7 +4,7 @@ Invariants:
 
 - A chunk lies within one key range, as far as the client knows the ring, so only that range's replicas
   receive it. Rows are buffered to keep such chunks large.
-- Rows with the same ring position keep their order.
+- The rows of a key range keep their order, on which the bounds of its zones depend.
 """
 
 from __future__ import annotations
@@ -91,11 +91,10 @@ class ChunkBuffer:
             # Positions are random, so they can be reassigned in ascending order to make each chunk a slice.
             positions.sort()
         columns = with_positions(self.schema, columns, positions)
-        order = np.argsort(positions, kind="stable")
         # The margin avoids encoding a chunk only to split it.
         size = min(ROWS_MAX, max(1, 3 * CHUNK_BYTES_MAX * n_rows // (4 * n_bytes)))
-        for part in _split_rows(order, positions[order], np.array(sorted(boundaries), np.uint64), size):
-            yield from self._chunks_of(columns, positions, np.sort(part))
+        for part in _split_rows(positions, np.array(sorted(boundaries), np.uint64), size):
+            yield from self._chunks_of(columns, positions, part)
 
     def clear(self) -> None:
         """Discard the buffered rows."""
@@ -146,10 +145,11 @@ class ChunkBuffer:
 
 
 def _split_rows(
-    order: NDArray[np.int64], positions: NDArray[np.uint64], boundaries: NDArray[np.uint64], size: int
+    positions: NDArray[np.uint64], boundaries: NDArray[np.uint64], size: int
 ) -> Iterator[NDArray[np.int64]]:
-    """Split row indices, sorted by ring position, at range boundaries and after every `size` rows."""
-    cuts = [0, *np.searchsorted(positions, boundaries).tolist(), len(order)]
-    for start, stop in pairwise(cuts):
+    """Split the row indices by key range, and after every `size` rows."""
+    range_of = boundaries.searchsorted(positions, side="right")
+    order = range_of.argsort(kind="stable")
+    for start, stop in pairwise([0, *np.bincount(range_of).cumsum().tolist()]):
         for first in range(start, stop, size):
             yield order[first : min(first + size, stop)]

@@ -28,6 +28,8 @@ from crescando.engine.scan.match.group import ShapeGroup, coverage_of
 from crescando.engine.scan.match.matcher import Matched
 from crescando.engine.scan.match.sampling import TableSample
 from crescando.engine.scan.pacing import BlockQueue, first_block_rows
+from crescando.engine.scan.read.collector import Collector
+from crescando.engine.scan.read.cutoffs import with_cutoffs
 from crescando.engine.scan.read.families import Families
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.scan.task import ScanContext, ScanTask
@@ -61,6 +63,9 @@ class Cycle:
 
     `n_operations` is the size of the whole batch, including operations that are in none of the `groups`
     because they are invalid or concern another table.
+
+    If the cycle `may_repeat`, because it leaves the table unchanged, reads with a limit can get cutoffs
+    (`read.cutoffs`). The caller must then execute the batch `unanswered` too.
     """
 
     def __init__(
@@ -71,8 +76,13 @@ class Cycle:
         n_operations: int,
         evaluator: Evaluator,
         sample: TableSample,
+        *,
+        may_repeat: bool = False,
     ) -> None:
-        self._table = table
+        self._table, zone_map = table, ZoneMap(table, sample)
+        if may_repeat:
+            groups = list(with_cutoffs(groups, zone_map, evaluator))
+        self._cut_short: list[ShapeGroup] = []
         self.n_scanned = 0
         """The stored rows in the zones that the scan visits."""
         self._groups = groups
@@ -91,7 +101,7 @@ class Cycle:
         """The row image of each distinct inserted key (`KeySlots`); -1 until it has one."""
         self._matcher = BatchMatcher(table, groups, n_operations, evaluator, sample)
         self._coverage = coverage_of(groups, n_operations, ranges)
-        self._extents = BatchExtents(ZoneMap(table, sample), groups, n_operations)
+        self._extents = BatchExtents(zone_map, groups, n_operations)
         families = Families(groups, n_operations, table.key_ids, evaluator, self._extents)
         self._context = ScanContext(
             groups, self._matcher, self._coverage, families, self._slots, self._extents
@@ -205,7 +215,7 @@ class Cycle:
         elif self._dirty_rows.n_rows or self._inserts:
             self._replay(recorder).write_back()
         for collector in self._collectors.all():
-            builder.add_reads(collector, workers)
+            self._report(collector, builder, workers)
         for group in self._writes:
             builder.add_writes(group, self._tally)
 
@@ -220,7 +230,18 @@ class Cycle:
             yield
             if cancelled():
                 collector.cancel(cancelled())
-            builder.add_reads(collector, workers)
+            self._report(collector, builder, workers)
+
+    def _report(self, collector: Collector, builder: ResultBuilder, workers: Workers) -> None:
+        if (reads := collector.withdraw_cut_short()) is not None:
+            reads.n_attempts += 1
+            self._cut_short.append(reads)
+        builder.add_reads(collector, workers)
+
+    @property
+    def unanswered(self) -> list[ShapeGroup]:
+        """The reads whose cutoffs were too narrow, with the batch's writes; empty if there are none."""
+        return self._cut_short + self._writes if self._cut_short else []
 
     def _is_append_only(self) -> bool:
         """Whether the batch only inserts valid rows with new, distinct keys, and so needs no replay."""

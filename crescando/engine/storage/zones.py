@@ -55,6 +55,10 @@ class Zones:
         for zone in zones:
             updated[zone] = version
 
+    def updated_since(self, column: int, version: int) -> list[int]:
+        """Return the zones in which a later version of a column may differ."""
+        return [zone for zone, last in self._updated.get(column, {}).copy().items() if last > version]
+
     def tracks_strays(self, column: int) -> bool:
         """Return whether a scan has asked for the ends of depth `STRAYS_MAX`."""
         return (column, STRAYS_MAX) in self._computed
@@ -71,8 +75,8 @@ class Zones:
         n_known = n_zones if known.n_rows >= n_rows else known.n_rows // ZONE_ROWS
         stale: list[int] = []
         if known.version != version:
-            common, updated = min(known.version, version), self._updated[column].copy()
-            stale = sorted([zone for zone, last in updated.items() if last > common and zone < n_known])
+            updated = self.updated_since(column, min(known.version, version))
+            stale = sorted([zone for zone in updated if zone < n_known])
         found = np.empty((n_zones, 2 * depth), np.int64)
         found[:n_known] = known.ends[:n_known]
         for first, end in _runs([*stale, *range(n_known, n_zones)]):

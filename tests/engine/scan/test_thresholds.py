@@ -38,7 +38,16 @@ from crescando.engine.scan.match import (
 )
 from crescando.engine.scan.match import matcher as match
 from crescando.engine.scan.pipeline import totals as pipeline_totals
-from crescando.engine.scan.read import collector, leading, pipelined, rowset, totals, whole_blocks
+from crescando.engine.scan.read import (
+    collector,
+    cutoffs,
+    families,
+    leading,
+    pipelined,
+    rowset,
+    totals,
+    whole_blocks,
+)
 from crescando.engine.scan.read import paging as cutting
 from crescando.engine.scan.write import coalescing as streaks
 from crescando.engine.scan.write import replay as order
@@ -109,6 +118,10 @@ THRESHOLDS: tuple[tuple[Any, str, tuple[Any, ...]], ...] = (
     (pipelined, "ENTRIES_MAX", (2, 1 << 20)),
     (pipeline_totals, "DENSE_MAX", (0, 1 << 22)),
     (zones, "ZONE_ROWS", (1, 4, 8)),
+    (cutoffs, "MARGIN", (0.01, 1)),
+    (cutoffs, "GROWTH", (2,)),
+    (cutoffs, "SAVING_MIN", (1,)),
+    (families, "SCATTERED_PAIRS_MAX", (9, 1 << 15)),
     (zones, "STRAYS_MAX", (2, 3)),
     (extents, "STRADDLING_MAX", (0, 48)),
     (sampling, "ZONED_ROWS_MIN", (1, 1, 1 << 15)),

@@ -28,6 +28,7 @@ from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.grouping import GROUPS_MAX, Grouping
 from crescando.engine.expressions.string_work import chunks
 from crescando.engine.expressions.values import Errors, Value, empty, merge_errors, to_column
+from crescando.engine.fallible import fallible_parts
 from crescando.engine.parallel import SERIAL, Workers, workers_for
 from crescando.engine.scan.match.bitmaps import Bitmaps, packed, slices
 from crescando.engine.scan.match.computed import variants
@@ -122,11 +123,16 @@ class Collector:
             self._terms = [projection.term for projection in shape.projections]
         # Plain columns cannot fail, so they are copied late, once the result rows are known.
         self._late = {index for index, term in enumerate(self._terms) if isinstance(term, ColumnRef)}
+        self._n_computed = len(self._terms) - len(self._late)
         outputs = [projection.term for projection in shape.projections]
         self._rows = AllRows(outputs)
         if shape.limit is not None:
             limits = group.constants.scalar(shape.limit).data
             self._rows = self._top = TopRows(outputs, shape.order, limits)
+            # Outputs that cannot fail wait for the pruning. With cutoffs, none can.
+            self._late = {
+                index for index, term in enumerate(outputs) if group.uncut or not any(fallible_parts(term))
+            }
 
     @property
     def members(self) -> OperationArrays:
@@ -157,9 +163,21 @@ class Collector:
             self.cancelled[newly] = True
             (self._rows if self._grouping is None else self._grouping).drop(newly)
 
+    def withdraw_cut_short(self) -> ShapeGroup | None:
+        """Return the reads whose cutoffs left fewer rows than their limits; they get no result here."""
+        if self._group.uncut is None or self._top is None:
+            return None
+        is_short = self._top.counts() < self._top.limits
+        if self.cancelled is not None:
+            is_short &= ~self.cancelled
+        if not np.count_nonzero(is_short):
+            return None
+        self.cancelled = is_short if self.cancelled is None else self.cancelled | is_short
+        return self._group.uncut.keep(is_short)
+
     def add(self, source: RowSource, rows: I64, operations: I64, errors: Errors | None) -> None:
         """Add pairs that are in scope and whose predicate is TRUE or an ERROR."""
-        step = max(VALUES_MAX // max(len(self._terms) - len(self._late), 1), 1)
+        step = max(VALUES_MAX // max(self._n_computed, 1), 1)
         step = step if self._grouping is None else min(step, _CACHED_PAIRS)
         for start in range(0, len(rows), step):
             subset = slice(start, start + step)
@@ -361,11 +379,12 @@ class Collector:
         self, top: TopRows, source: RowSource, rows: I64, operations: I64, values: list[Value | None]
     ) -> tuple[I64, list[Value]]:
         """Drop the rows that cannot be within the limit, and fetch the late columns of the rest."""
-        first = int(operations.min()) if len(operations) >= PAIRS_MIN else None
-        limits = top.limits[:0] if first is None else top.limits[first : int(operations.max()) + 1]
-        if first is not None and (stripes := leading.n_stripes(limits, len(operations))):
-            keys = self._sort_key(top, self._frame(source, rows, operations), values)
-            kept = leading.leading_pairs(operations - first, keys, limits, stripes)
+        # The first sort column usually decides, and the others are read only if it leaves many ties.
+        for n_columns in (1, leading.COLUMNS_MAX):
+            if len(rows) < PAIRS_MIN or len(rows) < leading.SURPLUS_MIN * top.n_wanted:
+                break
+            keys = self._sort_key(top, self._frame(source, rows, operations), values, n_columns)
+            kept = top.within_limits(operations, keys)
             rows, operations = rows[kept], operations[kept]
             values = [None if value is None else value.take(kept) for value in values]
         frame = self._frame(source, rows, operations)
@@ -375,12 +394,15 @@ class Collector:
             values[index] = evaluate(term, frame).broadcast(len(rows))
         return operations, [value for value in values if value is not None]
 
-    def _sort_key(self, top: TopRows, frame: Frame, values: list[Value | None]) -> I64:
+    def _sort_key(
+        self, top: TopRows, frame: Frame, values: list[Value | None], n_columns: int = leading.COLUMNS_MAX
+    ) -> I64:
         terms = self._group.plan.shape.projections
-        return leading.sort_key(
-            (values[output] or evaluate(terms[output].term, frame), is_descending)
+        columns = (
+            (values[output] or evaluate(terms[output].term, frame).broadcast(frame.n_rows), is_descending)
             for output, is_descending in top.order
         )
+        return leading.first_key(*next(columns)) if n_columns == 1 else leading.sort_key(columns)
 
     def _fail(self, source: RowSource, rows: I64, operations: I64, errors: Errors) -> None:
         bad = errors.nonzero()[0]

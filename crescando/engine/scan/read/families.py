@@ -17,6 +17,8 @@ from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.frame import RowSource
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.values import Errors
+from crescando.engine.functions.vectors import interpreted
+from crescando.engine.plan import ShapePlan
 from crescando.engine.scan.match.bitmaps import Bitmaps
 from crescando.engine.scan.match.extents import BatchExtents
 from crescando.engine.scan.match.group import ShapeGroup, index_groups
@@ -26,11 +28,17 @@ from crescando.engine.scan.read.collector import Collector
 from crescando.engine.scan.read.pipelined import ReadPipelines
 from crescando.engine.statement.operations import join
 from crescando.engine.statement.shape import Shape
+from crescando.engine.storage.scattered import ScatteredRows
 from crescando.engine.storage.segment import Block
 from crescando.types import ProcessId
 
 BUFFERED_PAIRS_MAX = 1 << 18
 """Up to this many pairs are buffered across the blocks of a segment, which saves calls per family."""
+
+SCATTERED_PAIRS_MAX = 1 << 15
+"""A family that aggregates or limits receives its pairs of several segments at once, up to this many."""
+
+_BLOCKS_MAX = 64
 
 
 class Families:
@@ -59,6 +67,7 @@ class Families:
                 by_output.setdefault(group.plan.output or index, []).append(group)
         self._merged = list(map(_merge_groups, by_output.values()))
         self._pipelines = [ReadPipelines(each, extents.of, evaluator) for each in self._merged]
+        self.may_wait = [_may_wait(each.plan) for each in self._merged]
         self.family_of, self.number_of = index_groups(self._merged, n_operations)
 
     def __len__(self) -> int:
@@ -82,6 +91,8 @@ class Collectors:
         self._by_family: dict[int, Collector] = {}
         self._buffered: list[tuple[Block, Matched]] = []
         self._n_buffered = 0
+        self._scattered: dict[int, list[tuple[Block, Matched]]] = {}
+        """By family, the pairs that wait for those of further blocks."""
 
     def _collector(self, family: int) -> Collector:
         collector = self._by_family.get(family)
@@ -105,12 +116,26 @@ class Collectors:
         if self._buffered and (
             self._buffered[0][0].segment is not source.segment or self._n_buffered > BUFFERED_PAIRS_MAX
         ):
-            self.flush()
+            self._flush_segment()
         self._buffered.append((source, found))
         self._n_buffered += len(found.rows)
 
     def flush(self) -> None:
         """Pass the buffered pairs to the collectors; required before any row changes."""
+        self._flush_segment()
+        for family in list(self._scattered):
+            self._flush_family(family)
+
+    def _flush_family(self, family: int) -> None:
+        parts = self._scattered.pop(family)
+        found = Matched.join([pairs for _, pairs in parts])
+        source: RowSource = parts[0][0]
+        if len(parts) > 1:
+            source = ScatteredRows([(block, pairs.rows) for block, pairs in parts])
+            found.rows = source.every
+        self._collector(family).add(source, found.rows, found.operations, found.errors)
+
+    def _flush_segment(self) -> None:
         if self._buffered:
             first = self._buffered[0][0]
             whole = Block(
@@ -129,7 +154,20 @@ class Collectors:
     def _dispatch(self, source: RowSource, found: Matched) -> None:
         families = self._families
         for family, subset in found.split(families.family_of, len(families), families.number_of):
-            self._collector(family).add(source, subset.rows, subset.operations, subset.errors)
+            if (
+                isinstance(source, Block)
+                and families.may_wait[family]
+                and len(subset.rows) < SCATTERED_PAIRS_MAX
+            ):
+                parts = self._scattered.setdefault(family, [])
+                parts.append((source, subset))
+                if (
+                    sum([len(pairs.rows) for _, pairs in parts]) > SCATTERED_PAIRS_MAX
+                    or len(parts) > _BLOCKS_MAX
+                ):
+                    self._flush_family(family)
+            else:
+                self._collector(family).add(source, subset.rows, subset.operations, subset.errors)
 
     def add_block(self, block: Block, indices: I64, visible: Mask | None) -> None:
         """Add a block to some reads of one group; see `Collector.add_block`."""
@@ -182,6 +220,11 @@ def _merge_groups(groups: list[ShapeGroup]) -> ShapeGroup:
         return groups[0]
     whole = join([group.members for group in groups])
     return ShapeGroup(groups[0].plan, whole.reorder(whole.order.argsort()), Constants([]))
+
+
+def _may_wait(plan: ShapePlan) -> bool:
+    """Whether pairs may wait for later blocks. `pacing` must see the work of Python functions at once."""
+    return plan.reduces_rows and not any(map(interpreted, plan.calls))
 
 
 def _only_counts(shape: Shape) -> bool:

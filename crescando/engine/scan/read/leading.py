@@ -1,6 +1,6 @@
 """Discard most matches of reads with a LIMIT before they are sorted.
 
-`Collector` calls this when there are enough matches. Rows are distributed over disjoint *stripes*. If a
+`Collector` calls this when there are enough matches. The rows of bitmaps form disjoint *stripes*. If a
 read's k-th smallest stripe minimum is t, at least k of its rows have keys up to t, so it needs none above t.
 Unlike a running threshold, this works for any row order.
 """
@@ -25,10 +25,23 @@ from crescando.engine.scan.match.bitmaps import Bitmaps
 ROWS_PER_STRIPE = 2
 """With fewer matches per stripe, too few would be discarded."""
 
-_COLUMNS_MAX = 3
+SURPLUS_MIN = 2
+"""Pairs are pruned if they exceed the sum of the limits by this factor."""
+
+COLUMNS_MAX = 3
+"""The sort columns that `sort_key` combines."""
+
 _SPAN_MAX = 1 << 62
 _NARROW_BITS = 30
 _WORD_BITS = 64
+
+
+def first_key(value: Value, is_descending: bool) -> I64:
+    """Return a key per row for one sort column, which may tie but never misorders."""
+    keys = value.rough_keys() if isinstance(value, Unpacked) else value.keys().astype(np.int64, copy=False)
+    if value.valid is not None:
+        keys = np.where(value.valid, keys, KEY_MIN)
+    return ~keys if is_descending else keys
 
 
 def sort_key(columns: Iterable[tuple[Value, bool]]) -> I64:
@@ -37,7 +50,7 @@ def sort_key(columns: Iterable[tuple[Value, bool]]) -> I64:
     Each column is given as (value, is descending).
     """
     combined, span = None, 1
-    for value, is_descending in islice(columns, _COLUMNS_MAX):
+    for value, is_descending in islice(columns, COLUMNS_MAX):
         keys = (
             value.rough_keys() if isinstance(value, Unpacked) else value.keys().astype(np.int64, copy=False)
         )
@@ -68,18 +81,9 @@ def n_stripes(limits: I64, n_matches: int) -> int:
     return n if n * len(limits) * ROWS_PER_STRIPE <= n_matches else 0
 
 
-def leading_pairs(operations: I64, keys: I64, limits: I64, stripes: int) -> I64:
-    """Return the pairs that may be among the first; `operations` index `limits`."""
-    minima = np.full(len(limits) * stripes, KEY_MAX)
-    cells = operations * stripes
-    cells += np.arange(len(keys)) & (stripes - 1)
-    np.minimum.at(minima, cells, keys)
-    return (keys <= _bounds(minima.reshape(-1, stripes), limits).take(operations)).nonzero()[0]
-
-
 def leading_rows(found: Bitmaps, keys: I64, limits: I64, stripes: int) -> Bitmaps:
     """Return the rows that may be among the first, given a key for every row and a limit for every bitmap."""
-    # Narrower keys are compared faster. The ties that they add are left to `leading_pairs`.
+    # Narrower keys are compared faster. The ties that they add are left to `TopRows`.
     shift = max(int(keys.max()).bit_length() - _NARROW_BITS, 0)
     narrow = found.padded(keys >> shift if shift else keys, np.int32)
     minima = _stripe_minima(found, narrow, stripes)

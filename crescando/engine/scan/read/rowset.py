@@ -22,11 +22,13 @@ from crescando.engine import kernels
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.encoded import EncodedColumn
 from crescando.engine.columns.frame_of_reference import FrameOfReference
-from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN, Mask
+from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.values import Value, as_integers, concatenate, sort_keys
 from crescando.engine.kernels import reducing
 from crescando.engine.kernels.grouping import group_ranks, scatter
+from crescando.engine.kernels.limits import within_limits
 from crescando.engine.parallel import SERIAL, Workers, workers_for
+from crescando.engine.scan.read.leading import first_key
 from crescando.engine.scan.read.paging import RESULT_BYTES_MAX
 from crescando.engine.statement.shape import ColumnRef, Sort, Term
 from crescando.engine.storage.segment import Block
@@ -242,7 +244,6 @@ class TopRows(AllRows):
 
     def __init__(self, terms: Sequence[Term], order: Sequence[Sort], limits: I64) -> None:
         super().__init__(terms)
-        self._order = tuple(order)
         self._is_descending: dict[int, bool] = {}
         for sort in order:
             self._is_descending.setdefault(sort.output, sort.is_descending)
@@ -255,7 +256,9 @@ class TopRows(AllRows):
         ]
         self.sort_columns = columns if len(columns) == len(terms) else []
         """The total order as (column id, is descending); empty if any output is computed."""
-        self._limits = limits
+        self._limits = np.ascontiguousarray(limits, np.int64)
+        self.n_wanted: int = sum(limits.tolist())
+        """The sum of the limits."""
         self._n_trimmed = 0
 
     @property
@@ -267,6 +270,17 @@ class TopRows(AllRows):
     def limits(self) -> I64:
         """The limit of each read."""
         return self._limits
+
+    def counts(self) -> I64:
+        """Return the rows that each read holds. Trimming never takes them below its limit."""
+        if not self._chunks:
+            return np.zeros(len(self._limits), np.int64)
+        return np.bincount(self._operations(), minlength=len(self._limits))
+
+    def within_limits(self, operations: I64, keys: I64) -> I64:
+        """Return the pairs that have the least keys of their reads, with ties."""
+        reads = np.ascontiguousarray(operations, np.int64)
+        return kernels.selected(within_limits)(reads, np.ascontiguousarray(keys), self._limits)
 
     def greatest_limit(self, operations: I64) -> int:
         """Return the greatest limit of some reads."""
@@ -307,9 +321,23 @@ class TopRows(AllRows):
         return offsets, self._outputs(range(len(self._terms)), kept, targets, int(offsets[-1]))
 
     def _outputs(self, outputs: Sequence[int], kept: I64, targets: I64, n_rows: int) -> list[Value]:
+        if self._is_one_copied_chunk:
+            order = np.empty(n_rows + 1, np.int64)
+            order[targets] = kept
+            return [self._pending(output).take(order[:n_rows]) for output in outputs]
         at = np.full(self._n_pending, n_rows)
         at[kept] = targets
         return self._gather(outputs, at, n_rows)
+
+    @property
+    def _is_one_copied_chunk(self) -> bool:
+        return len(self._chunks) == 1 and self._chunks[0].block is None
+
+    def _pending(self, output: int) -> Value:
+        """Return one output of all pending rows."""
+        if self._is_one_copied_chunk and (value := self._chunks[0].values[output]) is not None:
+            return value
+        return self._gather((output,), np.arange(self._n_pending), self._n_pending)[0]
 
     def _trim(self) -> None:
         """Keep only the first rows of each read, in sort order."""
@@ -324,42 +352,20 @@ class TopRows(AllRows):
         kept = every = np.arange(len(operations))
         runs = operations
         for output, is_descending in self._is_descending.items():
-            (value,) = self._gather((output,), every, len(every))
+            value = self._pending(output)
             if kept is every:
-                kept = self._prefilter(operations, value)
+                kept = self.within_limits(operations, first_key(value, is_descending))
                 runs = operations[kept]
             keys = np.array([*reversed(sort_keys(value.take(kept), is_descending=is_descending)), runs])
             order = np.lexsort(keys)
-            kept, keys = kept[order], keys[:, order]
-            differs = (keys[:, 1:] != keys[:, :-1]).any(axis=0)
-            if differs.all():
+            kept, keys = kept[order], keys.take(order, axis=1)
+            differs = np.logical_or.reduce(keys[:, 1:] != keys[:, :-1])
+            if np.count_nonzero(differs) == len(differs):
                 break
             runs = np.append(0, differs.cumsum())
         ordered = operations[kept]
         first: I64 = kept[_ranks(ordered) < self._limits[ordered]]
         return first
-
-    def _prefilter(self, operations: I64, key: Value) -> I64:
-        """Return the rows that the first sort key does not rule out."""
-        keys = self._first_keys(key)
-        if len(self._limits) == 1 and 0 < (limit := int(self._limits[0])) <= len(keys):
-            within: Mask = keys <= np.partition(keys, limit - 1)[limit - 1]
-            return within.nonzero()[0]
-        order = np.lexsort((keys, operations))
-        ordered = operations[order]
-        ranks = _ranks(ordered)
-        at_limit = (ranks == self._limits[ordered] - 1).nonzero()[0]
-        bound = np.full(len(self._limits), KEY_MAX)
-        bound[ordered[at_limit]] = keys[order[at_limit]]
-        # Keep ties with the last row; the other sort keys decide them.
-        return (keys <= bound[operations]).nonzero()[0]
-
-    def _first_keys(self, key: Value) -> I64:
-        """Return an integer key per row for the first sort column, which may tie but never misorders."""
-        keys = key.keys().astype(np.int64, copy=False)
-        if key.valid is not None:
-            keys = np.where(key.valid, keys, np.int64(KEY_MIN))
-        return ~keys if self._order and self._order[0].is_descending else keys
 
 
 def _ranks(operations: I64) -> I64:

@@ -292,10 +292,12 @@ class KeySlots:
         for word in words:
             ordered = word[order]
             is_first[1:] |= ordered[1:] != ordered[:-1]
-        number = np.empty(n_rows, np.int64)
-        number[order] = np.cumsum(is_first) - 1
         # The sort is stable, so each run of equal keys starts with its earliest row.
-        return order[is_first], number
+        earliest = np.empty(n_rows, np.int64)
+        earliest[order] = order[is_first][np.cumsum(is_first) - 1]
+        # New rows are stored by slot, so slots follow the order of arrival.
+        is_earliest = earliest == np.arange(n_rows)
+        return is_earliest.nonzero()[0], (np.cumsum(is_earliest) - 1)[earliest]
 
     @property
     def n_rows(self) -> int:

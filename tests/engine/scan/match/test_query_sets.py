@@ -259,7 +259,7 @@ def test_the_random_statements_reach_every_operand_and_reader(monkeypatch):
         (comparisons.ComparisonTable, "select"),
         (totals.Totals, "add"),
         (totals, "_reduce"),
-        (leading, "leading_pairs"),
+        (leading, "first_key"),
         (leading, "leading_rows"),
     ):
         _count_calls(monkeypatch, calls, owner, name)
