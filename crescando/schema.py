@@ -361,7 +361,7 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     @property
     def column_names(self) -> tuple[str, ...]:
         """The column names, in order."""
-        return tuple(column.name for column in self.columns)
+        return tuple([column.name for column in self.columns])
 
     def column(self, name: str) -> ColumnDef:
         """Return the column called `name`.

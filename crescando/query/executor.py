@@ -69,6 +69,7 @@ from crescando.schema import TableSchema
 from crescando.sql.bound import Bound, Source, parsed_from
 from crescando.sql.clock import carried
 from crescando.sql.parser.control import Control, parse_control
+from crescando.sql.recent import Probation
 from crescando.sql.routines import is_urgent
 from crescando.sql.tree import DEFINITIONS, WRITES, Parsed
 from crescando.transactions.dispatcher import TransactionDispatcher
@@ -102,6 +103,7 @@ def plan_statement(context: PlanContext) -> SqlPlan:
         return plan_write(context)
     if tree.key not in ("select", "union", "intersect", "except", "subquery", "values"):
         raise context.parsed.error(tree, "syntax error: expected SELECT, INSERT, UPDATE or DELETE")
+    context.parsed.own_tree()
     binder = QueryBinder(context.parsed, context.catalog)
     query = binder.plan(tree)
     return (
@@ -141,6 +143,8 @@ class _SharedEntry:
 
 class _LiftedPlan(SqlPlan):
     """A shared plan with the literals of one statement as its parameters."""
+
+    has_recurred = False
 
     def __init__(self, plan: SqlPlan, text: Source, literals: tuple[Any, ...], catalog: Catalog) -> None:
         self.catalog, self.keys, self.is_write, self.is_exact = catalog, (), plan.is_write, plan.is_exact
@@ -191,6 +195,8 @@ def _keep_plan(
 ) -> None:
     """Let the next execution of a statement, or of one with other literals, skip the lookup of its plan."""
     if isinstance(plan, _LiftedPlan) and text.lifted is not None:
+        if not plan.has_recurred:  # A kept plan and its statement form a reference cycle.
+            return
         text.planned, text, plan = None, text.lifted[0], plan.shared
     elif not (plan.keys or len(text) <= KEY_LENGTH_MAX):
         return
@@ -219,6 +225,7 @@ class Executor:
         shared = dispatcher.root.shared
         workers: QueryWorkers = shared.get("sql") or shared.setdefault("sql", QueryWorkers())
         self._workers, self._joins = workers, JoinScheduler.of(dispatcher)
+        self._probation: Probation = shared.get(Probation) or shared.setdefault(Probation, Probation())
         self._is_closed = False
 
     @property
@@ -538,7 +545,14 @@ class Executor:
                 cache.move_to_end(key)
             except KeyError:  # Another thread has just evicted it.
                 return None
+            self._probation.note_use(key)
         return entry
+
+    def _cache(self, key: Hashable, entry: object) -> None:
+        self._dispatcher.cache(key, entry)
+        if (unused := self._probation.admit(key)) is not None:
+            with self._home.lock:
+                self._dispatcher.statements.pop(unused, None)
 
     def _lookup(self, text: Source, catalog: Catalog, is_exact: bool) -> SqlPlan | Parsed:
         """Return the cached plan, or else the parsed statement."""
@@ -556,7 +570,7 @@ class Executor:
         key = "lifted", _key(lifted[0], is_exact)
         entry: _SharedEntry | None = self._cached(key)
         if entry is None or (entry.catalog is not catalog and entry.catalog != catalog):
-            self._dispatcher.cache(key, entry := _SharedEntry(catalog))
+            self._cache(key, entry := _SharedEntry(catalog))
             # The first statement runs as written, so one whose constants never change is parsed only once.
             # The translator makes that choice for its own statements.
             if not isinstance(text, Bound):
@@ -581,8 +595,9 @@ class Executor:
             plan = entry.plan.with_literals(text, lifted[1])
         else:
             plan = _LiftedPlan(entry.plan, text, lifted[1], catalog)
+            plan.has_recurred = bool(entry.recent)
         if hash(own := _key(text, is_exact)) in entry.recent.copy():
-            self._dispatcher.cache(own, plan)
+            self._cache(own, plan)
         entry.recent.append(hash(own))
         return plan
 
@@ -599,7 +614,7 @@ class Executor:
         is_report = isinstance(plan, CutPlan | SharedJoin)
         # Any other long statement without parameters is bulk data and is unlikely to run again.
         if len(parsed.text) <= (CACHED_LENGTH_MAX if parsed.keys or is_report else KEY_LENGTH_MAX):
-            self._dispatcher.cache(_key(parsed.source or parsed.text, is_exact), plan)
+            self._cache(_key(parsed.source or parsed.text, is_exact), plan)
         return plan
 
     def _retrying(

@@ -1,4 +1,4 @@
-"""A bounded cache for the translations of statements."""
+"""Bounded caches for the translations and plans of statements."""
 
 from __future__ import annotations
 
@@ -9,6 +9,43 @@ from typing import Generic, TypeVar
 
 T = TypeVar("T")
 
+UNUSED_MAX = 320
+"""The entries that a cache keeps although they have not been used again."""
+
+_EVICTED_MAX = 4096
+
+
+class Probation:
+    """Selects cache entries to evict early, because they have not been used again. It is thread-safe.
+
+    A plan has hundreds of objects, which lengthen every garbage collection, and most ad hoc queries never
+    recur. A key that returns after its eviction is exempt, so a large working set can still fill the cache.
+    """
+
+    def __init__(self) -> None:
+        self._unused: OrderedDict[Hashable, None] = OrderedDict()
+        self._evicted: OrderedDict[int, None] = OrderedDict()
+        self._lock = Lock()
+
+    def note_use(self, key: Hashable) -> None:
+        """End the probation of an entry."""
+        if key in self._unused:
+            with self._lock:
+                self._unused.pop(key, None)
+
+    def admit(self, key: Hashable) -> Hashable | None:
+        """Record a new entry, and return the key of one to evict, if any."""
+        with self._lock:
+            if hash(key) not in self._evicted:
+                self._unused[key] = None
+            if len(self._unused) <= UNUSED_MAX:
+                return None
+            oldest, _ = self._unused.popitem(last=False)
+            self._evicted[hash(oldest)] = None
+            if len(self._evicted) > _EVICTED_MAX:
+                self._evicted.popitem(last=False)
+            return oldest
+
 
 class RecentCache(Generic[T]):
     """Evicts the least recently used entries while their total weight exceeds a limit. It is thread-safe."""
@@ -16,6 +53,7 @@ class RecentCache(Generic[T]):
     def __init__(self, weight_max: int) -> None:
         self._entries: OrderedDict[Hashable, tuple[T, int]] = OrderedDict()
         self._weight, self._weight_max, self._lock = 0, weight_max, Lock()
+        self._probation = Probation()
 
     def get(self, key: Hashable) -> T | None:
         """Return an entry, if it is cached."""
@@ -25,12 +63,15 @@ class RecentCache(Generic[T]):
             self._entries.move_to_end(key)
         except KeyError:  # Another thread has just evicted it.
             return None
+        self._probation.note_use(key)
         return found[0]
 
     def put(self, key: Hashable, value: T, weight: int = 1) -> None:
         """Add or replace an entry."""
         with self._lock:
             _, replaced = self._entries.pop(key, (None, 0))
+            if not replaced:
+                _, replaced = self._entries.pop(self._probation.admit(key), (None, 0))
             self._entries[key] = value, weight
             self._weight += weight - replaced
             while self._weight > self._weight_max:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from msgspec import Struct
 
 from crescando.errors import NotSupportedError, SqlError, StatementError
 
@@ -25,8 +25,7 @@ _PROBLEMS = {
 }
 
 
-@dataclass(slots=True)
-class Token:
+class Token(Struct, gc=False):
     """A token, with its offset in the source string."""
 
     kind: str

@@ -152,7 +152,8 @@ class Node:
 
     def text(self, argument: str) -> str:
         """Return an argument that is a string or a name, or else an empty string."""
-        value = self.args.get(argument)
+        if (value := self.args.get(argument)) is None:
+            return ""
         if isinstance(value, Node):
             value = "*" if value.key == "star" else value.args.get("this")
             value = value.this if isinstance(value, Node) and value.key == "identifier" else value
@@ -161,7 +162,8 @@ class Node:
     @property
     def name(self) -> str:
         """The name of an identifier, column, table, alias or function."""
-        return self.text("this")
+        value = self.args.get("this")
+        return value if type(value) is str else self.text("this")
 
     @property
     def table(self) -> str:
@@ -260,28 +262,24 @@ class Node:
         """Return a tree that shares no node with this one, in which `replaced` overrides arguments."""
         root = _alike(self)
         root.args.update(replaced)
-        return root._rebuilt(_alike)
+        return root._rebuilt(None)
 
     def filled(self, fill: Callable[[Node], Node]) -> Node:
         """Like `copy`, but replace each ``slot`` by the node that `fill` returns for it."""
+        return _alike(self, fill)._rebuilt(fill)
 
-        def new(node: Node) -> Node:
-            return _alike(fill(node) if node.key == "slot" else node)
-
-        return new(self)._rebuilt(new)
-
-    def _rebuilt(self, new: Callable[[Node], Node]) -> Node:
+    def _rebuilt(self, fill: Callable[[Node], Node] | None) -> Node:
         pending, budget = [self], NODES_MAX
         while pending:
             node = pending.pop()
             args = node.args
             for name, value in args.items():
                 if type(value) is Node:
-                    args[name] = value = new(value)
+                    args[name] = value = _alike(value, fill)
                     value.parent, value.arg_key = node, name
                     pending.append(value)
                 elif type(value) is list:
-                    args[name] = value = list(map(new, value))
+                    args[name] = value = [_alike(each, fill) for each in value]
                     for child in value:
                         child.parent, child.arg_key = node, name
                     pending += value
@@ -305,9 +303,12 @@ class Node:
         return True
 
 
-def _alike(node: Node) -> Node:
-    new = Node(node.key, node.start, node.value, **node.args)
-    new.source = node.source
+def _alike(node: Node, fill: Callable[[Node], Node] | None = None) -> Node:
+    if fill is not None and node.key == "slot":
+        node = fill(node)
+    new = object.__new__(Node)  # The constructor would copy the arguments twice.
+    new.key, new.start, new.value, new.args = node.key, node.start, node.value, node.args.copy()
+    new.parent, new.arg_key, new.source = None, "", node.source
     return new
 
 
@@ -346,6 +347,17 @@ def table_alias(name: str, columns: Sequence[str] = ()) -> Node:
     return Node("tablealias", this=identifier(name), columns=list(map(identifier, columns)))
 
 
+class _TreeOwner:
+    """Clears the parents of a tree when it is dropped."""
+
+    def __init__(self, tree: Node) -> None:
+        self._tree = tree
+
+    def __del__(self) -> None:
+        for node in self._tree.walk():
+            node.parent = None
+
+
 @dataclass(slots=True)
 class Parsed:
     """A parsed statement or expression string."""
@@ -362,6 +374,11 @@ class Parsed:
     """The `Bound` statement that has built the tree, if `text` is not in the store's dialect."""
     is_analyze: bool = False
     """Whether its EXPLAIN also executes it."""
+    _owner: _TreeOwner | None = None
+
+    def own_tree(self) -> None:
+        """Free the tree with this object. Its cycles would otherwise wait for a full garbage collection."""
+        self._owner = self._owner or _TreeOwner(self.tree)
 
     def error(self, node: Node | None, message: str, sqlstate: str = "42601") -> SqlError:
         """Return an error with a caret at `node`."""

@@ -16,11 +16,13 @@ import datetime as dt
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, replace
 from decimal import Decimal
 from fractions import Fraction
 from functools import partial, reduce
 from typing import Any
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from crescando.client.binder import wide
 from crescando.client.binder.bounds import folded, is_constant
@@ -97,6 +99,7 @@ from crescando.sql.constant import (
 )
 
 _MIRRORED = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
+_LEAVES = ColumnName, Literal, Placeholder
 _LOGIC = frozenset({"and", "or", "not", "is_true", "is_false", "is_unknown"})
 _SMALLINT_ARRAYS = {DataType("int8[]"), DataType("int16[]")}
 """They are one type in PostgreSQL's dialect."""
@@ -107,8 +110,7 @@ _EXACT = _CHOICES | {"case", "+", "-", "*", "%", "neg", "abs", "round", "trunc"}
 """Operators whose result is a decimal if their operands are."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Untyped:
+class _Untyped(Struct, frozen=True):
     """A constant that has no type yet."""
 
     value: Constant | Unbound
@@ -472,6 +474,10 @@ class Binder:
                 if (spelled := self._spelled_comparison(symbol, column, other, expression)) is not None:
                     return spelled
             first = len(self.slots)
+            if isinstance(args[0], _LEAVES) and isinstance(args[1], _LEAVES):  # They need no context.
+                return self._as_range(
+                    self._comparison(op, self._bind(args[0]), self._bind(args[1]), expression), first
+                )
             with self._decimal_context(expression):
                 left, right = map(self._compared, sides := _without_difference(*args))
             if sides[0] is not args[0] and any(getattr(x, "type", None) is TIME_TYPE for x in (left, right)):

@@ -99,15 +99,15 @@ def has_one_scale(term: Term) -> bool:
 
 def fits(term: Term, slots: Sequence[Slot], *, uses_values: bool) -> bool:
     """Check that arithmetic cannot exceed 18 digits, by its types, literals and possibly parameters."""
+    return bool(_units_max(term, slots, uses_values) < 10**DIGITS_MAX)
 
-    def bound(term: Term) -> int:
-        scale = term.type.scale
-        if isinstance(term, Parameter) and (uses_values or slots[term.index].is_fixed):
-            return int(abs(slots[term.index].stored or 0))
-        if isinstance(term, Apply) and term.op == "*":
-            return math.prod(map(bound, term.args))
-        if isinstance(term, Apply) and term.op in ("+", "-", "%", "neg", "abs"):
-            return int(sum(bound(each) * 10 ** (scale - each.type.scale) for each in term.args))
-        return int(10 ** (whole_digits(term.type) + scale) - 1)
 
-    return bool(bound(term) < 10**DIGITS_MAX)
+def _units_max(term: Term, slots: Sequence[Slot], uses_values: bool) -> int:
+    scale = term.type.scale
+    if isinstance(term, Parameter) and (uses_values or slots[term.index].is_fixed):
+        return int(abs(slots[term.index].stored or 0))
+    if isinstance(term, Apply) and term.op == "*":
+        return math.prod(_units_max(each, slots, uses_values) for each in term.args)
+    if isinstance(term, Apply) and term.op in ("+", "-", "%", "neg", "abs"):
+        return int(sum(_units_max(x, slots, uses_values) * 10 ** (scale - x.type.scale) for x in term.args))
+    return int(10 ** (whole_digits(term.type) + scale) - 1)

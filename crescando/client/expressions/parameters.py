@@ -15,10 +15,11 @@ import datetime as dt
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from decimal import Decimal
 from fractions import Fraction
 from typing import Any
+
+from msgspec import Struct
 
 from crescando.client.expressions.exact import compared
 from crescando.client.expressions.expression import Expr, InList, Literal, Placeholder, with_children
@@ -59,8 +60,7 @@ NOW = Placeholder("\0now")
 """The current time is a parameter, so that no plan holds it and all replicas see one value."""
 
 
-@dataclass(frozen=True, slots=True)
-class Slot:
+class Slot(Struct, frozen=True):
     """The source and type of one parameter of a shape.
 
     Attributes

@@ -8,7 +8,7 @@ from typing import NamedTuple, TypeVar
 from msgspec import Struct
 
 from crescando.client.expressions.expression import CLOCKS
-from crescando.client.expressions.translate import check_args, name_of
+from crescando.client.expressions.translate import check_args
 from crescando.engine.expressions import case
 from crescando.errors import StatementError, UnknownColumnError
 from crescando.query.logical.plan import CommonTable, Field, Output, meaning_of
@@ -19,7 +19,9 @@ T = TypeVar("T")
 
 
 def _matches(parsed: Parsed, identifier: Node, candidates: Sequence[tuple[str, T]]) -> list[tuple[str, T]]:
-    name = name_of(parsed, identifier).name
+    if identifier.key != "identifier":
+        raise parsed.error(identifier, "expected a name")
+    name = identifier.this
     if (found := [pair for pair in candidates if pair[0] == name]) or identifier.quoted:
         return found
     name = case.lower(name)
@@ -95,8 +97,9 @@ class NameScope(Struct):
 
     def table(self, column: Node) -> Sequence[Field]:
         """Return the columns of the table that qualifies `column`."""
-        is_system = column.db.lower() == information_schema.NAME
-        check_args(self.parsed, column, "this", "table", "db" if is_system else "")
+        if len(column.args) > 2:
+            is_system = column.db.lower() == information_schema.NAME
+            check_args(self.parsed, column, "this", "table", "db" if is_system else "")
         for level in self._levels():
             if fields := find(self.parsed, column.args["table"], level.source.tables):
                 return fields

@@ -310,15 +310,16 @@ def with_results(query: plan.Query, source: plan.Operator, convert: Convert) -> 
             return plan.Reference(outputs[term.target], term.location)
         return convert(without_aliases(term))
 
-    def moved(operator: plan.Operator) -> plan.Operator:
-        if operator is old or not isinstance(operator, plan.Unary):
-            return source
-        below = moved(operator.input)
-        if isinstance(operator, plan.Project):
-            return plan.Project(below, list(outputs.values()))
-        return with_terms(replace(operator, input=below), key)
-
-    return moved(query.root)
+    moved, operator = [], query.root
+    while operator is not old and isinstance(operator, plan.Unary):
+        moved.append(operator)
+        operator = operator.input
+    for each in reversed(moved):
+        if isinstance(each, plan.Project):
+            source = plan.Project(source, list(outputs.values()))
+        else:
+            source = with_terms(replace(each, input=source), key)
+    return source
 
 
 def with_groups(query: plan.Query, source: plan.Operator, convert: Convert) -> plan.Operator:

@@ -47,9 +47,9 @@ UNNAMED = "?column?"
 
 
 class _Select(Query):
-    documents: Sequence[Value] = ()
+    documents: list[Value] = field(default_factory=list)
     """The keys of GROUP BY that are grouped by their `equality_key`."""
-    others: Sequence[Node] = ()
+    others: list[Node] = field(default_factory=list)
     """The expressions of the other keys."""
     computed: dict[Node, Node] = field(default_factory=dict)
     """The expression of each item of GROUP BY that `_is_computed_anew`."""
@@ -182,18 +182,20 @@ class Queries(Sources):
             if scope.marked:
                 clauses["from_"] = with_presence(bound["from_"], scope)
                 clauses["joins"] = [with_presence(each, scope) for each in bound["joins"]]
-            if not (documents := query.documents):
-                is_expanded = sets or scope.marked or scope.has_draws or query.computed or has_late_sets(node)
+            if not documents:
+                is_expanded = sets or scope.marked or scope.has_draws or computed or has_late_sets(node)
                 return Node("select", expressions=select_list(final, () if is_expanded else stars), **clauses)
-            final = [replace(each, node=regrouped(each.node, documents, query.others)) for each in final]
+            final = [replace(each, node=regrouped(each.node, documents, others)) for each in final]
             late = {
-                x: regrouped(bound[x], documents, query.others)
+                x: regrouped(bound[x], documents, others)
                 for x in ("distinct", "having", "windows")
                 if x in bound
             }
             return Node("select", expressions=select_list(final), **clauses | late)
 
         query: _Select = _Select(outputs, build, scope=self.scope)
+        # `build` must not refer to `query`, which would form a reference cycle.
+        documents, others, computed = query.documents, query.others, query.computed
         if (distinct := args.get("distinct")) and (on := distinct.args["on"]):
             keys = [equality_key(self._sort_value(each, query)) for each in on.expressions]
             bound["distinct"] = Node("distinct", on=Node("tuple", expressions=keys))
@@ -291,7 +293,7 @@ class Queries(Sources):
     def _derived_key(self, value: Value, query: _Select, select: Node) -> Node | None:
         """Return the key for a duration or a ``jsonb`` value, unless the query needs the column itself."""
         if not is_document(value):
-            query.others = [*query.others, duration(value.node) or _node_of(value)]
+            query.others.append(duration(value.node) or _node_of(value))
             return duration(value.node)
         key = equality_key(value)
         if (own := value.node.unnest()).key == "column":
@@ -300,7 +302,7 @@ class Queries(Sources):
             is_correlated = any(x.key == "column" and x.name == name for each in inner for x in each.walk())
             if is_correlated or name in self.primary_key(value):
                 return None
-        query.documents = [*query.documents, value]
+        query.documents.append(value)
         return key
 
     def _output_position(self, node: Node, query: Query, clause: str) -> int:

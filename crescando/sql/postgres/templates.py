@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Set
 from functools import cached_property, partial
+from itertools import count
 
 from crescando.errors import PostgresError
 from crescando.sql.bound import Bound
@@ -14,6 +15,13 @@ from crescando.sql.tree import NODES_MAX, Node, Parsed
 
 _NODES_PER_BOUND, _NODES_MIN = 100, 1000
 """Limit the result, which can grow exponentially because some conversions repeat their operand."""
+
+_numbers = count()
+
+
+def _new_key() -> tuple[str, int]:
+    """Return a key for the plan cache that, unlike an object's identity, never recurs."""
+    return "translation", next(_numbers)
 
 
 def _join_lists(tree: Node, keys: Set[int]) -> None:
@@ -92,7 +100,7 @@ class Template:
     def statement(self, *, has_escapes: bool = True) -> Bound:
         """Return a statement for the executor. Without `has_escapes`, no pattern may have a backslash."""
         build = partial(self._as_written, has_escapes)
-        return Bound(self._text, build, build)
+        return Bound(self._text, _new_key(), build)
 
     def lifted(self, parameters: Mapping[Node, Node], n_keys: int, lists: Set[int]) -> Bound:
         """Return the statement with parameters for some slots. The keys in `lists` are whole IN lists."""
@@ -103,7 +111,7 @@ class Template:
                 _join_lists(tree, lists)
             return self._parsed(tree, tuple(range(n_keys)))
 
-        return Bound(self._text, build, build)
+        return Bound(self._text, _new_key(), build)
 
     def _as_written(self, has_escapes: bool) -> Parsed:
         tree = self._tree.filled(self.rendered.__getitem__)

@@ -1,6 +1,7 @@
 """Statements that differ in literals share a translation and a plan, and keep PostgreSQL's results."""
 # ruff: noqa: E501
 
+import gc
 import re
 from collections import Counter
 from random import Random
@@ -12,7 +13,9 @@ from test_postgres_dialect import _differences, _is_equal, _outcome, ours, refer
 import crescando
 from crescando.client.execution import dispatcher
 from crescando.query import executor
+from crescando.sql import recent
 from crescando.sql.postgres import statements, translator, variants
+from crescando.sql.tree import Node
 from tests.scale import scaled
 
 SETUP = """
@@ -197,6 +200,35 @@ def test_new_plans_do_not_evict_those_in_use(calls, monkeypatch):
             store.sql(f"SELECT id FROM t WHERE id > {n}")
             store.sql(f"SELECT id AS new{n} FROM t")
     assert calls["plans"] == 30 + 1
+
+
+@pytest.mark.parametrize("dialect", ["postgres", "crescando"])
+def test_queries_that_never_recur_are_freed_without_a_collection(monkeypatch, dialect):
+    def nodes_after(numbers):
+        for n in numbers:
+            store.sql_nowait(f"SELECT count(*) AS n{n} FROM t WHERE id > 1").result()
+            store.sql(f"SELECT a.id AS n{n} FROM t a JOIN t b USING (id) WHERE b.id > 1 GROUP BY 1")
+        return sum(type(each) is Node for each in gc.get_objects())
+
+    monkeypatch.setattr(recent, "UNUSED_MAX", 6)
+    with crescando.open(dialect=dialect) as store:
+        store.sql("CREATE TABLE t (id int PRIMARY KEY)")
+        gc.disable()
+        try:
+            assert nodes_after(range(5)) >= nodes_after(range(5, 15))
+        finally:
+            gc.enable()
+
+
+def test_a_working_set_can_exceed_the_entries_on_probation(calls, monkeypatch):
+    monkeypatch.setattr(recent, "UNUSED_MAX", 3)
+    with crescando.open(dialect="postgres") as store:
+        store.sql("CREATE TABLE t (id int PRIMARY KEY)")
+        for turn in range(4):
+            calls.clear()
+            for n in range(12):
+                store.sql(f"SELECT id AS c{n} FROM t WHERE id > {turn}")
+    assert not +calls
 
 
 MOMENTS = ("2024-03-10", "2024-11-03", "2018-11-04", "2018-02-18", "2011-12-31", "1970-01-01", "1968-04-01")
