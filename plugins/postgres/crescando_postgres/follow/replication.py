@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Set
 from contextlib import closing
 from math import inf
-from time import monotonic
+from time import monotonic, process_time, thread_time
 from typing import NamedTuple, NoReturn
 
 from crescando.errors import CrescandoError
@@ -37,6 +37,11 @@ _log = logging.getLogger(__name__)
 BATCH_S, BACKLOG_BATCH_S = 0.1, 0.5
 """How long a batch collects transactions, and how long if more are always waiting."""
 
+BUSY_BATCH_S, BUSY_SHARE = 0.3, 0.5
+"""How long it collects while other threads use this share of a core. A flush has a fixed cost for each
+column, during which it holds the interpreter lock.
+"""
+
 QUIET_S = 2.0
 """How often the position is stored while no followed table changes."""
 
@@ -46,6 +51,7 @@ CATALOG_S, CATALOG_SHARE = 1.0, 0.02
 _RECEIVE_BYTES = 1 << 16
 _COPY_WAIT_S_MAX = 3600
 _VISIBLE_S = 1.0
+_BUSY_POLL_S = 0.05
 
 
 class _Probe(NamedTuple):
@@ -61,6 +67,22 @@ class _Postponement(NamedTuple):
 
     blockers: set[int]
     next_wait_s: int
+
+
+class _Batch:
+    """The time during which transactions are collected. Only the thread that created it may use it."""
+
+    def __init__(self) -> None:
+        self._began_s, self._others_s = monotonic(), process_time() - thread_time()
+
+    @property
+    def age_s(self) -> float:
+        return monotonic() - self._began_s
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether other threads of this process have been busy meanwhile."""
+        return process_time() - thread_time() - self._others_s > BUSY_SHARE * self.age_s
 
 
 class Replication:
@@ -185,7 +207,7 @@ class Replication:
     def _receive(self, stream: Link) -> None:
         """Return when the stream must be read again for added tables."""
         reached, transaction, xid, apply = self._start(), 0, 0, self._tables.apply
-        stepped_s = monotonic()
+        batch = _Batch()
         while stream.is_copying:
             messages = stream.receive(_RECEIVE_BYTES)
             for message in map(bytes, messages):
@@ -203,14 +225,18 @@ class Replication:
                     self._n_transactions += 1
                     self._committed_s = time_us / 1e6
                     is_full = self._mirror.is_full and reached >= self._horizon
-                    if is_full or monotonic() - stepped_s > BACKLOG_BATCH_S:
+                    if is_full or batch.age_s > BACKLOG_BATCH_S:
                         if self._step(reached):
                             return
-                        stepped_s = monotonic()
-            if not (messages or transaction) and monotonic() - stepped_s > BATCH_S:
+                        batch = _Batch()
+            if messages or transaction:
+                continue
+            if batch.age_s < BUSY_BATCH_S and batch.is_busy:
+                self._stop.wait(_BUSY_POLL_S)
+            elif batch.age_s > BATCH_S:
                 if self._step(reached):
                     return
-                stepped_s = monotonic()
+                batch = _Batch()
         raise TransientError("the source has shut down")
 
     def _step(self, reached: int) -> bool:
