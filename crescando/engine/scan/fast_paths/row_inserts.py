@@ -13,6 +13,7 @@ from crescando.engine.statement.owned_ranges import containing
 from crescando.engine.statement.partition import carries_positions, position_function, position_rule
 from crescando.engine.statement.shape import Column, Kind, Operation, Row, Shape
 from crescando.engine.storage.row_access import RowReader, RowWriter, Values
+from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.validate import StaleShape, validate_rows
 from crescando.engine.write_batches import STEP_ROWS
@@ -22,6 +23,8 @@ from crescando.types import FULL_RING, RING_MAX
 
 ROWS_MAX, VALUES_MAX = 512, 4_096
 """An operation with more rows, or with several rows and more values, is cheaper in a cycle."""
+
+_UPDATERS_MAX = 64
 
 _WHOLE_RING = (FULL_RING,)
 
@@ -62,7 +65,9 @@ class RowInsert:
         self._nulls = (None,) * len(omitted)
         self._returned = [None if x.is_before else stored.index(x.column.column) for x in shape.returning]
         self._reader = RowReader(table, table.key_ids, ())
-        self._updater, self._appender = RowWriter(table, given), RowWriter(table, stored)
+        self._old_values, self._appender = RowReader(table, table.key_ids, given), RowWriter(table, stored)
+        self._updaters: dict[tuple[int, ...], RowWriter] = {}
+        """By the indices of the given columns that they write."""
 
     def accepts(self, parameters: Any) -> bool:
         """Return whether the parameters are valid, and few."""
@@ -152,7 +157,7 @@ class RowInsert:
                 positions += (position,)
             added[key] = row[: self._n_given] + self._nulls + (() if self._key else key)
         if existing:
-            self._updater.update(table, segments, [*existing], [*existing.values()])
+            self._update(table, segments, existing)
         returned: list[tuple[int, Values]] = []
         for range_index, (added, positions) in new.items():
             self._appender.append(
@@ -162,3 +167,21 @@ class RowInsert:
                 returned.append((range_index, tuple([None if x is None else row[x] for x in self._returned])))
         results.add_counts(run, ranges, affected, returned, duplicates)
         return len(existing)
+
+    def _update(self, table: ScanTable, segments: list[Segment], existing: dict[int, Values]) -> None:
+        """Write only the columns that change, so that the others keep their bounds and lookups."""
+        assert self._key is not None
+        rows, changed = [*existing.values()], tuple(range(self._n_given))
+        if found := self._old_values.read(table, segments, [*map(self._key, rows)]):
+            old, new = [*zip(*found[1], strict=True)], [*zip(*rows, strict=True)]
+            # Equal zeros can differ in sign.
+            changed = tuple(
+                [x for x in changed if old[x] != new[x] or (self._types[x].is_float and 0 in new[x])]
+            )
+        if not changed:
+            return
+        if changed not in self._updaters:
+            if len(self._updaters) >= _UPDATERS_MAX:
+                self._updaters.clear()
+            self._updaters[changed] = RowWriter(table, [self._shape.columns[x] for x in changed])
+        self._updaters[changed].update(table, segments, [*existing], [*map(picker(changed), rows)])

@@ -156,7 +156,9 @@ class RowImages:
                 if count := np.count_nonzero(changed[span]):
                     kept = slice(None) if count == len(rows) else changed[span]
                     known = None if valid is None else valid[span][kept]
-                    segment.store(column_id, rows[kept], data[span][kept], known)
+                    target, values = rows[kept], data[span][kept]
+                    if not _holds(segment, column_id, target, values, known):
+                        segment.store(column_id, target, values, known)
         for span, segment, rows in self._chunks:
             if np.count_nonzero(self.alive[span]) < len(rows):
                 segment.mark_deleted(rows[~self.alive[span]])
@@ -169,6 +171,18 @@ class RowImages:
                 each: self.column(each, with_stored=False).take(inserted) for each in self._table.types
             }
             self._table.add_rows(self.range_index[inserted], columns, self.position[inserted])
+
+
+def _holds(segment: Segment, column_id: int, rows: I64, values: NDArray[Any], valid: Mask | None) -> bool:
+    """Whether rows already have these values. Storing them would copy a column that a snapshot shares."""
+    stored, bits = segment.data[column_id], segment.valid.get(column_id)
+    if (valid is None or valid[0]) and stored.item(rows.item(0)) != values.item(0):
+        return False
+    is_known = np.ones(len(rows), np.bool_) if valid is None else valid
+    if not (is_known == (True if bits is None else bits[rows])).all():
+        return False
+    # Bytes distinguish the signs of zero.
+    return bool(stored[rows[is_known]].astype(values.dtype).tobytes() == values[is_known].tobytes())
 
 
 class RowVersions:
