@@ -109,7 +109,7 @@ class Cluster(Administration):
             undo.callback(self._loop.stop, timeout_s)
             self._inner_transport = components.make_embedded_transport(self._loop)
             self._transport = JointTransport(self._inner_transport)  # `serve` adds a network transport.
-            self._scanner = ScanThreads(1)  # Runs the scan cycles, with the help of `_team`.
+            self._scanner = ScanThreads(1, n_background=spec.scan_threads)  # They scan with `_team`.
             undo.callback(self._scanner.close, timeout_s)
             self._processes = Processes(self._loop, self._transport, self._scanner)
             if spec.routers == spec.storages == 1:

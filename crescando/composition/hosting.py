@@ -34,7 +34,7 @@ from crescando.routing.ecast.router import Router
 from crescando.runtime.loop import LoopThread
 from crescando.runtime.metering import Meter
 from crescando.runtime.pump import Pump
-from crescando.runtime.scan_threads import ScanThreads, worked_s
+from crescando.runtime.scan_threads import ScanThreads, run_within, worked_s
 from crescando.transport.base import Transport
 from crescando.types import ProcessId
 
@@ -197,6 +197,8 @@ class Processes:
             self._track_budget(core.memory)
         if isinstance(core, Storage) and (limit_memory := getattr(type(engine), "limit_memory", None)):
             limit_memory(engine, core.memory.limit_bytes // 2)
+        if isinstance(core, Storage):
+            core.deferred.n_threads = self._scanner.n_background
         meter = self._meter
         if meter is not None:
             meter_layers(meter, core)
@@ -222,8 +224,9 @@ class Processes:
             if hosted.engine is None:
                 return
             if isinstance(work, Slice):
-                resume = partial(work.run, hosted.engine, perf_counter)
-                self._scanner.background.submit(
+                resume = partial(run_within, work.n_threads, partial(work.run, hosted.engine, perf_counter))
+                threads = self._scanner.express if work.is_express else self._scanner.background
+                threads.submit(
                     resume if meter is None else meter.timed_scan(resume),
                     partial(self._on_executed, hosted, pump, 0),
                 )

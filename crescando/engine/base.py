@@ -10,6 +10,7 @@ Each operation has a *scope*: the key ranges for which this process reports its 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Hashable, Sequence
+from enum import IntEnum
 from typing import Any, NamedTuple, Protocol, Self, runtime_checkable
 
 import msgspec
@@ -510,12 +511,29 @@ class ReclaimingEngine(Protocol):
         ...
 
 
+class Weight(IntEnum):
+    """The expected cost of a deferred read. Reads that share a scan end together, so weights do not mix."""
+
+    LIGHT = 0
+    HEAVY = 1
+    SLOW = 2
+    """It applies slow functions to many values."""
+
+
+class Lane(NamedTuple):
+    """The deferred reads that can share a scan. The `table` of a join is its driving one."""
+
+    table: Hashable
+    weight: Weight
+    has_joins: bool = False
+
+
 class DeferredScan(Protocol):
     """Long reads that share one scan of a snapshot. Later reads may join until it is started.
 
     ``n_reads`` is the number of reads, and 0 once all are answered or cancelled. ``lane`` identifies the
-    queue of the scan: scans with the same value could have shared their work. `start` and `release` are
-    called while the engine is not in use.
+    queue of the scan: scans with the same value could have shared their work, and only a `Lane` can mark
+    them as light. `start` and `release` are called while the engine is not in use.
     """
 
     @property
@@ -531,7 +549,7 @@ class DeferredScan(Protocol):
     def resume(self, should_pause: Callable[[], bool]) -> list[Results]:
         """Take at least one step, continue at most until `should_pause`, and return the new results.
 
-        Runs concurrently with the engine's methods. Any scan thread may call `should_pause`.
+        Runs concurrently with the engine's methods and other scans. Any scan thread may call `should_pause`.
         """
         ...
 

@@ -28,14 +28,27 @@ def worked_s() -> float:
     return time.thread_time() + float(getattr(_local, "helped_s", 0.0))
 
 
+def run_within(n_threads: int, work: Callable[[], T]) -> T:
+    """Call `work`, for which a `HelperPool` has at most `n_threads`, because other scans occupy the rest."""
+    _local.n_threads = n_threads
+    try:
+        return work()
+    finally:
+        del _local.n_threads
+
+
 Done = Callable[[Any, Exception | None], None]
 """Called in the scan thread with the result or the exception."""
 
 
 class ScanThreads:
-    """A pool of `n` threads that start work in submission order."""
+    """A pool of `n` threads that start work in submission order.
 
-    def __init__(self, n: int, name: str = "crescando-scan") -> None:
+    It owns two more pools for work that must not delay its own. They start on first use.
+    """
+
+    def __init__(self, n: int, name: str = "crescando-scan", *, n_background: int = 1) -> None:
+        self.n_background = n_background
         self._work: SimpleQueue[tuple[Callable[[], Any], Done] | None] = SimpleQueue()
         self._is_closed = False
         self._threads = [
@@ -43,14 +56,22 @@ class ScanThreads:
         ]
         for thread in self._threads:
             thread.start()
-        self._background: ScanThreads | None = None
+        self._pools: dict[str, ScanThreads] = {}
 
     @property
     def background(self) -> ScanThreads:
-        """One more thread, for work that must not delay the others. It starts on first use."""
-        if self._background is None:
-            self._background = ScanThreads(0 if self._is_closed else 1, "crescando-scan-background")
-        return self._background
+        """The `n_background` threads for long work."""
+        return self._pool("crescando-scan-background", self.n_background)
+
+    @property
+    def express(self) -> ScanThreads:
+        """The thread for short work."""
+        return self._pool("crescando-scan-express", 1)
+
+    def _pool(self, name: str, n: int) -> ScanThreads:
+        if name not in self._pools:
+            self._pools[name] = ScanThreads(0 if self._is_closed else n, name)
+        return self._pools[name]
 
     def submit(self, work: Callable[[], Any], done: Done) -> None:
         """Queue work and its callback. Work that has not started by `close` is dropped without a callback."""
@@ -62,8 +83,8 @@ class ScanThreads:
         for _ in self._threads:
             self._work.put(None)
         end_s = time.monotonic() + timeout_s
-        if self._background is not None:
-            self._background.close(timeout_s)
+        for pool in list(self._pools.values()):
+            pool.close(max(0.0, end_s - time.monotonic()))
         for thread in self._threads:
             thread.join(max(0.0, end_s - time.monotonic()))
 
@@ -92,7 +113,7 @@ class HelperPool:
     """
 
     def __init__(self, width: int) -> None:
-        self.width = width
+        self._width = width
         self._jobs: SimpleQueue[_Job[Any] | None] = SimpleQueue()
         self._affinities: list[ThreadAffinity] = []
         """One per helper, used to wake it on a CPU other than the caller's."""
@@ -109,14 +130,20 @@ class HelperPool:
             helper.start()
         self._stop_helpers = weakref.finalize(self, _stop_helpers, self._jobs, len(self._helpers))
 
+    @property
+    def width(self) -> int:
+        """The number of tasks that run at once for the calling thread; see `run_within`."""
+        return min(self._width, getattr(_local, "n_threads", self._width))
+
     def run(self, tasks: Sequence[Callable[[], T]]) -> list[T]:
         """Run the tasks and return their results in order."""
-        if len(tasks) == 1 or not self._helpers:
+        n_helpers = min(len(tasks) - 1, self.width - 1, len(self._helpers))
+        if n_helpers <= 0:
             return [task() for task in tasks]
         job = _Job(tasks)
         for affinity in self._affinities:
             affinity.avoid_caller_cpu()
-        for _ in range(min(len(tasks) - 1, len(self._helpers))):
+        for _ in range(n_helpers):
             self._jobs.put(job)
         begin_s = time.thread_time()
         job.work()

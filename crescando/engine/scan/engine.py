@@ -18,7 +18,7 @@ from typing import Any
 import numpy as np
 
 from crescando._moved import OldEngineMethods
-from crescando.engine.base import Cancelled, Engine, Explained, Failed, Results, TransferChunk
+from crescando.engine.base import Cancelled, Engine, Explained, Failed, Lane, Results, TransferChunk, Weight
 from crescando.engine.changes import Captured
 from crescando.engine.columns.sort_keys import Mask
 from crescando.engine.digest import digest_columns
@@ -41,6 +41,7 @@ from crescando.engine.scan.match.sampling import SampledTable, TableSample
 from crescando.engine.scan.pins import ScanPin, ScanVersion
 from crescando.engine.scan.read.collector import Collector
 from crescando.engine.scan.results import ResultBuilder
+from crescando.engine.scan.weights import weight_of_join, weight_of_read
 from crescando.engine.scan.working_memory import MemoryExceeded, halve
 from crescando.engine.scan.write.capture import ChangeRecorder
 from crescando.engine.scan.write.writer import WriteTally
@@ -57,7 +58,8 @@ from crescando.engine.statement.operations import (
     merge,
     singles,
 )
-from crescando.engine.statement.owned_ranges import check_owned, checked_ranges
+from crescando.engine.statement.owned_ranges import WHOLE, check_owned, checked_ranges, coverage
+from crescando.engine.statement.row_errors import JOINS_OVERLOADED
 from crescando.engine.statement.shape import Column, JoinShape, Kind, Operation, Row, Shape
 from crescando.engine.storage.export import export_columns
 from crescando.engine.storage.snapshot import TableSnapshot
@@ -67,9 +69,15 @@ from crescando.engine.validate import StaleShape, validate_parameters
 from crescando.engine.write_results import Written
 from crescando.errors import InvariantError, StatementError
 from crescando.schema import TableSchema
-from crescando.types import NO_POSITION, KeyRange, ProcessId, Scope
+from crescando.types import FULL_RING, NO_POSITION, KeyRange, ProcessId, Scope
 
 _PLANS_MAX = 4_096
+
+_UNMEASURED_SCANS = 16
+"""With more unfinished scans, a join that needs snapshots is admitted only if their memory allows it."""
+
+_INLINE_JOINS = 4
+"""Planning more joins than this is left to the scan thread; see `ScanEngine.defers_all`."""
 
 _BRIEF_BYTES = 8 << 20
 """The estimated size of the values that a brief batch may read or write; see `ScanEngine.is_brief`."""
@@ -260,7 +268,7 @@ class ScanEngine(OldEngineMethods):
         for each in operations:
             if isinstance(each, (Operation, Operations)) and each.shape.kind is Kind.READ:
                 reads += (each,)
-        defers = bool(reads) and bool(self._generations.lanes(reads, self._plan) or any(map(is_join, reads)))
+        defers = bool(reads) and bool(any(map(is_join, reads)) or self._generations.lanes(reads, self._plan))
         # A plug-in that derives from this class may override `execute`.
         return (
             self._execute(operations, cancelled, defers=True)
@@ -268,10 +276,21 @@ class ScanEngine(OldEngineMethods):
             else self.execute(operations, cancelled)
         )
 
-    def _lanes(self, entries: Sequence[DataEntry]) -> dict[int, tuple[int, bool]]:
+    def _lanes(self, entries: Sequence[DataEntry]) -> dict[int, Lane]:
         """Return `Generations.lanes`. Reads of a few listed keys are not long, whatever the table's size."""
         lanes = self._generations.lanes(entries, self._plan)
         return {} if lanes and self._key_executor.is_brief(entries, self._tables, self._captured) else lanes
+
+    def _weighed(self, lanes: dict[int, Lane], entries: Sequence[DataEntry]) -> dict[int, Lane]:
+        """Move the light shapes to their lanes. One read stands for all of its shape."""
+        for key, read in {id(each.shape): each for each in entries}.items():
+            if key in lanes and lanes[key].weight is Weight.HEAVY:
+                source = self._sampled(read.shape.table)
+                plan = self._plan(read.shape, source.table)
+                assert isinstance(plan, ShapePlan)
+                first = read if isinstance(read, Operation) else read.cut(0, 1).split()[0]
+                lanes[key] = Lane(read.shape.table, weight_of_read(plan, source, first.parameters))
+        return lanes
 
     def read_keys(self, shape: Shape, parameters: tuple[Any, ...]) -> list[tuple[Any, ...]] | None:
         """Return the outputs for each row of a valid read that lists a few keys, if that is quick.
@@ -288,15 +307,22 @@ class ScanEngine(OldEngineMethods):
 
     def defers_all(self, operations: Sequence[Entry]) -> bool:
         """Whether `execute_or_defer` would return at once, having deferred every operation."""
-        plain = [each for each in operations if isinstance(each, Operation)]
-        lanes = self._lanes(plain)
-        if (
-            self._to_compact
-            or len(plain) < len(operations)
-            or not all(id(each.shape) in lanes for each in plain)
-        ):
+        plain: list[Operation] = []
+        joins: list[JoinShape] = []
+        for each in operations:
+            if not isinstance(each, Operation):
+                return False
+            if isinstance(each.shape, JoinShape):
+                joins.append(each.shape)
+            else:
+                plain.append(each)
+        if self._to_compact or len(joins) > _INLINE_JOINS or any(each.copies for each in joins):
             return False
-        return not any(self._tables[table].needs_compaction for table, _ in lanes.values())
+        lanes = self._lanes(plain)
+        if not all(id(each.shape) in lanes for each in plain):
+            return False
+        tables = {each.shape.table for each in plain}.union(*(each.tables for each in joins))
+        return not any(self._tables[table].needs_compaction for table in tables & self._tables.keys())
 
     def deferred(self) -> Sequence[Generation]:
         """Return the scans that are not released; see `DeferringEngine`."""
@@ -340,22 +366,38 @@ class ScanEngine(OldEngineMethods):
                 try:
                     if shape.relation:
                         plan = plan or self._joins.plan(shape, schemas)
-                        by_plan.setdefault(plan, []).append(self._joins.admit(plan, each, self._ranges))
+                        admitted = self._joins.admit(plan, each, self._ranges)
+                        by_plan.setdefault(plan, []).append(admitted)
                     else:
                         builder.add(each.sender, read_stamp(each, schemas, self._versions.stamps))
                 except (StaleShape, StatementError, JoinRefusedError) as error:
                     builder.fail_all(by_shape([each])[0][1], refusal_kind(error), str(error))
         for plan, joins in by_plan.items():
             if defers:
-                for each in joins:
-                    self._generations.add_join(plan, plan.schemas, each, self._run_joins)
+                self._defer_joins(plan, joins, builder)
                 continue
             self._count(len(joins))
-            tables = {x: SampledTable(self._tables[x], self._sample(self._tables[x])) for x in plan.schemas}
+            tables = {x: self._sampled(x) for x in plan.schemas}
             with np.errstate(all="ignore"):
                 deque(self._joins.run(JoinRun(tables, builder, bool, cancelled or tuple), joins), 0)
         self._executed = max(self._executed, last_position(entries[-1]))
         return builder.take(self._executed)
+
+    def _defer_joins(self, plan: JoinPlan, joins: Sequence[Operation], builder: ResultBuilder) -> None:
+        """Queue joins of one plan together, since they share most of their work."""
+        shape, generations = plan.shape, self._generations
+        weight = Weight.HEAVY if shape.copies else weight_of_join(plan, self._sampled, joins[0].parameters)
+        lane = Lane(shape.table, weight, has_joins=True)
+        # The processes that answer parts of one join must all read the same state.
+        floats = (
+            shape.floats and not shape.copies and all(coverage(x.scope, FULL_RING) == WHOLE for x in joins)
+        )
+        is_crowded = not floats and len(generations.pending) > _UNMEASURED_SCANS
+        if is_crowded and self._retained_bytes(generations.snapshots) > self._joins.bytes_max:
+            builder.fail_all(by_shape(joins)[0][1], "read", JOINS_OVERLOADED)
+            return
+        for each in joins:
+            generations.add_join(lane, plan.schemas, each, self._run_joins, floats=floats)
 
     def _run_joins(self, generation: Generation, builder: ResultBuilder) -> Iterator[bool]:
         """Execute a generation of joins; see `generations.Runner`."""
@@ -378,7 +420,7 @@ class ScanEngine(OldEngineMethods):
     ) -> list[Results]:
         """Defer a slice's long reads, execute the rest, and log its writes in the open generations."""
         generations = self._generations
-        lanes = self._lanes(entries) if defers else {}
+        lanes = self._weighed(self._lanes(entries), entries) if defers else {}
         early = generations.prepare(entries, lanes)
         rest = [each for each in entries if id(each.shape) not in lanes]
         if not (rest or load_outcomes):
@@ -472,7 +514,7 @@ class ScanEngine(OldEngineMethods):
 
     def _bytes_max(self, shape: Shape) -> float:
         table = self._tables.get(shape.table)
-        if table is None or table.staged:
+        if table is None or table.staged or isinstance(shape, JoinShape):
             return inf
         plan = self._plan(shape, table)
         if isinstance(plan, Exception) or not plan.is_simple:
@@ -721,6 +763,10 @@ class ScanEngine(OldEngineMethods):
             table.n_changed += cycle.n_dirty + 1
         self._counters["dirty_rows"] += cycle.n_dirty
         self._counters["rows_scanned"] += n_stored
+
+    def _sampled(self, table_id: int) -> SampledTable:
+        table = self._tables[table_id]
+        return SampledTable(table, self._sample(table))
 
     def _sample(self, table: ScanTable) -> TableSample:
         """Return the table's cached sample, or a new one if that is stale."""

@@ -3,8 +3,11 @@
 A *generation* is a snapshot of one table, the long reads that arrived since it was taken, and the writes
 between those reads. One resumable cycle executes it. That cycle replays the writes on row images and
 discards them, so reads at different log positions share a scan and each sees exactly the writes before it.
-A *lane* is a pair (table id, slow on strings), and has at most one open generation, which new reads join.
-The joins of one shape have a lane of their own. They read snapshots of several tables and replay nothing.
+Each `Lane` has an open generation, which new reads join.
+
+Joins read snapshots of several tables and replay nothing, so a write ends their generation, unless they
+*float* (`JoinShape.floats`). A floating generation takes its snapshots only when it closes: it retains
+nothing while it waits, and its joins share a pass whatever writes lie between them.
 
 Invariants:
 
@@ -16,13 +19,14 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
+import msgspec
 import numpy as np
 
-from crescando.engine.base import Results
+from crescando.engine.base import Lane, Results, Weight
 from crescando.engine.expressions import string_cost
 from crescando.engine.plan import ShapePlan
 from crescando.engine.scan import pacing
@@ -34,7 +38,7 @@ from crescando.engine.statement.shape import Apply, Column, Kind, Operation, Row
 from crescando.engine.storage.snapshot import TableSnapshot
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.validate import columns_of, terms_of
-from crescando.types import ProcessId
+from crescando.types import NO_POSITION, ProcessId
 
 LONG_ROWS = 1 << 19
 """On smaller tables the cycle budget bounds the delay, so executing writes twice is not worthwhile."""
@@ -52,8 +56,6 @@ WRITTEN_ROWS_MAX = 16_384
 """A generation closes when its writes exceed this many rows, since replay then costs more than it saves."""
 
 _PLANS_MAX = 4_096
-
-Lane = tuple[Hashable, bool]
 
 ReadIds = Collection[tuple[ProcessId, int]]
 
@@ -85,12 +87,16 @@ class Generation:
         The reads and the logged writes, in log order.
     cancelled : frozenset
         The reads that were cancelled after the scan began.
+    table_ids : set of int
+        The tables that its reads need.
     tables : dict
         By id, the tables of the snapshots, once the scan has begun.
     """
 
-    def __init__(self, owner: Generations, lane: Lane, snapshots: dict[int, CachedSnapshot]) -> None:
-        self.lane, self.snapshots = lane, snapshots
+    def __init__(self, owner: Generations, lane: Lane) -> None:
+        self.lane = lane
+        self.table_ids: set[int] = set()
+        self.snapshots: dict[int, CachedSnapshot] = {}
         self.entries: list[DataEntry] = []
         self.n_written = 0
         self.cancelled: frozenset[tuple[ProcessId, int]] = frozenset()
@@ -184,6 +190,9 @@ class Generations:
         self.on_removed: Callable[[], None] | None = None
         self.statistics: dict[int, Statistics] = {}
         self._open: dict[Lane, Generation] = {}
+        self._floating: dict[Lane, Generation] = {}
+        self._written = int(NO_POSITION)
+        """The position of the last write that was logged here."""
         self._current: dict[int, list[CachedSnapshot]] = {}
         self._string_work: dict[int, tuple[ShapePlan, bool, list[int]]] = {}
         """By plan id: the plan, whether it can lengthen strings, and the string columns of its functions."""
@@ -191,20 +200,17 @@ class Generations:
     @property
     def tracks_writes(self) -> bool:
         """Whether a write must be logged, or would invalidate a cached snapshot."""
-        return bool(self._open or self._current)
+        return bool(self._open or self._current or self._floating)
 
     @property
     def snapshots(self) -> list[TableSnapshot]:
         """The snapshots that are being scanned or will be."""
-        return [cached.snapshot for each in list(self.pending) for cached in each.snapshots.values()]
+        return [cached.snapshot for each in list(self.pending) for cached in list(each.snapshots.values())]
 
     def lanes(
         self, entries: Sequence[DataEntry], plan_of: Callable[[Shape, ScanTable], ShapePlan | Exception]
-    ) -> dict[int, tuple[int, bool]]:
-        """Return the lane of each shape whose reads are long, by the shape's id.
-
-        Reads that are slow on strings get their own lane, since all reads of a generation end together.
-        """
+    ) -> dict[int, Lane]:
+        """Return the lane of each shape whose reads are long, by the shape's id. None is light yet."""
         shapes = {id(each.shape): each.shape for each in entries}
         lanes, is_large = {}, dict[int, bool]()
         for key, shape in shapes.items():
@@ -220,7 +226,7 @@ class Generations:
                 continue
             is_slow = not plan.is_simple and self._is_slow_on_strings(plan, table)
             if is_slow or is_large[shape.table]:
-                lanes[key] = shape.table, is_slow
+                lanes[key] = Lane(shape.table, Weight.SLOW if is_slow else Weight.HEAVY)
         return lanes
 
     def _is_slow_on_strings(self, plan: ShapePlan, table: ScanTable) -> bool:
@@ -241,27 +247,27 @@ class Generations:
             grows or x.string_bytes >= SLOW_DICTIONARY_BYTES or x.longest >= LONG_STRING for x in dictionaries
         )
 
-    def prepare(self, entries: Sequence[DataEntry], lanes: Mapping[int, tuple[int, bool]]) -> set[int]:
+    def prepare(self, entries: Sequence[DataEntry], lanes: Mapping[int, Lane]) -> set[int]:
         """Take the snapshots that must precede a batch's writes, and return their tables.
 
         If no write follows a long read, its snapshot is taken afterwards, which saves the replay.
         """
-        written, early = set[int](), dict[tuple[int, bool], None]()
+        written, early = set[int](), dict[Lane, int]()
         for each in reversed(entries):
             if each.shape.kind is not Kind.READ:
                 written.add(each.shape.table)
             elif each.shape.table in written and id(each.shape) in lanes:
-                early[lanes[id(each.shape)]] = None
-        for lane in early:
-            self._open_generation(lane)
+                early[lanes[id(each.shape)]] = each.shape.table
+        for lane, table in early.items():
+            self._open_generation(lane, table)
         for table in written:
             self._invalidate(table)
-        return {table for table, _ in early}
+        return set(early.values())
 
     def log(
         self,
         entries: Sequence[DataEntry],
-        lanes: Mapping[int, tuple[int, bool]],
+        lanes: Mapping[int, Lane],
         early: Collection[int],
         refused: Collection[int],
         n_changed: int,
@@ -282,53 +288,71 @@ class Generations:
         """
         written = {each.shape.table for each in entries if each.shape.kind is not Kind.READ}
         for lane, generation in list(self._open.items()):
-            if lane[0] in written:
+            if lane.table in written:
                 generation.n_written += n_changed
-                is_full = generation.n_written > WRITTEN_ROWS_MAX and lane[0] not in early
+                is_full = generation.n_written > WRITTEN_ROWS_MAX and lane.table not in early
                 if is_full or any(_reserves_keys(self._tables[x]) for x in generation.snapshots):
                     self.close(generation)
         for each in entries:
             shape = each.shape
             if id(shape) in lanes:
-                generation = self._open_generation(lanes[id(shape)])
+                generation = self._open_generation(lanes[id(shape)], shape.table)
                 generation.add_read(each, run)
             elif shape.kind is Kind.READ or (
                 isinstance(each, Operation) and each.step >= 0 and each.position in refused
             ):
                 continue
             else:
-                for lane in ((shape.table, False), (shape.table, True)):
-                    if lane in self._open:
-                        self._open[lane].entries.append(each)
-                        self._open[lane].n_written += _n_rows(each)
+                self._written = max(self._written, last_position(each))
+                for lane, generation in self._open.items():
+                    if lane.table == shape.table and not lane.has_joins:
+                        generation.entries.append(each)
+                        generation.n_written += _n_rows(each)
         for generation in list(self._open.values()):
             if generation.n_reads >= READS_MAX or generation.n_written > WRITTEN_ROWS_MAX:
                 self.close(generation)
 
-    def add_join(self, plan: Hashable, tables: Iterable[int], join: Operation, run: Runner) -> None:
-        """Add a join to the open generation of its plan, unless one of its tables has changed since."""
-        generation = self._open.get((plan, False))
+    def add_join(
+        self, lane: Lane, tables: Iterable[int], join: Operation, run: Runner, *, floats: bool
+    ) -> None:
+        """Add a join to the open generation of its lane, unless one of that one's snapshots is outdated."""
+        generations = self._floating if floats else self._open
+        generation = generations.get(lane)
         if generation is None or not all(each.is_current for each in generation.snapshots.values()):
-            generation = self._new_generation((plan, False), tables)
+            generation = generations[lane] = Generation(self, lane)
+            self.pending.append(generation)
+        for table in set(tables) - generation.table_ids:
+            generation.table_ids.add(table)
+            self._tidy(table)
         generation.add_read(join, run)
+        if not floats:
+            self._take_snapshots(generation)
         if generation.n_reads >= READS_MAX:
             self.close(generation)
 
-    def _open_generation(self, lane: tuple[int, bool]) -> Generation:
-        return self._open.get(lane) or self._new_generation(lane, lane[:1])
-
-    def _new_generation(self, lane: Lane, tables: Iterable[int]) -> Generation:
-        generation = self._open[lane] = Generation(self, lane, {x: self._use_snapshot(x) for x in tables})
-        self.pending.append(generation)
+    def _open_generation(self, lane: Lane, table: int) -> Generation:
+        if (generation := self._open.get(lane)) is None:
+            generation = self._open[lane] = Generation(self, lane)
+            self.pending.append(generation)
+            generation.table_ids.add(table)
+            self._tidy(table)
+            self._take_snapshots(generation)
         return generation
+
+    def _tidy(self, table: int) -> None:
+        """Compact a table that has changed. A cycle does that, since `Generation.start` must be quick."""
+        if table not in self._current:
+            self._tables[table].compact()
+
+    def _take_snapshots(self, generation: Generation) -> None:
+        for table in sorted(generation.table_ids - generation.snapshots.keys()):
+            generation.snapshots[table] = self._use_snapshot(table)
 
     def _use_snapshot(self, table_id: int) -> CachedSnapshot:
         current = self._current.setdefault(table_id, [])
         cached = next((each for each in current if not each.is_used), None)
         if cached is None:
-            table = self._tables[table_id]
-            table.compact()
-            current.append(cached := CachedSnapshot(TableSnapshot(table)))
+            current.append(cached := CachedSnapshot(TableSnapshot(self._tables[table_id])))
         cached.is_used = True
         return cached
 
@@ -336,9 +360,25 @@ class Generations:
         """Let no further reads join a generation."""
         if self._open.get(generation.lane) is generation:
             del self._open[generation.lane]
+        elif self._floating.get(generation.lane) is generation:
+            del self._floating[generation.lane]
+            if generation.n_reads:
+                self._anchor(generation)
+
+    def _anchor(self, generation: Generation) -> None:
+        """Let the joins of a floating generation read the present state."""
+        self._take_snapshots(generation)
+        generation.entries = [
+            msgspec.structs.replace(each, position=self._written)
+            if last_position(each) < self._written
+            else each
+            for each in generation.entries
+        ]
 
     def close_all(self) -> None:
         """Close every generation, before a change that cannot be logged."""
+        for generation in list(self._floating.values()):
+            self.close(generation)
         self._open.clear()
         self.statistics.clear()
         self.release_unused()

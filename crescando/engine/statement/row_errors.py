@@ -10,12 +10,19 @@ from crescando.errors import ReadFailedError, RowsRejectedError, ValueTooLongErr
 from crescando.schema import LENGTH_CHECK, ColumnDef, TableSchema
 
 JOIN_TOO_LARGE = "the join needs more than"
+JOINS_OVERLOADED = (
+    "the snapshots of waiting joins exceed their memory limit; run fewer queries at once, or retry later"
+)
 """How the message of a join that exceeds its memory limit begins."""
 
 
 def sqlstate_of(cause: str) -> str:
     """Return the code for the message of a `Cause`; that of a data exception for an engine's own message."""
-    return "53200" if cause.startswith(JOIN_TOO_LARGE) else BY_MESSAGE.get(cause, Cause.INVALID_DATA).sqlstate
+    return (
+        "53200"
+        if cause.startswith((JOIN_TOO_LARGE, JOINS_OVERLOADED))
+        else BY_MESSAGE.get(cause, Cause.INVALID_DATA).sqlstate
+    )
 
 
 def read_failed(cause: str, location: str) -> ReadFailedError:

@@ -223,7 +223,7 @@ class Node:
             engine.set_ranges(assembly.config.owned_arcs(self.me))
             core = assembly.storage(self.me, routers, start.journal)
             core.is_restored = start.engine is not None
-        self._scanner = self._scanner or ScanThreads(1)
+        self._scanner = self._scanner or ScanThreads(1, n_background=self.file.spec.scan_threads)
         meter = Meter() if self.file.meter else None
         processes = Processes(self._loop, self._transport, self._scanner, meter)
         n_local = sum(

@@ -489,6 +489,8 @@ class Storage:
                 self.deferred.between_cycles(self._cancelled, has_queued=self._has_operations)
                 self._cancelled = frozenset()
             self._out.background = self.deferred.next_slice()
+            if self._out.background is not None and self.deferred.has_slice:
+                self._out.wake_at_s = now_s
 
     def _flush_bulk(self, now_s: float) -> None:
         self.staging.flush(now_s, delivered=self.multicast.delivered)

@@ -1,9 +1,9 @@
 """The storage role runs cycles while deferred scans are unfinished."""
 
-from crescando.engine.base import Results
+from crescando.engine.base import Lane, Results, Weight
 from crescando.engine.scan import generations
 from crescando.protocol.messages import CancelReads, Inquire, InquiryReply
-from crescando.roles.storage.scheduler.deferred import GATHERING_CYCLES, SCANS_MAX
+from crescando.roles.storage.scheduler.deferred import GATHERING_CYCLES, SCANS_MAX, DeferredScans, SliceResult
 from tests.roles.stage import sent
 from tests.roles.storage.test_core import ALICE, BOB, WORK, Desk, add, counts, insert, read_all
 
@@ -22,11 +22,11 @@ class DeferringDesk(Desk):
         output = super().flush()
         if output.background is not None:
             self.slices.append(output.background)
-        assert len(self.slices) <= 1
+        assert len(self.slices) <= self.core.deferred.n_threads + 1
         return output
 
     def slice(self):
-        self.core.on_executed(self.slices.pop().run(self.engine), self.now_s)
+        self.core.on_executed(self.slices.pop(0).run(self.engine), self.now_s)
         return self.run()
 
     def finish(self):
@@ -135,3 +135,46 @@ def test_a_scan_starts_although_operations_keep_arriving():
         desk.execute()
         desk.work[0].defers = False  # As for a brief cycle in the event loop.
     assert desk.slices
+
+
+class EndlessScan:
+    n_reads = 1
+
+    def __init__(self, *lane):
+        self.lane = Lane(*lane)
+
+    def start(self):
+        pass
+
+
+def begun_slices(scheduler, *scans):
+    scheduler.on_cycle(scans, 0)
+    scheduler.between_cycles((), has_queued=False)
+    return list(iter(scheduler.next_slice, None))
+
+
+def test_a_light_scan_starts_while_heavy_ones_occupy_all_threads():
+    scheduler, light = DeferredScans(), EndlessScan(0, Weight.LIGHT)
+    scheduler.n_threads = 2
+    heavy = begun_slices(scheduler, *(EndlessScan(table, Weight.HEAVY) for table in range(3)))
+    assert [(each.is_express, each.n_threads) for each in heavy] == [(False, 1)] * 2
+
+    assert [(each.scan, each.is_express) for each in begun_slices(scheduler, light)] == [(light, True)]
+
+
+def test_an_underestimated_scan_leaves_the_express_thread_to_the_next():
+    scheduler, first, second = DeferredScans(), EndlessScan(0, Weight.LIGHT), EndlessScan(0, Weight.LIGHT)
+    (running,) = begun_slices(scheduler, first, second)
+    scheduler.on_sliced(SliceResult(first, [], running.turn_s))
+
+    assert [(each.scan, each.is_express) for each in begun_slices(scheduler)] == [
+        (second, True),
+        (first, False),
+    ]
+
+
+def test_waiting_joins_never_delay_cycles():
+    scheduler = DeferredScans()
+    begun_slices(scheduler, *(EndlessScan(0, Weight.HEAVY, True) for _ in range(4 * SCANS_MAX)))
+
+    assert not scheduler.is_saturated

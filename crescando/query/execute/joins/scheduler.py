@@ -1,9 +1,10 @@
 """Collects the shared joins of a session and its subsessions into rounds, without a thread per statement.
 
-Statements with one outline share a *lane*, which has one round in flight and collects the next. An idle lane
-starts its round when the event loop iteration ends, a timer fires or a caller blocks on a result. After a
-round, it waits briefly for the callers that were just answered, since they often send the next statement at
-once. A statement that a round cannot answer runs in DuckDB.
+Statements with one outline share a *lane*. An idle lane starts its round when the event loop iteration ends,
+a timer fires or a caller blocks on a result; storage then schedules the joins by their cost. A lane with a
+*crowd* in flight collects the next round instead. After that round, it waits briefly for the callers that
+were just answered, since they often send the next statement at once. A statement that a round cannot answer
+runs in DuckDB.
 """
 
 from __future__ import annotations
@@ -43,6 +44,9 @@ from crescando.types import FULL_RING
 ROUND_MAX = 256
 """Statements in one round."""
 
+CROWD = 4
+"""The statements of one outline from which sharing their round is worth a wait."""
+
 LINGER_S, TURN_S = 0.002, 0.02
 """How long an idle lane collects statements: from a plain thread, and at most from an event loop."""
 
@@ -62,6 +66,8 @@ class _Lane:
     call_later: Callable[[float, Callable[[], None]], Any]
     collecting: JoinRound | None = None
     running: JoinRound | None = None
+    """The latest round, while it is in flight."""
+    n_in_flight: int = 0
     began_s: float = 0.0
     n_expected: int = 0
     """The statements for which `collecting` waits, since the last round has ended."""
@@ -70,7 +76,7 @@ class _Lane:
 
     @property
     def is_idle(self) -> bool:
-        return self.running is None and not self.n_expected
+        return (self.running is None or self.n_in_flight < CROWD) and not self.n_expected
 
 
 class JoinHandle(_Handle[Answer]):
@@ -259,11 +265,11 @@ class JoinScheduler:
         if lane.collecting is None:
             # A round must outlive the subsession of its first statement.
             root = dispatcher.root.unordered
-            reader = Reader(root if root.backend is dispatcher.backend else dispatcher)
+            reader = Reader(root if root.backend is dispatcher.backend else dispatcher, floats=True)
             lane.collecting = JoinRound(reader, self._statistics, partial(self._end, lane))
             if not lane.n_expected:
                 self._start_later(
-                    lane, FOLLOW_S if lane.running else TURN_S if _get_running_loop() else LINGER_S
+                    lane, FOLLOW_S if not lane.is_idle else TURN_S if _get_running_loop() else LINGER_S
                 )
         return lane, self._add(dispatcher, lane.collecting, statement, fallback)
 
@@ -292,9 +298,13 @@ class JoinScheduler:
         round_, lane.collecting, lane.n_expected, lane.turn = lane.collecting, None, 0, lane.turn + 1
         if round_ is not None:
             lane.running, lane.began_s = round_, time.monotonic()
-        elif lane.running is None and self._lanes.get(lane.key) is lane:
-            del self._lanes[lane.key]
+            lane.n_in_flight += len(round_.statements)
+        self._drop_if_unused(lane)
         return round_
+
+    def _drop_if_unused(self, lane: _Lane) -> None:
+        if not (lane.n_in_flight or lane.collecting or lane.n_expected) and self._lanes.get(lane.key) is lane:
+            del self._lanes[lane.key]
 
     def _start(self, lane: _Lane, turn: int) -> None:
         with self.lock:
@@ -321,11 +331,17 @@ class JoinScheduler:
     def _end(self, lane: _Lane, round_: JoinRound) -> None:
         """Publish a round, and let its lane wait for the next."""
         with self.lock, suppress(ClosedError, RuntimeError):  # The store has stopped.
+            n_waiting = 0 if lane.collecting is None else len(lane.collecting.statements)
+            lane.n_in_flight = max(lane.n_in_flight - len(round_.statements), 0)
             if lane.running is round_:
-                n_waiting = 0 if lane.collecting is None else len(lane.collecting.statements)
-                lane.running, lane.turn = None, lane.turn + 1
-                lane.n_expected = min(n_waiting + len(round_.statements), ROUND_MAX)
-                self._start_later(lane, min(RETURN_SHARE * (time.monotonic() - lane.began_s), RETURN_S))
+                lane.running = None
+                if n_waiting or len(round_.statements) >= CROWD:
+                    lane.n_expected, lane.turn = (
+                        min(n_waiting + len(round_.statements), ROUND_MAX),
+                        lane.turn + 1,
+                    )
+                    self._start_later(lane, min(RETURN_SHARE * (time.monotonic() - lane.began_s), RETURN_S))
+            self._drop_if_unused(lane)
         self._publish(round_)
 
     def _publish(self, round_: JoinRound) -> None:

@@ -1,12 +1,13 @@
 """Schedule the engine's deferred scans, which run in time *slices* concurrently with cycles.
 
 The engine defers long reads to a scan of a table snapshot, so that they do not delay other operations.
-Started scans take turns. Scans in the same *lane* could have shared their work, so a new one waits and
-gathers reads until each started one has had `SLICE_S`.
+Scans in the same *lane* could have shared their work, so a new one waits and gathers reads until each started
+one has had its *allowance* of time. Within its allowance, a scan of light reads is *express*: it has a thread
+of its own, and is not interrupted. All other started scans take turns on the remaining threads.
 
 Invariants:
 
-- One slice runs at a time, and touches only its scan's snapshot.
+- A scan runs one slice at a time, which touches only that scan's snapshot.
 - Scans are started and released only between cycles. A started scan therefore contains only writes whose
   cycle has ended, so on a durable process it reveals nothing that is not logged.
 
@@ -15,18 +16,22 @@ Scheduling affects when a read is answered, never its result.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections import Counter
+from collections.abc import Callable, Collection, Hashable, Sequence
 from dataclasses import dataclass
 from itertools import count
 
-from crescando.engine.base import DeferredScan, Results
+from crescando.engine.base import DeferredScan, Lane, Results, Weight
 from crescando.types import ProcessId
 
 TURN_S = 0.02
 """The length of a slice while other scans wait for theirs, apart from its last step."""
 
 SLICE_S = 0.25
-"""The longest slice. Reads gather while a scan of their lane runs, until it has had this much time."""
+"""The longest slice and the longest allowance."""
+
+LIGHT_READ_S = 0.03
+"""The allowance for each light read of a scan. It limits the harm of an underestimate."""
 
 STEP_S = SLICE_S / 4
 """The assumed duration of a step if the driver has no clock."""
@@ -38,7 +43,9 @@ STARTED_MAX = 3
 """The scans of one lane that take turns; each has its own working memory."""
 
 SCANS_MAX = 16
-"""With this many unfinished scans, no cycle starts: each may retain its own copy of updated columns."""
+"""With this many unfinished scans in a lane without joins, no cycle starts. Such scans accumulate only if
+each has thousands of reads or written rows, and each may retain its own copy of updated columns.
+"""
 
 
 @dataclass(slots=True)
@@ -52,18 +59,52 @@ class SliceResult:
 
 @dataclass(slots=True)
 class Slice:
-    """Work for the driver: resume one scan."""
+    """Work for the driver: resume one scan, divided among at most `n_threads`.
+
+    It lasts up to `turn_s` if `others_wait`, and otherwise up to `SLICE_S`.
+    """
 
     scan: DeferredScan
     others_wait: Callable[[], bool]
+    turn_s: float = TURN_S
+    is_express: bool = False
+    n_threads: int = 1
 
     def run(self, engine: object = None, clock: Callable[[], float] | None = None) -> SliceResult:
         """Run the slice. `engine` is unused, because the scan refers to its own."""
         steps = count()
         now_s = clock or (lambda: STEP_S * next(steps))
         begin_s = now_s()
-        results = self.scan.resume(lambda: now_s() - begin_s >= (TURN_S if self.others_wait() else SLICE_S))
+        results = self.scan.resume(
+            lambda: now_s() - begin_s >= (self.turn_s if self.others_wait() else SLICE_S)
+        )
         return SliceResult(self.scan, results, now_s() - begin_s)
+
+
+@dataclass(slots=True, eq=False)
+class _Tracked:
+    """A scan with the reads and bytes that are counted for it, and the time that it has had."""
+
+    scan: DeferredScan
+    is_pinned: bool
+    lane: Lane
+    n_reads: int = 0
+    n_bytes: int = 0
+    served_s: float = 0.0
+
+    @property
+    def queue(self) -> Hashable:
+        """Scans of pins queue apart, so that hundreds do not delay the live table's."""
+        return self.lane, self.is_pinned
+
+    @property
+    def allowance_left_s(self) -> float:
+        is_light = self.lane.weight is Weight.LIGHT
+        return (min(LIGHT_READ_S * self.n_reads, SLICE_S) if is_light else SLICE_S) - self.served_s
+
+    @property
+    def is_express(self) -> bool:
+        return self.lane.weight is Weight.LIGHT and self.allowance_left_s > 0
 
 
 class DeferredScans:
@@ -71,6 +112,8 @@ class DeferredScans:
 
     Attributes
     ----------
+    n_threads : int
+        The threads that the driver has for slices, apart from the express one.
     n_bytes : int
         The estimated size of the requests that read live tables.
     pinned_bytes : int
@@ -78,83 +121,118 @@ class DeferredScans:
     """
 
     def __init__(self) -> None:
+        self.n_threads = 1
         self.n_bytes = self.pinned_bytes = 0
-        self._pinned: set[DeferredScan] = set()
-        self._bytes: dict[DeferredScan, tuple[int, int]] = {}
-        """Every scan that is not released, oldest first, with the reads and bytes counted for it."""
-        self._served_s: dict[DeferredScan, float] = {}
-        """The time that each started scan has had, in the order of their turns."""
-        self._running: DeferredScan | None = None
+        self._tracked: dict[DeferredScan, _Tracked] = {}
+        """Every scan that is not released, oldest first."""
+        self._started: list[_Tracked] = []
+        """In the order of their turns."""
+        self._running: set[_Tracked] = set()
+        self._express: _Tracked | None = None
         self._n_gathering = 0
 
     def __len__(self) -> int:
-        return len(self._bytes)
+        return len(self._tracked)
 
     @property
     def n_reads(self) -> int:
         """The number of deferred reads."""
-        return sum([scan.n_reads for scan in self._bytes])
+        return sum([scan.n_reads for scan in self._tracked])
 
     @property
     def is_saturated(self) -> bool:
         """Whether cycles must wait, which in turn applies backpressure."""
-        return len(self._bytes) - len(self._pinned) >= SCANS_MAX
+        if len(self._tracked) < SCANS_MAX:
+            return False
+        lanes = [each.lane for each in self._tracked.values() if not (each.is_pinned or each.lane.has_joins)]
+        return max(Counter(lanes).values(), default=0) >= SCANS_MAX
 
     def on_cycle(self, scans: Sequence[DeferredScan], bytes_each: int, *, is_pinned: bool = False) -> None:
         """Track the engine's scans after a cycle, counting `bytes_each` for every added read."""
         for scan in scans:
-            n_before, n_bytes = self._bytes.get(scan, (0, 0))
-            more = max(scan.n_reads - n_before, 0) * bytes_each
-            self._bytes[scan] = scan.n_reads, n_bytes + more
-            if is_pinned:
-                self._pinned.add(scan)
-            self._count(scan, more)
+            if (tracked := self._tracked.get(scan)) is None:
+                lane = scan.lane if isinstance(scan.lane, Lane) else Lane(scan.lane, Weight.HEAVY)
+                tracked = self._tracked[scan] = _Tracked(scan, is_pinned, lane)
+            if (n_added := scan.n_reads - tracked.n_reads) > 0:
+                tracked.n_reads += n_added
+                self._count(tracked, n_added * bytes_each)
 
-    def _count(self, scan: DeferredScan, n_bytes: int) -> None:
-        if scan in self._pinned:
+    def _count(self, tracked: _Tracked, n_bytes: int) -> None:
+        tracked.n_bytes += n_bytes
+        if tracked.is_pinned:
             self.pinned_bytes += n_bytes
         else:
             self.n_bytes += n_bytes
 
-    def _lane(self, scan: DeferredScan) -> object:
-        """Return a scan's lane. Scans of pins queue apart, so that hundreds do not delay the live table's."""
-        return scan.lane, scan in self._pinned
-
     def on_sliced(self, result: SliceResult) -> None:
         """Record the end of a slice, and move its scan to the back of the queue."""
-        self._running = None
-        self._served_s[result.scan] = self._served_s.pop(result.scan) + result.took_s
+        tracked = self._tracked[result.scan]
+        tracked.served_s += result.took_s
+        self._running.remove(tracked)
+        self._started.remove(tracked)
+        self._started.append(tracked)
+        if tracked is self._express:
+            self._express = None
 
     def cancel(self, reads: Collection[tuple[ProcessId, int]]) -> None:
         """Cancel reads in the started scans, at their next block. A cycle may be extending the others."""
-        for scan in self._served_s:
-            scan.cancel(reads)
+        for each in self._started:
+            each.scan.cancel(reads)
 
     def between_cycles(self, cancelled: Collection[tuple[ProcessId, int]], *, has_queued: bool) -> None:
         """Cancel reads in the waiting scans, release the finished scans, and start those that may."""
-        for scan in list(self._bytes):
-            if cancelled and scan not in self._served_s:
-                scan.cancel(cancelled)
-            if not scan.n_reads and scan is not self._running:
-                self._served_s.pop(scan, None)
-                self._count(scan, -self._bytes.pop(scan)[1])
-                self._pinned.discard(scan)
-                scan.release()
-        waiting = [scan for scan in self._bytes if scan not in self._served_s]
+        waiting = []
+        for each in list(self._tracked.values()):
+            is_waiting = each not in self._started
+            if cancelled and is_waiting:
+                each.scan.cancel(cancelled)
+            if not each.scan.n_reads and each not in self._running:
+                self._release(each)
+            elif is_waiting:
+                waiting.append(each)
         self._n_gathering = self._n_gathering + 1 if waiting else 0
-        if has_queued and self._n_gathering <= GATHERING_CYCLES and not self.is_saturated:
+        if not waiting or (has_queued and self._n_gathering <= GATHERING_CYCLES and not self.is_saturated):
             return
-        for scan in waiting:
-            lane = self._lane(scan)
-            served = [took_s for other, took_s in self._served_s.items() if self._lane(other) == lane]
-            if len(served) < STARTED_MAX and min(served, default=SLICE_S) >= SLICE_S:
-                scan.start()
-                self._served_s[scan], self._n_gathering = 0.0, 0
+        queues = [each.queue for each in self._started]
+        occupied = {each.queue for each in self._started if each.allowance_left_s > 0}
+        for each in waiting:
+            if each.queue not in occupied and queues.count(each.queue) < STARTED_MAX:
+                each.scan.start()
+                self._started.append(each)
+                occupied.add(each.queue)
+                self._n_gathering = 0
+
+    def _release(self, tracked: _Tracked) -> None:
+        if tracked in self._started:
+            self._started.remove(tracked)
+        self._count(tracked, -tracked.n_bytes)
+        del self._tracked[tracked.scan]
+        tracked.scan.release()
+
+    @property
+    def has_slice(self) -> bool:
+        """Whether `next_slice` would return one."""
+        return self._next() is not None
+
+    def _next(self) -> _Tracked | None:
+        ready = [each for each in self._started if each not in self._running and each.scan.n_reads]
+        if self._express is None and (express := [each for each in ready if each.is_express]):
+            return express[0]
+        # The express thread counts, since it competes for a core, but it never starves the other scans.
+        if len(self._running) < self.n_threads or self._running == {self._express}:
+            return next((each for each in ready if not each.is_express), None)
+        return None
 
     def next_slice(self) -> Slice | None:
-        """Return the next slice, unless one is running."""
-        if self._running is None:
-            self._running = next((scan for scan in self._served_s if scan.n_reads), None)
-            if self._running is not None:
-                return Slice(self._running, lambda: len(self._served_s) > 1)
-        return None
+        """Return a slice for which a thread is free."""
+        if (chosen := self._next()) is None:
+            return None
+        self._running.add(chosen)
+        n_threads = max(self.n_threads // len(self._started), 1)
+        if not chosen.is_express:
+            return Slice(chosen.scan, lambda: len(self._started) > self.n_threads, n_threads=n_threads)
+        self._express = chosen
+        turn_s = chosen.allowance_left_s
+        return Slice(
+            chosen.scan, lambda: len(self._tracked) > 1, turn_s, is_express=True, n_threads=n_threads
+        )

@@ -1,0 +1,81 @@
+"""Estimate from a table's sample whether a deferred read is light. The estimate affects only scheduling."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from crescando.engine.base import Weight
+from crescando.engine.expressions.constants import Constants
+from crescando.engine.join_plan import JoinPlan
+from crescando.engine.plan import ShapePlan
+from crescando.engine.scan.match.comparisons import intervals
+from crescando.engine.scan.match.sampling import SampledTable
+from crescando.engine.statement.relations import Grouped, Relation
+
+LIGHT_ROWS = 1 << 18
+"""A read is light if its work is at most that of aggregating this many rows."""
+
+TEST_COST = 1 / 16
+"""The work of testing a row, relative to that of aggregating it."""
+
+
+def weight_of_read(plan: ShapePlan, source: SampledTable, parameters: tuple[Any, ...]) -> Weight:
+    """Return the weight of a read, whose parameters may be invalid."""
+    constants = Constants([[parameters]])
+    if not (plan.used and constants.check(plan.parameters)):
+        return Weight.LIGHT
+    tested, matched = _shares(plan, source, constants)
+    if plan.shape.limit is not None and not (plan.shape.is_grouped or plan.residual):
+        matched = 0.0
+    return _weight(source.table.n_stored * (TEST_COST * tested + matched))
+
+
+def weight_of_join(
+    plan: JoinPlan, source_of: Callable[[int], SampledTable], parameters: tuple[Any, ...]
+) -> Weight:
+    """Return the weight of a valid join. A parent's filter is assumed to select as much of its children."""
+    constants, n_rows = Constants([[parameters]]), 0.0
+
+    def visit(relation: Relation) -> tuple[float, float]:
+        nonlocal n_rows
+        tested = matched = 1.0
+        if isinstance(relation.source, Grouped):
+            n_stored = 0
+            tested, matched = visit(relation.source.relation)
+        else:
+            source = source_of(relation.table)
+            n_stored = source.table.n_stored
+            if (own := plan.filters.get(relation.number)) is not None:
+                tested, matched = _shares(own, source, constants)
+        for join in relation.joins:
+            if join.relation.joins or join.relation.where or isinstance(join.relation.source, Grouped):
+                parent_tested, parent_matched = visit(join.relation)
+                if join.kind in ("inner", "semi"):
+                    tested, matched = min(tested, parent_tested), min(matched, parent_matched)
+        n_rows += n_stored * (TEST_COST * tested + matched)
+        return tested, matched
+
+    visit(plan.root)
+    return _weight(n_rows)
+
+
+def _weight(n_rows: float) -> Weight:
+    return Weight.LIGHT if n_rows <= LIGHT_ROWS else Weight.HEAVY
+
+
+def _shares(plan: ShapePlan, source: SampledTable, constants: Constants) -> tuple[float, float]:
+    """Return the share of the rows that the zones leave, and that of the most selective comparison."""
+    table, sample = source
+    tested = matched = 1.0
+    if not sample.n_rows:
+        return tested, matched
+    for access in plan.comparisons:
+        if access.column in table.dictionaries:
+            share = sample.peak(access)  # Looking the string up could rebuild a hash table.
+        else:
+            share = sample.counts(access, *intervals(table, [(access, constants)]))[0] / sample.n_rows
+        matched = min(matched, share)
+        if sample.is_clustered(access.column):
+            tested = min(tested, share)
+    return tested, matched
