@@ -718,7 +718,7 @@ class ScanEngine(OldEngineMethods):
             try:
                 found = make_plan(shape, table.schema)
             except (StaleShape, StatementError) as fault:
-                found = fault
+                found = fault.with_traceback(None)  # Its frames would retain the batch.
             if len(self._plans) >= _PLANS_MAX:
                 self._plans.clear()
             self._plans[key] = found

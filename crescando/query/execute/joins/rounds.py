@@ -177,7 +177,7 @@ class JoinRound:
         for each in reads:
             schemas, sent = each.bound.schemas, list[Any]()
             if each.bound not in shapes:
-                shapes[each.bound] = each.bound.shape, ()
+                shapes[each.bound] = each.bound.floating if self._reader.floats else each.bound.shape, ()
                 if remote := tuple(sorted(self._statistics.remote_tables(each.bound))):
                     yield from self._reader.pin()
                     wanted = {schemas[table]: frozenset(each.bound.plan.stored[table]) for table in remote}
