@@ -1,14 +1,16 @@
 """Gives the equal rows of a table without a key their own random values.
 
 Storage derives a random value from the row. A write without a join therefore first looks for equal rows. If
-there are any, it runs in a transaction, which numbers them; see `transactions.equal_rows`.
+there are any, it runs in a transaction, which numbers them; see `transactions.equal_rows`. A write that is
+too large for that remains one request, and logs a warning.
 """
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Sequence
-from contextlib import nullcontext
-from typing import Any, NoReturn
+from contextlib import nullcontext, suppress
+from typing import Any, NamedTuple, NoReturn
 
 import numpy as np
 from msgspec.structs import replace
@@ -18,8 +20,9 @@ from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.handles import read_together
 from crescando.client.execution.merge import rows_answer
 from crescando.client.expressions.draws import DRAWS, has_draws
+from crescando.engine.columns.sort_keys import I64
 from crescando.engine.statement.shape import Apply, Assignment, Kind, Parameter, Projection, Shape, Term
-from crescando.errors import ReadFailedError, TableChangedError
+from crescando.errors import ReadFailedError, TableChangedError, TransactionTooLargeError
 from crescando.protocol.requests import Request
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
@@ -32,6 +35,11 @@ from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.equal_rows import OCCURRENCE
 from crescando.transactions.infallible import is_total
 from crescando.transactions.layout import condition, conjunction, layout_of
+
+_log = logging.getLogger(__name__)
+
+COPIED_MAX = 1 << 18
+"""The rows that a transaction copies in order to number them. More could exhaust the default timeout."""
 
 _SLICE_MIN = 1 << 56
 """The narrowest range of hashes that is read by itself."""
@@ -61,6 +69,14 @@ def drawn_separately(term: Term, number: Term = OCCURRENCE) -> Term:
     return replace(term, args=tuple(drawn_separately(each, number) for each in term.args))
 
 
+class _Candidates(NamedTuple):
+    """The rows that a write may match."""
+
+    n_rows: int
+    n_repeated: int
+    repeated_hashes: list[int]
+
+
 class RandomChange(UpdateOrDelete):
     """An UPDATE or DELETE for which `draws_for_equal_rows` holds."""
 
@@ -69,19 +85,45 @@ class RandomChange(UpdateOrDelete):
     def send(self, run: StatementRun, params: Any) -> Any:
         """See `WritePlan.send`."""
         seed = int.from_bytes(run.dispatcher.nonce()[:7])
-        if not (repeated := self._repeated_rows(run, self.request(params), seed)):
+        write, is_alone = self.request(params), run.dispatcher.home is run.dispatcher
+        found = self._candidates(run, write, seed)
+        if not found.n_repeated:
             return super().send(run, params)
-        values = ParamValues({**self.values(params), _REPEATED: (seed, repeated)})
-        if run.dispatcher.home is run.dispatcher:
-            return self.run_in_transaction(run, values)
-        return super().send(run, values)
+        if found.n_repeated <= COPIED_MAX:
+            values = ParamValues({**self.values(params), _REPEATED: (seed, tuple(found.repeated_hashes))})
+            if not is_alone:
+                return super().send(run, values)
+            if found.n_rows <= COPIED_MAX or self._matches_few(run, write, seed):
+                with suppress(TransactionTooLargeError):
+                    return self.run_in_transaction(run, values)
+        _log.warning(
+            "%d rows of table %r share their random values with equal rows, because the write is too large "
+            "to draw for each; add a primary key, or write in parts",
+            found.n_repeated,
+            self.schema.name,
+        )
+        return super().send(run, params)
 
     def _hash(self, seed_index: int) -> Term:
         refs = layout_of(self._home, self.schema).refs
         return Apply("row_hash", (Parameter(seed_index, DataType.INT64), *refs), DataType.INT64)
 
-    def _repeated_rows(self, run: StatementRun, write: Request, seed: int) -> tuple[int, ...]:
-        """Return the hashes of the equal rows that a write may match."""
+    def _hashes(self, run: StatementRun, write: Request, where: Term | None, seed: int, *more: int) -> I64:
+        """Read a hash of each matching row. `seed` and `more` follow the parameters of the write."""
+        dispatcher, output = run.dispatcher, Projection("hash", self._hash(len(write.parameters)))
+        shape = layout_of(self._home, self.schema).shape(Kind.READ, where, projections=(output,))
+        read = Request(shape, (*write.parameters, seed, *more), write.ranges, schema=self.schema)
+        with dispatcher.not_writing() if isinstance(dispatcher, TransactionDispatcher) else nullcontext():
+            (outcome,) = run.track(read_together(dispatcher, [read])).only_result(run.left_s)
+        return rows_answer()(outcome)._columns[0].values
+
+    def _matches_few(self, run: StatementRun, write: Request, seed: int) -> bool:
+        try:
+            return len(self._hashes(run, write, write.shape.where, seed)) <= COPIED_MAX
+        except ReadFailedError:  # The result is too large, or has a row error that the write will report.
+            return False
+
+    def _candidates(self, run: StatementRun, write: Request, seed: int) -> _Candidates:
         n_own, int64 = len(write.parameters), DataType.INT64
         hashed = self._hash(n_own)
         bounds = (
@@ -89,22 +131,25 @@ class RandomChange(UpdateOrDelete):
             condition("<=", hashed, Parameter(n_own + 2, int64)),
         )
         where = conjunction([*filter(is_total, _stable_tests(write.shape.where)), *bounds])
-        shape = layout_of(self._home, self.schema).shape(
-            Kind.READ, where, projections=(Projection("hash", hashed),)
-        )
+        n_rows = n_repeated = 0
         repeated: list[int] = []
         slices = [(-INT64_MAX - 1, INT64_MAX)]
         while slices:
             low, high = slices.pop()
-            read = Request(shape, (*write.parameters, seed, low, high), write.ranges, schema=self.schema)
             try:
-                repeated += _repeated_values(run, read)
+                hashes, counts = np.unique(
+                    self._hashes(run, write, where, seed, low, high), return_counts=True
+                )
             except ReadFailedError:  # The result is too large.
                 if high - low < _SLICE_MIN:
                     raise
                 middle = (low + high) // 2
                 slices += (low, middle), (middle + 1, high)
-        return tuple(repeated)
+            else:
+                n_rows += int(counts.sum())
+                n_repeated += int(counts[counts > 1].sum())
+                repeated += hashes[counts > 1].tolist()
+        return _Candidates(n_rows, n_repeated, repeated)
 
     def request(self, params: Any) -> Request:
         """Return the write's request. It matches all the repeated rows, of which `numbered` selects some."""
@@ -125,14 +170,6 @@ class RandomChange(UpdateOrDelete):
     def rebind(self, inputs: Any, catalog: Catalog, /) -> NoReturn:
         """Refuse, since other rows may now be equal; the executor then plans the statement anew."""
         raise TableChangedError
-
-
-def _repeated_values(run: StatementRun, read: Request) -> list[int]:
-    dispatcher = run.dispatcher
-    with dispatcher.not_writing() if isinstance(dispatcher, TransactionDispatcher) else nullcontext():
-        (outcome,) = run.track(read_together(dispatcher, [read])).only_result(run.left_s)
-    values, counts = np.unique(rows_answer()(outcome)._columns[0].values, return_counts=True)
-    return list(values[counts > 1].tolist())
 
 
 def _stable_tests(where: Term | None) -> Sequence[Term]:

@@ -6,6 +6,8 @@ import pytest
 
 import crescando
 from crescando.engine.scan.read import rowset
+from crescando.query.writes import equal_rows
+from crescando.transactions import overlay
 
 
 @pytest.fixture(scope="module")
@@ -40,6 +42,22 @@ def test_each_row_draws_for_itself(store, dialect, options):
         assert 10 < value(session, f"SELECT count(*) FROM bag WHERE g = 2 AND {rows}") < 90
     session.sql("UPDATE bag SET x = random()")
     assert value(session, "SELECT count(DISTINCT x) FROM bag") == 600 - n_deleted
+
+
+@pytest.mark.parametrize("dialect", ["crescando", "postgres"])
+@pytest.mark.parametrize("limit", [(equal_rows, "COPIED_MAX"), (overlay, "CHANGED_MAX")])
+def test_a_write_that_is_too_large_to_number_succeeds_with_a_warning(dialect, limit, monkeypatch, caplog):
+    monkeypatch.setattr(*limit, 500)
+    with crescando.open(dialect=dialect) as store:
+        store.sql("CREATE TABLE bag (g int, x float8)")
+        store.sql("INSERT INTO bag SELECT greatest(n, 200), 2 FROM generate_series(1, 700) n")
+        store.sql("UPDATE bag SET x = 3 WHERE random() < 0.2")
+        assert value(store, "SELECT count(DISTINCT x) FROM bag WHERE g = 200") == 2
+        assert "share their random values" not in caplog.text
+
+        assert store.sql("UPDATE bag SET x = random()").affected == 700
+        assert value(store, "SELECT count(*) FROM bag WHERE x < 1") == 700
+        assert "200 rows of table 'bag' share their random values" in caplog.text
 
 
 def test_the_search_for_equal_rows_is_divided_if_it_is_too_large(monkeypatch):
