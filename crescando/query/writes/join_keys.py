@@ -14,11 +14,13 @@ from crescando.query.execute.analytic.extracts import KEYS_MAX
 from crescando.query.execute.plans import PlanContext, SqlPlan
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan, walk
-from crescando.query.logical.building import selecting, with_limit
+from crescando.query.logical.building import evaluated_queries, selecting, with_limit
 from crescando.query.logical.volatility import is_repeatable, is_volatile
 from crescando.query.subplans import plan_unlocked
+from crescando.query.writes.one_position import at_one_position
 from crescando.schema import DataType
 from crescando.sql.constant import normalise
+from crescando.transactions.dispatcher import TransactionDispatcher
 
 
 class _JoinKeys(NamedTuple):
@@ -27,6 +29,7 @@ class _JoinKeys(NamedTuple):
     column: Expr
     type: DataType
     query: SqlPlan
+    can_change: bool
 
 
 class NarrowedQuery:
@@ -39,15 +42,32 @@ class NarrowedQuery:
 
     def run(self, run: StatementRun, params: Params) -> Answer:
         """Run the query for the current keys, unless they are many or of another type."""
-        chosen = self.whole
-        if self._keys:
-            keys: Answer = self._keys.query.run(run, params)
-            own, other = self._keys.type, keys.types[0]
-            if len(keys) <= KEYS_MAX and (own is other or (own.is_integer and other.is_integer)):
-                test = InList(self._keys.column, tuple(normalise(key) for (key,) in keys.rows()) or (None,))
-                narrowed = self._query.with_root(walk.with_row_filter(self._query, [test]))
-                chosen = plan_unlocked(self._context, narrowed)
-        answer: Answer = chosen.run(run, params)
+        answer = self._narrowed(self._keys, run, params) if self._keys else None
+        return self.whole.run(run, params) if answer is None else answer
+
+    def _narrowed(self, keys: _JoinKeys, run: StatementRun, params: Params) -> Answer | None:
+        found: Answer = keys.query.run(run, params)
+        own, other = keys.type, found.types[0]
+        if len(found) > KEYS_MAX or not (own is other or (own.is_integer and other.is_integer)):
+            return None
+        test = InList(keys.column, tuple(normalise(key) for (key,) in found.rows()) or (None,))
+        narrowed = plan_unlocked(
+            self._context, self._query.with_root(walk.with_row_filter(self._query, [test]))
+        )
+
+        def if_complete(run: StatementRun, params: Params) -> Answer | None:
+            current = keys.query.run(run, params)._columns[0].to_list()
+            return narrowed.run(run, params) if set(current) <= set(found._columns[0].to_list()) else None
+
+        # READ COMMITTED may not validate the keys, so they are read again in the state that the query sees.
+        dispatcher = run.dispatcher
+        if (
+            keys.can_change
+            and isinstance(dispatcher, TransactionDispatcher)
+            and dispatcher.mode.is_read_committed
+        ):
+            return at_one_position([keys.query, narrowed], run, params, if_complete)
+        answer: Answer = narrowed.run(run, params)
         return answer
 
 
@@ -68,5 +88,9 @@ def _join_keys(context: PlanContext, query: plan.Query, target: plan.Scan) -> _J
         if not own.isdisjoint(used) or is_volatile(keys):  # The write's own query would find other keys.
             return None
         keys = with_limit(keys.with_root(plan.Distinct(keys.root)), Literal(KEYS_MAX + 1))
-        return _JoinKeys(column, target.schema.column(field.name).type, plan_unlocked(context, keys))
+        leaves = (leaf for each in evaluated_queries(keys) for leaf in walk.leaves(each.pipeline.source))
+        can_change = any(isinstance(each, plan.Scan) and not each.rows for each in leaves)
+        return _JoinKeys(
+            column, target.schema.column(field.name).type, plan_unlocked(context, keys), can_change
+        )
     return None
