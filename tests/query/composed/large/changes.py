@@ -38,6 +38,8 @@ class Changes:
         if TABLES[name].key and self._rng.random() < 0.4:
             return " AND ".join(f"{column} = {self._value(name, column)}" for column in TABLES[name].key)
         column, start = self._rng.choice(list(TABLES[name].ordered)), self._values.position()
+        if self._rng.random() < 0.4:
+            start = self._rng.random()  # The bounds of these rows are still narrow.
         end = start + self._rng.choice([3, 20, 150]) / self._values.sizes["items"]
         low, high = (self._values.at(name, column, each) for each in (start, end))
         return f"{column} BETWEEN {low} AND {high}"
@@ -45,7 +47,7 @@ class Changes:
     def _update(self):
         name, assignments = self._table(), []
         free = [each for each in TABLES[name].columns if each not in TABLES[name].key]
-        for column in self._rng.sample(free, 2):
+        for column in self._rng.sample(free, self._rng.randint(1, len(free))):
             value = "NULL" if self._rng.random() < 0.15 else self._value(name, column)
             if column == "k" and self._rng.random() < 0.5:
                 value = "k + 300"  # This widens the column's encoding.

@@ -23,7 +23,7 @@ from tests.query.composed.comparison import Outcome, attempt, canonical_rows
 from tests.query.composed.expressions import render
 from tests.query.composed.large import engine, tables
 from tests.query.composed.large.changes import Changes
-from tests.query.composed.large.queries import BALANCES, LargeQueries
+from tests.query.composed.large.queries import BALANCES, LargeQueries, probes
 from tests.query.composed.vocabulary import USER_TYPES, ZONES
 
 READERS = 8
@@ -164,7 +164,7 @@ class History(ExitStack):
                 query = LargeQueries(Random(shape), self._values).statement()
                 sql, _, _ = render(query.sql, self._rng, "postgres", has_parameters=False)
                 reads.append(Read(sql, query.is_sorted))
-        return [*filter(self._is_feasible, reads), *map(Read, BALANCES)]
+        return [*map(Read, probes(self._values)), *filter(self._is_feasible, reads)]
 
     def _is_feasible(self, read):
         def count():

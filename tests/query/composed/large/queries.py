@@ -32,6 +32,19 @@ _BUCKETS = {
 _STATISTICS = "sum({})", "round(avg({}), 4)", "round(stddev({}), 2)", "round(var_pop({} % 100), 2)"
 
 
+def probes(values):
+    """Yield simple queries that any row changes by entering a hot period, or by getting another partner."""
+    for name, table in TABLES.items():
+        for column in table.ordered:
+            if column not in table.key:
+                middle = values.rng.choice(values.hot)
+                low, high = (values.at(name, column, middle + x) for x in (-values.radius, values.radius))
+                yield f"SELECT count(*), sum(k) FROM {name} WHERE {column} BETWEEN {low} AND {high}"
+    for child, parent, columns in REFERENCES:
+        tables = f"{child} c JOIN {parent} p ON {' AND '.join(f'c.{x} = p.{x}' for x in columns)}"
+        yield f"SELECT count(*), sum(p.k), sum(c.k * p.k) FROM {tables}"
+
+
 class LargeQueries(Queries):
     """Generators with equal `rng` give the same query, with other constants from `values`."""
 

@@ -87,17 +87,18 @@ def definition(name):
 
 
 class Values:
-    """Draws literals. Most positions are close to one of the `hot` ones."""
+    """Draws literals. Most positions are within `radius` of one of the `hot` ones."""
 
     def __init__(self, rng, n_rows):
         self.rng = rng
         self.sizes = {name: max(int(n_rows * table.share), 12) for name, table in TABLES.items()}
         self.hot = [rng.random(), rng.random(), 1]
+        self.radius = 20 / self.sizes["orders"]
 
     def position(self):
         if self.rng.random() < 0.2:
             return self.rng.uniform(-0.1, 1.2)
-        return self.rng.choice(self.hot) + self.rng.uniform(-20, 20) / self.sizes["orders"]
+        return self.rng.choice(self.hot) + self.rng.uniform(-self.radius, self.radius)
 
     def at(self, table, column, position):
         match column:
