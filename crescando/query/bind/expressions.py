@@ -34,6 +34,13 @@ _CLAUSES = ("over", "filter", "within")
 _HINTS = {"min": "; use least() for several", "max": "; use greatest() for several"}
 
 
+def is_copy(node: Node, other: Node) -> bool:
+    """Return whether two subqueries are one that a translation has repeated, and so must have one result."""
+    if node.start != other.start or not node.equals(other):
+        return False
+    return max(each.start for each in node.walk()) == max(each.start for each in other.walk()) >= 0
+
+
 class NodeLocation(Struct, eq=False):
     """A `plan.Location`. Finding the offset takes a walk, so that is left until there is an error."""
 
@@ -87,6 +94,7 @@ class ExpressionBinder(StatementTranslator):
         self.scope, self._query = scope, query
         self._uses, self._column_names = uses, column_names
         self.calls: list[Aggregation] = []
+        self._subqueries: list[tuple[Node, Query]] = []
 
     def _reference(self, target: Operand, node: Node) -> Reference:
         return Reference(target, NodeLocation(self.parsed, node))
@@ -186,6 +194,10 @@ class ExpressionBinder(StatementTranslator):
         query, width = self._query(node, self.scope), len(operands) if tested else 1
         if form != "EXISTS" and len(query.names) != width:
             raise self._error(node, f"the subquery must return {counted(width, 'column')}")
+        for other, earlier in self._subqueries:
+            if is_copy(node, other):
+                query.location = earlier.location
+        self._subqueries.append((node, query))
         return self._reference(Subquery(form, query, operands), node)
 
     def _call(self, node: Node) -> Expr:

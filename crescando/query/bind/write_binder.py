@@ -15,7 +15,7 @@ from crescando.engine.statement.shape import Kind
 from crescando.errors import TypeMismatchError, counted
 from crescando.query.bind.binder import QueryBinder
 from crescando.query.bind.conflict_targets import ConflictTargets
-from crescando.query.bind.expressions import ExpressionBinder
+from crescando.query.bind.expressions import ExpressionBinder, is_copy
 from crescando.query.bind.scope import Names, NameScope, find_field
 from crescando.query.bind.translate import StatementTranslator, named_table
 from crescando.query.logical import plan
@@ -113,10 +113,9 @@ class _WriteBinder(QueryBinder):
 
     def _operand(self, node: Node, scope: NameScope) -> plan.Query:
         """Bind a subquery. A translation repeats some operands, whose copies must have one result."""
-        offset = max(each.start for each in node.walk())
-        known = self._operands.setdefault(offset, [])
+        known = self._operands.setdefault(node.start, [])
         for other, query in known:
-            if offset >= 0 and not query.outer and other.equals(node):
+            if not query.outer and is_copy(node, other):
                 return query
         query = self.subquery(node, scope)
         uses = self._outer_uses.get(query)

@@ -6,7 +6,6 @@ Such a call moves into a subquery, the *stage*, whose column takes its place.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from enum import IntEnum
 from typing import NamedTuple
@@ -38,8 +37,9 @@ def evaluate_once(root: plan.Query) -> None:
         if query.pipeline.project:
             _materialize_repeated_subqueries(query)
             _share_group_keys(query)
-            for level in _Level:
-                _add_stage(query, level)
+            # A call under a volatile condition can move only after that condition has.
+            while any(_add_stage(query, level) for level in _Level):
+                pass
         children = [each for each in dict.fromkeys(walk.children(query)) if each not in seen]
         seen.update(children)
         pending += children
@@ -107,11 +107,12 @@ def _references(term: Expr, place: _Place) -> Iterator[tuple[plan.Reference, _Pl
 
 def _materialize_repeated_subqueries(query: plan.Query) -> None:
     """Turn a volatile subquery with several uses into a WITH query."""
-    # As in PostgreSQL, BETWEEN still evaluates such an operand twice.
-    uses = {(reference.target, id(place.expression)) for reference, place in _occurrences(query)}
-    counts = Counter(target.query for target, _ in uses if isinstance(target, plan.Subquery))
-    for inner, count in counts.items():
-        if count > 1 and not inner.outer and is_volatile(inner):
+    uses: dict[plan.Query, list[_Place]] = {}
+    for reference, place in _occurrences(query):
+        if isinstance(reference.target, plan.Subquery):
+            uses.setdefault(reference.target.query, []).append(place)
+    for inner, places in uses.items():
+        if _is_repeated(places) and not inner.outer and is_volatile(inner):
             table = plan.CommonTable(inner.names, replace(inner), is_materialized=True, is_used=True)
             scan = replace(plan.SubqueryScan.of(table.query), common=table)
             inner.rewrite(plan.Project(scan, outputs_of(scan.fields, inner.location)))
@@ -184,23 +185,33 @@ class _Inlining(_Substitution):
         return super().term(term) if any(isinstance(x, plan.Output) for x in plan.operands([term])) else term
 
 
+def _identity(operand: plan.Operand) -> object | None:
+    """Return a key for the copies of a call or subquery that has a volatile value for each row."""
+    if isinstance(operand, plan.Subquery) and operand.query.outer and is_volatile(operand.query):
+        return operand
+    if isinstance(operand, plan.Invocation) and operand.name in _VOLATILE:
+        return call_identity(operand)
+    return None
+
+
 def _repeated_calls(query: plan.Query, level: _Level) -> dict[object, Expr]:
     """Return the calls that a stage at this level must compute, by their identities."""
     uses: dict[object, list[tuple[plan.Reference, _Place]]] = {}
     for reference, place in _occurrences(query):
-        if isinstance(reference.target, plan.Invocation) and reference.target.name in _VOLATILE:
-            uses.setdefault(call_identity(reference.target), []).append((reference, place))
+        if (identity := _identity(reference.target)) is not None:
+            uses.setdefault(identity, []).append((reference, place))
     found: dict[object, Expr] = {}
     for identity, occurrences in uses.items():
         reference, places = occurrences[0][0], [place for _, place in occurrences]
         if min(each.level for each in places) is not level or not _is_repeated(places):
             continue
         value: Expr = reference
-        if plan.arguments(reference.target):  # A sequence must not advance for the other rows.
+        if not (isinstance(reference.target, plan.Invocation) and reference.target.name in DRAWS):
+            # A sequence must not advance for the other rows.
             for guard in reversed(min((each.guards for each in places), key=len)):
                 value = call("case", guard, value, None)
         others = [each for each in plan.operands([value]) if each is not reference.target]
-        if all(_is_known_early(each) for each in others):
+        if all(_is_known_early(each) and _identity(each) is None for each in others):
             found[identity] = value
     return found
 
@@ -211,7 +222,7 @@ def _is_repeated(places: Sequence[_Place]) -> bool:
         x.expression is not first.expression or x.level != first.level for x in others
     ):
         return True
-    # Within one expression, `analytic.draws` shares the value unless there is a subquery.
+    # `analytic.draws` shares the value within one expression, but one with a subquery can be split.
     return bool(others and walk.queries_in([first.expression]))
 
 
@@ -234,15 +245,18 @@ class _Stage(_Substitution):
     def term(self, term: Expr) -> Expr:
         if isinstance(term, plan.Reference):
             target = term.target
-            if isinstance(target, plan.Invocation) and (identity := call_identity(target)) in self._calls:
-                return self._column(identity, target.name, self._calls[identity])
+            if (identity := _identity(target)) in self._calls:
+                return self._column(identity, "value", self._calls[identity])
             if isinstance(target, plan.Field) and target in self._fields:
                 return self._column(target, target.name, term)
             if isinstance(target, plan.Output):
                 return super().term(term)
-        if self._is_grouped and (operands := plan.operands([term])) and all(map(_is_known_early, operands)):
+        if self._is_grouped and (operands := plan.operands([term])) and all(map(self._is_plain, operands)):
             return self._column(identity_of(term), "value", term)
         return super().term(term)
+
+    def _is_plain(self, operand: plan.Operand) -> bool:
+        return _is_known_early(operand) and _identity(operand) not in self._calls
 
     def _column(self, key: object, name: str, term: Expr) -> Expr:
         if key not in self.columns:
@@ -251,10 +265,11 @@ class _Stage(_Substitution):
         return plan.Reference(self.columns[key], self._location)
 
 
-def _add_stage(query: plan.Query, level: _Level) -> None:
+def _add_stage(query: plan.Query, level: _Level) -> bool:
+    """Return whether the query needed a stage at this level."""
     pipeline = query.pipeline
     if not (calls := _repeated_calls(query, level)) or not _can_divide(query, level):
-        return
+        return False
     steps = pipeline.source, pipeline.row_filter, pipeline.aggregate, pipeline.group_filter
     below = [each for each in steps[: level + 1] if each][-1]
     stage, placeholder = _Stage(query, calls, is_grouped=level >= _Level.GROUPS), plan.OneRow(())
@@ -267,6 +282,7 @@ def _add_stage(query: plan.Query, level: _Level) -> None:
     inner = plan.Query(walk.with_calls(lower), query.location, query.outer, is_nested=True)
     scan = plan.SubqueryScan.of(inner, list(stage.columns.values()))
     query.rewrite(walk.with_calls(walk.replaced(upper, placeholder, scan)))
+    return True
 
 
 def _can_divide(query: plan.Query, level: _Level) -> bool:

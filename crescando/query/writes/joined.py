@@ -69,7 +69,6 @@ def needs_query(change: Change) -> bool:
         return True
     for each in operands(change.terms()):
         if isinstance(each, Subquery):
-            # A sequence in a view is left to `Subqueries`, which runs the copies of a subquery only once.
             if each.query.outer or each.form == "ARRAY" or any(map(uses_sequence, each.query.operands)):
                 return True
         elif uses_sequence(each):

@@ -6,11 +6,22 @@ from collections.abc import Callable, Container, Mapping, Sequence
 from functools import cache
 from typing import Any
 
+from crescando.datatypes.temporal.units import DAY
 from crescando.sql.aggregates import ARRAY_OF_ROWS, SIGNATURES
 from crescando.sql.postgres.bound_values import is_draw, is_same
 from crescando.sql.postgres.families import intervals
 from crescando.sql.postgres.scope import Scope
-from crescando.sql.tree import GROUPINGS, QUERIES, Node, column, function, identifier, literal, table_alias
+from crescando.sql.tree import (
+    GROUPINGS,
+    QUERIES,
+    Node,
+    binary,
+    column,
+    function,
+    identifier,
+    literal,
+    table_alias,
+)
 
 _LABEL = "earlier stage"
 
@@ -148,13 +159,14 @@ def with_matching_keys(select: Node) -> Node:
     """Keep the keys of GROUP BY recognisable in the expressions that take them apart.
 
     A condition would merge into an enclosing AND or OR, so it is wrapped. Operators on a computed interval
-    use its integer part instead, which then becomes a key too.
+    use its integer parts instead: a single part becomes a key too, and several are taken from the key.
     """
     if not (group := select.args.get("group")):
         return select
     keys = _group_keys(group)
     amounts = {key: _amounts(key) for key in keys}
-    if not any(amounts[key] or key.key in _JUNCTIONS for key in keys):
+    extracted = {part: value for key in keys for part, value in _extracted_parts(key).items()}
+    if not extracted and not any(amounts[key] or key.key in _JUNCTIONS for key in keys):
         return select
     used = set[Node]()
 
@@ -168,6 +180,9 @@ def with_matching_keys(select: Node) -> Node:
         if found := [each for key in keys for each in amounts[key] if is_same(node, each)]:
             used.update(found)
             return node
+        found = [value for part, value in extracted.items() if is_same(node, part)]
+        if found and not _reads_only(node, keys):
+            return found[0]
         copy = _mapped(node, lambda child: matched(child, node.key in ("and", "or", "having")))
         return node if _children(copy) == _children(node) else copy  # Volatile calls keep their identity.
 
@@ -203,6 +218,26 @@ def _amounts(key: Node) -> list[Node]:
             if len(parts) == 1 and not any(is_same(parts[0], each) for each in found):
                 found += parts
     return found
+
+
+def _extracted_parts(key: Node) -> dict[Node, Node]:
+    """Map each of several parts of a computed interval to the same value as a function of the interval."""
+    found: dict[Node, Node] = {}
+    if key.key == "function" and _reads_rows(key):
+        months, days, micros = (function(name, key) for name in ("months_of", "days_of", "micros_of"))
+        merged = binary(binary(days, "*", literal(DAY)), "+", micros)
+        for merges_days, time in ((False, micros), (True, merged)):
+            parts = intervals.parts(key, merges_days=merges_days)
+            if parts and sum(map(bool, parts)) > 1:
+                found |= {x: y for x, y in zip(parts, (months, days, time), strict=True) if x}
+    return found
+
+
+def _reads_only(node: Node, keys: Sequence[Node]) -> bool:
+    """Return whether all columns of an expression are inside some of the keys."""
+    if any(is_same(node, key) for key in keys):
+        return True
+    return node.key != "column" and all(_reads_only(each, keys) for each in _children(node))
 
 
 def _volatile_arguments(calls: Sequence[Node]) -> set[Node]:

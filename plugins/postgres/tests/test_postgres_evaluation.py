@@ -34,7 +34,24 @@ VOLATILE = [
 CONDITIONAL = [
     "SELECT avg(nextval('s')) FILTER (WHERE k > 1) FROM keys",
     "SELECT avg(CASE WHEN k = 2 THEN nextval('s') ELSE 0 END) FROM keys",
-    "SELECT (SELECT nextval('s')) BETWEEN 1 AND 9",
+    "SELECT avg(nextval('s')) FILTER (WHERE nextval('s') > 0) > 0 FROM keys",
+    "SELECT avg(nextval('s')) FILTER (WHERE nextval('s') > 0) OVER () > 0 FROM keys GROUP BY k % 2",
+    "SELECT avg(CASE WHEN k > 1 THEN CASE WHEN nextval('s') > 0 THEN nextval('s') END END) > 0 FROM keys",
+    "SELECT avg((SELECT nextval('s'))) FROM keys",
+    "SELECT avg((SELECT nextval('s') + k)) FROM keys",
+    "SELECT sum(n) FROM (SELECT nullif((SELECT nextval('s') + k), 0) AS n FROM keys) q",
+]
+REPEATING = [
+    "nullif({}, k) IS NULL",
+    "{} IS DISTINCT FROM k",
+    "{} = ANY (ARRAY[k, k + 5])",
+    "{} IN (3 + 4, 1, NULL)",
+    "CASE {} WHEN k + 5 THEN false WHEN k THEN true END",
+]
+PLACES = [
+    "SELECT k, {} FROM keys",
+    "SELECT k, x FROM keys LEFT JOIN pairs ON ({}) = (x = 1)",
+    "UPDATE keys SET k = -k FROM pairs WHERE x = 1 AND {} RETURNING k",
 ]
 
 
@@ -58,6 +75,21 @@ def assert_same(connections, scripts):
 def test_a_row_of_nulls_is_not_a_missing_row(ours, referee):  # noqa: F811
     cases = [use.format(source) for use, source in product(ROW_USES, SOURCES)]
     assert_same((ours, referee), cases)
+
+
+def test_a_volatile_subquery_is_evaluated_once(ours, referee):  # noqa: F811
+    scripts = [x.format(y.format("(SELECT nextval('s'))")) for x, y in product(PLACES, REPEATING)]
+    assert_same((ours, referee), [f"CREATE SEQUENCE s; {each}; SELECT nextval('s')" for each in scripts])
+
+
+def test_a_grouped_interval_of_several_parts_can_be_an_operand(ours, referee):  # noqa: F811
+    keys = ["k % 2 * interval '1 month 2 days 1 hour'", "k * interval '1 day' + x * interval '1 month'"]
+    uses = ["date '2024-01-31' - ({})", "({}) > interval '32 days'", "(sum({}) OVER ())::text"]
+    queries = [
+        f"SELECT {use.format(key)}, count(*) FROM keys, pairs GROUP BY {grouping} ({key})"
+        for key, use, grouping in product(keys, uses, ["", "ROLLUP"])
+    ]
+    assert_same((ours, referee), queries)
 
 
 def test_a_volatile_call_is_evaluated_once_per_row(ours, referee):  # noqa: F811

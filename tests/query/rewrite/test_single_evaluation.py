@@ -26,6 +26,8 @@ N_CALLS = {
     "SELECT nextval('s') % 2 AS r, count(*) FROM t GROUP BY r HAVING r = 1": 400,
     "SELECT nextval('s') AS r, r + 1 FROM t ORDER BY id LIMIT 2": 2,
     "SELECT (SELECT nextval('s')) AS r, r + 1": 1,
+    "SELECT id FROM t WHERE (SELECT nextval('s')) BETWEEN g AND id": 1,
+    "DELETE FROM t WHERE (SELECT nextval('s')) IN (-id, -g)": 1,
 }
 
 

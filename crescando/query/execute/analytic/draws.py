@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+from collections import Counter
 from collections.abc import Callable, Collection
 from functools import cached_property
 
@@ -9,18 +11,16 @@ from crescando.client.expressions.draws import DRAWS, new_seed
 from crescando.query.execute.analytic.fields import CompiledField
 from crescando.query.execute.analytic.routines import NAMES
 from crescando.query.execute.analytic.terms import Bindings, Callback
+from crescando.query.logical.plan import Subquery
 from crescando.schema import DataType
 
 _RANDOM = "random()"
+_VARIABLE = re.compile(r"\bdrawn\d+\b")
 
 
 def is_random(sql: str) -> bool:
     """Return whether generated SQL has another value each time it is evaluated."""
-    return _n_draws(sql) > 0
-
-
-def _n_draws(sql: str) -> int:
-    return sql.count(_RANDOM) + sql.count(NAMES[True])
+    return _RANDOM in sql or NAMES[True] in sql
 
 
 class Draws:
@@ -28,6 +28,7 @@ class Draws:
 
     def __init__(self) -> None:
         self._variables: dict[str, str] = {}
+        self._subqueries: dict[object, str] = {}
 
     @cached_property
     def _seeds(self) -> tuple[int, int]:
@@ -39,6 +40,13 @@ class Draws:
         name = f"{function}() #{len(self._variables)}" if start < 0 else f"{function}() at {start}"
         self._variables.setdefault(name, f"drawn{len(self._variables)}")
         return name
+
+    def subquery_label(self, subquery: Subquery) -> str:
+        """Name a volatile subquery. The copies of one have the same location."""
+        key = subquery if subquery.tested else (subquery.form, subquery.query.location)
+        if key not in self._subqueries:
+            self._subqueries[key] = self.label("subquery")
+        return self._subqueries[key]
 
     def field(self, function: str, bindings: Bindings) -> CompiledField:
         """Return a further call."""
@@ -52,11 +60,20 @@ class Draws:
 
     def written(self, operands: Collection[CompiledField], write: Callable[[list[str]], str]) -> str:
         """Return the SQL of an expression, which draws once for each call even if it repeats the operand."""
-        sql = write([each.sql for each in operands])
-        if not self._variables or "SELECT " in sql:  # A lambda cannot contain a subquery.
-            return sql
-        drawn = {self._variables[x.name]: x.sql for x in operands if x.name in self._variables}
-        if not drawn or _n_draws(sql) == sum(_n_draws(each.sql) for each in operands):
-            return sql
-        body = write([self._variables.get(each.name, each.sql) for each in operands])
-        return f"invoke(lambda {', '.join(drawn)}: {body}, {', '.join(drawn.values())})"
+        variables = [self._variables.get(each.name) for each in operands]
+        pairs = list(zip(operands, variables, strict=True))
+        uses = Counter[str | None]()
+        if any(variables):
+            uses.update(_VARIABLE.findall(write([variable or each.sql for each, variable in pairs])))
+        if any(uses[each] > 1 for each in variables):
+            arguments, written = dict[str, str](), []
+            for number, (each, variable) in enumerate(pairs):
+                # The other calls stay in place, where a condition may skip them. A subquery cannot.
+                if uses[variable] > 1 or "SELECT " in each.sql:
+                    written.append(variable or f"selected{number}")
+                    arguments[written[-1]] = each.sql
+                else:
+                    written.append(each.sql)
+            if "SELECT " not in (body := write(written)):
+                return f"invoke(lambda {', '.join(arguments)}: {body}, {', '.join(arguments.values())})"
+        return write([each.sql for each in operands])

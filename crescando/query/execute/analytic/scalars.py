@@ -232,6 +232,8 @@ class ScalarCompiler:
                     value = self._call(target)
             case plan.Subquery():
                 value = self._quantified(target) if target.tested else self._subquery(target)
+                if is_random(value.sql):
+                    value = value._replace(name=context.draws.subquery_label(target))
             case plan.Invocation(name) if name in DRAWS:
                 value = context.draws.field(name, context.bindings)
             case plan.Invocation("unnest", [array]):
