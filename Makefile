@@ -164,6 +164,9 @@ bench-dashboards: kernels ## A shuffled mix of dashboard statements on a live fo
 	$(INSTALL) -e '.[bench-engine]' -e plugins/postgres
 	$(BIN)/python -m benchmarks.dashboards $(BENCH)
 
+bench-history: kernels ## Reads of one day, one parent key and the latest rows, with ten times the history
+	$(BIN)/python -m benchmarks.history $(BENCH)
+
 bench-shared: kernels ## Unplanned statements of many kinds, embedded and served, against DuckDB and PostgreSQL
 	$(INSTALL) -e '.[bench-engine]' -e plugins/postgres
 	$(BIN)/python -m benchmarks.shared $(BENCH)

@@ -9,8 +9,9 @@ A row is identified by its *place* (`kernels.rows.ROW_BITS`) in a list of segmen
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Sequence
-from itertools import repeat
+from itertools import accumulate, repeat
 from operator import attrgetter
 from typing import Any
 
@@ -20,9 +21,10 @@ import numpy as np
 from crescando.engine import kernels
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.sequential_codes import SequentialCodes
-from crescando.engine.columns.sort_keys import I64
+from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
 from crescando.engine.kernels.rows import BOOLEAN, FLOAT, INTEGER, ROW_BITS, STALE
 from crescando.engine.statement.shape import column_of
+from crescando.engine.storage import zones
 from crescando.engine.storage.locator import TAIL_ROWS, hash_key, hash_keys
 from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.segment_set import FEW_ROWS
@@ -35,6 +37,9 @@ Values = tuple[Any, ...]
 Found = tuple[list[int], list[Values]]
 """Places, and the outputs of those that are not -1."""
 
+_Span = tuple[int, int, int]
+"""The number of a segment, and the start and stop of some of its rows."""
+
 ROWS_MAX = 256
 """A search that finds more rows is left to a scan."""
 
@@ -43,6 +48,9 @@ STRING_BYTES_MAX = 1 << 20
 
 FEW_KEYS = 12
 """Without the kernels, up to this many keys are handled one at a time, which avoids NumPy's cost per call."""
+
+ZONED_ROWS_MIN, ZONES_MAX = 1 << 19, 8
+"""In this many rows, a search for one key reads only the zones that can have it, if they are this few."""
 
 ROW_MASK = (1 << ROW_BITS) - 1
 
@@ -104,6 +112,8 @@ class RowReader(_Access):
         self._key, self._outputs, self._search_ns = key, outputs, search_ns
         self._string_bytes_max = string_bytes_max
         self.is_primary = tuple(key) == table.key_ids
+        self._is_zoned = bool(key) and table.dictionaries.keys().isdisjoint(key)
+        """False once the rows have proved not to be in the order of the key."""
         self._limits = msgspec.Raw(
             _encode((len(key), self.is_primary, ROWS_MAX, search_ns, string_bytes_max))
         )
@@ -116,6 +126,12 @@ class RowReader(_Access):
         A string may be given as its code. Return None if that is too much work; without `may_index`, that
         includes indexing many rows or strings first.
         """
+        if (
+            not self.is_primary
+            and len(keys) == 1
+            and (spans := self._zones_with(segments, keys[0])) is not None
+        ):
+            return self._read_plainly(table, segments, keys, spans)
         if (compiled := kernels.compiled("rows")) is None:
             return (
                 self._read_plainly(table, segments, keys)
@@ -141,6 +157,32 @@ class RowReader(_Access):
                 raise InvariantError(f"table {table.schema.name!r} has a row that cannot be decoded")
         return None if status else (places, rows)
 
+    def _zones_with(self, segments: list[Segment], key: Values) -> list[_Span] | None:
+        """Return the few zones that can have a key of integers, or None if all rows must be searched."""
+        if not self._is_zoned or sum([each.n_rows for each in segments]) < ZONED_ROWS_MIN:
+            return None
+        if not all(type(each) is int and KEY_MIN <= each <= KEY_MAX for each in key):
+            return None
+        column, value, size = self._key[0], key[0], zones.ZONE_ROWS
+        n_unbounded, parts = 0, []
+        for segment in segments:
+            # Successive searches share the work of computing the bounds.
+            n_unbounded += not segment.zones.has_bounds(column)
+            if n_unbounded > 1:
+                return None
+            parts.append(segment.ends(column))
+        ends, starts = np.concatenate(parts), [0, *accumulate(map(len, parts))]
+        found = ((ends[:, 0] <= value) & (ends[:, 1] >= value)).nonzero()[0]
+        if len(found) > ZONES_MAX:
+            self._is_zoned = 2 * len(found) < len(ends)
+            return None
+        spans = []
+        for zone in found.tolist():
+            number = bisect_right(starts, zone) - 1
+            start = (zone - starts[number]) * size
+            spans.append((number, start, min(start + size, segments[number].n_rows)))
+        return spans
+
     def _is_indexed(self, table: ScanTable, segments: list[Segment]) -> bool:
         for segment in segments if self.is_primary else ():
             if segment.n_rows > TAIL_ROWS and not segment.is_indexed:
@@ -151,14 +193,18 @@ class RowReader(_Access):
         return True
 
     def _read_plainly(
-        self, table: ScanTable, segments: list[Segment], keys: Sequence[Values]
+        self,
+        table: ScanTable,
+        segments: list[Segment],
+        keys: Sequence[Values],
+        spans: list[_Span] | None = None,
     ) -> Found | None:
         dictionaries = table.dictionaries
         if self._strings and keys and not dictionaries.keys().isdisjoint(self._key):
             keys = [
                 *zip(*map(_codes, map(dictionaries.get, self._key), zip(*keys, strict=True)), strict=True)
             ]
-        places = self._locate(segments, keys) if self.is_primary else self._search(segments, keys)
+        places = self._locate(segments, keys) if self.is_primary else self._search(segments, keys, spans)
         if places is None:
             return None
         if len(places) > FEW_KEYS:
@@ -196,21 +242,28 @@ class RowReader(_Access):
                     break
         return places
 
-    def _search(self, segments: list[Segment], keys: Sequence[Values]) -> list[int] | None:
+    def _search(
+        self, segments: list[Segment], keys: Sequence[Values], spans: list[_Span] | None
+    ) -> list[int] | None:
         wanted = {key for key in keys if None not in key}
         if not wanted:
             return []
-        if _PLAIN_ROW_NS * sum([each.n_rows for each in segments]) > self._search_ns:
-            return None
-        first, *others = [np.unique(np.array(x, np.int64)) for x in zip(*wanted, strict=True)]
+        if spans is None:
+            if _PLAIN_ROW_NS * sum([each.n_rows for each in segments]) > self._search_ns:
+                return None
+            spans = [(number, 0, each.n_rows) for number, each in enumerate(segments)]
+        first, *others = [np.array(sorted(set(x)), np.int64) for x in zip(*wanted, strict=True)]
         places: list[int] = []
-        for number, segment in enumerate(segments):
+        for number, start, stop in spans:
+            segment = segments[number]
             column = segment.data[self._key[0]]
             if isinstance(column, SequentialCodes):
-                rows = column.find(first, 0, segment.n_rows)[0]
+                rows = column.find(first, start, stop)[0]
             else:
-                values = column[: segment.n_rows]
-                rows = (values == first[0] if len(first) == 1 else np.isin(values, first)).nonzero()[0]
+                values = column[start:stop]
+                rows = (
+                    start + (values == first[0] if len(first) == 1 else np.isin(values, first)).nonzero()[0]
+                )
             for column_id, values in zip(self._key[1:], others, strict=True):
                 rows = rows[np.isin(segment.data[column_id][rows], values)]
             for mask in (segment.alive, *map(segment.valid.get, self._key)):

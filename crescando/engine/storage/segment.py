@@ -43,6 +43,8 @@ from crescando.schema import DataType
 
 _DESCRIBED = frozenset({"alive", "capacity", "data", "valid", "_locator"})
 
+_NO_POSITIONS: U64 = np.zeros(0, np.uint64)
+
 
 def code_dtype(n_codes: int) -> np.dtype[Any]:
     """Return the narrowest dtype for the codes of a dictionary with `n_codes` entries."""
@@ -54,7 +56,7 @@ def code_dtype(n_codes: int) -> np.dtype[Any]:
 class SegmentSnapshot(SegmentData):
     """A copy-on-write snapshot of a segment."""
 
-    __slots__ = ("__weakref__", "_ids", "_lent", "versions", "zones")
+    __slots__ = ("__weakref__", "_ids", "_lent", "is_open", "versions", "zones")
 
     def __init__(self, segment: Segment) -> None:
         self.data = dict(segment.data)
@@ -64,17 +66,16 @@ class SegmentSnapshot(SegmentData):
         self.n_rows = segment.n_rows
         self.n_dead = segment.n_dead
         self.zones, self.versions = segment.zones, dict(segment.versions)
-        self._ids = frozenset(id(array) for array, _ in self._arrays(0))
-        self._lent = [(x, state) for x in segment._histories.values() if (state := x.lend(self.n_rows))]
-
-    @property
-    def is_open(self) -> bool:
+        self.is_open = True
         """Whether it still references arrays."""
-        return bool(self._ids)
+        self._ids: frozenset[int] | None = None
+        self._lent = [(x, state) for x in segment._histories.values() if (state := x.lend(self.n_rows))]
 
     def shares(self, array: NDArray[Any]) -> bool:
         """Return whether the snapshot references this array."""
         # The ids cannot be reused while the snapshot keeps the arrays alive.
+        if self._ids is None:
+            self._ids = frozenset([id(each) for each, _ in self._arrays(0)])
         return id(array) in self._ids
 
     def array_bytes(self) -> dict[int, int]:
@@ -84,9 +85,9 @@ class SegmentSnapshot(SegmentData):
     def close(self) -> None:
         """Release the arrays, so that the segment can modify them in place again."""
         self.data, self.valid, self.alive = {}, {}, None
-        self._positions = np.zeros(0, np.uint64)
+        self._positions = _NO_POSITIONS
         self.n_rows = self.n_dead = 0
-        self._ids = frozenset()
+        self.is_open, self._ids = False, None
         while self._lent:
             history, state = self._lent.pop()
             history.take_back(state)
@@ -164,10 +165,10 @@ class Segment(SegmentData):
                 value = DescribedColumns(self.descriptor, value) if isinstance(value, dict) else value
             object.__setattr__(self, name, value)
 
-    @classmethod
-    def from_snapshot(cls, snapshot: SegmentSnapshot, range_index: int, string_columns: set[int]) -> Segment:
+    @staticmethod
+    def from_snapshot(snapshot: SegmentSnapshot, range_index: int, string_columns: set[int]) -> Segment:
         """Wrap a snapshot as a read-only segment, valid until the snapshot is closed."""
-        segment = cls.__new__(cls)
+        segment = _FrozenSegment.__new__(_FrozenSegment)
         segment.descriptor, segment.is_guarded, segment.range_index = Descriptor(), True, range_index
         segment.capacity = segment.n_rows = segment._high_water = snapshot.n_rows
         segment.data, segment.valid = snapshot.data, snapshot.valid
@@ -188,8 +189,10 @@ class Segment(SegmentData):
 
     def snapshot(self) -> SegmentSnapshot:
         """Return a copy-on-write snapshot of the current rows."""
-        snapshot, self.is_guarded = SegmentSnapshot(self), True
-        self._snapshots = (*(each for each in self._snapshots if each() is not None), weakref.ref(snapshot))
+        snapshot = SegmentSnapshot(self)
+        if not self.is_guarded:
+            self.is_guarded = True
+        self._snapshots = (*[each for each in self._snapshots if each() is not None], weakref.ref(snapshot))
         return snapshot
 
     def check_guard(self) -> None:
@@ -612,6 +615,17 @@ class Segment(SegmentData):
         target = np.empty((self.capacity, *array.shape[1:]), array.dtype) if is_new else array
         target[: len(kept)] = array[kept]
         return target
+
+
+class _FrozenSegment(Segment):
+    """A segment whose arrays are never replaced. Every table snapshot makes many, so they omit the hook.
+
+    `Segment.index` clears a descriptor that precedes the locator.
+    """
+
+    __slots__ = ()
+
+    __setattr__ = object.__setattr__
 
 
 class Block(GatherSource):

@@ -29,10 +29,13 @@ from crescando.types import KeyRange, Scope
 U64 = NDArray[np.uint64]
 
 SEGMENT_ROWS_MIN, SEGMENT_ROWS_MAX = 256, 1 << 20
-"""Segment capacities double between these limits, so that small tables stay small."""
+"""Segment capacities grow between these limits, so that small tables stay small."""
 
 SMALL_ROWS = 1 << 16
 """Full segments below this capacity are merged, because a scan has a fixed cost per segment."""
+
+GROWTH = 4
+"""From `SMALL_ROWS` on, a new segment has this many times the capacity of those before it."""
 
 FEW_ROWS = 4
 """Up to this many rows per key range are appended row by row, which avoids NumPy's cost per call."""
@@ -67,7 +70,7 @@ class SegmentSet:
     @property
     def n_stored(self) -> int:
         """The number of rows that a scan reads, including tombstones."""
-        return sum(segment.n_rows for segments in self.segments for segment in segments)
+        return sum([segment.n_rows for segments in self.segments for segment in segments])
 
     @property
     def stored_columns(self) -> list[tuple[int, DataType]]:
@@ -229,7 +232,8 @@ class SegmentSet:
         if segments and segments[-1].n_rows < segments[-1].capacity:
             return segments[-1]
         total = sum(segment.capacity for segment in segments)
-        capacity = min(max(total, _next_power_of_two(n_rows), SEGMENT_ROWS_MIN), SEGMENT_ROWS_MAX)
+        grown = GROWTH * total if total >= SMALL_ROWS else total
+        capacity = min(max(grown, _next_power_of_two(n_rows), SEGMENT_ROWS_MIN), SEGMENT_ROWS_MAX)
         segments.append(Segment(range_index, capacity, self.types, self._position_rule))
         return segments[-1]
 

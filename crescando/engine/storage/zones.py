@@ -59,6 +59,10 @@ class Zones:
         """Return the zones in which a later version of a column may differ."""
         return [zone for zone, last in self._updated.get(column, {}).copy().items() if last > version]
 
+    def has_bounds(self, column: int) -> bool:
+        """Return whether the bounds of some version are known, so that few zones should need reading."""
+        return (column, 1) in self._computed
+
     def tracks_strays(self, column: int) -> bool:
         """Return whether a scan has asked for the ends of depth `STRAYS_MAX`."""
         return (column, STRAYS_MAX) in self._computed

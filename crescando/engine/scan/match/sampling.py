@@ -115,15 +115,15 @@ class TableSample:
         return self.statistics.peaks[access.column]
 
     def is_clustered(self, column_id: int) -> bool:
-        """Whether neighbouring rows have much closer keys than random ones, in a table of many zones."""
+        """Whether the table has many zones, whose rows have much closer keys than random ones."""
         if self._n_stored < ZONED_ROWS_MIN:
             return False
         if column_id not in self.statistics.clustered:
-            column = self.column(column_id)
-            keys = order_keys(column.data[column.known()])
-            ranks = np.sort(keys).searchsorted(keys)
+            first, second = self._gather(column_id), self._gather(column_id, zones.ZONE_ROWS // 2)
+            keys = order_keys(np.array((first.data, second.data))[:, first.known() & second.known()])
+            ranks, neighbours = np.sort(keys[0]).searchsorted(keys)
             scattered = ranks[np.arange(len(ranks)) ** 3 % max(len(ranks), 1)]
-            near, far = np.abs(ranks[1:] - ranks[:-1]).sum(), np.abs(ranks - scattered).sum()
+            near, far = np.abs(ranks - neighbours).sum(), np.abs(ranks - scattered).sum()
             self.statistics.clustered[column_id] = bool(CLUSTERING_MIN * near <= far)
         return self.statistics.clustered[column_id]
 
@@ -161,8 +161,11 @@ class TableSample:
         self.statistics.columns[column_id] = n_strings, Value(found.type, found.data, found.valid)
         return found
 
-    def _gather(self, column_id: int) -> Value:
-        values = [block.take(column_id, rows) for block, rows in self._table.sample(SAMPLE_ROWS)]
+    def _gather(self, column_id: int, offset: int = 0) -> Value:
+        values = [
+            block.take(column_id, np.minimum(rows + offset, block.n_rows - 1))
+            for block, rows in self._table.sample(SAMPLE_ROWS)
+        ]
         lengths = [len(value.data) for value in values]
         if not values:
             return empty(self._table.types[column_id])
