@@ -19,7 +19,16 @@ from crescando.engine.statement.relations import (
     on_table,
     split_id,
 )
-from crescando.engine.statement.shape import Aggregate, JoinShape, Kind, Projection, Shape, Term
+from crescando.engine.statement.shape import (
+    Aggregate,
+    Apply,
+    ColumnRef,
+    JoinShape,
+    Kind,
+    Projection,
+    Shape,
+    Term,
+)
 from crescando.engine.validate import StaleShape, columns_of, parameters_in, terms_of, validate_shape
 from crescando.errors import StatementError, TypeMismatchError
 from crescando.schema import ColumnDef, DataType, TableSchema
@@ -40,6 +49,23 @@ def indexes_in(terms: Iterable[Term | None]) -> tuple[int, ...]:
     return tuple(each.index for each in parameters_in(tuple(x for x in terms if x is not None)))
 
 
+def terms_below(relation: Relation) -> Iterable[Term]:
+    """Return the expressions on which the rows of a relation depend."""
+    return (term for each in relation.walk() for term in each.terms())
+
+
+def column_pairs(relation: Relation, join: Join) -> list[tuple[ColumnRef, ColumnRef]]:
+    """Return the probes and keys of a join that are columns of the sources of its two relations."""
+    return [
+        (probe, key)
+        for probe, key in zip(join.probes, join.keys, strict=True)
+        if isinstance(probe, ColumnRef)
+        and isinstance(key, ColumnRef)
+        and split_id(probe.column)[0] == relation.number
+        and split_id(key.column)[0] == join.relation.number
+    ]
+
+
 class JoinPlan:
     """A valid join. The constructor raises `StaleShape` or `StatementError`, as `validate_shape` does.
 
@@ -48,7 +74,7 @@ class JoinPlan:
     output : ShapePlan
         The clauses that turn the joined rows into the result.
     filters : dict
-        By relation, the read on a table that has its filter as the predicate.
+        By relation, the read on a table that has its filter, and the equalities that its joins imply.
     visible : dict
         By relation, the columns of its rows.
     stored : dict
@@ -63,7 +89,7 @@ class JoinPlan:
         self.visible: dict[int, Types] = {}
         try:
             self.root = msgspec.msgpack.decode(shape.relation, type=Relation)
-            relations = list(self.root.walk())
+            relations = self.relations = list(self.root.walk())
         except (msgspec.MsgspecError, RecursionError) as error:
             raise StatementError(f"the join is malformed: {error}") from None
         numbers = {each.number for each in relations}
@@ -87,20 +113,41 @@ class JoinPlan:
                 self.stored[tables[number]].add(column)
         self.placement = Placement(self.root, self.schemas)
 
+    def has_unique_key(self, join: Join) -> bool:
+        """Return whether the keys of a join are the primary key or the grouping keys of its source."""
+        source, number = join.relation.source, join.relation.number
+        if isinstance(source, Grouped):
+            own = set(range(len(source.keys)))
+        else:
+            schema = self.schemas[source.table]
+            own = {schema.column(name).id for name in schema.primary_key}
+        keys = {each.column for each in join.keys if isinstance(each, ColumnRef)}
+        return bool(own) and keys == {column_id(number, each) for each in own}
+
     def _check(self, relation: Relation) -> Types:
         types = self._source(relation)
         _check_terms(types, (), relation.where)
-        if relation.where is not None and not isinstance(relation.source, Grouped):
-            schema = self.schemas[relation.table]
-            read = Shape(Kind.READ, schema.id, schema.version, on_table(relation.where), aggregates=_COUNT)
-            self.filters[relation.number] = make_plan(read, schema)
         for join in relation.joins:
             joined = self._check_join(types, join)
             types = types | joined if join.adds_columns else types
         for condition in relation.conditions:
             _check_terms(types, (), condition)
         self.visible[relation.number] = types
+        if not isinstance(relation.source, Grouped):
+            self._plan_filter(relation)
         return types
+
+    def _plan_filter(self, relation: Relation) -> None:
+        terms = [] if relation.where is None else [relation.where]
+        for join in relation.joins:
+            if join.needs_match and (theirs := self.filters.get(join.relation.number)):
+                for probe, key in column_pairs(relation, join):
+                    terms += _equalities(theirs, key, probe)
+        if terms:
+            schema = self.schemas[relation.table]
+            where = on_table(terms[0] if len(terms) == 1 else Apply("and", tuple(terms), DataType.BOOL))
+            read = Shape(Kind.READ, schema.id, schema.version, where, aggregates=_COUNT)
+            self.filters[relation.number] = make_plan(read, schema)
 
     def _source(self, relation: Relation) -> Types:
         source = relation.source
@@ -128,6 +175,18 @@ class JoinPlan:
         if join.kind == "not in" and (len(join.keys) != 1 or join.condition is not None):
             raise StatementError("NOT IN takes one key and no condition")
         return joined
+
+
+def _equalities(plan: ShapePlan, key: ColumnRef, probe: ColumnRef) -> list[Term]:
+    """Return a filter's equalities of a key with constants, as those of the column that probes it."""
+    if probe.type is not key.type and not (probe.type.is_integer and key.type.is_integer):
+        return []
+    return [
+        Apply(op, (probe, constant), DataType.BOOL)
+        for path in plan.comparisons
+        for op, constant in path.comparisons
+        if op == "=" and path.column == split_id(key.column)[1]
+    ]
 
 
 def _schema(types: Types) -> TableSchema:

@@ -12,7 +12,7 @@ from contextlib import ExitStack
 from unittest.mock import Mock, patch
 
 import crescando
-from crescando.engine.scan.joins import execution, holding, index
+from crescando.engine.scan.joins import estimates, execution, filters, holding, index, kept, scanner, sources
 from crescando.engine.scan.match import query_sets, sampling
 from crescando.engine.scan.pipeline import operands, rows, stages, tables, totals
 from crescando.errors import CrescandoError
@@ -175,11 +175,16 @@ def outcome(result, is_ordered=False):
 
 
 SMALL_LIMITS = [
-    (execution, "SHARED_BLOCK_ROWS", 16),
-    (execution, "BLOCK_ROWS", 32),
-    (execution, "TASK_ROWS_MIN", 8),
+    (scanner, "SHARED_BLOCK_ROWS", 16),
+    (scanner, "BLOCK_ROWS", 32),
+    (scanner, "TASK_ROWS_MIN", 8),
     (execution, "FILTERED_ROWS_MIN", 1),
     (execution, "FILTER_RATIO", 0),
+    (execution, "COMPACT_ROWS_MAX", 0),
+    (estimates, "SCAN_COST", -(10**9)),
+    (sources, "MATCHED_ROWS_MIN", 0),
+    (filters, "TABULATED_MAX", 0),
+    (kept, "SPAN_MIN", -(10**9)),
     (index, "SPAN_MAX", 0),
     (index, "DIRECT_MAX", 0),
     (index, "PAIRS_MAX", 7),

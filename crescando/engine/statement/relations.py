@@ -69,6 +69,11 @@ class Join(msgspec.Struct, frozen=True, array_like=True):
         """Whether later terms can use the columns of `relation`."""
         return self.kind in ("inner", "left")
 
+    @property
+    def needs_match(self) -> bool:
+        """Whether a row without a match is dropped."""
+        return self.kind in ("inner", "semi")
+
 
 class Relation(msgspec.Struct, frozen=True, array_like=True):
     """The rows of `source` that satisfy `where`, after `joins`, that satisfy `conditions`."""

@@ -1,62 +1,52 @@
 """One pass: execute up to 64 joins of one shape, as a generator that yields wherever it can be suspended.
 
-A relation is evaluated by building an index for each of its joins, smallest first, and then scanning its
-source through the resulting steps, most selective first. If few rows are left before a large table's turn,
-they are held in memory, and their keys filter the scan of that table.
+A relation is evaluated by preparing a step for each of its joins, smallest first, and then scanning its
+source through the steps, most selective first. A table is joined in place if few rows look it up, and is
+otherwise scanned first. If few rows are left before such a scan, they are held in memory, and their keys
+filter it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Generator, Sequence
+from dataclasses import dataclass, replace
 from functools import partial
 from math import prod
-from typing import Protocol, TypeVar
 
 import numpy as np
 
 from crescando.engine.expressions.aggregate import finish_value
-from crescando.engine.join_plan import JoinPlan, Types, columns_in, indexes_in
-from crescando.engine.parallel import Workers
+from crescando.engine.join_plan import JoinPlan, Types, columns_in, terms_below
+from crescando.engine.scan.joins.direct import DirectLookup, can_be_direct, stored_operands
+from crescando.engine.scan.joins.estimates import Estimates, variants_of
 from crescando.engine.scan.joins.holding import Holder, Holding
-from crescando.engine.scan.joins.sources import HeldSource, TableSource
+from crescando.engine.scan.joins.in_place import LookupInPlace, key_columns
+from crescando.engine.scan.joins.kept import KeptIndexes
+from crescando.engine.scan.joins.scanner import ProgramSink, Resumable, Scanner, SinkComplete
+from crescando.engine.scan.joins.sieve import Request, request_of
+from crescando.engine.scan.joins.sources import HeldSource, Source, TableSource
 from crescando.engine.scan.joins.steps import Condition, KeyFilter, Lookup, Step, in_order
-from crescando.engine.scan.match.bitmaps import packed
 from crescando.engine.scan.match.group import ShapeGroup
-from crescando.engine.scan.match.sampling import SampledTable
 from crescando.engine.scan.pipeline.rows import HeldRows, JoinedRows, PassFailed, Queries
 from crescando.engine.scan.pipeline.stages import Pipeline
 from crescando.engine.scan.pipeline.totals import GroupTotals, aggregation
 from crescando.engine.scan.read.collector import Collector
 from crescando.engine.scan.working_memory import held_bytes
 from crescando.engine.statement.relations import Grouped, Join, Relation, column_id, split_id
-from crescando.engine.statement.row_errors import JOIN_TOO_LARGE
 from crescando.engine.statement.shape import Aggregate, ColumnRef, Term
 from crescando.errors import ReadFailedError
-from crescando.types import Scope
-
-BLOCK_ROWS, SHARED_BLOCK_ROWS = 1 << 20, 1 << 18
-"""The rows between two chances to pause, for one query and for several."""
-
-TASK_ROWS_MIN = 1 << 17
-"""The fewest rows that are worth a separate scan task."""
 
 FILTERED_ROWS_MIN, FILTER_RATIO = 1 << 15, 8
 """Keys filter a table of at least this many rows, if it has this many times as many as there are keys."""
 
-T = TypeVar("T")
-Resumable = Generator[None, None, T]
-Source = TableSource | HeldSource
+DIRECT_SPAN_PER_ROW = 32
+"""A relation is joined directly if the range of its key is at most this many times its rows."""
 
+COMPACT_ROWS_MAX, COMPACT_SHARE_MAX = 1 << 14, 1 / 8
+"""So few rows are copied and indexed anyway, since their exact domains leave far fewer possible groups."""
 
-class _Sink(Protocol):
-    @property
-    def n_bytes(self) -> int: ...
-
-    def add(self, rows: JoinedRows) -> None: ...
-
-
-S = TypeVar("S", bound=_Sink)
+KEPT_SHARE = 4
+"""Kept indexes can have the memory of a pass divided by this."""
 
 
 class _Output:
@@ -71,10 +61,6 @@ class _Output:
         """With a limit and no order, the rows that each query still needs."""
 
     @property
-    def is_complete(self) -> bool:
-        return self._missing is not None and bool(self._missing.max() <= 0)
-
-    @property
     def n_bytes(self) -> int:
         return held_bytes(self.collector) * self._is_limited
 
@@ -83,6 +69,8 @@ class _Output:
             self.collector.add(rows, at, owners, None)
             if self._missing is not None:
                 self._missing -= np.bincount(owners, minlength=len(self._missing))
+        if self._missing is not None and self._missing.max() <= 0:
+            raise SinkComplete
 
 
 @dataclass(slots=True)
@@ -93,54 +81,57 @@ class _Input:
     steps: list[Step]
     n_rows: int
     queries: Queries
+    may_repeat: bool = False
+    """Whether the source may have a row of the relation's own table or groups more than once."""
+
+    @property
+    def is_distinct(self) -> bool:
+        """Whether no such row is repeated after the steps."""
+        return not self.may_repeat and not any(each.expands for each in self.steps)
+
+    @property
+    def n_left(self) -> float:
+        """The estimated rows of the source that pass all steps."""
+        source = self.source
+        n_rows = source.density * source.n_scanned if isinstance(source, TableSource) else source.n_rows
+        return min(n_rows * prod([each.share for each in self.steps]), source.n_left)
 
     def pipeline(self) -> Pipeline:
-        source, n_left = self.source, self.source.n_rows * self.source.share
-        pipeline = Pipeline(source.columns, self.queries, min(n_left, source.n_scanned), source.n_rows)
+        source, n_left = self.source, self.n_left
+        pipeline = Pipeline(source.columns, self.queries, source.n_left, source.n_rows)
+        if (tests := source.inline_filter) is not None:
+            tests.emit(pipeline)
         for step in self.steps:
             step.emit(pipeline)
-            if step.share < 1:
-                n_left *= step.share
-                pipeline.n_rows = min(pipeline.n_rows, n_left)
+            pipeline.n_rows = max(pipeline.n_rows * step.share, n_left)
         return pipeline
 
 
 class JoinPass:
-    """The execution of some queries on `tables`, by relation. `scope` restricts the driving table.
+    """The execution of some queries of one plan."""
 
-    Attributes
-    ----------
-    wanted : int
-        The set of the queries that have not been cancelled.
-    """
+    def __init__(self, plan: JoinPlan, estimates: Estimates, indexes: KeptIndexes, scanner: Scanner) -> None:
+        self._plan, self._estimates, self._indexes, self._scanner = plan, estimates, indexes, scanner
 
-    def __init__(
-        self,
-        plan: JoinPlan,
-        tables: Mapping[int, SampledTable],
-        scope: Scope | None,
-        workers: Workers,
-        should_pause: Callable[[], bool],
-        bytes_max: int,
-    ) -> None:
-        self._plan, self._tables, self._scope = plan, tables, scope
-        self._workers, self._should_pause = workers, should_pause
-        self._bytes_max, self._n_bytes = bytes_max, 0
-        self.wanted = -1
+    def run(
+        self, group: ShapeGroup, queries: Queries, *, can_share: bool
+    ) -> Generator[Request | None, None, Collector]:
+        """Return the collector of the results, or raise `PassFailed`.
 
-    def run(self, group: ShapeGroup, queries: Queries) -> Resumable[Collector]:
-        """Return the collector of the results, or raise `PassFailed`."""
-        output, root = self._plan.output.shape, self._plan.root
+        If it `can_share`, it may yield a request before its last scan, which a sieve may then answer.
+        """
+        output, needed = self._plan.output.shape, set(self._plan.output.used)
+        rows = yield from self._prepare(self._plan.root, needed, queries, None)
+        if can_share and isinstance(rows.source, TableSource):
+            yield request_of(rows.source, rows.steps, queries)
         if output.is_grouped:
-            totals = yield from self._totals(root, output.group_by, output.aggregates, queries, None)
+            totals = yield from self._totals(rows, output.group_by, output.aggregates, is_last=True)
             collector = Collector(group, (), queries.evaluator)
             collector.add_groups(*totals.finish())
             return collector
-        needed = columns_in(each.term for each in output.projections)
-        rows = yield from self._prepare(root, needed, queries, None)
         pipeline = rows.pipeline()
         pipeline.collect(columns=needed)
-        first, *others = yield from self._scan(
+        first, *others = yield from self._scanner.scan(
             rows.source, pipeline, partial(_Output, group, queries), is_last=True
         )
         for each in others:
@@ -148,20 +139,11 @@ class JoinPass:
         return first.collector
 
     def _totals(
-        self,
-        relation: Relation,
-        keys: Sequence[Term],
-        aggregates: Sequence[Aggregate],
-        queries: Queries,
-        key_filter: KeyFilter | None,
+        self, rows: _Input, keys: Sequence[Term], aggregates: Sequence[Aggregate], *, is_last: bool
     ) -> Resumable[GroupTotals]:
-        needed = columns_in([*keys, *(each.term for each in aggregates)])
-        rows = yield from self._prepare(relation, needed, queries, key_filter)
         pipeline = rows.pipeline()
         create = aggregation(pipeline, keys, aggregates)
-        first, *others = yield from self._scan(
-            rows.source, pipeline, create, is_last=relation is self._plan.root
-        )
+        first, *others = yield from self._scanner.scan(rows.source, pipeline, create, is_last=is_last)
         for each in others:
             yield
             first.merge(each)
@@ -173,47 +155,106 @@ class JoinPass:
     ) -> Resumable[_Input]:
         """Build the steps of a relation, whose rows must have the columns `needed`."""
         source, key_filter = yield from self._source(relation, queries, key_filter)
-        n_rows, types = source.n_rows, self._plan.visible[relation.number]
+        rows, types = _Input(source, [], source.n_rows, queries), self._plan.visible[relation.number]
+        rows.may_repeat = isinstance(source, HeldSource) and len(source.columns.sets) > 1
         conditions = [relation.where] if isinstance(relation.source, Grouped) and relation.where else []
-        steps: list[Step] = [Condition(each, queries) for each in (*conditions, *relation.conditions)]
+        rows.steps += [Condition(each, queries) for each in (*conditions, *relation.conditions)]
         if key_filter is not None:
-            self._charge(key_filter.index.n_bytes)
+            self._scanner.charge(key_filter.index.n_bytes)
             source.restrict([key_filter.column], key_filter.index)
-            steps.append(key_filter)
+            rows.steps.append(key_filter)
         absent = {column for column in types if split_id(column)[0] != relation.number}
-        joins = sorted(relation.joins, key=lambda each: self._size(each.relation))
+        joins = list(relation.joins)
         while joins:
-            join, own_filter, (ready, waiting) = joins[0], None, in_order(steps, absent)
+            joins.sort(key=lambda each: self._estimates.size(each.relation))
+            join, own_filter = joins.pop(0), None
+            if step := (yield from self._in_place(join, rows, joins)):
+                rows.steps += step, *(Condition(each, queries) for each in join.relation.conditions)
+                joins += join.relation.joins
+                continue
+            ready, waiting = in_order(rows.steps, absent)
             still_absent = absent.difference(*(each.adds for each in ready))
             used = needed.union(*(each.needs for each in waiting), *map(_columns_of, joins))
-            if (pair := self._filterable(join, source, ready)) and still_absent.isdisjoint(
-                columns_in(pair[1:])
-            ):
-                absent = still_absent
-                held = yield from self._hold(_Input(source, ready, n_rows, queries), types, used - absent)
-                source, steps, own_filter = HeldSource(held), waiting, KeyFilter(*pair, held, queries)
-            del joins[0]
-            inner = yield from self._prepare(join.relation, used, queries, own_filter)
-            held = yield from self._hold(inner, self._plan.visible[join.relation.number], used)
-            yield
-            lookup = Lookup(join, held, 1.0 if own_filter else held.n_rows / max(inner.n_rows, 1), queries)
-            self._charge(lookup.index.n_bytes)
-            steps.append(lookup)
-            if lookup.needs_match:
-                source.restrict(join.probes, lookup.index)
-        steps, waiting = in_order(steps, absent)
+            before = replace(rows, steps=ready)
+            if (pair := self._filterable(join, before)) and still_absent.isdisjoint(columns_in(pair[1:])):
+                absent, rows.may_repeat = still_absent, not before.is_distinct
+                columns = (used | _columns_of(join)) - absent
+                held = yield from self._hold(rows.source, before.pipeline(), _among(types, columns))
+                rows.source, rows.steps, own_filter = (
+                    HeldSource(held),
+                    waiting,
+                    KeyFilter(*pair, held, queries),
+                )
+            rows.steps.append((yield from self._scanned(join, rows, used, own_filter)))
+        rows.steps, waiting = in_order(rows.steps, absent)
         assert not waiting
-        return _Input(source, steps, n_rows, queries)
+        return rows
 
-    def _size(self, relation: Relation) -> int:
-        return self._tables[relation.driving.number].table.n_stored
-
-    def _filterable(self, join: Join, source: Source, steps: Sequence[Step]) -> tuple[ColumnRef, Term] | None:
-        """Return a key column of a join and its probe, if that has few enough values to filter it."""
-        size, pairs = self._size(join.relation), zip(join.keys, join.probes, strict=True)
-        if join.kind == "not in" or size < FILTERED_ROWS_MIN:
+    def _in_place(self, join: Join, rows: _Input, others: Sequence[Join]) -> Resumable[Step | None]:
+        """Return the step that joins a table in place, if that is possible and cheaper than scanning it."""
+        estimates, columns = self._estimates, key_columns(join)
+        if not columns or join.relation.table in self._plan.shape.copies:
             return None
-        if source.n_rows * source.share * prod(each.share for each in steps) * FILTER_RATIO > size:
+        share, source = estimates.share(join), estimates.sources[join.relation.number]
+        shares = *(each.share for each in rows.steps), *map(estimates.share, others)
+        if not estimates.prefers_in_place(join, rows.source.n_left * prod([x for x in shares if x < share])):
+            return None
+        index = yield from self._indexes.covering(
+            source.zone_map, columns, self._scanner.bytes_max // KEPT_SHARE
+        )
+        if index is None or not (step := LookupInPlace(join, source, index)).is_possible:
+            return None
+        step.share, step.rank = estimates.own_share(join), share
+        return step
+
+    def _scanned(
+        self, join: Join, rows: _Input, used: set[int], key_filter: KeyFilter | None
+    ) -> Resumable[Step]:
+        """Scan the relation of a join, and return the step that looks up its rows."""
+        types, with_keys = self._plan.visible[join.relation.number], used | _columns_of(join)
+        inner = yield from self._prepare(join.relation, with_keys, rows.queries, key_filter)
+        pipeline, source = inner.pipeline(), rows.source
+        n_partners = max(self._estimates.n_partners(join) or inner.n_rows, 1)
+        if key_filter is None and (direct := self._direct(join, inner, pipeline, _among(types, used))):
+            self._scanner.charge(direct.n_bytes)
+            sinks = yield from self._scanner.scan(
+                inner.source, pipeline, partial(ProgramSink, direct.storing(pipeline))
+            )
+            if join.needs_match:
+                direct.share = direct.rank = min(sum([each.n_rows for each in sinks]) / n_partners, 1.0)
+            return direct
+        held = yield from self._hold(inner.source, pipeline, _among(types, with_keys))
+        yield
+        lookup = Lookup(join, held, 1.0 if key_filter else held.n_rows / n_partners, rows.queries)
+        self._scanner.charge(lookup.index.n_bytes)
+        if join.needs_match:
+            n_before = source.n_scanned
+            source.restrict(join.probes, lookup.index)
+            lookup.share = min(lookup.share * n_before / max(source.n_scanned, 1), 1.0)
+        return lookup
+
+    def _direct(self, join: Join, inner: _Input, pipeline: Pipeline, types: Types) -> DirectLookup | None:
+        queries, n_left = inner.queries, inner.n_left
+        if not self._estimates.is_informed(join.relation):
+            return None
+        if types and n_left < min(COMPACT_ROWS_MAX, COMPACT_SHARE_MAX * inner.source.n_scanned):
+            return None
+        is_for_all = len(queries.numbers) == 1 or queries.agree_on(*terms_below(join.relation))
+        is_unique = self._plan.has_unique_key(join) and inner.is_distinct
+        if not can_be_direct(join, is_unique=is_unique, is_for_all=is_for_all):
+            return None
+        key = pipeline.column(columns_in(join.keys).pop())
+        if key is None or key.high - key.low >= DIRECT_SPAN_PER_ROW * n_left:
+            return None
+        if (operands := stored_operands(pipeline, types)) is None:
+            return None
+        direct = DirectLookup(join, key, operands, types, None if is_for_all else queries.mask)
+        return direct if direct.n_bytes * KEPT_SHARE < self._scanner.bytes_max else None
+
+    def _filterable(self, join: Join, rows: _Input) -> tuple[ColumnRef, Term] | None:
+        """Return a key column of a join and its probe, if that has few enough values to filter it."""
+        size, pairs = self._estimates.size(join.relation), zip(join.keys, join.probes, strict=True)
+        if join.kind == "not in" or size < FILTERED_ROWS_MIN or rows.n_left * FILTER_RATIO > size:
             return None
         return next(((key, probe) for key, probe in pairs if isinstance(key, ColumnRef)), None)
 
@@ -223,20 +264,17 @@ class JoinPass:
         """Return a relation's source, and `key_filter` unless that has been applied below it."""
         source, number = relation.source, relation.number
         if not isinstance(source, Grouped):
-            scope = self._scope if number == self._plan.root.driving.number else None
-            filters = self._plan.filters.get(number)
-            return TableSource(number, self._tables[number], filters, queries, scope), key_filter
+            return self._estimates.sources[number], key_filter
         below = None
         for n, key in enumerate(source.keys):
             if key_filter and isinstance(key, ColumnRef) and key_filter.column.column == column_id(number, n):
                 below, key_filter = KeyFilter(key, key_filter.term, key_filter.held, queries), None
-        terms = [*source.keys, *(each.term for each in source.aggregates)]
-        variants = queries.variants(
-            indexes_in(terms + [x for y in source.relation.walk() for x in y.terms()])
+        variants, needed = (
+            variants_of(source, queries),
+            columns_in([*source.keys, *(x.term for x in source.aggregates)]),
         )
-        totals = yield from self._totals(
-            source.relation, source.keys, source.aggregates, queries.only(list(variants)), below
-        )
+        rows = yield from self._prepare(source.relation, needed, queries.only(list(variants)), below)
+        totals = yield from self._totals(rows, source.keys, source.aggregates, is_last=False)
         owners, values, accumulators = totals.finish()
         for accumulator in accumulators:
             yield
@@ -246,62 +284,20 @@ class JoinPass:
                 raise PassFailed(str(error)) from None
         set_of = np.array([variants.get(n, 0) for n in range(64)], np.uint64)
         sets = queries.sets if len(variants) == 1 else set_of[owners]
-        self._charge(8 * len(owners) * (len(values) + 1))
+        self._scanner.charge(8 * len(owners) * (len(values) + 1))
         columns = {column_id(number, n): value for n, value in enumerate(values)}
         return HeldSource(HeldRows(columns, sets, len(owners))), key_filter
 
-    def _hold(self, rows: _Input, types: Types, columns: set[int]) -> Resumable[HeldRows]:
-        """Return the rows of an input, with those of `columns` that are among its `types`."""
-        pipeline = rows.pipeline()
-        holding = Holding(pipeline, {column: kind for column, kind in types.items() if column in columns})
-        holders = yield from self._scan(rows.source, pipeline, partial(Holder, holding), is_last=False)
-        self._charge(sum(each.n_bytes for each in holders) // 2)
+    def _hold(self, source: Source, pipeline: Pipeline, types: Types) -> Resumable[HeldRows]:
+        """Return some columns of the rows that pass a pipeline."""
+        holding = Holding(pipeline, types)
+        holders = yield from self._scanner.scan(source, pipeline, partial(Holder, holding))
+        self._scanner.charge(sum(each.n_bytes for each in holders) // 2)
         return holding.whole(holders)
 
-    def _scan(
-        self, source: Source, pipeline: Pipeline, create: Callable[[], S], *, is_last: bool
-    ) -> Resumable[list[S]]:
-        """Pass all rows of a source through a pipeline, to one sink per scan task."""
-        n_tasks = min(self._workers.width, max(source.n_scanned // TASK_ROWS_MIN, 1))
-        block_rows = BLOCK_ROWS if pipeline.sets is None else SHARED_BLOCK_ROWS
-        sinks = [create() for _ in range(n_tasks)]
 
-        def task(blocks: Iterator[JoinedRows], sink: S) -> Iterator[None]:
-            for block in blocks:
-                if is_last and self.wanted >= 0:
-                    block.sets = block.each_set & np.uint64(self.wanted)
-                    wanted = packed(block.sets != 0)[0]
-                    block.selection = wanted if block.selection is None else block.selection & wanted
-                for rows in pipeline.flow(block):
-                    if rows.n_rows:
-                        sink.add(rows)
-                        self._check_memory(sum(each.n_bytes for each in sinks))
-                        if isinstance(sink, _Output) and sink.is_complete:
-                            return
-                    yield
-
-        tasks = list(map(task, source.parts(n_tasks, block_rows), sinks))
-        while tasks:
-            yield
-            work = [partial(self._resume, each) for each in tasks]
-            paused = [work[0]()] if len(work) == 1 else self._workers.run(work)
-            tasks = [each for each, is_paused in zip(tasks, paused, strict=True) if is_paused]
-        return sinks
-
-    def _resume(self, task: Iterator[None]) -> bool:
-        with np.errstate(all="ignore"):
-            return any(self._should_pause() for _ in task)
-
-    def _charge(self, n_bytes: int) -> None:
-        self._n_bytes += n_bytes
-        self._check_memory(0)
-
-    def _check_memory(self, n_bytes: int) -> None:
-        if self._n_bytes + n_bytes > self._bytes_max:
-            raise PassFailed(
-                f"{JOIN_TOO_LARGE} {self._bytes_max >> 20} MiB of memory on one storage process; "
-                "filter its tables, or select fewer columns or groups"
-            )
+def _among(types: Types, columns: set[int]) -> Types:
+    return {column: kind for column, kind in types.items() if column in columns}
 
 
 def _columns_of(join: Join) -> set[int]:

@@ -98,6 +98,10 @@ class KeyIndex:
         found: Mask = (bitmap.ranks[last + 1] > bitmap.ranks[first]) & (lows <= high) & (highs >= low)
         return found
 
+    def first_keys(self, sets: U64) -> tuple[I64, U64]:
+        """Return the first key column of the rows that can match, and their sets, given those of all rows."""
+        return self._keys[0], sets if self._rows is None or len(sets) == 1 else sets[self._rows]
+
     @property
     def is_direct(self) -> bool:
         """Whether an array with an element for every possible key is affordable."""

@@ -1,44 +1,34 @@
-"""Admit the joins that an engine receives, keep the copies of tables that they bring, and run them in passes.
-
-A pass that meets a row error or the memory limit is repeated for each half of its queries, so that only the
-queries that would fail alone do.
-"""
+"""Admit the joins that an engine receives, and keep their plans, indexes and copies of tables."""
 
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Collection, Hashable, Iterator, Mapping, Sequence
+from collections.abc import Hashable, Iterator, Mapping, Sequence
 from functools import cached_property
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 import numpy as np
 
 from crescando.engine.base import Rows
 from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.constants import Constants, validate_column
+from crescando.engine.expressions.constants import validate_column
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.values import Value, from_column, recode
 from crescando.engine.join_plan import JoinPlan
 from crescando.engine.parallel import Workers
-from crescando.engine.scan.joins.execution import JoinPass
-from crescando.engine.scan.match.group import ShapeGroup
+from crescando.engine.scan.joins.kept import KeptIndexes
+from crescando.engine.scan.joins.passes import QUERIES_MAX, Batch, Resources, run_passes
+from crescando.engine.scan.joins.passes import JoinRun as JoinRun
 from crescando.engine.scan.match.sampling import SampledTable, TableSample
-from crescando.engine.scan.pipeline.rows import PassFailed, Queries
-from crescando.engine.scan.read.collector import Collector
-from crescando.engine.scan.results import ResultBuilder
-from crescando.engine.statement.operations import by_shape
 from crescando.engine.statement.owned_ranges import WHOLE, coverage
-from crescando.engine.statement.relations import COPY_MISSING, NOT_LOCAL, Grouped, decode_copy
+from crescando.engine.statement.relations import COPY_MISSING, NOT_LOCAL, decode_copy
 from crescando.engine.statement.shape import Column, JoinShape, Operation
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.validate import StaleShape, fits, validate_scalars
 from crescando.errors import StatementError, TypeMismatchError
 from crescando.schema import DataType, TableSchema
 from crescando.types import FULL_RING, KeyRange, ProcessId
-
-QUERIES_MAX = 64
-"""The queries of one pass: the bits of a set."""
 
 BYTES_MAX = 2 << 30
 """The memory that one pass can hold in rows, indexes and groups, unless the process has a lower limit."""
@@ -81,31 +71,29 @@ class TableCopy:
         return SampledTable(table, TableSample(table))
 
 
-class JoinRun(NamedTuple):
-    """What all passes over some joins share. `tables` has those of every join, by id."""
-
-    tables: Mapping[int, SampledTable]
-    builder: ResultBuilder
-    should_pause: Callable[[], bool]
-    cancelled: Callable[[], Collection[tuple[ProcessId, int]]]
-
-
 class JoinReads:
     """The joins of an engine, and of the readers of its pins."""
 
     def __init__(self, evaluator: Evaluator, workers: Workers) -> None:
         self._evaluator, self._workers = evaluator, workers
         self.bytes_max = BYTES_MAX
+        self._indexes = KeptIndexes()
         self._plans: dict[Hashable, JoinPlan] = {}
         self._copies: OrderedDict[tuple[ProcessId, int], tuple[TableCopy, int]] = OrderedDict()
 
     def forget_copies(self) -> None:
-        """Free the copies; their clients send them again when they are needed."""
+        """Free the copies and the indexes; they are sent or built again when they are needed."""
+        self._indexes.clear()
         self._copies.clear()
 
     @property
     def copy_bytes(self) -> int:
-        """The approximate memory of the copies, both as received and as tables. Any thread may read this."""
+        """The approximate memory of the copies and the indexes. Any thread may read this."""
+        return self._copy_bytes + self._indexes.n_bytes
+
+    @property
+    def _copy_bytes(self) -> int:
+        """The copies count both as received and as tables."""
         return 2 * sum(n_bytes for _, n_bytes in self._copies.copy().values())
 
     def plan(self, shape: JoinShape, schemas: Mapping[int, TableSchema]) -> JoinPlan:
@@ -150,7 +138,7 @@ class JoinReads:
             for other, (old, _) in list(self._copies.items()):
                 if (other[0], old.schema.id, old.columns.keys()) == (sender, schema.id, copy.columns.keys()):
                     del self._copies[other]
-            while self._copies and self.copy_bytes + 2 * len(data) > COPY_BYTES_MAX:
+            while self._copies and self._copy_bytes + 2 * len(data) > COPY_BYTES_MAX:
                 self._copies.popitem(last=False)
             self._copies[key] = copy, len(data)
         if key not in self._copies:
@@ -160,66 +148,21 @@ class JoinReads:
 
     def run(self, run: JoinRun, operations: Sequence[Operation]) -> Iterator[bool]:
         """Execute admitted joins of any plans; see `generations.Runner`."""
-        _, builder, _, cancelled = run
         alike: dict[Hashable, list[Operation]] = {}
         for each in operations:
             plan = each.parameters[-1]
             keys = msgspec.msgpack.encode([each.parameters[index] for index in plan.key_parameters])
             alike.setdefault((plan, each.scope, keys, *_copies_of(plan, each).values()), []).append(each)
-        passes = [x[at : at + QUERIES_MAX] for x in alike.values() for at in range(0, len(x), QUERIES_MAX)]
-        while passes:
-            chosen = [each for each in passes.pop(0) if (each.sender, each.number) not in cancelled()]
-            if not chosen:
-                continue
-            try:
-                yield from self._run_pass(run, chosen)
-            except PassFailed as failure:
-                if len(chosen) > 1:
-                    passes[:0] = chosen[: len(chosen) // 2], chosen[len(chosen) // 2 :]
-                    continue
-                builder.fail_all(by_shape(chosen)[0][1], "read", str(failure))
-            if passes:
-                yield True
-
-    def _run_pass(self, run: JoinRun, operations: Sequence[Operation]) -> Iterator[bool]:
-        (tables, builder, should_pause, cancelled), plan = run, operations[0].parameters[-1]
-        ((_, members),), copies = by_shape(operations), _copies_of(plan, operations[0])
-        group = ShapeGroup(plan.output, members, Constants(members.parameters))
-        queries = Queries(members.rows(), group.constants, self._evaluator, (1 << len(members)) - 1)
-        scope = operations[0].scope
-        if not plan.placement.is_divisible:
-            scope = (FULL_RING,) if scope and scope[0][0] == 0 else ()  # One process computes everything.
-        sources = {
-            each.number: copies[each.table].sampled if each.table in copies else tables[each.table]
-            for each in plan.root.walk()
-            if not isinstance(each.source, Grouped)
-        }
-        if plan.placement.is_divisible:
-            sources[plan.root.driving.number] = tables[plan.root.table]
-        elif not scope:
-            builder.add_reads(Collector(group, (), self._evaluator), self._workers)
-            return
-        n_cancelled = len(cancelled())
-
-        def must_look() -> bool:
-            return should_pause() or len(cancelled()) != n_cancelled
-
-        execution = JoinPass(plan, sources, scope, self._workers, must_look, self.bytes_max)
-        steps = execution.run(group, queries)
-        while True:
-            try:
-                next(steps)
-            except StopIteration as end:
-                end.value.cancel(cancelled())
-                builder.add_reads(end.value, self._workers)
-                return
-            yield False
-            if len(names := cancelled()) != n_cancelled:
-                n_cancelled = len(names)
-                wanted = [n for n, each in enumerate(operations) if (each.sender, each.number) not in names]
-                if not wanted:
-                    return
-                execution.wanted = queries.only(wanted).mask
+        batches = []
+        for joins in alike.values():
+            plan = joins[0].parameters[-1]
+            copies = {table: copy.sampled for table, copy in _copies_of(plan, joins[0]).items()}
+            batches += [
+                Batch(plan, joins[at : at + QUERIES_MAX], copies) for at in range(0, len(joins), QUERIES_MAX)
+            ]
+        yield from run_passes(
+            run, Resources(self._evaluator, self._workers, self._indexes, self.bytes_max), batches
+        )
 
 
 def _copies_of(plan: JoinPlan, operation: Operation) -> dict[int, TableCopy]:

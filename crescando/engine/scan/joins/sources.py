@@ -1,29 +1,25 @@
 """Where the rows of a relation come from: a filtered table, or rows that an earlier scan has left in memory.
 
-A table's filter is matched like any shared read, once for each distinct combination of its parameters.
+A table's filter is matched like any shared read, unless so few rows are left that the program tests them.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from functools import cached_property
-from math import prod
 
 import numpy as np
 
 from crescando.engine import kernels
-from crescando.engine.columns.sort_keys import Mask
-from crescando.engine.expressions.constants import Constants
-from crescando.engine.expressions.evaluate import satisfied
-from crescando.engine.expressions.frame import Frame
+from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.values import both_valid
 from crescando.engine.kernels.base import U64
 from crescando.engine.kernels.query_sets import transpose
 from crescando.engine.plan import ShapePlan
+from crescando.engine.scan.joins.filters import TableFilter
 from crescando.engine.scan.joins.index import KeyIndex
 from crescando.engine.scan.match.batch import BatchMatcher
 from crescando.engine.scan.match.bitmaps import Bitmaps, packed
-from crescando.engine.scan.match.comparisons import intervals
 from crescando.engine.scan.match.extents import Extent, ZoneMap, divided
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.matcher import Matched
@@ -41,23 +37,22 @@ from crescando.engine.statement.operations import OperationArrays
 from crescando.engine.statement.owned_ranges import NONE, PART, coverage
 from crescando.engine.statement.relations import column_id, split_id
 from crescando.engine.statement.shape import ColumnRef, Term
-from crescando.engine.storage.segment import Block
+from crescando.engine.storage import zones
+from crescando.engine.storage.segment import Block, Segment
 from crescando.types import Scope
 
-_SAMPLED_VARIANTS = 8
-
-_SAMPLED_ROWS_MIN = 1 << 13
-"""On a smaller table, evaluating a filter on the sample costs about as much as the scan."""
+MATCHED_ROWS_MIN = 1 << 17
+"""The matcher compares faster than a program, but preparing it pays only for this many rows."""
 
 
 class HeldSource:
     """Rows in memory."""
 
-    share = 1.0
+    inline_filter = None
 
     def __init__(self, held: HeldRows) -> None:
         self.columns, self.n_rows = held, held.n_rows
-        self.n_scanned = held.n_rows
+        self.n_scanned = self.n_left = held.n_rows
 
     def restrict(self, probes: Sequence[Term], index: KeyIndex) -> None:
         """Do nothing, since these rows have no zones."""
@@ -75,81 +70,119 @@ class HeldSource:
 class TableSource:
     """The rows of relation `number` that pass its filter, which is the predicate of `plan`.
 
-    The table has `n_rows`, of which `n_scanned` lie in the zones that some query needs.
+    Attributes
+    ----------
+    unfiltered, filtered, columns : StoredColumns
+        Those of all rows, of the rows that pass the filter, and of those among them that the joins can use.
+    n_rows, n_scanned : int
+        The rows of the table, and those in the zones of `columns`.
     """
 
     def __init__(
         self, number: int, source: SampledTable, plan: ShapePlan | None, queries: Queries, scope: Scope | None
     ) -> None:
-        self._number, self._plan, self._queries, self._scope = number, plan, queries, scope
+        self.number, self._plan, self._queries, self._scope = number, plan, queries, scope
         self._table, self._sample = source
-        self.n_rows = self._table.n_stored
-        self._matcher: BatchMatcher | None = None
-        zone_map = ZoneMap(*source)
-        self.columns = StoredColumns(Extent(zone_map, None, None, queries.constants), column_id(number, 0))
-        if plan is None or not self.n_rows:
-            return
-        variants = queries.variants([each.index for each in plan.parameters])
-        self._sets = np.array(list(variants.values()), np.uint64)
-        bits = self._sets[:, None] >> np.arange(queries.numbers[-1] + 1, dtype=np.uint64) & np.uint64(1)
-        self._variant_of = np.where(bits.any(axis=0), bits.argmax(axis=0), len(variants))
-        """By query; one that is not among `queries` has an extra variant without rows."""
-        parameters, every = [queries.parameters[n] for n in variants], np.arange(len(variants))
-        self._constants = Constants([parameters])
-        members = OperationArrays(every, every, every, every, every, every, [], [], [parameters])
-        group = ShapeGroup(plan, members, self._constants)
-        self._matcher = BatchMatcher(self._table, [group], len(every), queries.evaluator, self._sample)
-        selected = zone_map.select(plan, self._constants)
-        extent = Extent(
-            zone_map, None if selected is None else np.logical_or.reduce(selected), plan, self._constants
+        self.zone_map = zone_map = ZoneMap(*source)
+        self.n_rows, first_id = zone_map.n_stored, column_id(number, 0)
+        self.unfiltered = self.filtered = StoredColumns(
+            Extent(zone_map, None, None, queries.constants), first_id
         )
-        self.columns = self.columns._replace(extent=extent)
+        self.filter = (
+            None if plan is None or not self.n_rows else TableFilter(plan, source, first_id, queries)
+        )
+        if (tests := self.filter) is not None:
+            selected = zone_map.select(tests.plan, tests.constants)
+            selected = None if selected is None else np.logical_or.reduce(selected)
+            self.filtered = StoredColumns(Extent(zone_map, selected, plan, tests.constants), first_id)
+        self.columns = self.filtered
+        self.n_scanned = self._n_filtered = self._n_selected = self.filtered.extent.n_rows
+        self._bitmaps: dict[Segment, U64] | None = None
 
     @property
-    def n_scanned(self) -> int:
-        return self.columns.extent.n_rows
+    def share(self) -> float:
+        """The estimated share of the table's rows that some query accepts."""
+        return (self.filter.share if self.filter else None) or 1.0
+
+    @property
+    def density(self) -> float:
+        """The same share among the scanned rows."""
+        return min(self.share * self.n_rows / max(self._n_filtered, 1), 1.0)
+
+    @property
+    def n_left(self) -> float:
+        """The estimated number of rows that reach the steps."""
+        return min(self.density * self.n_scanned, self._n_selected)
+
+    @property
+    def inline_filter(self) -> TableFilter | None:
+        """The filter, if the program must apply it."""
+        if self.filter is None or not self.filter.is_plain:
+            return None
+        if self._bitmaps is None:
+            is_few = self.n_scanned * len(self.filter.sets) < MATCHED_ROWS_MIN
+        else:
+            is_few = 8 * self._n_selected < self.n_scanned * len(self.filter.sets)
+        return self.filter if is_few else None
 
     def restrict(self, probes: Sequence[Term], index: KeyIndex) -> None:
         """Skip the zones in which no row can find a key in an index."""
-        extent, first = self.columns.extent, probes[0] if probes else None
+        first = probes[0] if probes else None
         if isinstance(first, ColumnRef) and not first.type.is_textual:
             number, column = split_id(first.column)
-            if number == self._number and extent.zone_map.is_selective(column):
-                extent.selected = both_valid(extent.selected, index.overlaps(*extent.zone_map.bounds(column)))
+            if number == self.number and self.zone_map.is_selective(column):
+                self._keep_zones(index.overlaps(*self.zone_map.bounds(column)))
 
-    @cached_property
-    def share(self) -> float:
-        """The estimated share of the rows that some query accepts."""
-        if self._plan is None or self._matcher is None:
-            return 1.0
-        if self._plan.fixes_key:
-            return len(self._sets) / self.n_rows
-        if not self._plan.residual:
-            shares = [1.0] * len(self._sets)
-            for access in self._plan.comparisons:
-                counts = self._sample.counts(access, *intervals(self._table, [(access, self._constants)]))
-                shares = [
-                    x * min((y + 0.5) / self._sample.n_rows, 1) for x, y in zip(shares, counts, strict=True)
-                ]
-            return 1 - prod([1 - each for each in shares])
-        if self.n_rows < _SAMPLED_ROWS_MIN:
-            return 1.0
-        n, size = min(len(self._sets), _SAMPLED_VARIANTS), self._sample.n_rows
-        rows, variants = np.tile(np.arange(size), n), np.arange(n).repeat(size)
-        frame = Frame(self._sample, self._constants, rows, variants if n > 1 else 0, self._queries.evaluator)
-        accepted = satisfied(self._plan.conjuncts, frame)[0].reshape(n, size).any(axis=0)
-        return min((np.count_nonzero(accepted) + 0.5) / size * len(self._sets) / n, 1.0)
+    def restrict_to(self, column: int, other: TableSource, key: int) -> bool:
+        """Skip the zones in which a column cannot equal another source's key; return whether any were."""
+        theirs = other.columns.extent.selected
+        if theirs is None or self.n_scanned <= zones.ZONE_ROWS:
+            return False
+        if not (self.zone_map.is_selective(column) and other.zone_map.is_selective(key)):
+            return False
+        return self._keep_zones(
+            _overlaps(self.zone_map.bounds(column), other.zone_map.bounds(key).compress(theirs, 1))
+        )
+
+    def _keep_zones(self, kept: Mask) -> bool:
+        before = self.columns.extent
+        extent = Extent(self.zone_map, both_valid(before.selected, kept), self._plan, before.constants)
+        if (n_rows := extent.n_rows) == self.n_scanned:
+            return False
+        self.columns, self.n_scanned = StoredColumns(extent, self.columns.first_id), n_rows
+        return True
+
+    def select(self, bitmaps: dict[Segment, U64]) -> None:
+        """Read only the rows that a sieve has marked. Each bitmap ends with a spare word."""
+        self._bitmaps = bitmaps
+        self._n_selected = sum(
+            [int(np.bitwise_count(each).sum(dtype=np.uint32)) for each in bitmaps.values()]
+        )
 
     def parts(self, n_parts: int, block_rows: int) -> list[Iterator[JoinedRows]]:
         """Divide the rows among scan tasks, in blocks."""
-        if self._matcher is not None:
-            block_rows = min(block_rows, self._matcher.block_rows(with_unfiltered=False))
+        matcher = None
+        if self.filter is not None and self.inline_filter is None:
+            matcher = self._matcher(self.filter)
+            block_rows = min(block_rows, matcher.block_rows(with_unfiltered=False))
             if n_parts > 1:
-                self._matcher.build_indexes()
-        extent = self.columns.extent
-        return list(map(self._scan, divided(extent.zone_map.runs(extent.selected), n_parts, block_rows)))
+                matcher.build_indexes()
+        runs = self.zone_map.runs(self.columns.extent.selected)
+        return [self._scan(blocks, matcher) for blocks in divided(runs, n_parts, block_rows)]
 
-    def _scan(self, blocks: list[Block]) -> Iterator[JoinedRows]:
+    def _matcher(self, tests: TableFilter) -> BatchMatcher:
+        self._sets, every = np.array(tests.sets, np.uint64), np.arange(len(tests.sets))
+        members = OperationArrays(every, every, every, every, every, every, [], [], [tests.parameters])
+        group = ShapeGroup(tests.plan, members, tests.constants)
+        return BatchMatcher(self._table, [group], len(every), self._queries.evaluator, self._sample)
+
+    @cached_property
+    def _variant_of(self) -> I64:
+        """By query; one that is not among the queries has an extra variant without rows."""
+        bits = self._sets[:, None] >> np.arange(self._queries.numbers[-1] + 1, dtype=np.uint64) & np.uint64(1)
+        return np.where(bits.any(axis=0), bits.argmax(axis=0), len(self._sets))
+
+    def _scan(self, blocks: list[Block], matcher: BatchMatcher | None) -> Iterator[JoinedRows]:
         for block in blocks:
             live = block.live()
             if self._scope is not None:
@@ -158,10 +191,23 @@ class TableSource:
                     continue
                 live = both_valid(live, _in_scope(block, self._scope)) if covered == PART else live
             part = StoredPart(block, self.columns.first_id)
-            if self._matcher is None:
-                yield self._uniform(part, None if live is None else packed(live)[0])
+            if matcher is None:
+                rows = self._uniform(part, None if live is None else packed(live)[0])
             else:
-                yield self._filtered(part, list(self._matches(self._matcher, block, live)))
+                rows = self._filtered(part, list(self._matches(matcher, block, live)))
+            self._skip_gaps(rows, block)
+            if self._bitmaps is not None:
+                rows.select(_bits_of(self._bitmaps[block.segment], block))
+            yield rows
+
+    def _skip_gaps(self, rows: JoinedRows, block: Block) -> None:
+        """Drop the unwanted zones within a block, whose values may lie outside the columns' domains."""
+        if (selected := self.columns.extent.selected) is not None:
+            own = selected[self.zone_map.zones_of(block)]
+            if np.count_nonzero(own) < len(own):
+                first = block.start % zones.ZONE_ROWS
+                wanted = np.broadcast_to(own[:, None], (len(own), zones.ZONE_ROWS)).flatten()
+                rows.select(packed(wanted[first : first + block.n_rows])[0])
 
     def _uniform(self, part: StoredPart, selection: U64 | None) -> JoinedRows:
         return JoinedRows(part.block.n_rows, self._queries.sets, [(part, None)], selection)
@@ -196,6 +242,26 @@ class TableSource:
         for each in pairs:
             unite(sets, np.ascontiguousarray(each.rows, np.int64), self._sets[each.operations])
         return JoinedRows(n_rows, sets, [(part, None)], selection)
+
+
+Source = TableSource | HeldSource
+
+
+def _overlaps(ours: I64, theirs: I64) -> Mask:
+    """Return which of some intervals overlap any of the others. Both are given as lows and highs."""
+    if not theirs.size:
+        return np.zeros(ours.shape[1], np.bool_)
+    order = theirs[0].argsort()
+    n_before = theirs[0][order].searchsorted(ours[1], "right")
+    found: Mask = (np.maximum.accumulate(theirs[1][order])[n_before - 1] >= ours[0]) & (n_before > 0)
+    return found
+
+
+def _bits_of(bitmap: U64, block: Block) -> U64:
+    """Return a block's part of the bitmap of its segment."""
+    first, shift = divmod(block.start, 64)
+    words = bitmap[first : first - (-block.n_rows // 64) + 1]
+    return words[:-1] >> shift | words[1:] << 64 - shift if shift else words[:-1]
 
 
 def _in_scope(block: Block, scope: Scope) -> Mask:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 from functools import cached_property, partial
+from typing import NamedTuple
 
 import numpy as np
 
@@ -32,6 +33,15 @@ from crescando.engine.statement.shape import ColumnRef, Term
 _CONDITION_RANK, _EXPANSION_RANK = 0.9, 2.0
 
 
+class KeySets(NamedTuple):
+    """A query accepts a row only if its `column` has one of the `keys` whose set includes that query."""
+
+    column: int
+    keys: I64
+    sets: U64
+    """One for each key, or one for all."""
+
+
 class Step:
     """Turns rows into other rows.
 
@@ -43,15 +53,22 @@ class Step:
         The estimated share of the rows that it keeps.
     rank : float
         Steps with a lower rank run first where they can.
+    expands, separates_queries : bool
+        Whether it may repeat a row, and whether it is a lookup whose queries accept different keys.
     """
 
     needs: set[int]
     adds: Collection[int] = ()
     share = rank = 1.0
+    expands = separates_queries = False
 
     def emit(self, pipeline: Pipeline) -> None:
         """Append the step to a pipeline."""
         raise NotImplementedError
+
+    def key_sets(self, queries: int, span_max: int) -> Iterator[KeySets]:
+        """Yield the tests that the step implies, if their keys have a small enough range; see `sieve`."""
+        yield from ()
 
 
 class Condition(Step):
@@ -102,7 +119,7 @@ class KeyFilter(Step):
         return KeyIndex([keys], [self.column], self.held.n_rows)
 
     def emit(self, pipeline: Pipeline) -> None:
-        probes = _probes(pipeline, [self.column], self.index)
+        probes = probes_of(pipeline, [self.column], self.index.dictionaries)
         pipeline.keep(Search(self.index, pipeline.program, probes).has_match())
 
 
@@ -118,7 +135,8 @@ class Lookup(Step):
         self._lists_matches = join.adds_columns or join.condition is not None
         self._part = held.with_null_row if join.kind == "left" else held
         self._is_for_all = len(queries.numbers) == 1 or bool((held.sets == queries.sets).all())
-        self.needs_match = join.kind in ("inner", "semi")
+        self.needs_match, self.separates_queries = join.needs_match, not self._is_for_all
+        self.expands = join.adds_columns and not self.index.is_unique
         self.needs = columns_in([*join.probes, join.condition]) - held.columns.keys()
         self.adds = held.columns.keys() if join.adds_columns else ()
         self.share = min(share, 1.0) if self.needs_match and join.keys else 1.0
@@ -126,7 +144,7 @@ class Lookup(Step):
 
     def emit(self, pipeline: Pipeline) -> None:
         kind, index = self._join.kind, self.index
-        probes = _probes(pipeline, self._join.probes, index)
+        probes = probes_of(pipeline, self._join.probes, index.dictionaries)
         search = Search(index, pipeline.program, probes)
         if self.needs_match:
             if index.tables:
@@ -148,6 +166,13 @@ class Lookup(Step):
             pipeline.interrupt(self._expand, [search.slots()])
         if self._condition is not None and index.is_unique and self.needs_match:
             self._condition.emit(pipeline)
+
+    def key_sets(self, queries: int, span_max: int) -> Iterator[KeySets]:
+        bitmap = self.index.bitmap
+        if self.needs_match and bitmap is not None and bitmap.span <= span_max:
+            probe = self._join.probes[0]
+            if isinstance(probe, ColumnRef) and not probe.type.is_textual:
+                yield KeySets(probe.column, *self.index.first_keys(self._held.sets))
 
     def _matched(self, search: Search) -> Linear:
         """Return the queries for which each row has a match."""
@@ -189,9 +214,11 @@ class Lookup(Step):
             yield rest
 
 
-def _probes(pipeline: Pipeline, terms: Sequence[Term], index: KeyIndex) -> list[Probe]:
+def probes_of(
+    pipeline: Pipeline, terms: Sequence[Term], dictionaries: Sequence[Dictionary | None]
+) -> list[Probe]:
     """Return the keys to look up in an index. If one needs the evaluator, a new stage begins."""
-    found = [x for x in map(partial(_translated, pipeline), terms, index.dictionaries) if x is not None]
+    found = [x for x in map(partial(_translated, pipeline), terms, dictionaries) if x is not None]
     if len(found) == len(terms):
         return found
     queries = pipeline.queries
@@ -199,7 +226,7 @@ def _probes(pipeline: Pipeline, terms: Sequence[Term], index: KeyIndex) -> list[
     def evaluated(rows: JoinedRows) -> Iterator[JoinedRows]:
         values = [value_of(each, queries.frame(rows)) for each in terms]
         rows.computed = [
-            *map(_codes, values, index.dictionaries),
+            *map(_codes, values, dictionaries),
             *(mask_lane(x.valid).numbers for x in values),
         ]
         yield rows
@@ -209,6 +236,8 @@ def _probes(pipeline: Pipeline, terms: Sequence[Term], index: KeyIndex) -> list[
 
 
 def _translated(pipeline: Pipeline, term: Term, dictionary: Dictionary | None) -> Probe | None:
+    if isinstance(term, ColumnRef) and not term.type.is_textual:
+        return pipeline.raw_column(term.column)
     if dictionary is None:
         number = Operands(pipeline).number(term) if is_small(term) else None
         return None if number is None else (number.numbers, number.valid)

@@ -99,6 +99,11 @@ class Program:
         self._lanes.append(lane)
         return len(self._lanes) - 1
 
+    def lanes(self, lanes: Sequence[Lane]) -> range:
+        """Add a lane for each segment of a table, and return their numbers."""
+        self._lanes += lanes
+        return range(len(self._lanes) - len(lanes), len(self._lanes))
+
     def emit(self, operation: int, *operands: Linear | None, x: int = 0, y: int = 0, z: int = 0) -> Linear:
         """Add an instruction and return its result."""
         registers = tuple([NONE if each is None else self._register(each) for each in operands])
@@ -132,6 +137,10 @@ class Program:
     def load(self, lane: int, index: Linear) -> Linear:
         """Return an element of a lane; an index outside it selects the last."""
         return self.emit(ops.LOAD, index.plus(-index.offset), x=lane, y=index.offset)
+
+    def gather(self, lanes: range, places: Linear) -> Linear:
+        """Return the element at a place in the lanes of a table, or 0."""
+        return self.emit(ops.GATHER, places, x=lanes.start, y=len(lanes))
 
     def add(self, a: Linear, b: Linear) -> Linear:
         """Return a sum."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from functools import cached_property
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 import msgspec
 import numpy as np
@@ -16,6 +16,7 @@ from numpy.typing import NDArray
 
 from crescando.engine import kernels
 from crescando.engine.columns.dictionary import Dictionary
+from crescando.engine.columns.encoded import ColumnData
 from crescando.engine.columns.frame_of_reference import FrameOfReference
 from crescando.engine.columns.sort_keys import I64, Mask, order_keys
 from crescando.engine.expressions.constants import Constants
@@ -74,6 +75,21 @@ def lane_of(data: NDArray[Any]) -> Lane:
     return Lane(np.ascontiguousarray(data))
 
 
+def stored_lane(data: ColumnData, rows: slice) -> Lane | None:
+    """Return some rows of a column in their stored encoding, if the kernel can read that."""
+    if isinstance(data, np.ndarray):
+        return None if data.dtype == np.float32 else lane_of(data[rows])
+    if not isinstance(data, FrameOfReference):
+        return None
+    if data.scale < 0:
+        return Lane(data.numbers[rows], divisor=-data.scale)
+    # The kernel computes in 64 bits, so a narrower type must not wrap around.
+    n_bits = 8 * data.dtype.itemsize
+    if n_bits == 64 or abs(data.base) + (data.scale << 8 * data.width - 1) < 1 << n_bits - 1:
+        return Lane(data.numbers[rows], data.base, data.scale)
+    return None
+
+
 def mask_lane(mask: Mask | None) -> Lane:
     """Return a lane that has all bits set in the rows of a mask, or in all rows."""
     return _ALL_VALID if mask is None else Lane(np.negative(mask.view(np.int8)))
@@ -107,10 +123,17 @@ class StoredColumns(NamedTuple):
     def domain(self, column: int) -> Domain:
         """Describe a column."""
         table, own = self.extent.zone_map.table, column - self.first_id
-        is_nullable = any(own in each.valid for each in table.all_segments())
         return Domain(
-            *self.extent.bounds(own), is_nullable, table.types[own].scale, table.dictionaries.get(own)
+            *self.extent.bounds(own),
+            self.is_nullable(column),
+            table.types[own].scale,
+            table.dictionaries.get(own),
         )
+
+    def is_nullable(self, column: int) -> bool:
+        """Return whether a column may be NULL in any row of the table."""
+        own = column - self.first_id
+        return any(own in each.valid for segments in self.extent.zone_map.table.segments for each in segments)
 
 
 class StoredPart:
@@ -118,7 +141,7 @@ class StoredPart:
 
     def __init__(self, block: Block, first_id: int) -> None:
         self.block, self._first_id = block, first_id
-        self._decoded: dict[int, Lane] = {}
+        self._lanes: dict[int, Lane] = {}
 
     def has(self, column: int) -> bool:
         """Return whether a column is one of this part."""
@@ -131,18 +154,11 @@ class StoredPart:
 
     def lane(self, column: int) -> Lane:
         """Return a column, in its stored encoding if the kernel can read that."""
-        block = self.block
-        data, rows = block.segment.data[column - self._first_id], slice(block.start, block.stop)
-        if isinstance(data, FrameOfReference):
-            if data.scale < 0:
-                return Lane(data.numbers[rows], divisor=-data.scale)
-            # The kernel computes in 64 bits, so a narrower type must not wrap around.
-            largest = abs(data.base) + (data.scale << 8 * data.width - 1)
-            if data.dtype.itemsize == 8 or largest < 1 << 8 * data.dtype.itemsize - 1:
-                return Lane(data.numbers[rows], data.base, data.scale)
-        if column not in self._decoded:
-            self._decoded[column] = lane_of(data[rows])
-        return self._decoded[column]
+        if column not in self._lanes:
+            block = self.block
+            data, rows = block.segment.data[column - self._first_id], slice(block.start, block.stop)
+            self._lanes[column] = stored_lane(data, rows) or lane_of(data[rows])
+        return self._lanes[column]
 
     def validity(self, column: int) -> Lane:
         """Return the `mask_lane` of the rows that are not NULL."""
@@ -152,6 +168,9 @@ class StoredPart:
 
 class HeldRows:
     """Rows in memory. `sets` has one element if all rows have the same set."""
+
+    is_compact = True
+    """If not, some rows are unused, and a lane has a number below the `domain` for NULL."""
 
     def __init__(self, columns: dict[int, Value], sets: U64, n_rows: int) -> None:
         self.columns, self.sets, self.n_rows = columns, sets, n_rows
@@ -211,7 +230,14 @@ def _with_null(value: Value, n_rows: int) -> Value:
     return Unpacked(value.type, list(map(extended, value.units)), value.scale, scales, valid)
 
 
-Part = StoredPart | HeldRows
+class Part(Protocol):
+    """Some columns of joined rows."""
+
+    def has(self, column: int) -> bool:
+        """Return whether a column is one of this part."""
+
+    def take(self, column: int, rows: I64 | None) -> Value:
+        """Return a column at some rows, or at all."""
 
 
 class JoinedRows(GatherSource):
@@ -235,6 +261,17 @@ class JoinedRows(GatherSource):
         self.n_rows, self.sets, self.parts, self.selection = n_rows, sets, parts, selection
         self.computed: Sequence[NDArray[Any]] = ()
         self._columns: dict[int, Value] = {}
+
+    @property
+    def source(self) -> StoredPart | HeldRows:
+        """The part that is being scanned."""
+        part = self.parts[0][0]
+        assert isinstance(part, (StoredPart, HeldRows))
+        return part
+
+    def select(self, bitmap: U64) -> None:
+        """Intersect the selection with a bitmap."""
+        self.selection = bitmap if self.selection is None else self.selection & bitmap
 
     def joined(self, kept: I64, sets: U64, *added: tuple[Part, I64]) -> JoinedRows:
         """Return some rows with new sets, and perhaps each with a row of another part."""

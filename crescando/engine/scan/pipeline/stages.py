@@ -18,6 +18,7 @@ from crescando.engine.expressions.unpacked import Unpacked
 from crescando.engine.expressions.values import Value
 from crescando.engine.kernels.base import U64
 from crescando.engine.kernels.pipelines import COLLECT, TILE_ROWS, Lane
+from crescando.engine.scan.pipeline.places import PlacedRows
 from crescando.engine.scan.pipeline.program import (
     FALSE,
     NO_MATRIX,
@@ -36,6 +37,8 @@ CHUNK_ROWS = 64 * TILE_ROWS
 
 Operator = Callable[[JoinedRows], Iterator[JoinedRows]]
 """Turns rows into chunks of other rows. An empty chunk lets the scan pause."""
+
+Joined = HeldRows | PlacedRows
 
 
 class Operand(NamedTuple):
@@ -69,7 +72,7 @@ class _Collecting(NamedTuple):
     """A stage whose outputs are the row numbers in some parts, further numbers, and perhaps the sets."""
 
     program: Assembled
-    parts: Sequence[HeldRows | None]
+    parts: Sequence[Joined | None]
     """None stands for the source."""
     n_computed: int
     sets: U64 | None
@@ -111,12 +114,12 @@ class Pipeline:
         self._source = source
         self._domains: dict[int, Domain | None] = {}
         self._operators: list[Operator] = []
-        self._row_numbers: dict[HeldRows | None, Callable[[], Linear]] = {None: lambda: ROW_NUMBERS}
+        self._row_numbers: dict[Joined | None, Callable[[], Linear]] = {None: lambda: ROW_NUMBERS}
         self._begin_stage()
 
     def _begin_stage(self) -> None:
         self.program = Program()
-        self._lanes: dict[int, tuple[int, int]] = {}
+        self._readers: dict[tuple[int, bool], Callable[[Linear], Linear]] = {}
         self.sets = self._input(lambda rows: lane_of(rows.sets))() if len(self.queries.numbers) > 1 else None
 
     def _input(self, lane: Callable[[JoinedRows], Lane]) -> Callable[[], Linear]:
@@ -127,32 +130,64 @@ class Pipeline:
         return self._input(lambda rows: lane_of(rows.computed[index]))()
 
     def part_of(self, column: int) -> HeldRows | None:
-        """Return the joined part that has a column, or None for the source."""
-        return next((each for each in self._row_numbers if each and each.has(column)), None)
+        """Return the joined rows in memory that have a column; None for the source or a table in place."""
+        part = self._part_with(column)
+        return part if isinstance(part, HeldRows) else None
 
-    def row_numbers(self, part: HeldRows | None) -> Linear:
+    def _part_with(self, column: int) -> Joined | None:
+        for each in self._row_numbers:
+            if each and each.has(column):
+                return each
+        return None
+
+    def row_numbers(self, part: Joined | None) -> Linear:
         """Return each row's number in a part."""
         return self._row_numbers[part]()
 
     def column(self, column: int) -> Operand | None:
         """Return a column, if the kernel can read it."""
-        part, program = self.part_of(column), self.program
+        part = self._part_with(column)
         if column not in self._domains:
             self._domains[column] = (part or self._source).domain(column)
         if (domain := self._domains[column]) is None:
             return None
-        if domain.low > domain.high:
-            return Operand(constant(0), FALSE, 0, 0, domain.scale, domain.dictionary)
-        if column not in self._lanes:
-            self._lanes[column] = (
-                program.lane(lambda rows: (part or rows.parts[0][0]).lane(column)),
-                program.lane(lambda rows: (part or rows.parts[0][0]).validity(column)),
-            )
-        (numbers, validity), at = self._lanes[column], self.row_numbers(part)
-        valid = program.load(validity, at) if domain.is_nullable else TRUE
-        return Operand(
-            program.load(numbers, at), valid, domain.low, domain.high, domain.scale, domain.dictionary
-        )
+        low, high, is_nullable, scale, dictionary = domain
+        if low > high:
+            return Operand(constant(0), FALSE, 0, 0, scale, dictionary)
+        numbers, valid = self._read(part, column, is_validity=False), TRUE
+        if is_nullable and isinstance(part, HeldRows) and not part.is_compact:
+            valid = self.program.within(numbers, low, high)
+        elif is_nullable:
+            valid = self._read(part, column, is_validity=True)
+        return Operand(numbers, valid, low, high, scale, dictionary)
+
+    def raw_column(self, column: int) -> tuple[Linear, Linear] | None:
+        """Like `column`, but return only the numbers and their validity, which saves finding the bounds."""
+        part = self._part_with(column)
+        columns = part or self._source
+        if isinstance(columns, HeldRows):
+            operand = self.column(column)
+            return None if operand is None else (operand.numbers, operand.valid)
+        if isinstance(part, PlacedRows) and not part.lanes(column):
+            return None
+        valid = self._read(part, column, is_validity=True) if columns.is_nullable(column) else TRUE
+        return self._read(part, column, is_validity=False), valid
+
+    def _read(self, part: Joined | None, column: int, *, is_validity: bool) -> Linear:
+        program, name = self.program, (column, is_validity)
+        if name not in self._readers:
+            if isinstance(part, PlacedRows):
+                lanes = part.validities(column) if is_validity else part.lanes(column)
+                self._readers[name] = partial(program.gather, program.lanes(lanes))
+            else:
+                lane = partial(_validity_lane if is_validity else _column_lane, part, column)
+                self._readers[name] = partial(program.load, program.lane(lane))
+        return self._readers[name](self.row_numbers(part))
+
+    def narrow(self, part: PlacedRows, columns: StoredColumns) -> None:
+        """Give a part the tighter domains of the rows that have passed its filter."""
+        part.columns = columns
+        self._domains = {column: each for column, each in self._domains.items() if not part.has(column)}
 
     def keep(self, accepted: Linear) -> None:
         """Intersect the sets with a set or a mask, and drop the rows that no query is left for."""
@@ -160,13 +195,13 @@ class Pipeline:
             self.sets = accepted = self.program.both(self.sets, accepted)
         self.program.keep(accepted)
 
-    def join(self, part: HeldRows, row_numbers: Callable[[], Linear]) -> None:
+    def join(self, part: Joined, row_numbers: Callable[[], Linear]) -> None:
         """Add a part. Its row numbers are emitted where they are needed, for the rows left by then."""
         self._row_numbers[part] = row_numbers
 
     def collect(self, computed: Sequence[Linear] = (), columns: Collection[int] | None = None) -> None:
         """End the last stage. Its rows have `computed`, and the parts of some columns, or all parts."""
-        parts = list(self._row_numbers if columns is None else dict.fromkeys(map(self.part_of, columns)))
+        parts = list(self._row_numbers if columns is None else dict.fromkeys(map(self._part_with, columns)))
         outputs = [*map(self.row_numbers, parts), *computed]
         if self.sets is not None:
             outputs.append(self.sets)
@@ -192,6 +227,14 @@ class Pipeline:
             return
         for each in self._operators[first](rows):
             yield from self.flow(each, first + 1)
+
+
+def _column_lane(part: HeldRows | None, column: int, rows: JoinedRows) -> Lane:
+    return (part or rows.source).lane(column)
+
+
+def _validity_lane(part: HeldRows | None, column: int, rows: JoinedRows) -> Lane:
+    return (part or rows.source).validity(column)
 
 
 def _row_lane(index: int, rows: JoinedRows) -> Lane:
