@@ -155,7 +155,7 @@ def frames():
 
 def test_a_join_beyond_the_memory_limit_is_refused_with_its_cause(monkeypatch):
     monkeypatch.setattr(reads, "BYTES_MAX", 2 << 20)
-    query = "SELECT count(b.amount) FROM t a JOIN t b ON a.id = b.id WHERE b.id < ?"
+    query = "SELECT count(b.amount) FROM t a JOIN t b ON a.id = b.id + 0 WHERE b.id < ?"
     with crescando.open() as store:
         rows = pa.table({"id": np.arange(100_000), "amount": np.arange(100_000)})
         store.create_table("t", like=rows, primary_key="id").insert(rows).result()

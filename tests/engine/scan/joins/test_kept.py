@@ -1,0 +1,163 @@
+"""Kept indexes give the rows of each snapshot, between writes, and read only what has changed."""
+
+from collections import Counter
+from contextlib import ExitStack
+from random import Random
+from unittest.mock import patch
+
+import pytest
+
+import crescando
+from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.scan.joins import estimates, in_place, kept
+from crescando.engine.scan.pipeline import places
+from crescando.engine.storage import zones
+from tests.engine.compiled import using
+from tests.scale import scaled
+
+N_KEYS = 900
+
+KEYS = {
+    "d.id = f.id": lambda row: row[0],
+    "d.code = f.id": lambda row: row[1],
+    "d.code = f.id AND d.zero = f.zero": lambda row: row[1],
+    "d.label = f.label": lambda row: int(row[2]),
+}
+"""Each condition, with the row of f that it pairs with a row of d."""
+
+
+def spy(owner, name):
+    return patch.object(owner, name, autospec=True, side_effect=getattr(owner, name))
+
+
+class Shop:
+    """A dimension d, a model of it, and a table f with every possible key."""
+
+    def __init__(self, store, rng):
+        self.store, self.rng, self.rows = store, rng, {}
+        for table in "fd":
+            store.sql(f"CREATE TABLE {table} (id INT PRIMARY KEY, code INT, label TEXT, v INT, zero INT)")
+        store.table("f").insert([(n, n, str(n), 0, 0) for n in range(N_KEYS)]).result()
+        self.insert(240)
+
+    def unused(self, column, n):
+        return self.rng.sample(sorted(set(range(N_KEYS)) - {row[column] for row in self.rows.values()}), n)
+
+    def insert(self, n):
+        pairs = zip(self.unused(0, n), self.unused(1, n), strict=True)
+        rows = [(key, code, str(key), self.rng.randrange(10**5), 0) for key, code in pairs]
+        self.store.table("d").insert(rows).result()
+        self.rows |= {row[0]: row for row in rows}
+
+    def delete(self, n):
+        keys = self.rng.sample(sorted(self.rows), n)
+        self.store.sql(f"DELETE FROM d WHERE id IN ({', '.join(map(str, keys))})")
+        for key in keys:
+            del self.rows[key]
+
+    def update(self, name, column, value):
+        row = self.rng.choice(list(self.rows.values()))
+        self.store.sql(f"UPDATE d SET {name} = ? WHERE id = ?", (value, row[0]))
+        self.rows[row[0]] = (*row[:column], value, *row[column + 1 :])
+        return row[column]
+
+    def write(self, step):
+        if step % 13 == 12:  # Enough for a compaction.
+            self.delete(len(self.rows) // 2)
+        elif step % 4 == 0:
+            self.delete(12)
+        elif step % 4 == 1:
+            self.insert(60)
+        elif step % 4 == 2:
+            self.update("v", 3, self.rng.choice([None, -(10**9)]))
+        else:
+            self.update("code", 1, self.update("code", 1, None))
+            self.update("code", 1, *self.unused(1, 1))
+
+
+def is_right(reader, rows, condition):
+    pairs = [(key, row[3]) for row in rows.values() if (key := KEYS[condition](row)) is not None]
+    pairs += [(key, None) for key in set(range(N_KEYS)) - {key for key, _ in pairs}]
+    return Counter(reader.sql(f"SELECT f.id, d.v FROM f LEFT JOIN d ON {condition}").rows()) == Counter(pairs)
+
+
+def first_difference(shop, n_steps):
+    with ExitStack() as stack:
+        old = []
+        for step in range(n_steps):
+            old.append((stack.enter_context(shop.store.pin("f", "d")), dict(shop.rows)))
+            shop.write(step)
+            states = [(shop.store, shop.rows), shop.rng.choice(old[-4:])]
+            for condition in KEYS:
+                if not all(is_right(*each, condition) for each in states):
+                    return step, condition
+    return None
+
+
+@pytest.fixture
+def shop(request, monkeypatch):
+    monkeypatch.setattr(estimates, "SCAN_COST", 10**12)
+    monkeypatch.setattr(zones, "ZONE_ROWS", 64)
+    monkeypatch.setattr(kept, "CHUNK_ROWS", 50)
+    with crescando.open(timeout_s=120) as store:
+        yield Shop(store, Random(getattr(request, "param", 0)))
+
+
+@pytest.mark.parametrize(("kernel_set", "shop"), [("numpy", 1), ("numba", 2)], indirect=["shop"])
+def test_lookups_are_right_between_writes_and_on_old_snapshots(shop, kernel_set):
+    n_steps = scaled(18, 60)
+    with using(kernel_set), spy(in_place.LookupInPlace, "emit") as lookups:
+        assert first_difference(shop, n_steps) is None
+    assert lookups.call_count == 2 * len(KEYS) * n_steps
+
+
+@pytest.mark.parametrize(
+    "bug",
+    [
+        (kept.KeptIndex, "versions", lambda index, _: [0] * len(index.columns)),
+        (kept.KeptIndex, "is_exact", property(lambda _: True, lambda *_: None)),
+        (kept._Refresh, "_copy", lambda _: None),
+        (places.PlacedRows, "live", lambda part: part._each(places._all_rows)),
+    ],
+    ids=["ignores changed keys", "trusts stale entries", "replaces shared entries", "ignores tombstones"],
+)
+def test_a_planted_bug_is_found(shop, bug):
+    with patch.object(*bug):
+        assert first_difference(shop, 30) is not None
+
+
+def test_a_key_that_becomes_a_duplicate_finds_both_rows(shop):
+    assert all(is_right(shop.store, shop.rows, each) for each in KEYS)
+    for _ in range(2):
+        shop.update("code", 1, 5)
+        assert all(is_right(shop.store, shop.rows, each) for each in KEYS)
+
+
+def test_a_pass_reads_only_the_keys_that_a_write_has_touched(shop):
+    def n_read():
+        with spy(kept._Refresh, "_enter") as enter:
+            assert is_right(shop.store, shop.rows, "d.code = f.id")
+        return sum(len(call.args[1]) for call in enter.call_args_list)
+
+    assert n_read() == 240
+    shop.update("v", 3, 7)
+    shop.delete(3)
+    assert n_read() == 0
+    shop.insert(5)
+    assert n_read() == 5
+    shop.update("code", 1, *shop.unused(1, 1))
+    assert 0 < n_read() <= zones.ZONE_ROWS
+
+
+def test_indexes_count_as_memory_and_are_reclaimed(shop):
+    with spy(ScanEngine, "_execute_joins") as execute:
+        assert is_right(shop.store, shop.rows, "d.code = f.id AND d.zero = f.zero")
+    engine = execute.call_args.args[0]
+    indexes = engine._joins._indexes
+    with patch.object(kept.KeptIndexes, "n_bytes", 1 << 30):
+        assert engine.statistics()["bytes"] > 1 << 30
+    assert indexes.n_bytes > 16 * 240
+
+    engine.reclaim()
+    assert indexes.n_bytes == 0
+    assert is_right(shop.store, shop.rows, "d.code = f.id AND d.zero = f.zero")
