@@ -436,12 +436,11 @@ class ScanEngine(OldEngineMethods):
         """Execute a generation on its snapshot; see `generations.Runner`."""
         ((table, sample),), entries = generation.tables.values(), generation.entries
         self._count(generation.n_reads)
-        self._counters["rows_scanned"] += table.n_stored
         if len(entries) == 1 and isinstance(only := entries[0], Operation):
             plan = self._plan(only.shape, table)
             assert isinstance(plan, ShapePlan)
             if single_read.qualifies(plan, table) and (
-                rows := single_read.try_read(plan, table, sample, only)
+                rows := single_read.try_read(plan, table, sample, only, self._counters)
             ):
                 builder.add(only.sender, rows)
                 return
@@ -459,7 +458,7 @@ class ScanEngine(OldEngineMethods):
         while batches:
             yield False
             groups = batches.pop()
-            cycle = Cycle(table, groups, table.ranges, n_operations, self._evaluator, sample)
+            cycle = Cycle(table, groups, table.ranges, n_operations, self._evaluator, sample, may_repeat=True)
             try:
                 for _ in cycle.scan_in_steps(
                     self._block_rows, self._workers, cancelled, generation.must_pause
@@ -470,6 +469,9 @@ class ScanEngine(OldEngineMethods):
                 continue
             for _ in cycle.report_in_steps(builder, self._workers, cancelled):
                 yield False
+            self._counters["rows_scanned"] += cycle.n_scanned
+            if cycle.unanswered:
+                batches.append(cycle.unanswered)
             del cycle
             if batches:
                 yield True
@@ -586,10 +588,9 @@ class ScanEngine(OldEngineMethods):
             return False
         table.compact()
         with np.errstate(all="ignore"):
-            rows = single_read.try_read(plan, table, self._sample(table), operation)
+            rows = single_read.try_read(plan, table, self._sample(table), operation, self._counters)
         if rows is not None:
             builder.add(operation.sender, rows)
-            self._counters["rows_scanned"] += table.n_stored
         return rows is not None
 
     def _execute_cycles(
@@ -747,11 +748,13 @@ class ScanEngine(OldEngineMethods):
                     builder.add_writes(group, empty_tally)
             return
         table.compact()
-        n_stored = table.n_stored
+        is_read_only = all(group.plan.is_read for group in groups)
         # NULL and ERROR rows hold arbitrary values, which would cause spurious warnings.
         with np.errstate(all="ignore"):
             sample = self._sample(table)
-            cycle = Cycle(table, groups, self._ranges, n_operations, self._evaluator, sample)
+            cycle = Cycle(
+                table, groups, self._ranges, n_operations, self._evaluator, sample, may_repeat=is_read_only
+            )
             cycle.scan(self._block_rows, self._workers, cancelled)
             recorder = ChangeRecorder(table) if table.schema.id in self._captured else None
             cycle.finish(builder, self._workers, recorder)
@@ -762,7 +765,9 @@ class ScanEngine(OldEngineMethods):
             # Even a write that changes no row may have added strings.
             table.n_changed += cycle.n_dirty + 1
         self._counters["dirty_rows"] += cycle.n_dirty
-        self._counters["rows_scanned"] += n_stored
+        self._counters["rows_scanned"] += cycle.n_scanned
+        if cycle.unanswered:
+            self._execute_on(table, cycle.unanswered, n_operations, builder, cancelled)
 
     def _sampled(self, table_id: int) -> SampledTable:
         table = self._tables[table_id]

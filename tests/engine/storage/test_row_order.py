@@ -1,0 +1,173 @@
+"""Rows keep their order of arrival on every path, so that a short period reads few of them."""
+
+import numpy as np
+import pytest
+
+import crescando
+from crescando.client.bulk import chunks
+from crescando.engine.scan.match import sampling
+from crescando.engine.storage import row_access, segment_set, zones
+
+N_ROWS, ZONE_ROWS = 30_000, 64
+
+
+@pytest.fixture(autouse=True)
+def small_units(monkeypatch):
+    monkeypatch.setattr(zones, "ZONE_ROWS", ZONE_ROWS)
+    monkeypatch.setattr(zones, "STRAYS_MAX", 8)
+    monkeypatch.setattr(sampling, "ZONED_ROWS_MIN", 0)
+    monkeypatch.setattr(segment_set, "SMALL_ROWS", 4_096)
+    monkeypatch.setattr(chunks, "ROWS_MAX", 1_000)
+
+
+def create(store, key="PRIMARY KEY"):
+    store.sql(f"CREATE TABLE t (id bigint {key}, n bigint, at timestamp)")
+    return store.table("t")
+
+
+def events(start=0, stop=N_ROWS):
+    """Return one event an hour, with keys in no order."""
+    n = np.arange(start, stop)
+    return {"id": n * 2_654_435_761 % 2**32, "n": n, "at": n.astype("datetime64[h]").astype("datetime64[us]")}
+
+
+def zones_read(store, sql, expected):
+    def n_scanned():
+        return sum(each.get("rows_scanned", 0) for each in store.cluster.statistics().values())
+
+    before = n_scanned()
+    assert store.sql(sql).rows() == expected
+    return (n_scanned() - before) / ZONE_ROWS
+
+
+def is_ordered(store, n_ranges=1, n_rows=100):
+    sql = "SELECT count(*) FROM t WHERE n BETWEEN {} AND {}"
+    found = [zones_read(store, sql.format(x, x + 99), [(n_rows,)]) for x in (100, 12_000, N_ROWS - 100)]
+    return all(0 < each <= 2 + 3 * n_ranges for each in found)
+
+
+def by_insert(store, table):
+    table.insert(events()).result()
+
+
+def by_small_inserts(store, table):
+    for start in range(0, N_ROWS, 600):
+        table.insert(events(start, start + 600)).result()
+
+
+def by_upsert(store, table):
+    table.insert(events(0, 1)).result()
+    table.upsert(events()).result()
+
+
+def by_load(store, table):
+    with store.begin_load("t", job="load") as load, store.stage(load.ticket, 0, attempt=0) as part:
+        part.write(events())
+        load.commit([part.finish()])
+
+
+def by_transaction(store, table):
+    with store.transaction() as transaction:
+        transaction.table("t").insert(events())
+
+
+def by_query(store, table):
+    store.create_table("source", like=events(), primary_key="id").insert(events()).result()
+    store.sql("INSERT INTO t SELECT * FROM source ORDER BY n")
+
+
+@pytest.mark.parametrize("storages", [1, 3])
+@pytest.mark.parametrize("write", [by_insert, by_small_inserts, by_upsert, by_load, by_transaction, by_query])
+def test_writes(write, storages):
+    with crescando.open(storages=storages) as store:
+        write(store, create(store))
+
+        assert is_ordered(store, storages)
+
+
+@pytest.mark.parametrize("write", [by_insert, by_load])
+def test_a_table_without_a_key(write):
+    with crescando.open(storages=2) as store:
+        write(store, create(store, ""))
+
+        assert is_ordered(store, 2)
+
+
+def test_shuffled_rows_are_noticed():
+    with crescando.open() as store:
+        order = events()["id"].argsort()
+        create(store).insert({name: values[order] for name, values in events().items()}).result()
+
+        assert not is_ordered(store)
+
+
+def test_compaction_and_a_changed_column_type():
+    with crescando.open(dialect="postgres") as store:
+        by_small_inserts(store, create(store))
+        store.sql("DELETE FROM t WHERE n % 5 > 0")
+        assert is_ordered(store, n_rows=20)
+
+        store.sql("ALTER TABLE t ALTER n TYPE integer")
+        assert is_ordered(store, n_rows=20)
+
+
+def test_moves():
+    with crescando.open(storages=2) as store:
+        by_insert(store, create(store))
+        added = store.cluster.start_storage()
+        store.cluster.expand().result(120)
+        assert is_ordered(store, 3)
+
+        store.cluster.contract(added).result(120)
+        assert is_ordered(store, 3)
+
+
+@pytest.mark.parametrize("storages", [1, 2])
+def test_reopening(tmp_path, storages):
+    with crescando.open(tmp_path, storages=storages) as store:
+        create(store).insert(events(0, 20_000)).result()
+        store.cluster.checkpoint()
+        store.table("t").insert(events(20_000)).result()
+    with crescando.open(tmp_path, storages=storages) as store:
+        assert is_ordered(store, storages)
+
+
+@pytest.fixture
+def with_strays():
+    """Every zone has an event of 1960."""
+    with crescando.open(dialect="postgres") as store:
+        by_insert(store, create(store))
+        store.sql("UPDATE t SET at = '1960-01-01' WHERE n % 48 = 1")
+        yield store
+
+
+def test_filters_and_limits_skip_zones_despite_stray_rows(with_strays):
+    for where, n_rows in {
+        "date(at) = '1970-01-04'": 24,
+        "at::date BETWEEN '1970-01-04' AND '1970-01-05'": 47,
+        "date_trunc('day', at) = '1970-01-04'": 24,
+        f"n IN {(*range(128), *range(6_400, 6_572))}": 300,
+    }.items():
+        assert 0 < zones_read(with_strays, f"SELECT count(*) FROM t WHERE {where}", [(n_rows,)]) <= 5, where
+    for clauses, first in {
+        "ORDER BY at DESC": N_ROWS - 1,
+        "ORDER BY at DESC NULLS LAST": N_ROWS - 1,
+        "WHERE at < '1971-01-01' ORDER BY at DESC": 365 * 24 - 1,
+        "WHERE n > 700 ORDER BY n": 701,
+    }.items():
+        assert 0 < zones_read(with_strays, f"SELECT n FROM t {clauses} LIMIT 1", [(first,)]) <= 5, clauses
+
+
+def test_a_search_by_zones_follows_writes(with_strays, monkeypatch):
+    monkeypatch.setattr(row_access, "ZONED_ROWS_MIN", 0)
+    spans, find = [], row_access.RowReader._zones_with
+    monkeypatch.setattr(row_access.RowReader, "_zones_with", lambda *x: spans.append(find(*x)) or spans[-1])
+    for write, n_rows in (
+        ("UPDATE t SET n = 7 WHERE n BETWEEN 20000 AND 20001", 3),
+        ("INSERT INTO t VALUES (-1, 7), (-2, NULL)", 4),
+        ("UPDATE t SET n = 7 WHERE id = -2", 5),
+        ("DELETE FROM t WHERE id = -1", 4),
+    ):
+        with_strays.sql(write)
+        assert with_strays.sql("SELECT n FROM t WHERE n = 7").rows() == [(7,)] * n_rows
+    assert len(spans[-1]) == 3
