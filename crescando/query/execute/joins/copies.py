@@ -1,28 +1,42 @@
 """Copies of the tables that a join needs whole, for storage processes that have only a part of them.
 
 A copy is read from the round's snapshot, and sent with its first join. It serves later rounds until the
-table's stamps change, so a table is sent once per version.
+table's stamps change, so a table is sent once per version. Of a large table that keeps changing, a join
+copies only the rows that its filters select.
 """
 
 from __future__ import annotations
 
 import threading
+import time
 from collections import OrderedDict
-from collections.abc import Collection, Hashable, Mapping
+from collections.abc import Collection, Hashable, Mapping, Sequence
 from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
 
 from crescando.client.execution.merge import rows_answer
 from crescando.client.execution.stamps import Stamps, stamp_request, stamps_of
 from crescando.client.futures.waiting import Steps
-from crescando.engine.statement.relations import encode_copy
-from crescando.engine.statement.shape import ColumnRef, Kind, Projection, Shape
-from crescando.protocol.requests import Request
+from crescando.engine.join_plan import JoinPlan
+from crescando.engine.statement.relations import Stored, encode_copy, on_table
+from crescando.engine.statement.shape import Apply, ColumnRef, Kind, Parameter, Projection, Shape, Term
+from crescando.protocol.requests import ReadOutcome, Request
 from crescando.query.execute.joins.reader import Reader
-from crescando.schema import TableSchema
+from crescando.schema import DataType, TableSchema
 from crescando.types import FULL_RING
 
 CACHE_BYTES = 128 << 20
 """The size of the copies that a session keeps, to send them again to a process that lacks one."""
+
+FILTERED_ROWS_MIN = 10_000
+"""A smaller table is always copied whole."""
+
+QUIET_S = 2.0
+"""After this time without a change, a table is copied whole again."""
+
+_FILTERS_MAX = 16
 
 
 @dataclass(slots=True, eq=False)
@@ -43,29 +57,86 @@ def whole_table(schema: TableSchema, columns: Collection[int]) -> Request:
     return Request(shape, (), (FULL_RING,), schema=schema)
 
 
+def _renumbered(term: Term, given: Sequence[Any], used: list[Any]) -> Term:
+    """Return a term whose parameters are appended to `used`."""
+    if isinstance(term, Parameter):
+        used.append(given[term.index])
+        return replace(term, index=len(used) - 1)
+    if isinstance(term, Apply):
+        return replace(term, args=tuple(_renumbered(each, given, used) for each in term.args))
+    return term
+
+
+def selected_rows(plan: JoinPlan, table: int, executions: Sequence[Sequence[Any]]) -> Request | None:
+    """Return the read of the rows that some executions of a join can use, or None if that may be any row."""
+    uses = [each for each in plan.root.walk() if isinstance(each.source, Stored) and each.table == table]
+    filters = [on_table(each.where) for each in uses if each.where is not None]
+    if len(filters) < len(uses) or len(filters) * len(executions) > _FILTERS_MAX:
+        return None
+    parameters: list[Any] = []
+    arms = tuple(_renumbered(each, given, parameters) for each in filters for given in executions)
+    where = arms[0] if len(arms) == 1 else Apply("or", arms, DataType.BOOL)
+    whole = whole_table(plan.schemas[table], plan.stored[table])
+    return replace(whole, shape=replace(whole.shape, where=where), parameters=tuple(parameters))
+
+
+def _encoded(outcome: ReadOutcome) -> bytes:
+    answer = rows_answer()(outcome)
+    return encode_copy(list(map(int, answer.names)), answer._columns)
+
+
+class _Version(NamedTuple):
+    stamps: Stamps
+    quiet_from_s: float
+
+
 class Copies:
     """The latest copies of a session; the least recently used is evicted. It is thread-safe."""
 
     def __init__(self) -> None:
         self._entries: OrderedDict[Hashable, Copy] = OrderedDict()
+        self._versions: dict[int, _Version] = {}
         self._lock = threading.Lock()
 
-    def current(self, reader: Reader, wanted: Mapping[TableSchema, frozenset[int]]) -> Steps[list[Copy]]:
-        """Return a copy of the given columns of each table, as the reader's snapshot has them."""
-        sent = yield from reader.read([stamp_request(schema, reader.nonce()) for schema in wanted])
-        stamps = {key: stamps_of(each.result()) for key, each in zip(wanted.items(), sent, strict=True)}
-        known = {key: self._entries.get(key) for key in stamps}
-        found = {key: copy for key, copy in known.items() if copy is not None and copy.stamps == stamps[key]}
-        stale = [key for key in stamps if key not in found]
-        sent = yield from reader.read([whole_table(*key) for key in stale])
-        for key, each in zip(stale, sent, strict=True):
-            answer = rows_answer()(each.result())
-            data = encode_copy(list(map(int, answer.names)), answer._columns)
-            found[key] = Copy(stamps[key], reader.nonce(), data)
+    def current(
+        self, reader: Reader, plan: JoinPlan, sizes: Mapping[int, int], executions: Sequence[Sequence[Any]]
+    ) -> Steps[list[Copy]]:
+        """Return a copy of each table in `sizes`, as the reader's snapshot has it.
+
+        `executions` has the parameters of all joins that will use these copies.
+        """
+        sent = yield from reader.read([stamp_request(plan.schemas[table], reader.nonce()) for table in sizes])
+        stamps = {table: stamps_of(each.result()) for table, each in zip(sizes, sent, strict=True)}
+        keys = {table: (plan.schemas[table], frozenset(plan.stored[table])) for table in sizes}
+        found: dict[int, Copy] = {}
+        selections: dict[int, Request] = {}
+        for table, size in sizes.items():
+            is_volatile = size >= FILTERED_ROWS_MIN and self._is_changing(table, stamps[table])
+            if (copy := self._entries.get(keys[table])) is not None and copy.stamps == stamps[table]:
+                found[table] = self._kept(keys[table], copy)
+            elif is_volatile and (request := selected_rows(plan, table, executions)) is not None:
+                selections[table] = request
+        while missing := [table for table in sizes if table not in found]:
+            sent = yield from reader.read([selections.get(x) or whole_table(*keys[x]) for x in missing])
+            for table, each in zip(missing, sent, strict=True):
+                is_whole = selections.pop(table, None) is None
+                if is_whole or each.exception() is None:  # A failing filter must fail only its own join.
+                    copy = Copy(stamps[table], reader.nonce(), _encoded(each.result()))
+                    found[table] = self._kept(keys[table], copy) if is_whole else copy
+        return [found[table] for table in sizes]
+
+    def _is_changing(self, table: int, stamps: Stamps) -> bool:
+        """Record a table's stamps, and return whether they have changed recently."""
+        now_s = time.monotonic()
+        version = self._versions.setdefault(table, _Version(stamps, now_s))
+        if version.stamps != stamps:
+            version = self._versions[table] = _Version(stamps, now_s + QUIET_S)
+        return now_s < version.quiet_from_s
+
+    def _kept(self, key: Hashable, copy: Copy) -> Copy:
         with self._lock:
-            for key, copy in found.items():
-                self._entries[key] = copy
-                self._entries.move_to_end(key)
+            self._entries[key] = copy
+            self._entries.move_to_end(key)
             while sum(len(each.data) for each in self._entries.values()) > CACHE_BYTES:
                 self._entries.popitem(last=False)
-        return [found[key] for key in stamps]
+        return copy

@@ -134,12 +134,13 @@ class JoinRound:
         schemas = {
             table: schema for each in self.statements for table, schema in each.template.schemas.items()
         }
-        self._bind((yield from self._statistics.sizes(self._reader, schemas.values())))
+        sizes = yield from self._statistics.sizes(self._reader, schemas.values())
+        self._bind(sizes)
         reads, is_repeated = self._reads, False
         for _ in range(ATTEMPTS + 1):
             if not (reads := [each for each in reads if each.is_wanted]):
                 return
-            sent = self._reader.send((yield from self._requests(reads, resends=is_repeated)))
+            sent = self._reader.send((yield from self._requests(reads, sizes, resends=is_repeated)))
             for read, pending in zip(reads, sent, strict=True):
                 read.sent = pending
             self.cancel_unwanted()
@@ -170,7 +171,9 @@ class JoinRound:
             reads.setdefault(key, _Read(shapes[bound], parameters)).statements.append((each, finish))
         self._reads = list(reads.values())
 
-    def _requests(self, reads: Sequence[_Read], *, resends: bool) -> Steps[list[Request]]:
+    def _requests(
+        self, reads: Sequence[_Read], sizes: dict[int, int], *, resends: bool
+    ) -> Steps[list[Request]]:
         """Return the request of each read. The first of a shape carries the copies that may be missing."""
         requests, bytes_max = [], self._reader.backend.request_bytes_max
         shapes: dict[BoundJoin, tuple[JoinShape, tuple[Any, ...]]] = {}
@@ -180,8 +183,12 @@ class JoinRound:
                 shapes[each.bound] = each.bound.floating if self._reader.floats else each.bound.shape, ()
                 if remote := tuple(sorted(self._statistics.remote_tables(each.bound))):
                     yield from self._reader.pin()
-                    wanted = {schemas[table]: frozenset(each.bound.plan.stored[table]) for table in remote}
-                    for copy in (yield from self._statistics.copies.current(self._reader, wanted)):
+                    wanted = {table: sizes[table] for table in remote}
+                    executions = [other.parameters for other in reads if other.bound is each.bound]
+                    copies = self._statistics.copies.current(
+                        self._reader, each.bound.plan, wanted, executions
+                    )
+                    for copy in (yield from copies):
                         sent += copy.token, copy.data if resends or not copy.is_sent else None
                         copy.is_sent = True
                     tokens = tuple(x for token in sent[::2] for x in (token, None))

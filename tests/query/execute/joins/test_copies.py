@@ -1,0 +1,49 @@
+"""A join copies only the rows that it can use of a table that keeps changing."""
+
+from unittest.mock import Mock
+
+import pytest
+
+import crescando
+from crescando.query.execute.joins import copies
+from tests.scale import scaled
+from tests.sql import joins
+from tests.sql.paths import duckdb_runs
+
+SUM = "SELECT count(*), sum(n) FROM f JOIN d ON f.k = d.k WHERE tag = ?"
+
+
+@pytest.fixture(autouse=True)
+def filters_small_tables(monkeypatch):
+    monkeypatch.setattr(copies, "FILTERED_ROWS_MIN", 0)
+    monkeypatch.setattr(copies, "QUIET_S", 600)
+
+
+def test_a_changing_table_is_copied_without_the_rows_that_no_join_uses(monkeypatch):
+    monkeypatch.setattr(copies, "encode_copy", encoded := Mock(wraps=copies.encode_copy))
+    expected = [[(25, 1200)], [(50, 2475)], [(0, None)]]
+    twice = "SELECT count(*) FROM f JOIN d a USING (k) JOIN d b ON b.k = f.k + 1 WHERE a.tag = 'a'"
+    with crescando.open(storages=2, timeout_s=120) as store, duckdb_runs() as duckdb:
+        store.sql("CREATE TABLE f (id INT PRIMARY KEY, k INT, n INT)")
+        store.sql("CREATE TABLE d (id INT PRIMARY KEY, k INT, tag TEXT)")
+        store.table("f").insert([(n, n % 4, n) for n in range(100)]).result()
+        store.sql("INSERT INTO d VALUES (0, 0, 'a'), (1, 1, 'b'), (2, 2, 'a')")
+        store.sql(SUM, ("a",))
+        store.sql("UPDATE d SET tag = 'b' WHERE id = 2")
+
+        assert [store.sql(SUM, (tag,)).rows() for tag in "abc"] == expected
+        assert [len(each.args[1][0]) for each in encoded.call_args_list] == [3, 1, 2, 0]
+        handles = [store.sql_nowait(SUM, (tag,)) for tag in "abc"]
+        assert [each.result().rows() for each in handles] == expected
+        assert store.sql(f"{twice} AND b.tag = 'b'").rows() == store.sql(twice).rows() == [(25,)]
+    assert not duckdb.called
+
+
+def test_generated_joins_agree_on_copies_of_selected_rows(monkeypatch):
+    monkeypatch.setattr(copies, "CACHE_BYTES", 0)
+    monkeypatch.setattr(copies.Copies, "_is_changing", lambda *_: True)
+    n = scaled(10, 1000)
+    counts, differences = joins.compare(range(5000, 5000 + n), storages=3)
+
+    assert not differences, "\n".join(differences)
+    assert counts["shared"] > 0.5 * n
