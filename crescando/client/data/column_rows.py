@@ -11,12 +11,16 @@ from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.evaluate import evaluate
 from crescando.engine.expressions.frame import Frame, RowSource
 from crescando.engine.expressions.fused import Evaluator
+from crescando.engine.expressions.unpacked import value_of
 from crescando.engine.expressions.values import Value, from_column
 from crescando.engine.statement.shape import Column, Term
 from crescando.schema import ColumnDef, DataType
 
 ROW_NUMBER = ColumnDef("row number", DataType.INT64, False, -100)
 """A further column of every `ColumnRows`."""
+
+_INTERNED_MAX = 256
+"""More wide decimals are decoded faster than they are hashed."""
 
 
 class ColumnRows:
@@ -32,7 +36,9 @@ class ColumnRows:
         if column_id == ROW_NUMBER.id:
             return Value(DataType.INT64, np.arange(self.n_rows))
         if column_id not in self._values:
-            self._values[column_id] = from_column(self.columns[column_id])
+            column = self.columns[column_id]
+            has_many_values = _INTERNED_MAX < len(column.dictionary) <= self.n_rows
+            self._values[column_id] = value_of(column) if has_many_values else from_column(column)
         return self._values[column_id]
 
     def evaluated(self, term: Term, parameters: tuple[Any, ...] = ()) -> Value:

@@ -9,7 +9,7 @@ equals 0.0, and strings compare by code point. Callers append tie-breaking keys 
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Mapping, Sequence
+from collections.abc import Hashable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from typing import Any
@@ -21,6 +21,7 @@ from crescando.client.data.column_rows import ROW_NUMBER, ColumnRows
 from crescando.client.data.columns import take
 from crescando.client.expressions.expression import ColumnName, Expr, Ordering
 from crescando.client.expressions.parameters import NOW, Rebind, Slot, fill
+from crescando.engine.expressions.distinct import factorise, leading_rows, stable_order
 from crescando.engine.expressions.evaluate import matches
 from crescando.engine.expressions.python_values import python_value
 from crescando.engine.expressions.unpacked import decoded
@@ -68,19 +69,20 @@ def sort_and_slice(
 def _order_of_many(keys: Sequence[tuple[Column, bool]], stop: int | None) -> np.ndarray:
     """Return at least the first `stop` rows in order, reading only as many keys as it takes to break ties."""
     rows = np.arange(len(keys[0][0]))
-    runs = np.zeros(len(rows), np.int64)
-    for column, is_descending in keys:
-        words = sort_keys(_comparable(column, rows), is_descending=is_descending)
-        if stop and 4 * stop < len(rows) and len(words) == 1 and not runs[-1]:
-            kept = (words[0] <= np.partition(words[0], stop - 1)[stop - 1]).nonzero()[0]
-            rows, runs, words = rows[kept], runs[kept], [words[0][kept]]
-        order = np.lexsort([*words[::-1], runs])
-        rows, ordered = rows[order], np.array([runs, *words])[:, order]
-        differs = (ordered[:, 1:] != ordered[:, :-1]).any(axis=0)
-        if differs[:stop].all():
-            break
-        runs = np.append(0, differs.cumsum())
-    return rows
+    if stop:
+        rows = leading_rows((word for words in _words(keys, rows) for word in words), len(rows), stop)
+    ranks = np.zeros(len(rows), np.int64)
+    for words in _words(keys, rows):
+        firsts, ranks = factorise([ranks, *words])
+        if len(firsts) == len(rows):
+            return rows.take(firsts)
+    return rows.take(stable_order(ranks, len(rows)))
+
+
+def _words(keys: Sequence[tuple[Column, bool]], rows: np.ndarray) -> Iterator[list[np.ndarray]]:
+    return (
+        sort_keys(_comparable(column, rows), is_descending=is_descending) for column, is_descending in keys
+    )
 
 
 def _comparable(column: Column, rows: np.ndarray) -> Value:

@@ -20,27 +20,43 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.datatypes.vardecimal import UNROUNDED, VARDECIMAL
+from crescando.datatypes.vardecimal import UNROUNDED, VARDECIMAL, unpack
 from crescando.engine import kernels
 from crescando.engine.columns import limbs as decimal_limbs
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.scaled import UNITS_MAX
-from crescando.engine.columns.sort_keys import I64
+from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions import wide, wide_sums
+from crescando.engine.expressions.arithmetic import magnitude
 from crescando.engine.expressions.decimals import format_decimal
-from crescando.engine.expressions.distinct import equality_keys, extreme_rows, factorise
+from crescando.engine.expressions.distinct import (
+    equality_keys,
+    extreme_rows,
+    factorise,
+    repeated_numbers,
+    stable_order,
+)
 from crescando.engine.expressions.float_sums import nearest_floats
-from crescando.engine.expressions.unpacked import PLACES_MAX, Unpacked, unpacked
+from crescando.engine.expressions.percentiles import percentiles
+from crescando.engine.expressions.unpacked import (
+    PLACES_MAX,
+    Unpacked,
+    column_of,
+    concatenated,
+    unpacked,
+    value_of,
+)
 from crescando.engine.expressions.values import (
     Value,
-    concatenate,
-    distinct_codes,
+    empty,
     from_column,
     normalise_zero,
     to_column,
 )
+from crescando.engine.kernels.joining import ALL_ROWS, OR, merge_at
+from crescando.engine.kernels.ranking import merge_entries
 from crescando.engine.kernels.reducing import FLOAT_LIMBS, float_digits, float_totals
-from crescando.engine.statement.functions import SUMS, aggregate_type
+from crescando.engine.statement.functions import AGGREGATES, DISTINCT_SUMS, SUMS, Percentile, aggregate_type
 from crescando.engine.statement.shape import Aggregate, Column
 from crescando.errors import ReadFailedError
 from crescando.schema import DataType
@@ -71,10 +87,15 @@ _FEW_GROUPS = 32
 _FLOAT_SPAN_MAX = 12
 """Float sums whose limbs are further apart would need too large a table of groups by limbs."""
 
-_TABLE_ENTRIES_MIN = 1_024
-"""Fewer entries are merged faster by sorting."""
+_NO_LIMBS: Limbs = np.zeros(0, np.uint8)
+_NO_DIGITS: I64 = np.zeros(0, np.int64)
 
 _PENDING_MIN = 1 << 16
+
+_DISTINCT_SUM_ROWS = 1 << 20
+"""The values of a distinct sum rarely repeat, so this many are collected before any are merged."""
+
+_CACHED_ROWS = 1 << 15
 
 _INT64_MIN, _INT64_MAX = -(1 << 63), (1 << 63) - 1
 
@@ -90,10 +111,12 @@ class States(msgspec.Struct, frozen=True, array_like=True):
     group : ndarray of int64
         The group of each entry, ascending.
     limb, digit : ndarray of uint8, ndarray of int64
-        The digit position or counter to which an entry adds, and the amount. Empty if `values` is used.
+        The digit position or counter to which an entry adds, and the amount. With `values`, `limb` is empty
+        and `digit` has their *weights*, if any. For a percentile, a weight is a number of rows. For
+        count_distinct of integers it is a mask, whose bit n stands for the value, a multiple of 64, plus n.
     values : Column or None
-        For min and max, the extreme of each non-empty group; for count_distinct, each group's distinct
-        values.
+        For min and max, the extreme of each non-empty group; for a percentile, each group's values; with
+        DISTINCT, its distinct values.
     """
 
     function: str
@@ -106,6 +129,8 @@ class States(msgspec.Struct, frozen=True, array_like=True):
     def of_groups(self, start: int, stop: int) -> States:
         """Return the states of groups ``start:stop``, renumbered from 0."""
         low, high = self.group.searchsorted((start, stop)).tolist()
+        if start == 0 and high == len(self.group):
+            return self
         return States(
             self.function,
             self.type,
@@ -164,8 +189,10 @@ class Accumulator:
     def __init__(self, function: str, kind: DataType) -> None:
         self._function = function
         self._kind = kind
-        self.keeps_values = function in ("min", "max", "count_distinct")
+        self.keeps_values = function != "count" and function not in SUMS
         """Whether entries hold values instead of digits."""
+        self._percentile = Percentile.named(function) if self.keeps_values else None
+        self._has_masks = function == "count_distinct" and kind.is_integer
         self._groups: list[I64] = []
         self._limbs: list[Limbs] = []
         self._digits: list[I64] = []
@@ -208,22 +235,21 @@ class Accumulator:
                         self._add_wide(groups[chunk], n_groups, value.slice(start, chunk.stop), first)
                     else:
                         self._add_integers(groups[chunk], n_groups, value.data[chunk].astype(np.int64), first)
-        if self._n_pending > max(_PENDING_MIN, 2 * self._n_reduced):
-            self._reduce()
+        self._maybe_reduce()
 
     def add_distinct(self, groups: I64, value: Value) -> None:
         """Add values that are distinct within each group, also across calls. Requires `keeps_values`."""
         may_repeat = self._may_repeat
-        kept = slice(None) if value.valid is None else value.valid.nonzero()[0]
-        values = normalise_zero(Value(value.type, value.data[kept], dictionary=value.dictionary))
-        self._append(groups[kept], np.zeros(0, np.uint8), np.zeros(0, np.int64), values)
+        if value.valid is not None:
+            groups, value = groups[value.valid], value.take(value.valid)
+            value.valid = None
+        self._append(groups, _NO_LIMBS, _NO_DIGITS, normalise_zero(value))
         self._may_repeat = may_repeat
 
-    def add_integral_floats(self, sums: I64) -> None:
-        """Add each group's sum of integer-valued floats."""
-        limb, shift = divmod(FLOAT_SCALE, _LIMB)
-        self.add_digits((sums & _MASK) << shift, limb)
-        self.add_digits((sums >> _LIMB) << shift, limb + 1)
+    def set_entries(self, groups: I64, value: Value, weights: I64 = _NO_DIGITS) -> None:
+        """Fill an empty accumulator that `keeps_values` with entries that are merged; see `States`."""
+        self._append(groups, _NO_LIMBS, weights, value)
+        self._n_pending, self._n_reduced, self._may_repeat = 0, len(groups), False
 
     def add_totals(self, counts: I64, sums: I64 | None) -> None:
         """Add the number of values in each group, and their integer sum."""
@@ -233,6 +259,9 @@ class Accumulator:
 
     def add_digits(self, sums: I64, limb: int) -> None:
         """Add ``sums * 2**(32 * limb)`` units to the groups."""
+        if magnitude(sums) <= _MASK:
+            self._emit(sums, limb, 0)
+            return
         self._emit(sums & _MASK, limb, 0)
         self._emit(sums >> _LIMB, limb + 1, 0)
 
@@ -262,19 +291,22 @@ class Accumulator:
         """
         if (states.function, states.type) != (self._function, self._kind):
             raise ValueError("cannot merge partial states of different aggregates")
-        values = None if states.values is None else from_column(states.values)
+        values = None if states.values is None else _entry_values(states)
         self._append(states.group + first, states.limb, states.digit, values)
 
     def join(self, other: Accumulator, first: int) -> None:
         """Add the entries of another accumulator, whose group 0 has the number `first` here."""
         self._may_repeat |= other._may_repeat or bool(self.n_entries and other.n_entries)
-        self._groups.extend(groups + first for groups in other._groups)
+        had_chunks = bool(self._groups)
+        self._groups.extend(groups + first if first else groups for groups in other._groups)
         self._limbs.extend(other._limbs)
         self._digits.extend(other._digits)
         self._values.extend(other._values)
-        self._n_pending += other.n_entries
-        if self._n_pending > max(_PENDING_MIN, 2 * self._n_reduced):
-            self._reduce()
+        if had_chunks:
+            self._n_pending += other.n_entries
+            self._maybe_reduce()
+        else:
+            self._n_pending, self._n_reduced = other._n_pending, other._n_reduced
 
     def renumber(self, numbers: I64, *, merges: bool = True) -> None:
         """Renumber group i to ``numbers[i]``, or drop it if that is negative. `merges` allows repeats."""
@@ -290,10 +322,10 @@ class Accumulator:
                     self._values[index] = self._values[index].take(kept)
                 else:
                     self._limbs[index] = self._limbs[index][kept]
+                if self._digits:
                     self._digits[index] = self._digits[index][kept]
         self._n_pending, self._n_reduced = sum(map(len, self._groups)), 0
-        if self._n_pending > _PENDING_MIN:
-            self._reduce()
+        self._maybe_reduce()
 
     def groups(self) -> I64:
         """Return the group of each entry, ascending."""
@@ -303,12 +335,37 @@ class Accumulator:
     def states(self) -> States:
         """Return the partial states of all groups."""
         group = self.groups()
-        if not self.keeps_values:
-            limb = self._limbs[0] if self._limbs else np.zeros(0, np.uint8)
-            digit = self._digits[0] if self._digits else np.zeros(0, np.int64)
-            return States(self._function, self._kind, group, limb, digit)
+        limb = self._limbs[0] if self._limbs else _NO_LIMBS
+        digit = self._digits[0] if self._digits else _NO_DIGITS
         values = to_column(self._values[0]) if self._values else None
-        return States(self._function, self._kind, group, np.zeros(0, np.uint8), np.zeros(0, np.int64), values)
+        return States(self._function, self._kind, group, limb, digit, values)
+
+    def result(self, n_groups: int) -> Value:
+        """Return what `finish_value` makes of the states."""
+        if not is_holistic(self._function):
+            return finish_value(self.states(), n_groups)
+        if self._percentile:
+            groups, values = self.groups(), self._values[0] if self._values else empty(self._kind)
+            weights = self._digits[0] if self._digits else _NO_DIGITS
+            return percentiles(self._percentile, groups, n_groups, values, weights)
+        sums = Accumulator(DISTINCT_SUMS[self._function], self._kind)
+        if self.n_entries:
+            groups, values = self._all_values()
+            valid = self._are_distinct(groups, values)
+            for start in range(0, len(groups), _CACHED_ROWS):
+                chunk = values.slice(start, stop := start + _CACHED_ROWS)
+                chunk.valid = valid[start:stop]
+                sums.add(groups[start:stop], n_groups, chunk)
+        return sums.result(n_groups)
+
+    def completed(self, n_groups: int) -> Accumulator:
+        """Return an accumulator with the same results and small states, which must not be merged further."""
+        if not is_holistic(self._function):
+            return self
+        result = self.result(n_groups)
+        single = Accumulator("min", result.type)
+        single.add_distinct(np.arange(n_groups), result)
+        return single
 
     def _append(self, group: I64, limb: Limbs, digit: I64, value: Value | None) -> None:
         if len(group) == 0:
@@ -316,18 +373,26 @@ class Accumulator:
         self._groups.append(group)
         if value is None:
             self._limbs.append(limb)
-            self._digits.append(digit)
         else:
+            if self._has_masks and not len(digit):
+                digit = np.left_shift(1, value.data & 63, dtype=np.int64)
+                value = Value(value.type, value.data >> 6 << 6)
+            elif self._percentile and not len(digit):
+                digit = np.ones(len(group), np.int64)
             self._values.append(value)
             self._may_repeat = True
+        if len(digit):
+            self._digits.append(digit)
         self._n_pending += len(group)
 
     def _emit(self, digits: NDArray[Any], limb: int, first: int) -> None:
         """Append one entry for each group whose digit is nonzero."""
-        group = digits.nonzero()[0]
-        if len(group):
-            limbs = np.full(len(group), limb, np.uint8)
-            self._append(group + first, limbs, digits[group].astype(np.int64), None)
+        if digits.all():
+            group = np.arange(first, first + len(digits))
+        else:
+            kept = (digits != 0).nonzero()[0]
+            group, digits = kept + first, digits[kept]
+        self._append(group, np.full(len(group), limb, np.uint8), digits.astype(np.int64), None)
 
     def _add_integers(self, groups: I64, n_groups: int, numbers: I64, first: int) -> None:
         largest = max(int(numbers.max()), -int(numbers.min()))
@@ -378,6 +443,9 @@ class Accumulator:
             self._append(groups[rows] + first, (limbs[rows] + index).astype(np.uint8), sums, None)
 
     def _add_values(self, groups: I64, n_groups: int, value: Value, first: int) -> None:
+        if is_holistic(self._function):
+            self._append(groups + first, _NO_LIMBS, _NO_DIGITS, value)
+            return
         if isinstance(value, Unpacked) and self._function != "count_distinct":  # Pack only the candidates.
             keys = ~value.rough_keys() if self._function == "max" else value.rough_keys()
             np.minimum.at(least := np.full(n_groups, _INT64_MAX), groups, keys)
@@ -385,78 +453,86 @@ class Accumulator:
             groups, value = groups[rows], value.take(rows)
         value = normalise_zero(value)  # The result must not depend on which zero came first.
         rows = self._rows_to_keep(groups, n_groups, value)
-        self._append(groups[rows] + first, np.zeros(0, np.uint8), np.zeros(0, np.int64), value.take(rows))
+        self._append(groups[rows] + first, _NO_LIMBS, _NO_DIGITS, value.take(rows))
 
     def _rows_to_keep(self, groups: I64, n_groups: int, value: Value) -> I64:
-        """Return the rows worth keeping: each group's extreme, or one for each of its distinct values."""
+        """Return the row of each group's extreme, or of each of its distinct values, ordered by group."""
         if self._function == "count_distinct":
             return factorise([groups, *equality_keys(value)])[0]
         return extreme_rows(groups, n_groups, value.keys(), greatest=self._function == "max")
 
+    def _maybe_reduce(self) -> None:
+        n_entries_min = _DISTINCT_SUM_ROWS if self._function in DISTINCT_SUMS else _PENDING_MIN
+        if self._n_pending > max(n_entries_min, 2 * self._n_reduced) and not self._percentile:
+            self._reduce()
+
     def _reduce(self) -> None:
         """Merge all entries into one chunk, sorted by group and without redundant entries."""
-        if self._n_pending == 0:
-            return
-        groups = np.concatenate(self._groups)
-        if self.keeps_values:
-            values = concatenate(self._values, [len(chunk.data) for chunk in self._values])
-            if self._may_repeat or self._function != "count_distinct":
-                rows = self._rows_to_keep(groups, int(groups.max()) + 1, values)
-                rows, self._may_repeat = rows[np.argsort(groups[rows], kind="stable")], False
+        if self._n_pending:
+            if self.keeps_values:
+                self._reduce_values()
             else:
-                rows = np.argsort(groups, kind="stable")
-            self._groups, self._values = [groups[rows]], [values.take(rows)]
-            self._n_reduced = len(rows)
+                self._reduce_digits()
+            self._n_pending, self._n_reduced, self._may_repeat = 0, len(self._groups[0]), False
+
+    def _all_values(self) -> tuple[I64, Value]:
+        self._values = [concatenated(self._values, list(map(len, self._groups)))]
+        self._groups = [np.concatenate(self._groups)]
+        return self._groups[0], self._values[0]
+
+    @staticmethod
+    def _are_distinct(groups: I64, values: Value) -> Mask:
+        """Choose one row of each number in each group; of equal ones, that with the smallest scale."""
+        numbers = Unpacked(values.type, [values.keys()], 0) if values.type.is_float else unpacked(values)
+        if numbers is None:
+            decimals, ids = list(map(unpack, values.get_dictionary().decode(values.data))), dict[Any, int]()
+            units = np.array([ids.setdefault(None if x.is_nan() else x, len(ids)) for x in decimals])
+            numbers = Unpacked(values.type, [units], 0, values.keys())  # Stored forms end with the scale.
+        is_chosen = np.ones(len(groups), np.bool_)
+        is_chosen[repeated_numbers(groups, numbers)] = False
+        return is_chosen
+
+    def _reduce_values(self) -> None:
+        groups, values = self._all_values()
+        n_groups, weights = int(groups.max()) + 1, np.concatenate([_NO_DIGITS, *self._digits])
+        if self._percentile or (self._function == "count_distinct" and not self._may_repeat):
+            rows = stable_order(groups, n_groups)
+            self._digits = [weights[rows]] if self._digits else []
+        elif self._has_masks:
+            rows, ids = factorise([groups, values.data])
+            self._digits = [np.zeros(len(rows), np.int64)]
+            kernels.selected(merge_at)(self._digits[0], ids, weights, ALL_ROWS, OR)
+        elif self._function in DISTINCT_SUMS:
+            rows = self._are_distinct(groups, values).nonzero()[0]
+            rows = rows[stable_order(groups[rows], n_groups)]
         else:
-            limbs, digits = np.concatenate(self._limbs), np.concatenate(self._digits)
-            groups, limbs, digits = _sum_digits(groups, limbs, digits)
-            large = (limbs < _COUNT) & ((digits >= _CARRY_MIN) | (digits <= -_CARRY_MIN))
-            if large.any():
-                at = large.nonzero()[0]
-                base = decimal_limbs.BASE if self._kind.is_wide_decimal else 1 << _LIMB
-                carried, digits[at] = np.divmod(digits[at], base)
-                groups, limbs, digits = _sum_digits(
-                    np.append(groups, groups[at]),
-                    np.append(limbs, limbs[at] + np.uint8(1)),
-                    np.append(digits, carried),
-                )
-            self._groups, self._limbs, self._digits = [groups], [limbs], [digits]
-            self._n_reduced = len(groups)
-        self._n_pending = 0
+            rows = self._rows_to_keep(groups, n_groups, values)
+        self._groups, self._values = [groups[rows]], [values.take(rows)]
+
+    def _reduce_digits(self) -> None:
+        merged = kernels.selected(merge_entries)
+        groups, limbs, digits = merged(
+            np.concatenate(self._groups), np.concatenate(self._limbs), np.concatenate(self._digits), _SCALE
+        )
+        if magnitude(digits) >= _CARRY_MIN:
+            at = ((limbs < _COUNT) & (np.abs(digits) >= _CARRY_MIN)).nonzero()[0]
+            base = decimal_limbs.BASE if self._kind.is_wide_decimal else 1 << _LIMB
+            carried, digits[at] = np.divmod(digits[at], base)
+            higher = np.append(limbs, limbs[at] + np.uint8(1))
+            groups, limbs, digits = merged(
+                np.append(groups, groups[at]), higher, np.append(digits, carried), _SCALE
+            )
+        self._groups, self._limbs, self._digits = [groups], [limbs], [digits]
 
 
-def _sum_digits(groups: I64, limbs: Limbs, digits: I64) -> tuple[I64, Limbs, I64]:
-    """Sum the digits that share a group and limb; return the nonzero entries in that order."""
-    cells = (groups << np.int64(8)) | limbs
-    if not (cells[1:] > cells[:-1]).all():
-        if len(cells) >= _TABLE_ENTRIES_MIN and (found := _sum_in_table(groups, limbs, digits)):
-            return found
-        order = np.argsort(cells, kind="stable")
-        cells, digits = cells[order], digits[order]
-        starts = np.append(True, cells[1:] != cells[:-1]).nonzero()[0]
-        cells, sums = cells[starts], np.add.reduceat(digits, starts)
-        is_scale = cells.astype(np.uint8) == _SCALE
-        digits = np.where(is_scale, np.maximum.reduceat(digits, starts), sums) if is_scale.any() else sums
-    kept = digits.nonzero()[0]
-    if len(kept) < len(digits):
-        cells, digits = cells[kept], digits[kept]
-    return cells >> np.int64(8), (cells & np.int64(255)).astype(np.uint8), digits.copy()
+def is_holistic(function: str) -> bool:
+    """Return whether an aggregate is a distinct sum or a percentile, whose states list its input."""
+    return function not in AGGREGATES
 
 
-def _sum_in_table(groups: I64, limbs: Limbs, digits: I64) -> tuple[I64, Limbs, I64] | None:
-    """Like `_sum_digits` without sorting; return None if a table of groups by limbs would be sparse."""
-    used, columns = distinct_codes(limbs.astype(np.int64), 256)
-    n_cells = (int(groups.max()) + 1) * len(used)
-    if n_cells > 4 * len(groups):
-        return None
-    cells, table = groups * len(used) + columns, np.zeros(n_cells, np.int64)
-    np.add.at(table, cells, digits)
-    scales = (limbs == _SCALE).nonzero()[0]
-    table[cells[scales]] = 0
-    np.maximum.at(table, cells[scales], digits[scales])
-    kept = (table != 0).nonzero()[0]
-    owners = kept // len(used)
-    return owners, used.astype(np.uint8)[kept - owners * len(used)], table[kept]
+def _entry_values(states: States) -> Value:
+    assert states.values is not None
+    return value_of(states.values) if states.function in DISTINCT_SUMS else from_column(states.values)
 
 
 def count_states(counts: I64) -> States:
@@ -500,7 +576,12 @@ def finish(states: States, n_groups: int) -> Column:
     """
     kind = aggregate_type(states.function, states.type)
     if states.function == "count_distinct":
-        return Column(kind, np.bincount(states.group, minlength=n_groups).astype(np.int64))
+        weights = np.bitwise_count(states.digit.view(np.uint64)) if len(states.digit) else None
+        return Column(kind, np.bincount(states.group, weights, n_groups).astype(np.int64))
+    if is_holistic(states.function):
+        accumulator = Accumulator(states.function, states.type)
+        accumulator.add_states(states, 0)
+        return column_of(accumulator.result(n_groups))
     if states.function in ("min", "max"):
         return _extremes(states, n_groups, kind)
     count = _counter(states, _COUNT, n_groups)
@@ -508,7 +589,7 @@ def finish(states: States, n_groups: int) -> Column:
         return Column(kind, count)
     if kind.is_wide_decimal:
         found = _many_wide_results(states, n_groups, kind)
-        return to_column(found) if found else _wide_results(states, count, kind)
+        return column_of(found) if found else _wide_results(states, count, kind)
     valid = count > 0
     if not states.type.is_float and (sums := _small_totals(states, n_groups)) is not None:
         if states.function == "sum":
@@ -559,8 +640,13 @@ def _many_wide_results(states: States, n_groups: int, kind: DataType) -> Value |
         totals = Unpacked(kind, [sums], states.type.scale)
     else:
         return None
-    count = _counter(states, _COUNT, n_groups)
-    if states.function.endswith("avg"):
+    return wide_result(states.function, totals, _counter(states, _COUNT, n_groups))
+
+
+def wide_result(function: str, totals: Unpacked, count: I64) -> Value | None:
+    """Return sums or means in the type of `totals`, or None if one does not fit it."""
+    kind = totals.type
+    if function.endswith("avg"):
         found = wide.applied("div", kind, [totals, Value(DataType.INT64, np.maximum(count, 1))])
     else:
         found = wide.applied("cast", kind, [totals])

@@ -1,24 +1,32 @@
 """Vectorised building blocks of grouping: assigning group ids, and choosing each group's extreme row.
 
-No hashing is involved, so rows share an id only if all their values are equal, where NULL equals NULL, NaN
-equals NaN and 0.0 equals -0.0. Ids follow the sort order of the integer keys, not the order of the rows.
+Rows share an id only if all their values are equal, where NULL equals NULL, NaN equals NaN and 0.0 equals
+-0.0. Ids follow the sort order of the integer keys, not the order of the rows.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 import numpy as np
 
+from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN, order_keys
+from crescando.engine.expressions.unpacked import Unpacked
 from crescando.engine.expressions.values import Value
+from crescando.engine.kernels import ranking
+from crescando.engine.kernels.grouping import group_order
 
-_SPAN_MAX = 1 << 62
+_SORTED_ROWS = 256
+"""So few rows are sorted without selecting the first ones."""
+
+_SPAN_PER_ROW = 128
+"""Numbers that lie further apart are ranked by sorting, instead of in a bitmap."""
 
 
 def equality_keys(value: Value) -> list[I64]:
     """Return integer columns that are equal exactly where the values are; NULLs add a second column."""
-    data = value.data.astype(np.int64) if value.dictionary is not None else order_keys(value.data)
+    data = order_keys(value.data)
     if value.valid is None:
         return [data]
     return [value.valid.astype(np.int64), np.where(value.valid, data, np.int64(0))]
@@ -29,42 +37,76 @@ def factorise(columns: Sequence[I64]) -> tuple[I64, I64]:
     if len(columns[0]) == 0:
         none = np.zeros(0, np.int64)
         return none, none
-    ids, span = _rebase(columns[0])
-    for column in columns[1:]:
-        codes, width = _rebase(column)
-        if span * width > _SPAN_MAX:
-            first, ids = _densify(ids, span)
-            span = len(first)
-        if span * width > _SPAN_MAX:
-            first, codes = _densify(codes, width)
-            width = len(first)
-        ids = ids * width + codes
-        span *= width
-    return _densify(ids, span)
+    ids, span = packed_keys(columns)
+    return _rank(ids, span), ids
 
 
-def _rebase(column: I64) -> tuple[I64, int]:
-    """Shift a column to start at 0, or replace it by ranks if its range is too wide; also return the span."""
-    low, high = int(column.min()), int(column.max())
-    if high - low >= _SPAN_MAX:
-        distinct, codes = np.unique(column, return_inverse=True)
-        return codes, len(distinct)
-    return column - low, high - low + 1
+def packed_keys(columns: Sequence[I64]) -> tuple[I64, int]:
+    """Return numbers that sort as one or more rows do, and a bound on them."""
+    ids, span, append = np.zeros(len(columns[0]), np.int64), 1, kernels.selected(ranking.append_digit)
+    for each in columns:
+        column = np.ascontiguousarray(each, np.int64)
+        wider = append(ids, span, column)
+        if not wider:
+            span = len(_rank(ids, span))
+            if span == len(ids):
+                break
+            wider = append(ids, span, column)
+        if not wider:
+            _rank(ranks := column.copy(), 1 << 64)
+            wider = append(ids, span, ranks)
+        span = wider
+    return ids, span
 
 
-def _densify(ids: I64, span: int) -> tuple[I64, I64]:
-    """Factorise one column of values below `span`, by a lookup table or, if it is sparse, by sorting."""
-    n = len(ids)
-    if span > 16 * n + 1024:
-        _, first, dense = np.unique(ids, return_index=True, return_inverse=True)
-        return first, dense
-    seen = np.zeros(span, np.bool_)
-    seen[ids] = True
-    dense = (np.cumsum(seen) - 1)[ids]
-    first = np.empty(int(np.count_nonzero(seen)), np.int64)
-    # Assign in reverse: the last assignment wins, so each group gets its first row.
-    first[dense[::-1]] = np.arange(n - 1, -1, -1)
-    return first, dense
+def _rank(numbers: I64, span: int) -> I64:
+    """See `ranking.rank_small`."""
+    if span <= _SPAN_PER_ROW * len(numbers):
+        return kernels.selected(ranking.rank_small)(numbers, span)
+    order = stable_order(numbers, span) if span * len(numbers) <= ranking.SPAN_MAX else numbers.argsort()
+    return kernels.selected(ranking.rank_ordered)(numbers, order)
+
+
+def stable_order(numbers: I64, span: int) -> I64:
+    """Return the permutation that sorts numbers in ``range(span)``, and keeps the order of equal ones."""
+    if span <= 2 * len(numbers):
+        return kernels.selected(group_order)(np.require(numbers, np.int64, ("C", "W")), span)[0]
+    if span * len(numbers) > ranking.SPAN_MAX:
+        return numbers.argsort(kind="stable")
+    # Sorting numbers is several times faster than sorting their indices.
+    n_bits = len(numbers).bit_length()
+    order = numbers << n_bits
+    order |= np.arange(len(numbers))
+    order.sort()
+    order &= (1 << n_bits) - 1
+    return order
+
+
+def leading_rows(keys: Iterable[I64], n_rows: int, count: int) -> I64:
+    """Return ascending rows that include the first `count` by some keys, with all their ties.
+
+    It reads only as many keys as it takes to leave few rows.
+    """
+    chosen, tied, pending = [], np.arange(n_rows), iter(keys)
+    while 0 < 4 * count < len(tied) > _SORTED_ROWS and (key := next(pending, None)) is not None:
+        key = key[tied] if len(tied) < n_rows else key
+        if key.min() < key.max():
+            bound = np.partition(key, count - 1)[count - 1]
+            chosen.append(tied[key < bound])
+            tied, count = tied[key == bound], count - len(chosen[-1])
+    return np.sort(np.concatenate([*chosen, tied])) if chosen else tied
+
+
+def repeated_numbers(groups: I64, numbers: Unpacked) -> I64:
+    """Return all but one row of each number in each group. The one with the smallest scale is left."""
+    hashes = np.zeros(len(groups), np.int64)
+    for each in (groups, *numbers.units):
+        kernels.selected(ranking.mix_column)(hashes, np.ascontiguousarray(each, np.int64))
+    rows = kernels.selected(ranking.colliding_rows)(hashes, len(groups).bit_length() + 4)
+    firsts, ids = factorise([each[rows] for each in (*numbers.units, groups)])
+    if numbers.scales is not None:
+        firsts = extreme_rows(ids, len(firsts), numbers.scales[rows], greatest=False)
+    return np.delete(rows, firsts)
 
 
 def extreme_rows(groups: I64, n_groups: int, keys: I64, *, greatest: bool) -> I64:

@@ -26,7 +26,7 @@ from crescando.engine.columns.dictionary import Dictionary, unify_equality, unif
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, Mask, equal_to, less_than
 from crescando.engine.expressions import datetimes as dates
-from crescando.engine.expressions import decimals, predicates, string_cost, wide, wide_scalars
+from crescando.engine.expressions import decimals, predicates, printed, string_cost, wide, wide_scalars
 from crescando.engine.expressions.arithmetic import BINARY, UNARY
 from crescando.engine.expressions.casts import convert
 from crescando.engine.expressions.distinct import factorise
@@ -309,6 +309,9 @@ def _function(term: Apply, values: list[Value]) -> Value:
     is_wide = term.op in wide.OPERATORS and (term.op != "canonical" or isinstance(values[0], Unpacked))
     if is_wide and (computed := _wide(term, values)):
         return computed
+    if term.op in printed.OPERATORS and (computed := printed.applied(term.op, values)):
+        computed.valid, computed.error = _merge_masks(values)
+        return computed
     function = FUNCTIONS[term.op]
     found = on_columns(function, values, term.type)
     if function.accepts_null:
@@ -342,6 +345,8 @@ def _cast(term: Apply, values: list[Value]) -> Value:
     if target is DataType.STRING and value.type.is_wide_decimal:
         return _mapped(values, cached(term.op, _wide_strings, values, target))
     if target is DataType.STRING and value.type.is_exact and len(value.data) >= _PRINTED_ROWS_MIN:
+        if value.type.is_integer:
+            return printed.of_integers(value)
         rows, index = factorise([value.data.astype(np.int64)])
         return _mapped(values, _wide_strings([Value(value.type, value.data[rows])]).take(index))
     if target is DataType.STRING:

@@ -101,6 +101,12 @@ class Grouping:
             self._n_groups += len(owners)
             self._maybe_compact()
 
+    def adopt(self, owners: I64, keys: list[Value], accumulators: Sequence[Accumulator]) -> None:
+        """Take over all groups of the reads, which have had none. Without keys, each read has one."""
+        self.counts, self._accumulators = None, list(accumulators)
+        if keys:
+            self._operations, self._keys, self._n_groups = [owners], [keys], len(owners)
+
     def join(self, others: Grouping) -> None:
         """Merge in the groups that another part of the scan accumulated for the same reads."""
         if self.counts is not None and others.counts is not None:
@@ -185,6 +191,8 @@ class Grouping:
         """Sort the groups by their read's slot, drop those with a negative one, and return the offsets."""
         self._compact()
         group_slots = slots[self._owners()]
+        if len(group_slots) and group_slots[0] >= 0 and (group_slots[1:] >= group_slots[:-1]).all():
+            return group_slots.searchsorted(np.arange(n_slots + 1))
         order = np.argsort(group_slots, kind="stable")
         order = order[int(np.count_nonzero(group_slots < 0)) :]
         offsets = np.zeros(n_slots + 1, np.int64)

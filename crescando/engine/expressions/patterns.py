@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 from crescando.engine import kernels
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.expressions import case
-from crescando.engine.kernels.base import U32
+from crescando.engine.kernels.base import I64, U8, U32
 from crescando.engine.kernels.query_sets import run_automata
 
 STRING_BYTES_MAX = 1_024
@@ -112,9 +112,13 @@ class Automata:
         """Return the final state words for the given strings; shape (n_words, len(codes))."""
         if len(dictionary) < len(codes) // 2:
             return self.run(dictionary, np.arange(len(dictionary))).take(codes, axis=1)
-        finals = kernels.selected(run_automata)(*dictionary.slices(codes), self._moves, self._initial)
+        finals = self.on_slices(*dictionary.slices(codes))
         self._correct(finals, dictionary, codes)
         return finals
+
+    def on_slices(self, heap: U8, starts: I64, lengths: I64) -> U32:
+        """Like `run`, if the chains alone decide every string."""
+        return kernels.selected(run_automata)(heap, starts, lengths, self._moves, self._initial)
 
     def _correct(self, finals: U32, dictionary: Dictionary, codes: NDArray[Any]) -> None:
         """Decide, in place, the strings that the chains cannot."""

@@ -5,7 +5,7 @@ Operators and sums pass such vectors on, so an intermediate result is never pack
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from decimal import Decimal
 from math import gcd
 from typing import Any
@@ -21,7 +21,16 @@ from crescando.engine.columns.dictionary import Dictionary, Lineage
 from crescando.engine.columns.limbs import BASE, Limbs
 from crescando.engine.columns.scaled import I64, POWERS, UNITS_MAX, Mask
 from crescando.engine.columns.string_heap import StringArray, offsets_of, shrink_offsets
-from crescando.engine.expressions.values import Errors, Value, broadcast_array, distinct_codes, interned
+from crescando.engine.expressions.values import (
+    Errors,
+    Value,
+    broadcast_array,
+    concatenate,
+    distinct_codes,
+    from_column,
+    interned,
+    to_column,
+)
 from crescando.engine.statement.shape import Column
 from crescando.schema import DIGITS_MAX, DataType
 
@@ -144,21 +153,47 @@ def _entries(dictionary: Dictionary) -> Unpacked:
     if old is not None and old.n_rows >= len(dictionary):
         return old
     new = decoded(*dictionary.slices(np.arange(old.n_rows if old else 0, len(dictionary))))
-    found = _DECODED[dictionary.lineage] = _joined(old, new) if old else new
+    found = _DECODED[dictionary.lineage] = _joined([old, new]) if old else new
     return found
 
 
-def _joined(a: Unpacked, b: Unpacked) -> Unpacked:
-    def both(x: Any, y: Any) -> NDArray[Any]:
-        return np.concatenate([np.broadcast_to(x, a.n_rows), np.broadcast_to(y, b.n_rows)])
+def _joined(parts: Sequence[Unpacked]) -> Unpacked:
+    def whole(arrays: Sequence[Any]) -> NDArray[Any]:
+        return np.concatenate(
+            [np.broadcast_to(x, each.n_rows) for x, each in zip(arrays, parts, strict=True)]
+        )
 
-    scale = max(a.scale, b.scale)
-    x, y = a.at_scale(scale), b.at_scale(scale)
-    units = [both(x[n] if n < len(x) else 0, y[n] if n < len(y) else 0) for n in range(max(len(x), len(y)))]
-    is_uniform = a.scale == b.scale and a.scales is b.scales
-    scales = None if is_uniform else both(a.row_scales, b.row_scales)
-    valid = None if a.valid is b.valid else both(a.known(), b.known())
-    return Unpacked(a.type, limbs.carried(units), scale, scales, valid)
+    scale = max(each.scale for each in parts)
+    numbers = [each.at_scale(scale) for each in parts]
+    sizes = set(map(len, numbers))
+    units = [whole([x[n] if n < len(x) else 0 for x in numbers]) for n in range(max(sizes))]
+    is_uniform = all(each.scale == scale and each.scales is None for each in parts)
+    scales = None if is_uniform else whole([each.row_scales for each in parts])
+    valid = None if all(each.valid is None for each in parts) else whole([each.known() for each in parts])
+    return Unpacked(parts[0].type, units if len(sizes) == 1 else limbs.carried(units), scale, scales, valid)
+
+
+def concatenated(values: Sequence[Value], lengths: Sequence[int]) -> Value:
+    """Like `concatenate` for values without errors, but leave wide decimals unpacked if all are."""
+    parts = [x.broadcast(n) for x, n in zip(values, lengths, strict=True) if isinstance(x, Unpacked)]
+    return _joined(parts) if len(parts) == len(values) > 1 else concatenate(values, lengths)
+
+
+def value_of(column: Column) -> Value:
+    """Like `from_column`, without a dictionary for wide decimals."""
+    if not (column.type.is_wide_decimal and len(strings := column.strings)):
+        return from_column(column)
+    entries = decoded(strings.heap, strings.starts, strings.lengths)
+    if entries.valid is not None:
+        return from_column(column)
+    found = entries.take(column.values if column.valid is None else column.values * column.valid)
+    found.type, found.valid = column.type, column.valid
+    return found
+
+
+def column_of(value: Value) -> Column:
+    """Like `to_column`, but equal wide decimals may have different codes."""
+    return value.column() if isinstance(value, Unpacked) else to_column(value)
 
 
 def _words(heap: NDArray[np.uint8], starts: I64, dtype: str) -> I64:

@@ -9,10 +9,10 @@ from __future__ import annotations
 from typing import Any
 
 import numpy as np
-from numba import types
+from numba import njit, types
 
 from crescando.engine.kernels.base import I64, U8, Mask
-from crescando.engine.kernels.jit import compiled, inlined, readable
+from crescando.engine.kernels.jit import OPTIONS, compiled, inlined, readable
 
 _DIGITS, _BASE = 9, 10**9
 _POWERS = np.array([10**n for n in range(19)])
@@ -26,14 +26,20 @@ _INT, _INTS, _MASK = types.int64, readable(types.int64), readable(types.boolean)
 _MATRIX = types.Array(types.int64, 2, "C", readonly=True)
 
 
-@inlined
+def _helper(function: Any) -> Any:
+    """Like `inlined`, without reference counts, which would cost an atomic operation per array and call."""
+    options: dict[str, Any] = {**OPTIONS, "forceinline": True, "no_cpython_wrapper": True, "_nrt": False}
+    return njit(**options)(function)
+
+
+@_helper
 def _significant(x: I64, n: int) -> int:
     while n > 0 and x[n - 1] == 0:
         n -= 1
     return n
 
 
-@inlined
+@_helper
 def _load(matrix: I64, column: int, x: I64) -> Any:
     last = len(matrix) - 1
     for i in range(last):
@@ -48,7 +54,7 @@ def _new_matrix(n_digits: int, n_numbers: int) -> I64:
     return np.zeros((1 if n_digits <= 2 * _DIGITS else (n_digits - 1) // _DIGITS + 1, n_numbers), np.int64)
 
 
-@inlined
+@_helper
 def _store(x: I64, n: int, matrix: I64, column: int) -> None:
     for i in range(min(n, len(matrix))):
         matrix[i, column] = x[i]
@@ -56,7 +62,7 @@ def _store(x: I64, n: int, matrix: I64, column: int) -> None:
         matrix[0, column] += x[1] * _BASE
 
 
-@inlined
+@_helper
 def _count_digits(x: I64, n: int) -> int:
     count = 0
     if n:
@@ -66,15 +72,17 @@ def _count_digits(x: I64, n: int) -> int:
     return count
 
 
-@inlined
-def _multiply_add(x: I64, n: int, factor: int, carry: int) -> Any:
+@_helper
+def _multiply_add(x: I64, n: int, factor: int, carry: Any) -> Any:
     for i in range(n):
-        carry, x[i] = divmod(x[i] * factor + carry, _BASE)
+        total = x[i] * factor + carry
+        carry = np.int64(np.uint64(total) // np.uint64(_BASE))  # Unsigned division needs no correction.
+        x[i] = total - carry * _BASE
     x[n] = carry
     return _significant(x, n + 1)
 
 
-@inlined
+@_helper
 def _shift(x: I64, n: int, places: int) -> Any:
     """Multiply by ``10**places``, and round down."""
     moves, rest = divmod(places, _DIGITS)
@@ -88,12 +96,12 @@ def _shift(x: I64, n: int, places: int) -> Any:
     return max(n + moves, 0) if n else 0
 
 
-@inlined
+@_helper
 def _round_last_digit(x: I64, n: int) -> Any:
     return _shift(x, _multiply_add(x, n, 1, 5), -1)
 
 
-@inlined
+@_helper
 def _estimate(x: I64, top: int) -> float:
     """Return the number in units of its limb `top`."""
     total = 0.0
@@ -102,7 +110,7 @@ def _estimate(x: I64, top: int) -> float:
     return total
 
 
-@inlined
+@_helper
 def _add_multiple(x: I64, offset: int, y: I64, m: int, factor: int) -> None:
     carry = 0
     for i in range(m):
@@ -110,7 +118,7 @@ def _add_multiple(x: I64, offset: int, y: I64, m: int, factor: int) -> None:
     x[offset + m] += carry
 
 
-@inlined
+@_helper
 def _divide(x: I64, n: int, y: I64, m: int, quotient: I64) -> Any:
     """Divide by a positive number, and leave the remainder in `x`."""
     x[n] = 0
@@ -126,18 +134,18 @@ def _divide(x: I64, n: int, y: I64, m: int, quotient: I64) -> Any:
     return _significant(quotient, max(n - m + 1, 0))
 
 
-@inlined
+@_helper
 def _read(heap: U8, at: int, size: int) -> int:
     word = 0
     for i in range(size):
-        word = (word << 8) | heap[at + i]
+        word = (word << 8) | heap[np.uint64(at + i)]
     return word
 
 
-@inlined
+@_helper
 def _write(heap: U8, at: int, size: int, word: int) -> int:
     for i in range(size):
-        heap[at + i] = (word >> (8 * (size - 1 - i))) & 0xFF
+        heap[np.uint64(at + i)] = (word >> (8 * (size - 1 - i))) & 0xFF
     return at + size
 
 
@@ -163,11 +171,27 @@ def unpack(heap: U8, starts: I64, lengths: I64, places_max: int) -> tuple[I64, M
             scales[row] = scale
             continue
         n_groups, flip = (lengths[row] - 4) // 8, -1 if is_negative[row] else 0
+        n_dropped = _GROUP_DIGITS - positions[row] - scale
+        if len(matrix) == n_groups == 1 and n_dropped <= _GROUP_DIGITS:
+            group = (_read(heap, starts[row] + 2, 8) ^ flip) >> 1
+            matrix[0, row] = np.uint64(group) // np.uint64(_POWERS[n_dropped])
+            continue
         for i in range(n_groups):
             group = (_read(heap, starts[row] + 2 + 8 * (n_groups - 1 - i), 8) ^ flip) >> 1
             x[2 * i + 1], x[2 * i] = divmod(group, _BASE)
         _store(x, _shift(x, 2 * n_groups, positions[row] + scale - _GROUP_DIGITS * n_groups), matrix, row)
     return matrix, is_negative, scale, scales, is_regular
+
+
+@_helper
+def _pack_short(heap: U8, at: int, size: int, flip: int, scale: int, own_scale: int) -> None:
+    """Store a positive number that has one group of digits."""
+    n_digits = 0
+    for power in range(_GROUP_DIGITS):
+        n_digits += size >= _POWERS[power]
+    _write(heap, at, 2, (_POSITIVE + n_digits - scale) ^ flip)
+    _write(heap, at + 2, 8, (2 * size * _POWERS[_GROUP_DIGITS - n_digits]) ^ flip)
+    _write(heap, at + 10, 2, own_scale)
 
 
 @compiled((_MATRIX, _MASK, _INT, _INTS))
@@ -177,11 +201,16 @@ def pack(matrix: I64, is_negative: Mask, scale: int, scales: I64) -> tuple[U8, I
     heap, offsets = np.zeros(count * (16 + 4 * len(matrix)), np.uint8), np.zeros(count + 1, np.int64)
     x, at = np.zeros(len(matrix) + 6, np.int64), 0
     for row in range(count):
+        flip = -np.int64(is_negative[row])
+        if len(matrix) == 1 and 0 < matrix[0, row] < _POWERS[_GROUP_DIGITS]:
+            _pack_short(heap, at, matrix[0, row], flip, scale, scales[row])
+            offsets[row + 1] = at = at + _SHORT_BYTES
+            continue
         n = _load(matrix, row, x)
         if n == 0:
             at = _write(heap, at, 2, _ZERO) + 8
         else:
-            n_digits, flip = _count_digits(x, n), -1 if is_negative[row] else 0
+            n_digits = _count_digits(x, n)
             at = _write(heap, at, 2, (_POSITIVE + n_digits - scale) ^ flip)
             n, last = _shift(x, n, -n_digits % _GROUP_DIGITS), 0
             while last < n - 2 and x[last] == 0 and x[last + 1] == 0:
@@ -215,7 +244,7 @@ def print_decimals(matrix: I64, is_negative: Mask, scale: int, scales: I64) -> t
     return heap[: offsets[count]], offsets
 
 
-@inlined
+@_helper
 def _leading(x: I64, n: int, scale: int) -> tuple[int, int]:
     """Return the position and value of the first digit in base 10,000. It destroys `x`."""
     weight = (_count_digits(x, n) - 1 - scale) >> 2 if n else 0
@@ -250,7 +279,7 @@ def quotients(
     return matrix, scale, scales
 
 
-@inlined
+@_helper
 def _is_less(x: I64, n: int, y: I64, m: int) -> Any:
     i = min(n, m) - 1
     while i >= 0 and x[i] == y[i]:
@@ -258,7 +287,7 @@ def _is_less(x: I64, n: int, y: I64, m: int) -> Any:
     return n < m or (n == m and i >= 0 and x[i] < y[i])
 
 
-@inlined
+@_helper
 def _square_root(x: I64, n: int, root: I64, rest: I64, quotient: I64) -> Any:
     """Apply Newton's method to a positive number. It descends from above to the root, rounded down."""
     half = (n - 1) // 2

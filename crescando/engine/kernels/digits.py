@@ -1,4 +1,4 @@
-"""The NumPy versions of the kernels that hash strings or read digits from them, given as slices of a heap."""
+"""The NumPy versions of the kernels that hash, print or parse strings, which are slices of a heap."""
 
 from __future__ import annotations
 
@@ -58,3 +58,28 @@ def read_decimals(heap: U8, starts: I64, lengths: I64) -> tuple[I64, I64]:
     # A float would keep the sign of a zero.
     is_read &= (n_digits > 0) & (n_digits <= NUMBER_DIGITS_MAX) & ~(is_negative & (units == 0))
     return np.where(is_negative, -units, units) * is_read, np.where(is_read, scales, -1)
+
+
+@kernel
+def print_integers(numbers: I64) -> tuple[U8, I64, I64]:
+    """Return integers in decimal, each at the end of an equally long field that is padded with zero bytes."""
+    strings = numbers.astype("S20")
+    lengths = np.strings.str_len(strings).astype(np.int64)
+    width = int(lengths.max())
+    heap = np.strings.rjust(strings, width).astype(f"S{width}").view(np.uint8)
+    heap[heap == ord(" ")] = 0
+    return heap, np.arange(width, len(heap) + 1, width) - lengths, lengths
+
+
+@kernel
+def add_affixes(heap: U8, starts: I64, lengths: I64, prefix: U8, suffix: U8) -> tuple[U8, I64, I64]:
+    """Return the strings between a prefix and a suffix, without gaps."""
+    sources = np.stack(np.broadcast_arrays(len(heap), starts, len(heap) + len(prefix)), axis=1).ravel()
+    sizes = np.stack(np.broadcast_arrays(len(prefix), lengths, len(suffix)), axis=1).ravel()
+    targets = sizes.cumsum() - sizes
+    index = (sources - targets).repeat(sizes) + np.arange(sizes.sum())
+    return (
+        np.concatenate((heap, prefix, suffix))[index],
+        targets[::3].copy(),
+        lengths + len(prefix) + len(suffix),
+    )

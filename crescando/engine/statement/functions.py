@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
+from typing import NamedTuple
 
 from crescando.datatypes.datetimes import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN  # noqa: F401
 from crescando.datatypes.registry import PRECISION_MAX
@@ -386,6 +387,9 @@ SUMS = frozenset({"sum", "avg", "wide_sum", "wide_avg", "checked_sum", "checked_
 ``checked_sum(x)``, written ``sum(float8up(x))``, fails if finite floats have an infinite sum.
 """
 
+DISTINCT_SUMS = {f"{each}_distinct": each for each in SUMS}
+"""By name, the aggregate that each applies to the distinct values. Only joins use these and `Percentile`."""
+
 AGGREGATES = SUMS | {"count", "min", "max", "count_distinct"}
 
 CAST = "cast"
@@ -424,13 +428,42 @@ def result_type(op: str, arg_types: Types, target: DataType | None = None) -> Da
     return operator.typing(op, arg_types)
 
 
+class Percentile(NamedTuple):
+    """An aggregate whose name includes its constants, as in ``percentile_cont 0.5 asc``."""
+
+    is_continuous: bool
+    fraction: float
+    is_descending: bool
+
+    @property
+    def name(self) -> str:
+        """The value of `Aggregate.function`."""
+        function = "percentile_cont" if self.is_continuous else "percentile_disc"
+        return f"{function} {self.fraction} {'desc' if self.is_descending else 'asc'}"
+
+    @staticmethod
+    def named(name: str) -> Percentile | None:
+        """Return the percentile that has a name, if there is one."""
+        try:
+            function, fraction, direction = name.split(" ")
+            found = Percentile(function == "percentile_cont", float(fraction), direction == "desc")
+        except ValueError:
+            return None
+        return found if 0 <= found.fraction <= 1 and found.name == name else None
+
+
 def aggregate_type(function: str, term: DataType | None) -> DataType:
     """Return an aggregate's result type; raise `TypeMismatchError` if it is unknown or misapplied.
 
     `term` is the argument type, or None for count(*).
     """
+    function = DISTINCT_SUMS.get(function, function)
     if function not in AGGREGATES:
-        raise TypeMismatchError(f"unknown aggregate {function!r}")
+        if (percentile := Percentile.named(function)) is None:
+            raise TypeMismatchError(f"unknown aggregate {function!r}")
+        if term is None or term.is_textual or (percentile.is_continuous and term is not DataType.FLOAT64):
+            raise TypeMismatchError(f"{function!r} does not take this type; cast its argument to float64")
+        return term
     if function == "count":
         return DataType.INT64
     if term is None:

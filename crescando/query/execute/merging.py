@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
+from decimal import Decimal
 from typing import Self
 
 from crescando.client.expressions.draws import DRAWS
@@ -24,6 +25,8 @@ from crescando.client.expressions.expression import (
     connect,
     references,
 )
+from crescando.engine.expressions.aggregate import is_holistic
+from crescando.engine.statement.functions import Percentile
 from crescando.errors import StatementError
 from crescando.query.logical import plan, walk
 from crescando.query.logical.errors import NESTING_MAX, naming_errors
@@ -40,6 +43,8 @@ _MERGED_NODES_MAX, _MERGED_DEPTH_MAX = 512, 16
 """Bounds on a merged expression, which can double with each level of views."""
 
 _SUM_FORMS = {"widen": "wide", "float8up": "checked"}
+
+_AGGREGATES = {*AGGREGATES, "percentile_cont", "percentile_disc"}
 
 _NULL = Literal(None)
 
@@ -117,7 +122,7 @@ class Select:
         return self._typing
 
     def _sources(self, source: plan.Operator) -> None:
-        """Give each field of the source its expression."""
+        """Find the table to read, and map the columns of a merged subquery to expressions on it."""
         item = self._relation(source)
         if self.query.subqueries:
             raise UnmergeableError
@@ -230,7 +235,7 @@ class Select:
         match target := reference.target:
             case plan.Field():
                 return ColumnName(target.name)
-            case plan.Aggregation(window=None, order=[], ignores_nulls=False) if target.name in AGGREGATES:
+            case plan.Aggregation(window=None, order=[], ignores_nulls=False) if target.name in _AGGREGATES:
                 return self._aggregate(target, reference.location)
             case plan.Invocation(name) if name in CLOCKS:
                 return call(name)
@@ -243,17 +248,23 @@ class Select:
     def _aggregate(self, target: plan.Aggregation, location: plan.Location) -> Expr:
         name, term = target.name, self.term(target.arguments[0]) if target.arguments else Literal(1)
         if name in ("sum", "avg"):
-            if target.is_distinct:
-                raise UnmergeableError
             if isinstance(term, Call) and term.op in _SUM_FORMS and len(term.args) == 1:
                 name, term = f"{_SUM_FORMS[term.op]}_{name}", term.args[0]
-        elif name == "count" and target.is_distinct:
-            name = "count_distinct"
+        elif target.within:
+            name = _percentile(target).name
+        if target.is_distinct and name not in ("min", "max"):
+            name += "_distinct"
+        if is_holistic(name):
+            self._admit_holistic()
         if target.filter is not None:
             term = call("case", self.term(target.filter), term, None)
         if has_aggregate(term):
             raise location.error("aggregates cannot be nested", "42803")
         return aggregate(name, term)
+
+    def _admit_holistic(self) -> None:
+        """Accept a percentile or distinct sum. A plain read cannot, since a plug-in engine may lack them."""
+        raise UnmergeableError
 
     def _group_by(self, groups: plan.Aggregate) -> list[Expr]:
         if not groups.has_keys:
@@ -292,6 +303,16 @@ class Select:
             return self._known(reference)
 
         return _NULL if term is None else plan.substituted(term, operand)
+
+
+def _percentile(target: plan.Aggregation) -> Percentile:
+    match target.arguments[1]:
+        case Literal(value=int() | float() | Decimal() as value) if not target.is_distinct:
+            if type(value) is not bool and 0 <= float(value) <= 1:
+                return Percentile(
+                    target.name == "percentile_cont", float(value), target.within[0].is_descending
+                )
+    raise UnmergeableError
 
 
 def _can_inline(clause: plan.With | None) -> bool:

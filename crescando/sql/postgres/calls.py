@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from crescando.errors import PostgresError
 from crescando.sql.aggregates import SIGNATURES
 from crescando.sql.postgres import arrays, functions, overloads, rules, sequences, values, variadic
+from crescando.sql.postgres.bound_values import resolved
 from crescando.sql.postgres.expressions import Expressions, without_text_cast
 from crescando.sql.postgres.families.datetimes import statement_time
 from crescando.sql.postgres.families.intervals import interpolated
@@ -211,7 +212,7 @@ class Calls(Expressions, ABC):
             if is_duration:
                 node = interpolated(value.node, given, clauses, is_descending=key.args["desc"])
                 return Value(node, INTERVAL, name)
-            call = function(name, given, within=within, **clauses)
+            call = function(name, resolved(given), within=within, **clauses)  # It is part of the shape.
             if enum := value.type.enum:
                 call = function("enum_label", call, literal(enum.argument))
             return Value(call, value.type.base, name)

@@ -11,12 +11,14 @@ import pytest
 
 from crescando.engine import kernels
 from crescando.engine.kernels import (
+    digits,
     grouping,
     joining,
     packing,
     posting,
     probing,
     query_sets,
+    ranking,
     reducing,
     string_offsets,
 )
@@ -441,3 +443,24 @@ def test_sets_are_listed_and_merged_alike(n):
     for numbers in (keys, -np.abs(parents), np.array([-(1 << 63), 0]), np.array([-8, 7])):
         _same(reducing.magnitude, numbers)
         assert max(map(abs, numbers.tolist())) <= reducing.magnitude(numbers)
+
+
+@pytest.mark.parametrize("n", [1, 2, 70, 3_000])
+def test_keys_are_ranked_alike(n):
+    rng = np.random.default_rng(n)
+    keys, groups = _keys(rng, np.dtype(np.int64), n), rng.integers(0, 9, n)
+    for column in (keys, keys >> 5, keys >> 6):
+        _same(ranking.append_digit, groups, 9, column)
+    _same(ranking.rank_small, keys & 255, 256)
+    _same(ranking.rank_ordered, keys, keys.argsort())
+    _same(ranking.mix_column, keys, groups)
+    _same(ranking.colliding_rows, keys, 12)
+    _same(ranking.list_bits, keys)
+    _same(ranking.list_cells, rng.integers(0, 2, (n, 5)), rng.permutation(n)[::2].copy(), 4)
+    limbs = rng.integers(0, 5, n, np.uint8)
+    _same(ranking.merge_entries, groups, limbs, rng.integers(-2, 3, n) + 3 * (limbs == 4), 4)
+    _same(ranking.keep_least, np.full((9, 3), 50), groups, keys)
+    offsets, weights = np.unique([0, n, *rng.integers(0, n, n // 5)]), groups % 2 + 1
+    _same(ranking.select_ranks, keys, weights, offsets, rng.integers(np.add.reduceat(weights, offsets[:-1])))
+    _same(digits.print_integers, keys)
+    _same(digits.add_affixes, *digits.print_integers(keys), limbs[:2], limbs[5:6])

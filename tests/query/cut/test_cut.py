@@ -84,7 +84,7 @@ REDUCED = {
     ),
     "a merged subquery": (f"SELECT sum(p) FROM (SELECT price p FROM sales JOIN {TOP} ON shop = best) q", 4),
     "joined rows": (
-        "SELECT percentile_cont(0.5) WITHIN GROUP (ORDER BY price) FROM sales JOIN shops s ON s.id = shop "
+        "SELECT mode() WITHIN GROUP (ORDER BY price) FROM sales JOIN shops s ON s.id = shop "
         "WHERE region = 'south'",
         40,
     ),

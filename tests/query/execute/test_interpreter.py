@@ -160,7 +160,7 @@ def test_the_order_of_rows(store, query):
 
 def test_duckdb_takes_over_only_the_executions_with_many_rows(store):
     query = "WITH f AS (SELECT id FROM sales ORDER BY id LIMIT $1) SELECT count(*) FROM f a, f b, f c"
-    for count, executor in ((3, "the interpreter"), (41, "DuckDB"), (4, "the interpreter")):
+    for count, executor in ((3, "the interpreter"), (81, "DuckDB"), (4, "the interpreter")):
         assert with_cut(store, query, [count]).rows() == [(count**3,)]
         assert store.sql(f"EXPLAIN ANALYZE {query}", [count]).rows()[-2][0].endswith(f"by {executor}")
 

@@ -26,6 +26,8 @@ from crescando.schema import DataType
 _UNITS = {f"trunc_{each}": MICROS.get(each, DAY) for each in TRUNC_UNITS}
 _UNITS |= {f"extract_{each}": MICROS.get(each, DAY) for each in EXTRACT_FIELDS if each != "epoch"}
 
+_CYCLES = {"extract_hour": 24, "extract_minute": 60, "extract_second": 60}
+
 _ZONED_DAYS_MAX = 40_000
 """The changes of a time zone are not listed for a longer period."""
 
@@ -59,7 +61,7 @@ class Grains:
         if not (args and args[0].type.is_timestamp):
             return None
         if op in _UNITS:
-            return args[0], _UNITS[op]
+            return args[0], _UNITS[op] * gcd(grain, _CYCLES.get(op, 1))
         if op == "cast" and term.type is DataType.DATE:
             return args[0], DAY
         if op == "add_micros":
@@ -111,6 +113,8 @@ class Grains:
     def _bounds(self, term: Term) -> tuple[int, int]:
         while isinstance(term, Apply) and _keeps_units(term):
             term = term.args[0]
+        if isinstance(term, Apply) and term.op in _CYCLES:
+            return 0, _CYCLES[term.op] - 1
         if not isinstance(term, ColumnRef) or term.type.is_textual:
             raise _UnknownError
         operand = self._pipeline.column(term.column)

@@ -16,17 +16,20 @@ from crescando.engine.kernels.query_sets import factorize_direct, factorize_hash
 CELLS_MAX = 1 << 23
 """The most cells, in all and (`CELLS_PER_ROW`) per row; a wider range uses the hash table instead."""
 
-CELLS_PER_ROW = 128
+CELLS_PER_ROW = 32
 
 _NULL = 1 << 30
 """Marks the parent of a NULL in the hash table."""
 
 
 class Numbering:
-    """Numbers the distinct (parent, value) pairs, by a direct-address array of *cells* or a hash table."""
+    """Numbers the distinct (parent, value) pairs, by a direct-address array of *cells* or a hash table.
 
-    def __init__(self) -> None:
-        self.size = self._n_rows = 0
+    The expected number of rows, and a `span` that the values are known to lie below, save rebuilding either.
+    """
+
+    def __init__(self, n_rows: int = 0, span: int = 0) -> None:
+        self.size, self._n_rows, self._span = 0, n_rows, span if span <= CELLS_MAX else 0
         self._known: list[tuple[I64, I64]] = []
         """The parents and keys by number, from which either table is rebuilt."""
         self._cells: I32 = np.zeros(0, np.int32)
@@ -39,7 +42,9 @@ class Numbering:
         parents, self._n_rows = np.require(parents, np.int64, ("C", "W")), self._n_rows + len(data)
         nulls = None if value.valid is None or value.valid.all() else (~value.valid).nonzero()[0]
         keys = np.require(data, np.int64, ("C", "W")) if nulls is None else data.astype(np.int64)
-        if len(keys):
+        if self._span:
+            self._cover(n_parents, 0, self._span - 1)
+        elif len(keys):
             self._cover(n_parents, int(data.min()), int(data.max()))
         if self._table is None:
             if nulls is not None:

@@ -7,8 +7,9 @@ leaves the expression to the evaluator.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import reduce
+from functools import partial, reduce
 from typing import NamedTuple
+from weakref import proxy
 
 import numpy as np
 
@@ -27,6 +28,8 @@ from crescando.schema import DIGITS_MAX, DataType
 
 NODES_MAX = 100
 """Larger expressions are not translated, since the work can be quadratic."""
+
+_ARITHMETIC = "+", "-", "*", "%", "div", "floordiv", "neg", "cast", "widen"
 
 _FAR = 1 << 62
 
@@ -58,7 +61,8 @@ class Operands:
 
     def __init__(self, pipeline: Pipeline) -> None:
         self._pipeline, self._program = pipeline, pipeline.program
-        self.tables = Tables(pipeline, self._column_test)
+        # A reference cycle would keep the arrays of a query until the next collection.
+        self.tables = Tables(pipeline, partial(Operands._column_test, proxy(self)))
 
     def number(self, term: Term) -> Operand | None:
         """Return an expression that is stored as an integer, or a decimal that fits one."""
@@ -96,7 +100,9 @@ class Operands:
         op, program = term.op, self._program
         if op in ("case", "coalesce"):
             return self._choice(term)
-        if op not in ("+", "-", "*", "neg", "cast", "widen") or not all(x.type.is_numeric for x in term.args):
+        if op in ("date_diff", "micros_between"):
+            op = "-"
+        elif op not in _ARITHMETIC or not all(each.type.is_numeric for each in term.args):
             return None
         if (operands := self._numbers(term.args)) is None:
             return None
@@ -107,7 +113,19 @@ class Operands:
             ends = [x * y for x in (a.low, a.high) for y in (b.low, b.high)]
             product, valid = program.multiply(a.numbers, b.numbers), program.both(a.valid, b.valid)
             return Operand(product, valid, min(ends), max(ends), a.scale + b.scale)
-        return self._sum(a, b if op == "+" else _negated(b)) if op in ("+", "-") else None
+        if op in ("+", "-"):
+            return self._sum(a, b if op == "+" else _negated(b))
+        return self._division(a, b, is_remainder=op == "%") if term.type.is_integer else None
+
+    def _division(self, a: Operand, b: Operand, *, is_remainder: bool) -> Operand | None:
+        """Divide integers that are not negative by a positive constant."""
+        divisor, program = b.low, self._program
+        if a.low < 0 or a.scale or b.scale or not 0 < divisor == b.high:
+            return None
+        quotient, valid = program.divide(a.numbers, divisor), program.both(a.valid, b.valid)
+        if is_remainder:
+            return Operand(program.add(quotient.times(-divisor), a.numbers), valid, 0, divisor - 1)
+        return Operand(quotient, valid, a.low // divisor, a.high // divisor)
 
     def _sum(self, a: Operand, b: Operand) -> Operand | None:
         a, b = _rescaled(a, max(a.scale, b.scale)), _rescaled(b, max(a.scale, b.scale))
@@ -140,7 +158,7 @@ class Operands:
         if isinstance(term, Apply) and (found := self._column_truth(term) or self._junction(term)):
             return found
         if (table := self.tables.of(term)) is None:
-            return self._comparison(term) if isinstance(term, Apply) else None
+            return (self._comparison(term) or self._word_in_number(term)) if isinstance(term, Apply) else None
         data, known, outcomes = table.value.data, table.value.known(), []
         for each in (data & known, ~data & known):
             if len(table.sets) == 1:
@@ -188,6 +206,25 @@ class Operands:
         holds = program.within(difference.numbers, *_DIFFERENCES[term.op])
         holds = ~holds if term.op == "<>" else holds
         return Truth(program.both(holds, difference.valid), program.both(~holds, difference.valid))
+
+    def _word_in_number(self, term: Apply) -> Truth | None:
+        """Translate LIKE on a printed integer if the pattern has a letter, as in a search of all columns."""
+        if term.op not in ("like", "ilike"):
+            return None
+        string, constants = term.args[0], []
+        for value in map(self.tables.constant, term.args[1:]):
+            if value is None or not value.known()[0]:
+                return None
+            constants += value.get_dictionary().decode(value.data)
+        pattern, *escape = constants
+        if escape not in ([], ["\\"]) or "\\" in pattern or not any(map(str.isalpha, pattern)):
+            return None
+        while isinstance(string, Apply) and string.op in ("upper", "lower"):
+            (string,) = string.args
+        match string:
+            case Apply("cast", (number,)) if number.type.is_integer and (operand := self.number(number)):
+                return Truth(FALSE, operand.valid)
+        return None
 
     def _boolean(self, truth: Truth | None) -> Operand | None:
         if truth is None:

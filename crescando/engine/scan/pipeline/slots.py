@@ -16,17 +16,25 @@ from numpy.typing import NDArray
 
 from crescando.engine import kernels
 from crescando.engine.columns.dtypes import PHYSICAL
+from crescando.engine.columns.scaled import UNITS_MAX
 from crescando.engine.columns.sort_keys import I64, key_floats, order_keys
-from crescando.engine.expressions.aggregate import FLOAT_SCALE, Accumulator, accumulator_of
+from crescando.engine.expressions.aggregate import (
+    FLOAT_SCALE,
+    Accumulator,
+    accumulator_of,
+    is_holistic,
+    wide_result,
+)
 from crescando.engine.expressions.arithmetic import magnitude
-from crescando.engine.expressions.unpacked import unpacked
-from crescando.engine.expressions.values import Value
-from crescando.engine.expressions.wide_sums import digits_of
+from crescando.engine.expressions.unpacked import Unpacked, unpacked
+from crescando.engine.expressions.values import Value, normalise_zero
+from crescando.engine.expressions.wide_sums import POINT, digits_of
 from crescando.engine.kernels.joining import ADD, ALL_ROWS, MINIMUM, merge_at
 from crescando.engine.kernels.query_sets import NO_MINIMUM
 from crescando.engine.scan.pipeline.numbering import Numbering
-from crescando.engine.statement.functions import SUMS
+from crescando.engine.statement.functions import SUMS, aggregate_type
 from crescando.engine.statement.shape import Aggregate, Apply
+from crescando.schema import DataType
 
 _FLOAT_LIMBS_MAX = 6
 _ROWS, NULLS, LEAST = -1, -2, -3
@@ -93,8 +101,8 @@ class SlotTotals:
         for index, value in others.items():
             if not self._takes_distinct[index]:
                 self._accumulators[index].add(slots, self._n_slots, value)
-                # The accumulator has counted these rows itself.
-                self._field((index, NULLS))[:] += np.bincount(slots, minlength=self._n_slots)
+                if not is_holistic(self._aggregates[index].function):  # It has counted these rows itself.
+                    self._field((index, NULLS))[:] += np.bincount(slots, minlength=self._n_slots)
                 continue
             _, firsts = self._distinct.setdefault(index, Numbering()).number(slots, self._n_slots, value)
             self._accumulators[index].add_distinct(slots[firsts], value.take(firsts))
@@ -102,21 +110,56 @@ class SlotTotals:
     def _finished(self) -> list[Accumulator]:
         """Move the fields into the accumulators, and return those."""
         for index, accumulator in enumerate(self._accumulators):
-            if index not in self._distinct:
-                self._finish(index, accumulator)
+            self._finish(index, accumulator)
         return self._accumulators
 
+    def _result(self, index: int) -> Value:
+        """Return the final values of an aggregate, or raise `ReadFailedError`."""
+        function, accumulator = self._aggregates[index].function, self._accumulators[index]
+        if not accumulator.n_entries:
+            if function == "count":
+                return Value(DataType.INT64, self._counts(index))
+            if function in SUMS and (sums := self._small_sums(index)):
+                return sums
+        self._finish(index, accumulator)
+        return accumulator.result(self._n_slots)
+
+    def _counts(self, index: int) -> I64:
+        counts = self._field(ROW_COUNT)
+        return counts - self._field((index, NULLS)) if (index, NULLS) in self._fields else counts
+
+    def _small_sums(self, index: int) -> Value | None:
+        """Finish an exact sum or mean that has a single field, which needs no partial states."""
+        function, term = self._aggregates[index].function, self._aggregates[index].term
+        assert term is not None
+        limb = POINT - term.type.scale if term.type.is_wide_decimal else 0
+        if term.type.is_float or {x for owner, x in self._fields if owner == index} - {NULLS, _ROWS} != {
+            limb
+        }:
+            return None
+        kind, sums, counts = (
+            aggregate_type(function, term.type),
+            self._field((index, limb)),
+            self._counts(index),
+        )
+        if kind.is_wide_decimal:
+            return wide_result(function, Unpacked(kind, [sums], term.type.scale), counts)
+        if function != "sum" or magnitude(sums) > UNITS_MAX:
+            return None
+        return Value(kind, sums, None if counts.all() else counts > 0)
+
     def _finish(self, index: int, accumulator: Accumulator) -> None:
-        aggregate, counts = self._aggregates[index], self._field(ROW_COUNT)
-        if (index, NULLS) in self._fields:
-            counts = counts - self._field((index, NULLS))
-        if aggregate.function in ("min", "max"):
+        aggregate = self._aggregates[index]
+        if accumulator.keeps_values and (index, LEAST) not in self._fields:
+            return
+        counts = self._counts(index)
+        if accumulator.keeps_values:
             assert aggregate.term is not None
-            kind, groups = aggregate.term.type, counts.nonzero()[0]
+            kind, groups = aggregate.term.type, (counts != 0).nonzero()[0]
             keys = self._field((index, LEAST))[groups]
             keys = ~keys if aggregate.function == "max" else keys
-            data = (key_floats(keys) if kind.is_float else keys).astype(PHYSICAL[kind])
-            accumulator.add(groups, self._n_slots, Value(kind, data))
+            data = (key_floats(keys) if kind.is_float else keys).astype(PHYSICAL[kind], copy=False)
+            accumulator.set_entries(groups, normalise_zero(Value(kind, data)))
             return
         accumulator.add_totals(counts, None)
         is_wide = aggregate.term is not None and aggregate.term.type.is_wide_decimal
@@ -126,6 +169,11 @@ class SlotTotals:
         for owner, limb in list(self._fields):
             if owner == index and limb >= 0:
                 add(self._field((owner, limb)), limb)
+
+
+def needs_values(function: str) -> bool:
+    """Return whether an aggregate keeps many values of each group, and so never has fields."""
+    return function == "count_distinct" or is_holistic(function)
 
 
 def _takes_distinct(aggregate: Aggregate) -> bool:
@@ -139,7 +187,7 @@ def fields_of(function: str, value: Value, splits_floats: bool) -> dict[int, Num
     """Return the fields of an aggregate's argument, or None if it cannot be expressed by a few."""
     if function in SUMS and value.type.is_wide_decimal:
         return _wide_fields(value)
-    if function == "count_distinct" or (value.type.is_textual and function != "count"):
+    if needs_values(function) or (value.type.is_textual and function != "count"):
         return None
     if function in SUMS and value.type.is_float and not splits_floats:
         return None

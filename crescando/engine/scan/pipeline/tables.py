@@ -14,7 +14,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions import string_cost
+from crescando.engine.expressions import string_cost, wide
 from crescando.engine.expressions.evaluate import evaluate
 from crescando.engine.expressions.string_work import chunks
 from crescando.engine.expressions.values import Value
@@ -67,7 +67,7 @@ class Digit(NamedTuple):
         """Return a value for each of some digits. Both bounds occur, so an overflow at either shows."""
         operand, grain = self.operand, self.grain
         valid = digits > 0 if operand.is_nullable else None
-        numbers = (digits if valid is None else digits - valid) + operand.low // grain
+        numbers = np.add(digits if valid is None else digits - valid, operand.low // grain, dtype=np.int64)
         if grain > 1:
             numbers = np.minimum(np.maximum(numbers * grain, operand.low), operand.high)
         return operand.value(self.type, numbers, valid)
@@ -166,7 +166,7 @@ class Tables:
         else:
             frame = self._queries.frame(inputs.rows())
         calls = list(calls_in([term]))
-        if any(map(interpreted, calls)):
+        if any(map(_may_call_python, calls)):
             strings = [
                 inputs.columns[x] for x in columns_of(term) if not inputs.columns[x].type.is_wide_decimal
             ]
@@ -177,6 +177,14 @@ class Tables:
             return None
         value = evaluate(term, frame).broadcast(frame.n_rows)
         return None if value.error is not None and value.error.any() else value
+
+
+def _may_call_python(call: Apply) -> bool:
+    """Like `interpreted`, except for wide decimals that are computed, and so rarely irregular."""
+    kinds = [call.type, *(each.type for each in call.args)]
+    is_stored = any(isinstance(each, ColumnRef) and each.type.is_wide_decimal for each in call.args)
+    is_vectorised = call.op in ("cast", "widen", *wide.ROUNDINGS) and all(each.is_numeric for each in kinds)
+    return interpreted(call) and (is_stored or not is_vectorised)
 
 
 def _substituted(term: Term, replacements: Mapping[Term, Term]) -> Term:

@@ -28,16 +28,20 @@ from crescando.engine.expressions.values import (
 from crescando.engine.join_plan import columns_in
 from crescando.engine.kernels.grouping import group_order
 from crescando.engine.kernels.joining import ADD, ALL_ROWS, MINIMUM
-from crescando.engine.kernels.pipelines import ADD_FLOAT, MERGE, NONE, SLOTS
+from crescando.engine.kernels.pipelines import ADD_FLOAT, MERGE, NONE, SLOTS, TALLY
 from crescando.engine.kernels.query_sets import NO_MINIMUM
+from crescando.engine.kernels.ranking import list_bits, list_cells
 from crescando.engine.kernels.reducing import FLOAT_LIMBS
-from crescando.engine.scan.pipeline.groups import Groups
+from crescando.engine.scan.pipeline.distinct_sums import DistinctArguments
+from crescando.engine.scan.pipeline.groups import Groups, Tally
 from crescando.engine.scan.pipeline.numbering import Numbering
 from crescando.engine.scan.pipeline.program import NO_MATRIX, Assembled, Linear
 from crescando.engine.scan.pipeline.rows import JoinedRows, PassFailed, value_of
 from crescando.engine.scan.pipeline.slots import LEAST, NULLS, ROW_COUNT, Field, SlotTotals
 from crescando.engine.scan.pipeline.stages import Pipeline
+from crescando.engine.statement.functions import DISTINCT_SUMS
 from crescando.engine.statement.shape import Aggregate, ColumnRef, Term
+from crescando.errors import ReadFailedError
 from crescando.schema import DataType
 
 ROWS_MAX = 1 << 30
@@ -48,6 +52,9 @@ DENSE_MIN, DENSE_MAX, DENSE_PER_ROW = 1 << 15, 1 << 22, 8
 
 _STRIPED_CELLS, _STRIPES = 1 << 10, 4
 """Few cells of a single query have several slots each; see `kernels.pipelines.SLOTS`."""
+
+_COUNTED_CELLS = 1 << 12
+"""Without aggregates, more cells than this have only a bit each."""
 
 
 class Finished(NamedTuple):
@@ -87,6 +94,18 @@ class GroupTotals(SlotTotals):
 
     def finish(self) -> Finished:
         """Return the groups, consuming them."""
+        return Finished(*self._close(), self._finished())
+
+    def results(self) -> tuple[I64, list[Value]]:
+        """Like `finish`, with the keys and then the final aggregates. Raise `PassFailed` for an overflow."""
+        owners, keys = self._close()
+        try:
+            return owners, [*keys, *map(self._result, range(len(self._aggregates)))]
+        except ReadFailedError as error:
+            raise PassFailed(str(error)) from None
+
+    def _close(self) -> tuple[I64, list[Value]]:
+        """Leave one slot for each group, ordered by query, and return their queries and keys."""
         raise NotImplementedError
 
     def _keys(self, words: Sequence[I64], evaluated: Sequence[Value]) -> list[Value]:
@@ -102,11 +121,11 @@ def aggregation(
     """End a pipeline with GROUP BY, and return the function that creates the totals of a scan task."""
     groups = Groups(pipeline, keys, aggregates)
     if (layout := _dense_layout(pipeline, groups)) is not None:
-        return partial(_DenseTotals, groups, layout)
+        return partial(_DenseTotals if layout.rows else _MarkedGroups, groups, layout)
     varying = list(dict.fromkeys(each for each in groups.fields.values() if each.register != NONE))
     evaluated = columns_in([*groups.evaluated_keys.values(), *groups.evaluated_arguments.values()])
     pipeline.collect([*(each.numbers for each in groups.words), *varying], evaluated)
-    return partial(_NumberedTotals, groups, varying)
+    return partial(_NumberedTotals, groups, varying, int(pipeline.n_rows))
 
 
 class _Layout(NamedTuple):
@@ -114,22 +133,37 @@ class _Layout(NamedTuple):
 
     program: Assembled
     rows: dict[Field, int]
+    tallies: dict[int, tuple[Tally, slice]]
+    """By aggregate, with the rows that each occupies. They are laid out by slot instead."""
+    n_rows: int
     n_cells: int
     width: int
 
 
 def _dense_layout(pipeline: Pipeline, groups: Groups) -> _Layout | None:
-    if groups.evaluated_keys or len(groups.words) > 1 or len(groups.evaluated_arguments) > len(groups.floats):
+    if groups.evaluated_keys or len(groups.words) > 1:
         return None
     program, word = pipeline.program, groups.words[0] if groups.words else None
     n_cells, n_queries = (
         word.size if word else 1,
         1 if pipeline.sets is None else groups.queries.numbers[-1] + 1,
     )
-    n_numbers = n_cells * n_queries * (len(groups.fields) + FLOAT_LIMBS * len(groups.floats))
-    if n_numbers > min(max(DENSE_PER_ROW * pipeline.n_rows, DENSE_MIN), DENSE_MAX):
+    room = min(max(DENSE_PER_ROW * pipeline.n_rows, DENSE_MIN), DENSE_MAX) / (n_cells * n_queries)
+    if word and not groups.aggregates and n_cells > _COUNTED_CELLS and room >= 1 / 64:
+        n_words = -(-n_cells // 64)
+        program.emit(SLOTS, None, pipeline.sets, x=1, y=n_queries)
+        program.emit(TALLY, word.numbers, y=64 * n_words, z=True)
+        return _Layout(program.assemble(), {}, {}, n_words, 1, n_queries)
+    room -= len(set(groups.fields.values())) + FLOAT_LIMBS * len(groups.floats)
+    tallies = {}
+    for index in sorted(groups.evaluated_arguments.keys() - groups.floats.keys()):
+        if room < 0 or (tally := groups.tally(index)) is None:
+            return None
+        tallies[index] = tally
+        room -= tally.n_words
+    if room < 0:
         return None
-    width = _STRIPES if n_queries == 1 and n_cells <= _STRIPED_CELLS else n_queries
+    width = _STRIPES if n_queries == 1 and n_cells <= _STRIPED_CELLS and not tallies else n_queries
     program.emit(SLOTS, word.numbers if word else None, pipeline.sets, x=n_cells, y=width)
     nulls = {(index, NULLS): each.valid.plus(1) for index, each in groups.floats.items() if each.is_nullable}
     rows, merged = dict[Field, int](), dict[tuple[Linear, int], int]()
@@ -142,7 +176,12 @@ def _dense_layout(pipeline: Pipeline, groups: Groups) -> _Layout | None:
         first = len(merged) + number * FLOAT_LIMBS
         rows |= {(index, limb): first + limb for limb in range(FLOAT_LIMBS)}
         program.emit(ADD_FLOAT, program.both(column.numbers, column.valid), x=first)
-    return _Layout(program.assemble(), rows, n_cells, width)
+    n_rows, placed = len(merged) + FLOAT_LIMBS * len(groups.floats), {}
+    for index, tally in tallies.items():
+        span = 64 * tally.n_words if tally.has_bits else tally.n_words
+        program.emit(TALLY, tally.key.numbers, x=n_rows, y=span, z=tally.has_bits)
+        placed[index] = tally, slice(n_rows, n_rows := n_rows + tally.n_words)
+    return _Layout(program.assemble(), rows, placed, n_rows, n_cells, width)
 
 
 class _DenseTotals(GroupTotals):
@@ -152,7 +191,7 @@ class _DenseTotals(GroupTotals):
         super().__init__(groups)
         self._layout = layout
         self._minima = {row for field, row in layout.rows.items() if field[1] == LEAST}
-        self._totals = np.zeros((max(layout.rows.values()) + 1, layout.n_cells * layout.width), np.int64)
+        self._totals = np.zeros((layout.n_rows, layout.n_cells * layout.width), np.int64)
         for row in self._minima:
             self._totals[row] = NO_MINIMUM
 
@@ -167,14 +206,18 @@ class _DenseTotals(GroupTotals):
             start, _ = self._layout.program.run(rows, start, NO_MATRIX, self._totals)
 
     def merge(self, other: Self) -> None:
-        minima = {row: np.minimum(self._totals[row], other._totals[row]) for row in self._minima}
-        self._totals += other._totals
-        for row, numbers in minima.items():
-            self._totals[row] = numbers
+        ours, theirs = self._totals, other._totals
+        for row in self._minima:
+            np.minimum(ours[row], theirs[row], out=ours[row])
+            theirs[row] = 0
+        for tally, rows in self._layout.tallies.values():
+            if tally.has_bits:
+                theirs[rows] &= ~ours[rows]
+        ours += theirs
 
-    def finish(self) -> Finished:
+    def _close(self) -> tuple[I64, list[Value]]:
         layout, numbers = self._layout, self._queries.numbers
-        totals = self._totals.reshape(-1, layout.n_cells, layout.width)
+        totals = self._totals[: max(layout.rows.values()) + 1].reshape(-1, layout.n_cells, layout.width)
         if len(numbers) == 1 < layout.width:
             striped, totals = totals, totals.sum(axis=2, keepdims=True)
             for row in self._minima:
@@ -184,23 +227,56 @@ class _DenseTotals(GroupTotals):
             is_used[0, numbers if len(numbers) > 1 else 0] = True
         if len(numbers) == 1:
             cells = slots = is_used.ravel().nonzero()[0]
-            owners = np.full(len(cells), numbers[0])
+            owners = np.broadcast_to(numbers[0], len(cells))
         else:
             owners, cells = np.divmod(is_used.T.ravel().nonzero()[0], layout.n_cells)
             slots = cells * layout.width + owners
         used = totals.reshape(len(totals), -1).take(slots, axis=1)
-        has_digits = used.any(axis=1).tolist()
-        self._fields = {
-            field: used[row] for field, row in layout.rows.items() if field[1] < 0 or has_digits[row]
-        }
+        self._fields = {field: used[row] for field, row in layout.rows.items()}
+        if self._groups.floats:  # Most of their limbs are unused.
+            has_digits = used.any(axis=1).tolist()
+            self._fields = {x: y for x, y in self._fields.items() if x[1] < 0 or has_digits[layout.rows[x]]}
         self._n_slots = len(slots)
-        return Finished(owners, self._keys([cells] * len(self._groups.words), ()), self._finished())
+        for index, (tally, rows) in layout.tallies.items():
+            _list_tally(
+                tally, self._totals[rows].reshape(-1, tally.n_words), slots, self._accumulators[index]
+            )
+        self._totals = NO_MATRIX
+        return owners, self._keys([cells] * len(self._groups.words), ())
+
+
+def _list_tally(tally: Tally, matrix: I64, slots: I64, accumulator: Accumulator) -> None:
+    """Move the values that have occurred in some slots, the rows of a matrix, into an accumulator."""
+    if tally.has_bits and not tally.has_masks:
+        groups, digits = np.divmod(kernels.selected(list_bits)(matrix[slots].ravel()), 64 * tally.n_words)
+        accumulator.add_distinct(groups, tally.key.values(digits))
+        return
+    values = tally.key.values(np.arange(tally.n_words - tally.has_masks))
+    if values.valid is not None:
+        matrix[:, ~values.valid] = 0
+    groups, digits, weights = kernels.selected(list_cells)(matrix, slots, len(values.data))
+    accumulator.set_entries(groups, Value(values.type, values.data[digits]), weights)
+
+
+class _MarkedGroups(_DenseTotals):
+    """Has only a bitmap of the cells for each query, since there are no aggregates."""
+
+    def merge(self, other: Self) -> None:
+        self._totals |= other._totals
+
+    def _close(self) -> tuple[I64, list[Value]]:
+        cells, numbers = kernels.selected(list_bits)(self._totals.ravel()), self._queries.numbers
+        if len(numbers) == 1:
+            owners = np.broadcast_to(numbers[0], len(cells))
+        else:
+            owners, cells = np.divmod(cells, 64 * self._layout.n_rows)
+        return owners, self._keys([cells], ())
 
 
 class _NumberedTotals(GroupTotals):
     """Numbers the groups that occur. Its rows bring their words, and then the numbers `varying`."""
 
-    def __init__(self, groups: Groups, varying: Sequence[Linear]) -> None:
+    def __init__(self, groups: Groups, varying: Sequence[Linear], n_rows: int) -> None:
         super().__init__(groups)
         self._varying, numbers = varying, self._queries.numbers
         self._is_shared = self._queries.agree_on(
@@ -210,7 +286,12 @@ class _NumberedTotals(GroupTotals):
             x.type for x in groups.evaluated_keys.values()
         ]
         self._dictionaries: dict[Term, Dictionary] = {}
-        self._numberings = [Numbering() for _ in self._key_types]
+        self._numberings = [Numbering(n_rows, each.size) for each in groups.words]
+        self._numberings += [Numbering(n_rows) for _ in groups.evaluated_keys]
+        terms = groups.evaluated_arguments
+        summed = {n: term for n, term in terms.items() if groups.aggregates[n].function in DISTINCT_SUMS}
+        self._arguments = {n: term for n, term in terms.items() if n not in summed}
+        self._summed = DistinctArguments(summed, self._queries) if summed else None
         self._cell_keys: list[list[Value]] = []
         self._n_cells = int(not groups.keys)
         self._pairs = Numbering() if len(numbers) > 1 else None
@@ -222,7 +303,8 @@ class _NumberedTotals(GroupTotals):
     @property
     def n_bytes(self) -> int:
         n_values = len(self._groups.keys) + 4 * len(self._aggregates)
-        return 8 * (self.n_entries * (n_values + 6) + self._n_cells * 6 * len(self._key_types))
+        n_listed = sum([each.n_entries for each in self._accumulators if each.keeps_values])
+        return 8 * (8 * n_listed + self.n_entries * (n_values + 6) + self._n_cells * 6 * len(self._key_types))
 
     def add(self, rows: JoinedRows) -> None:
         super().add(rows)
@@ -240,7 +322,7 @@ class _NumberedTotals(GroupTotals):
         keys = [Value(DataType.INT64, each) for each in computed[:n_words]]
         cells = self._cells(keys + [value_of(x, frame) for x in groups.evaluated_keys.values()], frame.n_rows)
         arguments: list[Value | None] = [None] * len(self._aggregates)
-        for index, term in groups.evaluated_arguments.items():
+        for index, term in self._arguments.items():
             value = value_of(term, frame)
             arguments[index] = self._stable(term, value) if self._takes_distinct[index] else value
         # With few slots, the kernel for exact float sums is faster than splitting them into fields.
@@ -256,6 +338,8 @@ class _NumberedTotals(GroupTotals):
             for field, numbers in fields.items():
                 self._merge(field, slots, numbers, at)
             self._add_others(slots, {n: each.take(at) if len(at) else each for n, each in others.items()})
+            if self._summed and len(slots):
+                self._add_others(*self._summed.evaluate(frame, at, owners, slots))
 
     def _stable(self, term: Term, value: Value) -> Value:
         """Recode computed strings, which come with a new dictionary each time."""
@@ -307,7 +391,7 @@ class _NumberedTotals(GroupTotals):
             accumulator.join(theirs, 0)
         self._distinct = other._distinct | self._distinct
 
-    def finish(self) -> Finished:
+    def _close(self) -> tuple[I64, list[Value]]:
         (keys, cells, owners), n_words = self._listed(), len(self._groups.words)
         if self._pairs is not None:
             order = kernels.selected(group_order)(owners, 64)[0]
@@ -318,6 +402,4 @@ class _NumberedTotals(GroupTotals):
             for accumulator in self._accumulators:
                 if accumulator.n_entries:
                     accumulator.renumber(ranks, merges=False)
-        return Finished(
-            owners, self._keys([x.data for x in keys[:n_words]], keys[n_words:]), self._finished()
-        )
+        return owners, self._keys([x.data for x in keys[:n_words]], keys[n_words:])

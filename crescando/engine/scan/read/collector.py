@@ -14,6 +14,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property, partial
 
@@ -34,7 +35,7 @@ from crescando.engine.scan.match.bitmaps import Bitmaps, packed, slices
 from crescando.engine.scan.match.computed import variants
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.row_errors import RowFailures
-from crescando.engine.scan.read import leading, whole_blocks
+from crescando.engine.scan.read import leading, paging, whole_blocks
 from crescando.engine.scan.read.paging import (
     RESULT_BYTES_MAX,
     PageSpan,
@@ -50,7 +51,8 @@ from crescando.engine.statement.operations import OperationArrays
 from crescando.engine.statement.shape import Apply, Column, ColumnRef, Parameter, Scalar
 from crescando.engine.storage.segment import Block
 from crescando.engine.validate import parameters_in
-from crescando.types import ProcessId, Scope
+from crescando.errors import ReadFailedError
+from crescando.types import FULL_RING, ProcessId, Scope
 
 _TOO_MANY_GROUPS = (
     f"more than {GROUPS_MAX} groups or distinct values on one storage process; "
@@ -186,8 +188,10 @@ class Collector:
     def add_groups(self, owners: I64, keys: list[Value], accumulators: Sequence[Accumulator]) -> None:
         """Add all groups of the reads at once, ordered by read. Without keys, each read has one."""
         assert self._grouping is not None
-        self._grouping.counts = None
-        self._grouping.add_aggregated(owners if keys else None, keys, accumulators)
+        if list(self.members.scopes) == [(FULL_RING,)]:  # No other process has rows of these groups.
+            with suppress(ReadFailedError):  # The client reports an overflow for the read concerned.
+                accumulators = [each.completed(len(owners)) for each in accumulators]
+        self._grouping.adopt(owners, keys, accumulators)
 
     def add_block(self, block: Block, operations: I64, visible: Mask | None) -> None:
         """Add a block whose rows in `visible` (all if None) match all these aggregate or LIMIT reads."""
@@ -441,8 +445,9 @@ class Collector:
         n_groups = int(offsets[-1])
         keys = keys or [empty(term.type) for term in self._group.plan.shape.group_by]
         sizes = row_sizes(keys, n_groups)
-        for each in states:
-            sizes += each.weights(n_groups)
+        if sizes.any() or 2 * sum(each.n_bytes for each in states) > paging.PAGE_BYTES:
+            for each in states:
+                sizes += each.weights(n_groups)
         pages: list[tuple[ProcessId, Rows | Partials]] = []
         for sender, locals_, page, inner in _pages_by_sender(senders, offsets, sizes):
             partials = Partials(

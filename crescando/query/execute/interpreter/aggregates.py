@@ -1,17 +1,20 @@
-"""Computes aggregates over ranges of sorted rows, which are groups or the frames of a window."""
+"""Computes aggregates over groups, or over the frames of a window."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
 from crescando.datatypes.vardecimal import VARDECIMAL
+from crescando.engine import kernels
 from crescando.engine.columns import limbs
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.unpacked import Unpacked
 from crescando.engine.expressions.values import Value
+from crescando.engine.kernels.joining import ADD, ALL_ROWS, MINIMUM, merge_at
 from crescando.query.execute.interpreter.expressions import Expressions
 from crescando.query.execute.interpreter.vectors import (
     DeclinedError,
@@ -56,7 +59,39 @@ class Ranges(NamedTuple):
         return np.where(sizes > 0, np.maximum.reduceat(np.append(numbers[self.order], 0), bounds)[::2], 0)
 
 
-def aggregated(expressions: Expressions, call: plan.Aggregation, rows: Rows, ranges: Ranges) -> Value:
+class Level(NamedTuple):
+    """The groups of one grouping set. `ids` assigns the rows to them, or the groups of a `finer` level."""
+
+    firsts: I64
+    ids: I64
+    finer: int | None
+
+
+class Groups(NamedTuple):
+    """The groups of all grouping sets, with the methods of `Ranges`."""
+
+    levels: Sequence[Level]
+
+    def sums(self, numbers: NDArray[Any]) -> I64:
+        """See `Ranges.sums`."""
+        return self._merged(np.require(numbers, np.int64, ("C", "W")), ADD)
+
+    def maxima(self, numbers: NDArray[Any]) -> I64:
+        """See `Ranges.maxima`."""
+        return -self._merged(np.negative(numbers, dtype=np.int64), MINIMUM)
+
+    def _merged(self, numbers: I64, operator: int) -> I64:
+        totals = [np.zeros(len(each.firsts), np.int64) for each in self.levels]
+        for own, (_, ids, finer) in zip(totals, self.levels, strict=True):
+            kernels.selected(merge_at)(
+                own, ids, numbers if finer is None else totals[finer], ALL_ROWS, operator
+            )
+        return np.concatenate(totals)
+
+
+def aggregated(
+    expressions: Expressions, call: plan.Aggregation, rows: Rows, ranges: Ranges | Groups
+) -> Value:
     """Return an aggregate of each range."""
     if call.name not in _NAMES or call.is_distinct or call.order or call.within or call.ignores_nulls:
         raise UnimplementedError
@@ -82,13 +117,13 @@ def aggregated(expressions: Expressions, call: plan.Aggregation, rows: Rows, ran
     return converted(totals, typed.result, totals.n_rows)
 
 
-def _totals(numbers: Unpacked, is_counted: Mask, ranges: Ranges) -> Unpacked:
+def _totals(numbers: Unpacked, is_counted: Mask, ranges: Ranges | Groups) -> Unpacked:
     units = limbs.carried([ranges.sums(each * is_counted) for each in limbs.spread(numbers.units)])
     scales = None if numbers.scales is None else ranges.maxima(numbers.scales * is_counted)
     return Unpacked(VARDECIMAL, units, numbers.scale, scales)
 
 
-def _extremes(value: Value, is_counted: Mask, ranges: Ranges, *, is_greatest: bool) -> Value:
+def _extremes(value: Value, is_counted: Mask, ranges: Ranges | Groups, *, is_greatest: bool) -> Value:
     keys = [each if is_greatest else ~each for each in keys_of(value) + spelling_of(value)]
     counted = is_counted.nonzero()[0]
     firsts, ranks = numbered([each[counted] for each in keys], len(counted))

@@ -9,9 +9,8 @@ from math import prod
 import numpy as np
 
 from crescando.client.expressions.expression import Expr, identity_of
-from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.values import Value
-from crescando.query.execute.interpreter.aggregates import Ranges, aggregated
+from crescando.query.execute.interpreter.aggregates import Groups, Level, aggregated
 from crescando.query.execute.interpreter.expressions import Expressions
 from crescando.query.execute.interpreter.vectors import (
     DeclinedError,
@@ -67,15 +66,30 @@ def _field_of(key: Expr) -> plan.Field:
     return field
 
 
-def _groups(keys: Sequence[Value], n_rows: int) -> tuple[I64, I64]:
-    """Return the first row of each group, in ascending order, and each row's group."""
-    if not keys:
-        return np.full(1, -1), np.zeros(n_rows, np.int64)
-    firsts, ids = numbered(identities(keys), n_rows)
-    if any((x != x[firsts][ids]).any() for each in keys for x in spelling_of(each)):
-        raise DeclinedError  # The first row may not have the spelling that the other paths choose.
-    order = np.argsort(firsts)
-    return firsts[order], np.argsort(order)[ids]
+def _levels(expressions: Expressions, sets: _Sets, rows: Rows) -> list[Level]:
+    """Group the rows by each set; the groups are in the order of their first rows."""
+    terms = {identity_of(key): key for each in sets for key in each}
+    values = {name: expressions.value(term, rows) for name, term in terms.items()}
+    columns = {name: identities([value]) for name, value in values.items()}
+    members, levels = [set(map(identity_of, each)) for each in sets], list[Level]()
+    for names in members:
+        finer = max((n for n in range(len(levels)) if names < members[n]), default=None)
+        index = np.arange(rows.n_rows) if finer is None else levels[finer].firsts
+        if not names:
+            levels.append(Level(np.full(1, -1), np.zeros(len(index), np.int64), finer))
+            continue
+        keys = [
+            key if finer is None else key[index] for name in terms if name in names for key in columns[name]
+        ]
+        firsts, ids = numbered(keys, len(index))
+        if any(
+            (x[index] != x[index[firsts]][ids]).any() for name in names for x in spelling_of(values[name])
+        ):
+            raise DeclinedError  # The first row may not have the spelling that the other paths choose.
+        order, ranks = numbered([firsts], len(firsts))
+        levels.append(Level(index[firsts[order]], ranks[ids], finer))
+        bounded(sum(len(each.firsts) for each in levels))
+    return levels
 
 
 def grouped(expressions: Expressions, query: plan.Query, operator: plan.Aggregate, rows: Rows) -> Rows:
@@ -88,11 +102,8 @@ def grouped(expressions: Expressions, query: plan.Query, operator: plan.Aggregat
     if operator.infers_keys or not all(_is_grouped(each, keys) for each in above):
         raise UnimplementedError
     sets = _combined(list(map(_sets_of, operator.keys)))
-    bounded(len(sets) * rows.n_rows // 2)  # An estimate, so that little work precedes a refusal.
-    groups = [_groups([expressions.value(key, rows) for key in each], rows.n_rows) for each in sets]
-    counts, firsts = [len(each) for each, _ in groups], np.concatenate([each for each, _ in groups])
-    sizes = np.concatenate([np.bincount(ids, minlength=len(each)) for each, ids in groups])
-    order, stops = np.concatenate([np.argsort(ids, kind="stable") for _, ids in groups]), sizes.cumsum()
+    levels = _levels(expressions, sets, rows)
+    counts, firsts = [len(each.firsts) for each in levels], np.concatenate([each.firsts for each in levels])
     found = Rows({}, bounded(len(firsts)))
     is_absent = {}
     if operator.sets:
@@ -107,5 +118,5 @@ def grouped(expressions: Expressions, query: plan.Query, operator: plan.Aggregat
                 bits = 2 * bits + is_absent[_field_of(each)]
             found.values[call] = Value(DataType.INT64, bits)
         else:
-            found.values[call] = aggregated(expressions, call, rows, Ranges(order, stops - sizes, stops))
+            found.values[call] = aggregated(expressions, call, rows, Groups(levels))
     return found

@@ -8,6 +8,7 @@ from typing import NamedTuple
 import numpy as np
 
 from crescando.engine.columns.sort_keys import I64
+from crescando.engine.expressions.distinct import stable_order
 from crescando.engine.expressions.values import Value, concatenate
 from crescando.engine.statement.shape import Apply, ColumnRef, Term
 from crescando.query.execute.interpreter.expressions import Expressions
@@ -71,7 +72,7 @@ def _pairs(equalities: Sequence[_Equality], n_left: int, n_right: int) -> tuple[
         if each.left.valid is not None and not each.matches_null:
             counts *= each.left.valid
     places = np.arange(bounded(int(counts.sum()))) + np.repeat(starts - (counts.cumsum() - counts), counts)
-    return np.repeat(np.arange(n_left), counts), np.argsort(ids[n_left:], kind="stable")[places]
+    return np.repeat(np.arange(n_left), counts), stable_order(ids[n_left:], len(firsts))[places]
 
 
 def membership(tested: Value, n_tested: int, members: Value, n_members: int) -> Value:

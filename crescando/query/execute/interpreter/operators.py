@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Mapping, Sequence
+from functools import partial
 from typing import NamedTuple
+from weakref import proxy
 
 import numpy as np
 
 from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.unpacked import Unpacked
-from crescando.engine.expressions.values import Value, concatenate, to_column
+from crescando.engine.expressions.distinct import leading_rows, stable_order
+from crescando.engine.expressions.unpacked import column_of, concatenated, value_of
+from crescando.engine.expressions.values import Value
 from crescando.engine.statement.shape import Column
 from crescando.query.execute.interpreter.expressions import Expressions, coerced
 from crescando.query.execute.interpreter.groups import grouped
@@ -24,7 +27,6 @@ from crescando.query.execute.interpreter.vectors import (
     numbered,
     padded,
     spelling_of,
-    value_of,
 )
 from crescando.query.execute.interpreter.windows import with_windows
 from crescando.query.logical import plan, walk
@@ -52,13 +54,14 @@ class Interpreter:
         self, typing: Typing, inputs: Mapping[plan.Query, Sequence[Column]], check: Callable[[], None]
     ) -> None:
         self._typing, self._inputs, self._check = typing, inputs, check
-        self._expressions = Expressions(typing, self._subquery, check)
+        # A reference cycle would keep the rows until the next collection.
+        self._expressions = Expressions(typing, partial(Interpreter._subquery, proxy(self)), check)
         self._results: dict[plan.Query, _Result] = {}
 
     def run(self, query: plan.Query) -> list[Column]:
         """Return the columns of a typed query, or raise `DeclinedError`."""
         bounded(sum(len(columns[0]) for columns in self._inputs.values()))
-        return [x.column() if isinstance(x, Unpacked) else to_column(x) for x in self._result(query).values]
+        return list(map(column_of, self._result(query).values))
 
     def _result(self, query: plan.Query) -> _Result:
         if query not in self._results:
@@ -105,22 +108,27 @@ class Interpreter:
 
     def _chosen(self, pipeline: plan.Pipeline, rows: Rows, outputs: Sequence[Value]) -> I64:
         """Return the rows that DISTINCT and LIMIT keep, in the order of ORDER BY."""
-        index = np.arange(rows.n_rows)
+        index, start, stop = np.arange(rows.n_rows), 0, None
+        if pipeline.limit and pipeline.limit.offset is not None:
+            start = self._expressions.row_count(pipeline.limit.offset)
+        if pipeline.limit and pipeline.limit.count is not None:
+            stop = start + self._expressions.row_count(pipeline.limit.count)
         if pipeline.sort:
-            firsts, ranks = numbered(self._expressions.sort_keys(pipeline.sort.keys, rows), rows.n_rows)
-            if pipeline.limit and len(firsts) < rows.n_rows:  # Pages must not overlap where the keys tie.
-                further = [key for each in outputs for key in keys_of(each) + spelling_of(each)]
-                _, ranks = numbered([ranks, *further], rows.n_rows)
-            index = np.argsort(ranks, kind="stable")
+            keys = self._expressions.sort_keys(pipeline.sort.keys, rows)
+            if stop and not pipeline.distinct:
+                index = leading_rows(keys, rows.n_rows, stop)
+                keys = [each[index] for each in keys]
+            firsts, ranks = numbered(keys, len(index))
+            if pipeline.limit and len(firsts) < len(index):  # Pages must not overlap where the keys tie.
+                shown = [each.take(index) for each in outputs]
+                further = [key for each in shown for key in keys_of(each) + spelling_of(each)]
+                _, ranks = numbered([ranks, *further], len(index))
+            index = index[stable_order(ranks, len(index))]
         if pipeline.distinct:
             keys = identities([self._expressions.value(x, rows) for x in pipeline.distinct.keys] or outputs)
             firsts, _ = numbered([each[index] for each in keys], rows.n_rows)
             index = index[np.sort(firsts)]
-        if pipeline.limit and pipeline.limit.offset is not None:
-            index = index[self._expressions.row_count(pipeline.limit.offset) :]
-        if pipeline.limit and pipeline.limit.count is not None:
-            index = index[: self._expressions.row_count(pipeline.limit.count)]
-        return index
+        return index[start:stop]
 
     def _conditions(self, operator: plan.Filter | plan.Join | None) -> list[TypedExpression]:
         return [self._typing.expression(each, DataType.BOOL) for each in walk.tests_of(operator)]
@@ -170,7 +178,7 @@ class Interpreter:
         for at, field in enumerate(leaf.fields):
             kind, pairs = self._typing.of(field).type, zip(parts, columns, strict=True)
             values.append(
-                concatenate([coerced(x.values[at], own[at], kind, x.n_rows) for x, own in pairs], lengths)
+                concatenated([coerced(x.values[at], own[at], kind, x.n_rows) for x, own in pairs], lengths)
             )
         return _Result(values, n_rows)
 

@@ -12,14 +12,14 @@ from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.distinct import factorise
-from crescando.engine.expressions.unpacked import Unpacked, decoded, unpacked
-from crescando.engine.expressions.values import Value, both_valid, from_column
+from crescando.engine.expressions.unpacked import Unpacked, unpacked
+from crescando.engine.expressions.values import Value, both_valid
 from crescando.engine.statement.functions import TEMPORAL
-from crescando.engine.statement.shape import Apply, Column, ColumnRef, Term
+from crescando.engine.statement.shape import Apply, ColumnRef, Term
 from crescando.query.logical import plan
 from crescando.schema import DataType
 
-ROWS_MAX = 65_536
+ROWS_MAX = 1 << 19
 """The rows of all inputs, and of each intermediate result. It bounds the time between deadline checks."""
 
 
@@ -47,18 +47,6 @@ def bounded(n_rows: int) -> int:
     if n_rows > ROWS_MAX:
         raise DeclinedError
     return n_rows
-
-
-def value_of(column: Column) -> Value:
-    """Like `from_column`, without a dictionary for wide decimals."""
-    if not (column.type.is_wide_decimal and len(strings := column.strings)):
-        return from_column(column)
-    entries = decoded(strings.heap, strings.starts, strings.lengths)
-    if entries.valid is not None:
-        return from_column(column)
-    found = entries.take(column.values if column.valid is None else column.values * column.valid)
-    found.type, found.valid = column.type, column.valid
-    return found
 
 
 def numbers_of(value: Value) -> Unpacked:

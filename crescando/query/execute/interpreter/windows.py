@@ -6,6 +6,7 @@ import numpy as np
 
 from crescando.client.expressions.expression import Expr
 from crescando.engine.columns.sort_keys import I64
+from crescando.engine.expressions.distinct import stable_order
 from crescando.engine.expressions.values import Value, concatenate
 from crescando.query.execute.interpreter.aggregates import Ranges, aggregated
 from crescando.query.execute.interpreter.expressions import Expressions, coerced
@@ -28,7 +29,7 @@ class _Window:
             [x for each in keys for x in keys_of(each, are_nulls_first=False)], rows.n_rows
         )
         _, ranks = numbered([partitions, *expressions.sort_keys(over.order, rows)], rows.n_rows)
-        self.order, self._places = np.argsort(ranks, kind="stable"), np.arange(rows.n_rows)
+        self.order, self._places = stable_order(ranks, rows.n_rows), np.arange(rows.n_rows)
         self._ranks = ranks[self.order]
         self._partitions, self._peers = self._runs(partitions[self.order]), self._runs(self._ranks)
 

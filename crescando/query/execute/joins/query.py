@@ -102,19 +102,23 @@ class JoinQuery(Select):
         self.tables: list[JoinTable] = []
         self.conditions: list[Expr] = []
         self.all_tables: list[JoinTable] = [] if outer is None else outer.all_tables
-        self.has_output_subquery = False
+        self.has_output_subquery = self._needs_join = False
         self._uncorrelated: list[Expr] = []
         super().__init__(query, outer, typing)
-        if outer is None and (len(self.all_tables) < 2 or not self.names):
+        if outer is None and not (self.names and (len(self.all_tables) > 1 or self._needs_join)):
             raise UnshareableError
         if outer is not None:
             outer.has_output_subquery |= self.has_output_subquery
+            outer._needs_join |= self._needs_join
         if self.group_by and self._uncorrelated:
             self.having = None if self.having is None else self._per_group(self.having)
             self.items = [(name, self._per_group(term)) for name, term in self.items]
             self.order_by = [
                 Ordering(self._per_group(x.term), x.is_descending, x.are_nulls_first) for x in self.order_by
             ]
+
+    def _admit_holistic(self) -> None:
+        self._needs_join = True
 
     def _per_group(self, term: Expr) -> Expr:
         """Make the uncorrelated subqueries available to groups, each of which has a row with their value."""

@@ -12,11 +12,21 @@ from dataclasses import dataclass, field
 from functools import cache
 from itertools import chain
 
-from crescando.client.expressions.expression import Call, ColumnName, Expr, conjuncts, connect, identity_of
+from crescando.client.expressions.expression import (
+    Call,
+    ColumnName,
+    Expr,
+    InList,
+    conjuncts,
+    connect,
+    identity_of,
+    with_columns,
+)
 from crescando.client.expressions.parameters import placeholders
 from crescando.engine.statement.relations import JoinKind
 from crescando.query.execute.joins.query import Body, JoinTable, UnshareableError, tables_of
 from crescando.schema import TableSchema
+from crescando.sql.tree import COMPARISON_SYMBOLS
 
 _ARMS_MAX = 16
 """Filters are derived from an OR of at most this many arms."""
@@ -135,7 +145,9 @@ class TreeBuilder:
         if isinstance(source, TableSchema):
             return Branch(table, None, filters)
         if source.is_grouped:
-            return Branch(table, self.branch(source.tables, source.conditions), filters)
+            below = [_on_rows(each, source) for each in filters if _compares_key(each, source)]
+            above = [each for each in filters if not _compares_key(each, source)]
+            return Branch(table, self.branch(source.tables, [*source.conditions, *below]), above)
         return self.branch(source.tables, [*source.conditions, *filters])
 
     def _assemble(
@@ -170,6 +182,22 @@ class TreeBuilder:
         if not is_single and (table.is_single or (table.kind == "left" and not keys)):
             raise UnshareableError
         return link
+
+
+def _compares_key(condition: Expr, groups: Body) -> bool:
+    """Return whether a filter compares a grouping column with constants, and so can precede the groups."""
+    if not (
+        isinstance(condition, InList) or (isinstance(condition, Call) and condition.op in COMPARISON_SYMBOLS)
+    ):
+        return False
+    match [each for each in condition.children() if tables_of(each)]:
+        case [ColumnName(name=name)]:
+            return isinstance(groups.keys.get(name), ColumnName)
+    return False
+
+
+def _on_rows(condition: Expr, groups: Body) -> Expr:
+    return with_columns(condition, lambda column: groups.keys[column.name])
 
 
 def _correlates_groups(table: JoinTable, conditions: Sequence[Expr]) -> bool:

@@ -1,0 +1,144 @@
+"""Distinct values, percentiles and the first rows of groups agree with PostgreSQL."""
+
+import asyncio
+from collections import Counter
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
+from random import Random
+from unittest.mock import patch
+
+import pytest
+
+import crescando
+from crescando.engine.expressions import aggregate
+from crescando.engine.scan.pipeline import stages, tables, totals
+from crescando.engine.scan.read import collector
+from tests.engine.compiled import using
+from tests.scale import scaled
+from tests.sql.paths import duckdb_runs
+
+psycopg = pytest.importorskip("psycopg")
+
+COLUMNS = """id int PRIMARY KEY, k int, small smallint, big bigint, price numeric(9,2), free numeric,
+    x float8, label text, at timestamptz"""
+
+HASH = "('{}' || md5(d.id::text))::bit(64)::bigint::numeric(65, 0) * 18446744073709551616"
+
+
+def _row(rng, number):
+    values = [
+        number // 4,
+        rng.randrange(-70, 70),
+        rng.choice([-(1 << 63), (1 << 63) - 1, rng.randrange(1 << 40)]),
+        Decimal(rng.randrange(-200, 900)).scaleb(-2),
+        Decimal(rng.choice(["1", "1.50", "-2.125", "40"]) if number > 1 else "NaN"),
+        rng.randrange(-9, 9) / 4,
+        rng.choice("abc"),
+        datetime(1969, 12, 29, tzinfo=UTC) + timedelta(seconds=150 * number + rng.randrange(9) * 100),
+    ]
+    return number, *(None if rng.random() < 0.08 else each for each in values)
+
+
+@pytest.fixture(scope="module", params=[1, 3], ids=["one storage", "three"])
+def both(request, source_server):
+    rng = Random(0)
+    with (
+        source_server.database() as database,
+        psycopg.connect(database.url, autocommit=True) as oracle,
+        crescando.open(dialect="postgres", storages=request.param) as store,
+    ):
+        oracle.execute("SET TIME ZONE 'UTC'")
+        for table, n_rows in (("f", 3_000), ("d", 700)):
+            rows = [_row(rng, n) for n in range(n_rows)]
+            store.sql(f"CREATE TABLE {table} ({COLUMNS})")
+            store.table(table).insert(rows).result()
+            oracle.execute(f"CREATE TABLE {table} ({COLUMNS})")
+            with oracle.cursor().copy(f"COPY {table} FROM STDIN") as copy:
+                for row in rows:
+                    copy.write_row(row)
+        yield store, oracle
+
+
+def _source(rng):
+    """Return the names of some tables, and their clauses with a place for a constant."""
+    names, joined = rng.choice(
+        [("f", "f"), ("fd", "f JOIN d ON d.id = f.k"), ("fd", "d LEFT JOIN f ON d.id = f.k")]
+    )
+    return names, f"FROM {joined} WHERE {names[-1]}.id >= <n>"
+
+
+def _key(rng, names):
+    keys = "@.label", "@.label", "@.small", "@.k", "@.x", "@.id % 7", "@.small / 9", "@.at::date"
+    bins = f"floor(extract(minute FROM @.at) / {rng.choice([15, 25])})", "md5(@.small::text) || '!'"
+    return rng.choice([*keys, *bins]).replace("@", rng.choice(names))
+
+
+def _aggregate(rng, names):
+    number = rng.choice(["@.small", "@.k", "@.big", "@.price", "@.x", "@.price * @.small"])
+    exact = rng.choice(["@.small", "@.big", "@.price", "@.free", "@.id / 4.0"])
+    within = f"({rng.choice([0, 0.1, 0.5, 0.95, 1])}) WITHIN GROUP (ORDER BY {{}} {rng.choice(['', 'DESC'])})"
+    printed = rng.choice(["upper(@.big::text)", "@.small::text", "upper('n' || md5(@.k::text))"])
+    calls = [
+        f"count(DISTINCT {number})",
+        f"count(DISTINCT {rng.choice(['@.k', '@.label', '@.at::date'])})",
+        f"percentile_cont{within.format(number)}",
+        f"percentile_disc{within.format(rng.choice(['@.big', '@.price', '@.x', '@.at::date']))}",
+        f"{rng.choice(['sum', 'avg'])}(DISTINCT {rng.choice([exact, exact, '@.x'])})",
+        f"avg((@.at::date - {names[-1]}.at::date + @.small)::float8)",
+        f"sum(({printed} {rng.choice(['', 'I'])}LIKE '{rng.choice(['%1%', '-_%', '%a%', 'N%B'])}')::int)",
+    ]
+    if "d" in names:
+        other = HASH.format(rng.choice(["x", "x", "x1"]))
+        calls.append(f"sum(DISTINCT d.price + {HASH.format('x')}) - sum(DISTINCT {other})")
+    return (rng.choice(calls) + rng.choice(["", "", " FILTER (WHERE @.small > 20)"])).replace(
+        "@", rng.choice(names)
+    )
+
+
+def _grouped(rng):
+    names, source = _source(rng)
+    keys = [_key(rng, names) for _ in range(rng.randrange(3))]
+    outputs = keys + [_aggregate(rng, names) for _ in range(rng.randint(not keys, 2))]
+    positions = ", ".join(str(n + 1) for n in range(len(keys)))
+    return f"SELECT {', '.join(outputs)} {source} {positions and 'GROUP BY'} {positions}"
+
+
+def _shown(rows):
+    return Counter(repr(tuple(row)) for row in rows)
+
+
+def _differences(both, generate, seeds):
+    async def together(statements):
+        return await asyncio.gather(*map(store.sql_nowait, statements))
+
+    store, oracle = both
+    for seed in seeds:
+        sql = generate(rng := Random(seed))
+        statements = [
+            sql.replace("<n>", str(n)) for n in rng.sample([0, 3, 300, 690, 9_999], rng.choice([1, 3]))
+        ]
+        with (
+            using(rng.choice(["numpy", "numba"])),
+            patch.object(totals, "DENSE_MIN", rng.choice([0, 1 << 21])),
+            patch.object(tables, "ENTRIES_MIN", rng.choice([1, 1 << 14])),
+            patch.object(stages, "CHUNK_ROWS", 1_024),
+            patch.object(aggregate, "_DISTINCT_SUM_ROWS", rng.choice([0, 1 << 20])),
+            patch.object(collector, "PIPELINE_ROWS_MIN", rng.choice([0, 0, 1 << 20])),
+        ):
+            answers = asyncio.run(together(statements))
+        for statement, answer in zip(statements, answers, strict=True):
+            if _shown(answer.rows()) != _shown(oracle.execute(statement)):
+                yield seed, statement
+
+
+def test_aggregates_of_many_values_run_in_storage(both):
+    with duckdb_runs() as run:
+        assert not list(_differences(both, _grouped, range(scaled(70, 2_000))))
+
+    assert not run.called
+
+
+def test_a_repeated_number_in_a_distinct_sum_is_found(both, monkeypatch):
+    monkeypatch.setattr(aggregate, "repeated_numbers", lambda groups, _: groups[:0])
+
+    assert next(_differences(both, _grouped, range(70)), None)
