@@ -92,6 +92,8 @@ class _Dialect:
             message = f"the statement has no parameter ${n}; PostgreSQL's dialect uses $1, $2 and so on"
             raise PostgresError("42P02", message)
         translated = self.translate(text, parameters.oids, catalog)
+        if translated.kind == "other":
+            raise PostgresError("0A000", f"{translated.tag} is not supported by Session.sql")
         values = parameters.read_as(translated.parameter_oids)
         return _Bound(translated, translated.source_for(values), translated.bind(values))
 

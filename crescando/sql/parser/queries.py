@@ -58,7 +58,9 @@ class Queries(Calls):
             self.at += 1
             what = "a write in WITH" if self.is_postgres else f"{self.key().upper()} inside another statement"
             raise self.unsupported(what)
-        return Node("cte", this=self.enclosed(self.query), alias=alias, materialized=hint)
+        query = self.enclosed(self.query)
+        self.refuse("search", "cycle")
+        return Node("cte", this=query, alias=alias, materialized=hint)
 
     def _set_operations(self, left: Node, keywords: tuple[str, ...]) -> Node:
         while (key := self.key()) in keywords:
@@ -152,7 +154,8 @@ class Queries(Calls):
         return window
 
     def _group(self) -> Node:
-        self.refuse("distinct")
+        if self.key() == "distinct":
+            raise self.unsupported("GROUP BY DISTINCT")
         if self.accept("all") and not self.is_postgres and not self._begins_key():
             return Node("group", self.peek(-1).start, all=True)
         node = Node("group", expressions=self.listed(self._grouping))
@@ -241,6 +244,8 @@ class Queries(Calls):
         later = [] if is_complete else self.joins(has_commas=False)
         if not (is_complete and self.is_postgres) and (word := self.accept("on", "using")):
             args[word] = self.expression() if word == "on" else self._using()
+            if word == "using" and self.key() == "as":
+                raise self.unsupported("an alias after USING")
             if later:
                 args["this"].args["joins"] = later
             return [node]
@@ -261,6 +266,8 @@ class Queries(Calls):
     def table(self) -> Node:
         """Read an item of FROM, without joins."""
         start, is_lateral = self.peek().start, self.accept("lateral")
+        if self.key(1) == "from":
+            self.refuse("rows from")
         if self.is_query():
             node = self.subquery()
         elif self.accept("("):

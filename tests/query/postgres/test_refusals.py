@@ -1,0 +1,24 @@
+"""What PostgreSQL's dialect lacks is refused by its name."""
+
+import pytest
+
+import crescando
+from crescando.errors import PostgresError
+
+REFUSED = {
+    "SEARCH": "WITH RECURSIVE r (n) AS (SELECT 1 UNION TABLE r) SEARCH DEPTH FIRST BY n SET o TABLE r",
+    "CYCLE": "WITH RECURSIVE r (n) AS (SELECT 1 UNION TABLE r) CYCLE n SET c USING p TABLE r",
+    "an alias after USING": "SELECT j.a FROM t JOIN t u USING (a) AS j",
+    "ROWS FROM": "SELECT * FROM ROWS FROM (generate_series(1, 2))",
+    "MERGE": "MERGE INTO t USING t u ON true WHEN MATCHED THEN DELETE",
+    "GROUP BY DISTINCT": "SELECT a FROM t GROUP BY DISTINCT a",
+}
+
+
+def test_a_missing_feature_is_named():
+    with crescando.open(dialect="postgres") as store:
+        store.sql("CREATE TABLE t (a int)")
+        for name, statement in REFUSED.items():
+            with pytest.raises(PostgresError, match=f"^{name} is not supported") as raised:
+                store.sql(statement)
+            assert raised.value.sqlstate == "0A000"
