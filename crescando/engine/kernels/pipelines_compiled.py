@@ -71,6 +71,13 @@ _STRIDE = TILE_ROWS + 72
 
 _PAIRS_MAX = 64 * _STRIDE
 
+_POSITIONS = np.array(
+    [int.from_bytes(bytes(bit for bit in range(8) if byte >> bit & 1), "little") for byte in range(256)]
+)
+"""The positions of the set bits of each byte, as the bytes of a word."""
+
+_FEW_BITS = 12
+
 _ADDRESS, _LAST, _FORM, _BASE, _SCALE, _FIRST_BIT, _DIVISOR, _LANE_WORDS = range(8)
 """The fields of a lane. `_FORM` is the bytes per number, negated if it is signed, or 0 for bits."""
 
@@ -132,6 +139,20 @@ def _widen_triples(context: Any, into: Any, address: Any, base: Any) -> Any:
     return types.void(_INT, _INT, _INT), generate
 
 
+@_intrinsic
+def _widen_bytes(context: Any, out: Any, index: Any, word: Any, base: Any) -> Any:
+    """Store the eight bytes of a word, plus `base`, as words from ``out[index]`` on."""
+
+    def generate(target: Any, builder: Any, signature: Any, arguments: Any) -> Any:
+        (out, index, word, base), wide = arguments, ir.VectorType(_WORD, 8)
+        numbers = builder.zext(builder.bitcast(word, ir.VectorType(ir.IntType(8), 8)), wide)
+        first = builder.insert_element(wide(ir.Undefined), base, _INDEX(0))
+        words = builder.add(numbers, builder.shuffle_vector(first, first, ir.VectorType(_INDEX, 8)(None)))
+        builder.store(words, builder.bitcast(builder.gep(out, [index]), wide.as_pointer()), align=8)
+
+    return types.void(_pointer_to(_INT), _INT, _INT, _INT), generate
+
+
 @inlined
 def _clamped(index: Any, last: Any) -> Any:
     return np.int64(min(np.uint64(index), np.uint64(last)))
@@ -183,8 +204,10 @@ def _load(into: int, n: int, described: int, first: int, at: int, offset: int) -
             for i in range(64):
                 out[start + i] = add(-(shift_right(word, i) & 1) & scale, final_base)
         for i in range(n_whole, n):
-            bit = _clamped(add(indices[i], offset), last) + skipped
-            out[i] = add(-(load_u8(address + (bit >> 3)) >> (bit & 7) & 1) & scale, final_base)
+            out[i] = load_u8(address + (_clamped(add(indices[i], offset), last) + skipped >> 3))
+        for i in range(n_whole, n):  # On its own, this loop is vectorized.
+            bit = _clamped(add(indices[i], offset), last) + skipped & 7
+            out[i] = add(-(shift_right(out[i], bit) & 1) & scale, final_base)
         return
     if form == 1:
         _read_u8(into, n, lane, base, first, indices, offset)
@@ -272,6 +295,12 @@ def _list_bits(out: Any, n: Any, word: Any, first: Any) -> Any:
     if word == -1:
         for i in range(64):
             out[n + i] = first + i
+        return end
+    if end - n > _FEW_BITS:
+        for i in range(8):
+            byte = shift_right(word, 8 * i) & 255
+            _widen_bytes(out, n, _POSITIONS[byte], first + 8 * i)
+            n += count_bits(byte)
         return end
     # Writing four numbers whether they exist or not avoids a mispredicted branch per bit.
     while True:
@@ -388,6 +417,14 @@ def _assign_slots(at: int, n: int, registers: int, scratch: int) -> int:
             slots[i] = _clamped(cells[i], last) << shift | i & width - 1
         return n
     n_pairs, allowed = 0, shift_right(-1, 64 - width)
+    if width <= 8:
+        for i in range(n):
+            _widen_bytes(
+                slots, n_pairs, _POSITIONS[sets[i] & allowed & 255], _clamped(cells[i], last) * width
+            )
+            _widen_bytes(rows, n_pairs, 0, i)
+            n_pairs += count_bits(sets[i] & allowed)
+        return n_pairs
     for i in range(n):
         word, first, pair = sets[i] & allowed, _clamped(cells[i], last) * width, n_pairs
         n_pairs += count_bits(word)

@@ -109,7 +109,7 @@ class DirectLookup(Step):
         def store(array: NDArray[Any], numbers: Linear | None, offset: int) -> None:
             program.emit(STORE, numbers, key.numbers, x=program.lane(Lane(array[:-1])), y=-key.low, z=offset)
 
-        pipeline.keep(key.valid)
+        pipeline.keep(key.valid, 1.0)
         if self._is_for_all:
             store(self._sets, None, -1)
         else:
@@ -129,7 +129,10 @@ class DirectLookup(Step):
             return
         lane = Lane(self._sets.view(np.int8) if self._is_for_all else self._sets)
         matches = program.both(program.load(program.lane(lane), rows), valid)
-        pipeline.keep(~matches if kind == "anti" else matches)
+        if kind == "anti":
+            pipeline.keep(~matches)
+        else:
+            pipeline.keep(matches, self.share)
         if self._operands:
             pipeline.join(self._part, lambda: rows)
 

@@ -93,14 +93,13 @@ class _Input:
     def n_left(self) -> float:
         """The estimated rows of the source that pass all steps."""
         source = self.source
-        n_rows = source.density * source.n_scanned if isinstance(source, TableSource) else source.n_rows
-        return min(n_rows * prod([each.share for each in self.steps]), source.n_left)
+        return min(source.density * source.n_scanned * prod([x.share for x in self.steps]), source.n_left)
 
     def pipeline(self) -> Pipeline:
         source, n_left = self.source, self.n_left
         pipeline = Pipeline(source.columns, self.queries, source.n_left, source.n_rows)
         if (tests := source.inline_filter) is not None:
-            tests.emit(pipeline)
+            tests.emit(pipeline, source.density)
         for step in self.steps:
             step.emit(pipeline)
             pipeline.n_rows = max(pipeline.n_rows * step.share, n_left)

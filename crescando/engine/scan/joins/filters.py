@@ -70,8 +70,8 @@ class TableFilter:
         accepted = satisfied(self.plan.conjuncts, frame)[0].reshape(n, size).any(axis=0)
         return min((np.count_nonzero(accepted) + 0.5) / size * n_variants / n, 1.0)
 
-    def emit(self, pipeline: Pipeline) -> None:
-        """Append the filter to a pipeline. Unless it `is_plain`, the domains must cover the rejected rows."""
+    def emit(self, pipeline: Pipeline, share: float) -> None:
+        """Keep the `share` of the rows that pass. Unless it `is_plain`, the domains must cover all rows."""
         rest = self.plan.residual
         for access, lows, highs in self._intervals:
             is_float = self._source.table.types[access.column].is_float
@@ -79,7 +79,9 @@ class TableFilter:
                 rest = self.plan.conjuncts
             else:
                 numbers, valid = column
-                pipeline.keep(pipeline.program.both(self._accepted(pipeline, numbers, lows, highs), valid))
+                pipeline.keep(
+                    pipeline.program.both(self._accepted(pipeline, numbers, lows, highs), valid), share
+                )
         if rest:
             term = rest[0] if len(rest) == 1 else Apply("and", rest, DataType.BOOL)
             Condition(_renumbered(term, self._first_id), self._queries).emit(pipeline)

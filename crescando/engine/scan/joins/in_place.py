@@ -70,10 +70,10 @@ class LookupInPlace(Step):
         elif join.kind == "left":
             pipeline.join(part, lambda: program.either(places, ~matches))
         else:
-            pipeline.keep(matches)
+            pipeline.keep(matches, 1.0)
             pipeline.join(part, lambda: places)
         if self._source.filter is not None:
-            self._source.filter.emit(pipeline)
+            self._source.filter.emit(pipeline, self.share)
             pipeline.narrow(part, self._source.filtered)
         if join.condition is not None:
             Condition(join.condition, pipeline.queries).emit(pipeline)

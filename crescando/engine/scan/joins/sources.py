@@ -48,7 +48,7 @@ MATCHED_ROWS_MIN = 1 << 17
 class HeldSource:
     """Rows in memory."""
 
-    inline_filter = None
+    density, inline_filter = 1.0, None
 
     def __init__(self, held: HeldRows) -> None:
         self.columns, self.n_rows = held, held.n_rows

@@ -149,7 +149,7 @@ class Lookup(Step):
         if self.needs_match:
             if index.tables:
                 pipeline.keep(search.has_first_key())
-            pipeline.keep(self._matched(search))
+            pipeline.keep(self._matched(search), self.share)
         elif not self._lists_matches:
             unknown = self._unknown(pipeline, probes[0]) if kind == "not in" else FALSE
             pipeline.keep(~pipeline.program.either(self._matched(search), unknown))

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
+import msgspec
 import numpy as np
 
 from crescando.engine import kernels
@@ -24,8 +25,10 @@ NO_MATRIX: I64 = np.zeros((0, 0), np.int64)
 
 _EVERY_ROW: U64 = np.zeros(0, np.uint64)
 
+_WITH_LANE = frozenset((ops.LOAD, ops.RANK, ops.FIND, ops.GATHER, ops.STORE, ops.MARK))
 
-class Linear(NamedTuple):
+
+class Linear(msgspec.Struct, frozen=True, gc=False):
     """The number ``register * factor + offset``, modulo 2**64, which needs no instruction yet."""
 
     register: int
@@ -63,12 +66,16 @@ TRUE, FALSE = constant(-1), constant(0)
 """A truth value is a *mask* with all bits set or none, so that it combines with a set of queries."""
 
 
-class _Instruction(NamedTuple):
-    operation: int
-    operands: tuple[int, ...]
-    constants: tuple[int, int, int]
+class _Instruction(msgspec.Struct, frozen=True, gc=False):
     level: int
     """The number of `KEEP` instructions before it."""
+    operation: int
+    a: int = NONE
+    b: int = NONE
+    c: int = NONE
+    x: int = 0
+    y: int = 0
+    z: int = 0
 
 
 class Assembled(NamedTuple):
@@ -89,9 +96,13 @@ class Program:
     """A program under construction. A register's number is the index of its instruction."""
 
     def __init__(self) -> None:
-        self._instructions = [_Instruction(NONE, (), (0, 0, 0), 0)]
+        self._instructions = [_Instruction(0, NONE)]
+        self._levels: list[list[int]] = [[]]
+        """The registers of each level. A `TAKE` may be added late, but runs while its level has all rows."""
         self._registers: dict[_Instruction, int] = {}
         self._keeps: list[int] = []
+        self.wanted = TRUE
+        """The rows on which this is 0 are dropped by `compact`, at the latest before an effect."""
         self._lanes: list[LaneOf] = []
 
     def lane(self, lane: LaneOf) -> int:
@@ -104,39 +115,64 @@ class Program:
         self._lanes += lanes
         return range(len(self._lanes) - len(lanes), len(self._lanes))
 
-    def emit(self, operation: int, *operands: Linear | None, x: int = 0, y: int = 0, z: int = 0) -> Linear:
+    def emit(
+        self,
+        operation: int,
+        a: Linear | None = None,
+        b: Linear | None = None,
+        c: Linear | None = None,
+        *,
+        x: int = 0,
+        y: int = 0,
+        z: int = 0,
+    ) -> Linear:
         """Add an instruction and return its result."""
-        registers = tuple([NONE if each is None else self._register(each) for each in operands])
-        constants = x and _signed(x), y and _signed(y), z and _signed(z)
-        return Linear(self._define(_Instruction(operation, registers, constants, len(self._keeps))))
+        if operation > ops.KEEP:
+            self.compact()
+        instruction = _Instruction(
+            len(self._keeps),
+            operation,
+            NONE if a is None else self._register(a),
+            NONE if b is None else self._register(b),
+            NONE if c is None else self._register(c),
+            x,
+            y,
+            z,
+        )
+        return Linear(self._define(instruction))
 
     def _define(self, instruction: _Instruction) -> int:
-        register = self._registers.setdefault(instruction, len(self._instructions))
-        if register == len(self._instructions):
+        new = len(self._instructions)
+        register = self._registers.setdefault(instruction, new)
+        if register == new:
             self._instructions.append(instruction)
+            self._levels[instruction.level].append(register)
         return register
 
     def _register(self, number: Linear) -> int:
         """Return a register that has a number for the rows that are left."""
-        register, factor, offset = number
+        register = number.register
         if register == NONE:
-            return self.emit(ops.LINEAR, z=offset).register
-        if factor != 1 or offset:
-            return self.emit(ops.LINEAR, Linear(register), x=factor, z=offset).register
-        for level in range(self._instructions[register].level, len(self._keeps)):
-            register = self._define(
-                _Instruction(ops.TAKE, (register, self._keeps[level]), (0, 0, 0), level + 1)
-            )
+            return self.emit(ops.LINEAR, z=number.offset).register
+        if number.factor != 1 or number.offset:
+            return self.emit(ops.LINEAR, Linear(register), x=number.factor, z=number.offset).register
+        level = self._instructions[register].level
+        while level < len(self._keeps):
+            register = self._define(_Instruction(level + 1, ops.TAKE, register, self._keeps[level]))
+            level += 1
         return register
 
-    def keep(self, wanted: Linear) -> None:
-        """Drop the rows on which a number is 0."""
-        if wanted.register != NONE or wanted.equals(0):
-            self._keeps.append(self.emit(ops.KEEP, wanted).register)
+    def compact(self) -> None:
+        """Drop the rows that are not `wanted`."""
+        if self.wanted.register != NONE or not self.wanted.offset:
+            self.emit(ops.KEEP, self.wanted)
+            self._keeps.append(self._levels[-1].pop())
+            self._levels.append([])
+        self.wanted = TRUE
 
     def load(self, lane: int, index: Linear) -> Linear:
         """Return an element of a lane; an index outside it selects the last."""
-        return self.emit(ops.LOAD, index.plus(-index.offset), x=lane, y=index.offset)
+        return self.emit(ops.LOAD, Linear(index.register, index.factor), x=lane, y=index.offset)
 
     def gather(self, lanes: range, places: Linear) -> Linear:
         """Return the element at a place in the lanes of a table, or 0."""
@@ -187,29 +223,44 @@ class Program:
 
     def assemble(self) -> Assembled:
         """Return the instructions that have an effect, in as few registers as they need."""
-        code: list[tuple[int, ...]] = []
+        self.compact()
+        code, lanes = list[int](), dict[int, int]()
         placed, free, n_registers = {NONE: NONE, ROWS: ROWS}, list[int](), 1
-        lanes: dict[int, int] = {}
-        # A `TAKE` may be emitted late, but must run while its level has all its rows.
-        order = sorted(range(1, len(self._instructions)), key=self._position, reverse=True)
-        for register in order:
-            operation, operands, (x, y, z), _ = self._instructions[register]
+        order = list(self._levels[0])
+        for keep, level in zip(self._keeps, self._levels[1:], strict=True):
+            order += keep, *level
+        for register in reversed(order):
+            each = self._instructions[register]
+            operation, x, y = each.operation, each.x, each.y
             if register not in placed and operation < ops.KEEP:
                 continue
-            for each in (register, *operands):
-                if each not in placed:
-                    placed[each] = free.pop() if free else n_registers
-                    n_registers = max(n_registers, placed[each] + 1)
-            if operation in (ops.LOAD, ops.RANK, ops.FIND, ops.STORE, ops.MARK):
+            for used in register, each.a, each.b, each.c:
+                if used in placed:
+                    continue
+                if free:
+                    placed[used] = free.pop()
+                else:
+                    placed[used], n_registers = n_registers, n_registers + 1
+            if operation in _WITH_LANE:
                 x = lanes.setdefault(x, len(lanes))
-                y = lanes.setdefault(y, len(lanes)) if operation == ops.RANK else y
-            elif operation == ops.GATHER:
-                x = min([lanes.setdefault(each, len(lanes)) for each in range(x, x + y)])
-            a, b, c, *_ = *operands, NONE, NONE, NONE
-            code.append((operation, placed[register], placed[a], placed[b], placed[c], x, y, z))
+                if operation == ops.RANK:
+                    y = lanes.setdefault(y, len(lanes))
+                elif operation == ops.GATHER:
+                    for lane in range(each.x + 1, each.x + y):
+                        lanes.setdefault(lane, len(lanes))
+            code[:0] = (
+                operation,
+                placed[register],
+                placed[each.a],
+                placed[each.b],
+                placed[each.c],
+                x,
+                y,
+                each.z,
+            )
             free.append(placed[register])
-        return Assembled(np.array(code[::-1], np.int64).reshape(-1, 8), [self._lanes[x] for x in lanes])
-
-    def _position(self, register: int) -> tuple[int, bool, int]:
-        instruction = self._instructions[register]
-        return instruction.level, instruction.operation == ops.KEEP, register
+        try:
+            words = np.array(code, np.int64)
+        except OverflowError:
+            words = np.array(list(map(_signed, code)), np.int64)
+        return Assembled(words.reshape(-1, 8), [self._lanes[x] for x in lanes])

@@ -35,6 +35,9 @@ from crescando.schema import DataType
 CHUNK_ROWS = 64 * TILE_ROWS
 """The rows that a stage collects at a time."""
 
+DENSE_SHARE = 0.6
+"""While this share of the rows is wanted, reading all in sequence costs less than gathering those."""
+
 Operator = Callable[[JoinedRows], Iterator[JoinedRows]]
 """Turns rows into chunks of other rows. An empty chunk lets the scan pause."""
 
@@ -118,7 +121,7 @@ class Pipeline:
         self._begin_stage()
 
     def _begin_stage(self) -> None:
-        self.program = Program()
+        self.program, self._share = Program(), 1.0
         self._readers: dict[tuple[int, bool], Callable[[Linear], Linear]] = {}
         self.sets = self._input(lambda rows: lane_of(rows.sets))() if len(self.queries.numbers) > 1 else None
 
@@ -189,11 +192,22 @@ class Pipeline:
         part.columns = columns
         self._domains = {column: each for column, each in self._domains.items() if not part.has(column)}
 
-    def keep(self, accepted: Linear) -> None:
-        """Intersect the sets with a set or a mask, and drop the rows that no query is left for."""
-        if self.sets is not None and not accepted.equals(-1):
-            self.sets = accepted = self.program.both(self.sets, accepted)
-        self.program.keep(accepted)
+    def keep(self, accepted: Linear, share: float = 0.0) -> None:
+        """Intersect the sets with a set or a mask, and drop the rows that no query is left for.
+
+        If a large `share` of the rows is expected to remain, the others are dropped later.
+        """
+        if accepted.equals(-1):
+            return
+        program = self.program
+        if self.sets is None:
+            program.wanted = program.both(program.wanted, accepted)
+        else:
+            program.wanted = self.sets = program.both(self.sets, accepted)
+        self._share *= share
+        if self._share < DENSE_SHARE:
+            program.compact()
+            self._share = 1.0
 
     def join(self, part: Joined, row_numbers: Callable[[], Linear]) -> None:
         """Add a part. Its row numbers are emitted where they are needed, for the rows left by then."""
