@@ -106,7 +106,7 @@ class ClusterSpec:
     standby_routers : int
         Number of spare routers. One joins the group for each router that is removed.
     scan_threads : int
-        Number of threads over which a scan cycle is divided. In an embedded cluster all storage
+        Number of threads among which scans are divided. In an embedded cluster all storage
         processes share these threads and run one cycle at a time. The default is half of the available
         cores, at most four, and two if there are two or three.
     engine : str or callable

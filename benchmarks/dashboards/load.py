@@ -30,6 +30,7 @@ class Statement(NamedTuple):
 
     name: str
     sql: str
+    days: int = 0
 
 
 class _Facts(NamedTuple):
@@ -121,7 +122,7 @@ def decks(shop: Shop, seed: int) -> Iterator[list[Statement]]:
         deck = []
         for number, name in enumerate(DECK):
             template = _ad_hoc_template(rng) if name == AD_HOC else TEMPLATES[name]
-            values = constants(shop, rng, PERIODS[(number + turn) % len(PERIODS)])
-            deck.append(Statement(name, template.format(**values)))
+            days = PERIODS[(number + turn) % len(PERIODS)]
+            deck.append(Statement(name, template.format(**constants(shop, rng, days)), days))
         rng.shuffle(deck)
         yield deck

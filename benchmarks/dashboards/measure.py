@@ -1,12 +1,10 @@
 """The runs of the benchmark on one shop."""
 
-import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
-from pathlib import Path
 from typing import Any
 
 import duckdb
@@ -15,6 +13,7 @@ import psycopg
 from benchmarks.dashboards import answers, duck
 from benchmarks.dashboards.clients import Run, duckdb_client, run, server_client
 from benchmarks.dashboards.load import DECK, Statement, decks, for_peers
+from benchmarks.dashboards.processes import cpu_seconds, memory, reset_peak, sampling_lock
 from benchmarks.dashboards.shop import INDEXES, Shop, copy_tables
 from benchmarks.dashboards.writes import writing
 from benchmarks.follow.systems import TIMEOUT_S, Served, Source, running_source, serving
@@ -50,15 +49,10 @@ class Systems:
     def _in_duckdb(self, statements: Sequence[Statement], n_clients: int) -> Run:
         return run(partial(duckdb_client, self.duckdb), list(map(duck.spelled, statements)), n_clients)
 
-    def _memory(self) -> Figures:
-        status = Path(f"/proc/{self.follower.pid}/status").read_text()
-        kilobytes = dict(re.findall(r"(VmRSS|VmHWM):\s*(\d+)", status))
-        return {"resident_mb": int(kilobytes["VmRSS"]) / 1024, "peak_mb": int(kilobytes["VmHWM"]) / 1024}
-
     def check(self) -> Figures:
         """Run one deck on all systems and compare the answers. This warms them, and rates the peers."""
         progress("comparing the answers")
-        deck, idle = next(decks(self.shop, next(self.seeds))), self._memory()
+        deck, idle = next(decks(self.shop, next(self.seeds))), memory(self.follower.pid)
         expected = [_on_server(self.source.url, map(for_peers, deck), n) for n in (1, _FEW_CLIENTS)]
         peer = {n: self._in_duckdb(deck, n) for n in (1, 2, 4, 8)}
         self.duckdb_connections = max(peer, key=lambda n: peer[n].rate)
@@ -74,19 +68,29 @@ class Systems:
             "idle_mb": idle["resident_mb"],
         }
 
-    def measure(self, n_clients: int, seconds: float, *, has_writes: bool) -> Figures:
+    def measure(self, n_clients: int, seconds: float, *, has_writes: bool, n_decks: int = 1) -> Figures:
         """Run new statements on the follower, and then the same ones in DuckDB without writes."""
-        stream = whole_decks(decks(self.shop, next(self.seeds)), seconds, n_clients)
-        Path(f"/proc/{self.follower.pid}/clear_refs").write_text("5")  # Resets the peak.
+        stream = whole_decks(decks(self.shop, next(self.seeds)), seconds, max(n_clients, n_decks * len(DECK)))
+        reset_peak(self.follower.pid)
         with writing(self.shop, self.source, self.follower) if has_writes else nullcontext({}) as lag:
+            before_s = cpu_seconds(self.follower.pid)
             ours = _on_server(self.follower.url, stream, n_clients)
+            cores = (cpu_seconds(self.follower.pid) - before_s) / ours.seconds
         replayed = [each.statement for each in ours.executions[:_REPLAYED_MAX]]
         theirs = self._in_duckdb(replayed, min(n_clients, self.duckdb_connections))
-        figures = {"clients": n_clients, **ours.figures(), **lag, **self._memory(), "duckdb": theirs.rate}
+        figures = {
+            "clients": n_clients,
+            **ours.figures(),
+            **lag,
+            **memory(self.follower.pid),
+            "cores": cores,
+            "duckdb": theirs.rate,
+        }
         progress(", ".join(f"{name} {value:.3g}" for name, value in figures.items()))
         figures["executions"] = [
             {
                 "name": a.statement.name,
+                "days": a.statement.days,
                 "seconds": a.seconds,
                 "duckdb_s": b.seconds,
                 "has_failed": a.has_failed,
@@ -94,6 +98,13 @@ class Systems:
             for a, b in zip(ours.executions, theirs.executions, strict=False)
         ]
         return figures
+
+    def lock_share(self, n_clients: int, seconds: float) -> float:
+        """Return the share of the follower's CPU time that holds the interpreter lock, under writes."""
+        stream = whole_decks(decks(self.shop, next(self.seeds)), seconds, n_clients)
+        with writing(self.shop, self.source, self.follower), sampling_lock(self.follower.pid) as figures:
+            _on_server(self.follower.url, stream, n_clients)
+        return figures["lock_share"]
 
     def check_writes(self) -> None:
         """Raise an error unless the follower has applied the source's writes."""
@@ -116,13 +127,13 @@ class Systems:
 
 
 @contextmanager
-def loaded(shop: Shop) -> Iterator[Systems]:
+def loaded(shop: Shop, n_storages: int = 1) -> Iterator[Systems]:
     """Start the three systems with the shop's rows. The source of shuffled rows runs no queries."""
     progress(f"loading {sum(shop.sizes.values()):,} rows")
     with duckdb.connect() as link, running_source() as source:
         shop.generate(link)
         copy_tables(link, source.link)
-        with serving(source) as follower:
+        with serving(source, n_storages) as follower:
             duck.prepare(link)
             if not shop.is_shuffled:
                 for index in INDEXES:

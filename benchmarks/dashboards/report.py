@@ -2,9 +2,9 @@
 
 from collections import defaultdict
 from pathlib import Path
-from statistics import geometric_mean
+from statistics import geometric_mean, quantiles
 
-from benchmarks.dashboards.load import DECK
+from benchmarks.dashboards.load import AD_HOC, DECK
 from benchmarks.dashboards.measure import Figures
 from benchmarks.report import markdown
 
@@ -59,6 +59,22 @@ def alone(setting: str, run: Figures) -> str:
         [f"Geometric mean of the {len(ratios)} that completed", "", "", f"{geometric_mean(ratios):.2f}"]
     )
     return markdown([f"One client, {setting}", "Milliseconds", "DuckDB", "Ratio"], rows)
+
+
+def cheapest_quarter(setting: str, single: Figures, crowded: Figures) -> str:
+    """Describe how much slower the pairs of a template and a period become that are the fastest alone."""
+    times = {(x["name"], x["days"]): x["seconds"] for x in single["executions"] if x["name"] != AD_HOC}
+    limit_s = quantiles(times.values())[0]
+    cheap = {key: seconds for key, seconds in times.items() if seconds <= limit_s}
+    factors = [
+        x["seconds"] / cheap[key] for x in crowded["executions"] if (key := (x["name"], x["days"])) in cheap
+    ]
+    percentiles = quantiles(factors, n=100, method="inclusive")
+    return (
+        f"{setting.capitalize()}, {crowded['clients']} clients: the cheapest quarter "
+        f"(up to {limit_s * 1e3:.1f} ms) "
+        f"takes {percentiles[49]:.1f} times its time alone at the median, and {percentiles[94]:.1f} at p95."
+    )
 
 
 def summary(check: Figures) -> str:

@@ -90,9 +90,12 @@ def running_source() -> Iterator[Source]:
 
 
 @contextmanager
-def serving(source: Source | None = None) -> Iterator[Served]:
+def serving(source: Source | None = None, n_storages: int = 1) -> Iterator[Served]:
     """Serve an empty directory, which follows `source` if there is one."""
-    command = [sys.executable, "-m", "crescando_postgres", "--db=db", f"--listen={HOST}:0"]
+    program = (
+        ["crescando_postgres"] if n_storages == 1 else ["benchmarks.follow.partitioned", str(n_storages)]
+    )
+    command = [sys.executable, "-m", *program, "--db=db", f"--listen={HOST}:0"]
     if source:
         command += ["--follow", source.url, "--publication=everything"]
     environment = {"PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))}

@@ -3,7 +3,7 @@ from decimal import Decimal
 
 import pytest
 
-from benchmarks.dashboards import measure, report
+from benchmarks.dashboards import endurance, measure, report
 from benchmarks.dashboards.answers import are_same
 from benchmarks.dashboards.load import AD_HOC, DECK, decks
 from benchmarks.dashboards.shop import Shop
@@ -47,3 +47,11 @@ def test_the_mix_runs_on_a_written_follower_with_the_answers_of_its_source(monke
     assert min(run["rate"], run["duckdb"], run["writes"], run["lag_p99_s"]) > 0
     assert "| Written | 4 |" in report.mixes({"written": [run]})
     assert "| Lookup: one order |" in report.alone("written", run)
+    assert "1.0 times its time alone" in report.cheapest_quarter("written", run, run)
+
+
+def test_the_endurance_run_reads_and_writes_without_errors():
+    *table, last = endurance.measure(Shop(0.001), 2, 2).strip().splitlines()
+
+    assert last.startswith("The idle store takes")
+    assert "| 0 |" not in table[-1]
