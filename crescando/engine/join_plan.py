@@ -132,6 +132,10 @@ class JoinPlan:
             types = types | joined if join.adds_columns else types
         for condition in relation.conditions:
             _check_terms(types, (), condition)
+        if wanted := relation.first_rows:
+            _check_terms(types, wanted.terms(), None)
+            if columns_of(wanted.count) or not wanted.count.type.is_integer:
+                raise TypeMismatchError("the number of rows of each partition must be an integer constant")
         self.visible[relation.number] = types
         if not isinstance(relation.source, Grouped):
             self._plan_filter(relation)

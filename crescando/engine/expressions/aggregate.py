@@ -20,12 +20,12 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.datatypes.vardecimal import UNROUNDED, VARDECIMAL, unpack
+from crescando.datatypes.vardecimal import UNROUNDED, VARDECIMAL, scale_of, unpack
 from crescando.engine import kernels
 from crescando.engine.columns import limbs as decimal_limbs
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.scaled import UNITS_MAX
-from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions import wide, wide_sums
 from crescando.engine.expressions.arithmetic import magnitude
 from crescando.engine.expressions.decimals import format_decimal
@@ -53,7 +53,7 @@ from crescando.engine.expressions.values import (
     normalise_zero,
     to_column,
 )
-from crescando.engine.kernels.joining import ALL_ROWS, OR, merge_at
+from crescando.engine.kernels.joining import ADD, ALL_ROWS, MINIMUM, OR, merge_at
 from crescando.engine.kernels.ranking import merge_entries
 from crescando.engine.kernels.reducing import FLOAT_LIMBS, float_digits, float_totals
 from crescando.engine.statement.functions import AGGREGATES, DISTINCT_SUMS, SUMS, Percentile, aggregate_type
@@ -94,8 +94,6 @@ _PENDING_MIN = 1 << 16
 
 _DISTINCT_SUM_ROWS = 1 << 20
 """The values of a distinct sum rarely repeat, so this many are collected before any are merged."""
-
-_CACHED_ROWS = 1 << 15
 
 _INT64_MIN, _INT64_MAX = -(1 << 63), (1 << 63) - 1
 
@@ -199,6 +197,7 @@ class Accumulator:
         self._values: list[Value] = []
         self._n_pending = 0  # Entries appended since `_reduce`, which left `_n_reduced`.
         self._n_reduced = 0
+        self._n_distinct = 0  # Entries after the last `_drop_repeats`.
         self._may_repeat = False
         """Whether a group may have two equal values."""
 
@@ -349,13 +348,9 @@ class Accumulator:
             weights = self._digits[0] if self._digits else _NO_DIGITS
             return percentiles(self._percentile, groups, n_groups, values, weights)
         sums = Accumulator(DISTINCT_SUMS[self._function], self._kind)
-        if self.n_entries:
-            groups, values = self._all_values()
-            valid = self._are_distinct(groups, values)
-            for start in range(0, len(groups), _CACHED_ROWS):
-                chunk = values.slice(start, stop := start + _CACHED_ROWS)
-                chunk.valid = valid[start:stop]
-                sums.add(groups[start:stop], n_groups, chunk)
+        self._drop_repeats()
+        for groups, values in zip(self._groups, self._values, strict=True):
+            sums.add(groups, n_groups, values)
         return sums.result(n_groups)
 
     def completed(self, n_groups: int) -> Accumulator:
@@ -413,11 +408,9 @@ class Accumulator:
             places, scales, is_nan = wide_sums.irregular_digits(value)
             self._emit(np.bincount(groups[is_nan], minlength=n_groups), _NAN, first)
         for place, digits in places:
-            self.add_decimal_digits(np.bincount(groups, digits, n_groups).astype(np.int64), place, first)
+            self.add_decimal_digits(_merged(groups, n_groups, digits, ADD), place, first)
         if value.type is VARDECIMAL:
-            largest = np.zeros(n_groups, scales.dtype)
-            np.maximum.at(largest, groups, np.broadcast_to(scales, len(groups)))
-            self._emit(largest, _SCALE, first)
+            self._emit(-_merged(groups, n_groups, -scales, MINIMUM), _SCALE, first)
 
     def _add_floats(self, groups: I64, n_groups: int, numbers: NDArray[np.float64], first: int) -> None:
         """Add each finite float as three digits, and count the others."""
@@ -462,8 +455,10 @@ class Accumulator:
         return extreme_rows(groups, n_groups, value.keys(), greatest=self._function == "max")
 
     def _maybe_reduce(self) -> None:
-        n_entries_min = _DISTINCT_SUM_ROWS if self._function in DISTINCT_SUMS else _PENDING_MIN
-        if self._n_pending > max(n_entries_min, 2 * self._n_reduced) and not self._percentile:
+        if self._function in DISTINCT_SUMS:
+            if self.n_entries > max(_DISTINCT_SUM_ROWS, 3 * self._n_distinct):
+                self._drop_repeats()
+        elif self._n_pending > max(_PENDING_MIN, 2 * self._n_reduced) and not self._percentile:
             self._reduce()
 
     def _reduce(self) -> None:
@@ -475,36 +470,33 @@ class Accumulator:
                 self._reduce_digits()
             self._n_pending, self._n_reduced, self._may_repeat = 0, len(self._groups[0]), False
 
-    def _all_values(self) -> tuple[I64, Value]:
-        self._values = [concatenated(self._values, list(map(len, self._groups)))]
-        self._groups = [np.concatenate(self._groups)]
-        return self._groups[0], self._values[0]
-
-    @staticmethod
-    def _are_distinct(groups: I64, values: Value) -> Mask:
-        """Choose one row of each number in each group; of equal ones, that with the smallest scale."""
-        numbers = Unpacked(values.type, [values.keys()], 0) if values.type.is_float else unpacked(values)
-        if numbers is None:
-            decimals, ids = list(map(unpack, values.get_dictionary().decode(values.data))), dict[Any, int]()
-            units = np.array([ids.setdefault(None if x.is_nan() else x, len(ids)) for x in decimals])
-            numbers = Unpacked(values.type, [units], 0, values.keys())  # Stored forms end with the scale.
-        is_chosen = np.ones(len(groups), np.bool_)
-        is_chosen[repeated_numbers(groups, numbers)] = False
-        return is_chosen
+    def _drop_repeats(self) -> None:
+        """Leave one entry of a distinct sum for each number in a group, without concatenating the chunks."""
+        if not (self._may_repeat and self.n_entries):
+            return
+        for index, rows in enumerate(repeated_numbers(self._groups, _as_numbers(self._values))):
+            if len(rows):
+                is_kept = np.ones(len(self._groups[index]), np.bool_)
+                is_kept[rows] = False
+                self._groups[index] = self._groups[index][is_kept]
+                self._values[index] = self._values[index].take(is_kept)
+        self._n_pending = self._n_distinct = sum(map(len, self._groups))
+        self._n_reduced, self._may_repeat = 0, False
 
     def _reduce_values(self) -> None:
-        groups, values = self._all_values()
+        if self._function in DISTINCT_SUMS:
+            self._drop_repeats()
+        groups, values = (
+            np.concatenate(self._groups),
+            concatenated(self._values, list(map(len, self._groups))),
+        )
         n_groups, weights = int(groups.max()) + 1, np.concatenate([_NO_DIGITS, *self._digits])
-        if self._percentile or (self._function == "count_distinct" and not self._may_repeat):
+        if is_holistic(self._function) or (self._function == "count_distinct" and not self._may_repeat):
             rows = stable_order(groups, n_groups)
             self._digits = [weights[rows]] if self._digits else []
         elif self._has_masks:
             rows, ids = factorise([groups, values.data])
-            self._digits = [np.zeros(len(rows), np.int64)]
-            kernels.selected(merge_at)(self._digits[0], ids, weights, ALL_ROWS, OR)
-        elif self._function in DISTINCT_SUMS:
-            rows = self._are_distinct(groups, values).nonzero()[0]
-            rows = rows[stable_order(groups[rows], n_groups)]
+            self._digits = [_merged(ids, len(rows), weights, OR)]
         else:
             rows = self._rows_to_keep(groups, n_groups, values)
         self._groups, self._values = [groups[rows]], [values.take(rows)]
@@ -525,9 +517,32 @@ class Accumulator:
         self._groups, self._limbs, self._digits = [groups], [limbs], [digits]
 
 
+def _merged(groups: I64, n_groups: int, numbers: NDArray[Any], operator: int) -> I64:
+    totals = np.zeros(n_groups, np.int64)
+    groups, numbers = (np.require(each, np.int64, ("C", "W")) for each in (groups, numbers))
+    kernels.selected(merge_at)(totals, groups, numbers, ALL_ROWS, operator)
+    return totals
+
+
 def is_holistic(function: str) -> bool:
     """Return whether an aggregate is a distinct sum or a percentile, whose states list its input."""
     return function not in AGGREGATES
+
+
+def _as_numbers(chunks: Sequence[Value]) -> list[Unpacked]:
+    """Return numbers that are equal where the values of some chunks are."""
+    if chunks[0].type.is_float:
+        return [Unpacked(each.type, [each.keys()], 0) for each in chunks]
+    found = [numbers for each in chunks if (numbers := unpacked(each))]
+    if len(found) == len(chunks):
+        return found
+    found, ids = [], dict[Decimal | None, int]()
+    for each in chunks:
+        decimals = [None if x.is_nan() else x for x in map(unpack, each.get_dictionary().decode(each.data))]
+        units = np.array([ids.setdefault(x, len(ids)) for x in decimals], np.int64)
+        scales = np.array([0 if x is None else scale_of(x) for x in decimals], np.int64)
+        found.append(Unpacked(each.type, [units], 0, scales))
+    return found
 
 
 def _entry_values(states: States) -> Value:

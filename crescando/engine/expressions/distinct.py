@@ -11,9 +11,10 @@ from collections.abc import Iterable, Sequence
 import numpy as np
 
 from crescando.engine import kernels
+from crescando.engine.columns.limbs import BASE, Limbs
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN, order_keys
-from crescando.engine.expressions.unpacked import Unpacked
-from crescando.engine.expressions.values import Value
+from crescando.engine.expressions.unpacked import Unpacked, concatenated
+from crescando.engine.expressions.values import Value, broadcast_array
 from crescando.engine.kernels import ranking
 from crescando.engine.kernels.grouping import group_order
 
@@ -97,16 +98,32 @@ def leading_rows(keys: Iterable[I64], n_rows: int, count: int) -> I64:
     return np.sort(np.concatenate([*chosen, tied])) if chosen else tied
 
 
-def repeated_numbers(groups: I64, numbers: Unpacked) -> I64:
-    """Return all but one row of each number in each group. The one with the smallest scale is left."""
-    hashes = np.zeros(len(groups), np.int64)
-    for each in (groups, *numbers.units):
-        kernels.selected(ranking.mix_column)(hashes, np.ascontiguousarray(each, np.int64))
-    rows = kernels.selected(ranking.colliding_rows)(hashes, len(groups).bit_length() + 4)
-    firsts, ids = factorise([each[rows] for each in (*numbers.units, groups)])
-    if numbers.scales is not None:
-        firsts = extreme_rows(ids, len(firsts), numbers.scales[rows], greatest=False)
-    return np.delete(rows, firsts)
+def repeated_numbers(groups: Sequence[I64], numbers: Sequence[Unpacked]) -> list[I64]:
+    """Return the repeats of a number within a group, by chunk. The row with the least scale is none."""
+    starts, scale = np.cumsum([0, *map(len, groups)]), max(each.scale for each in numbers)
+    hashes, mix = np.concatenate(groups), kernels.selected(ranking.mix_column)
+
+    def by_chunk(rows: I64) -> list[I64]:
+        return list(map(np.subtract, np.split(rows, rows.searchsorted(starts[1:-1])), starts))
+
+    for own, each in zip(np.split(hashes, starts[1:-1]), numbers, strict=True):
+        for digits in _last_limbs(each.at_scale(scale)):
+            mix(own, np.ascontiguousarray(broadcast_array(digits, own.shape)))
+    rows = kernels.selected(ranking.colliding_rows)(hashes, len(hashes).bit_length() + 4)
+    chosen = by_chunk(rows)
+    suspects = concatenated(list(map(Unpacked.take, numbers, chosen)), list(map(len, chosen)))
+    assert isinstance(suspects, Unpacked)
+    firsts, ids = factorise([*suspects.units, np.concatenate(list(map(np.take, groups, chosen)))])
+    if suspects.scales is not None:
+        firsts = extreme_rows(ids, len(firsts), suspects.scales, greatest=False)
+    return by_chunk(np.delete(rows, firsts))
+
+
+def _last_limbs(units: Limbs) -> Limbs:
+    """Return the last 18 digits, in a form that does not depend on the number of limbs."""
+    if len(units) > 2:
+        return units[:2]
+    return [units[0] % BASE, (units[0] // BASE if len(units) == 1 else units[1]) % BASE]
 
 
 def extreme_rows(groups: I64, n_groups: int, keys: I64, *, greatest: bool) -> I64:

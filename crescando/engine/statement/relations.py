@@ -75,6 +75,20 @@ class Join(msgspec.Struct, frozen=True, array_like=True):
         return self.kind in ("inner", "semi")
 
 
+class FirstRows(msgspec.Struct, frozen=True, array_like=True):
+    """A result needs only the first `count` rows of each partition, with their ties. It may have more."""
+
+    partition: tuple[Term, ...]
+    order: Term
+    is_descending: bool
+    are_nulls_first: bool
+    count: Term
+
+    def terms(self) -> list[Term]:
+        """Return its expressions."""
+        return [*self.partition, self.order, self.count]
+
+
 class Relation(msgspec.Struct, frozen=True, array_like=True):
     """The rows of `source` that satisfy `where`, after `joins`, that satisfy `conditions`."""
 
@@ -83,6 +97,8 @@ class Relation(msgspec.Struct, frozen=True, array_like=True):
     where: Term | None
     joins: tuple[Join, ...]
     conditions: tuple[Term, ...]
+    first_rows: FirstRows | None = None
+    """Only that of the root has an effect, and only without groups."""
 
     def walk(self) -> Iterator[Relation]:
         """Yield this relation and all below it."""
@@ -105,6 +121,8 @@ class Relation(msgspec.Struct, frozen=True, array_like=True):
     def terms(self) -> list[Term]:
         """Return its own expressions, without those of the relations below it."""
         found = [self.where, *self.conditions]
+        if self.first_rows:
+            found += self.first_rows.terms()
         if isinstance(self.source, Grouped):
             found += (*self.source.keys, *(each.term for each in self.source.aggregates))
         for join in self.joins:

@@ -20,6 +20,7 @@ from crescando.query.execute.plans import ParamValues, PlanContext, constant
 from crescando.query.logical import plan, walk
 from crescando.query.rewrite import pages, pushdown, splits
 from crescando.query.rewrite.divisions import Division, divisions
+from crescando.query.rewrite.first_rows import RowsWanted, rows_wanted
 from crescando.query.typer import Typing
 from crescando.schema import DataType
 
@@ -59,6 +60,7 @@ class Cutter:
 
     def cut(self, root: plan.Query) -> None:
         """Fill `fragments` and `remainder`."""
+        self._root = root
         self._visit(root)
         read = self.remainder.union(self.fragments)
         for query in self.remainder:
@@ -92,9 +94,11 @@ class Cutter:
         self.typing.columns(query)
         return self.typing.column(term).type
 
-    def _fragment(self, query: plan.Query, key_lists: Sequence[KeyList] = ()) -> Fragment:
+    def _fragment(
+        self, query: plan.Query, key_lists: Sequence[KeyList] = (), wanted: RowsWanted | None = None
+    ) -> Fragment:
         """Return a query as a fragment, or raise one of `_DECLINED`."""
-        read, clauses = read_of(self._context, query, self.typing)
+        read, clauses = read_of(self._context, query, self.typing, wanted)
         if not reduces(read, clauses) or _is_recursive(query):
             raise UnshareableError
         columns = self.typing.columns(query)
@@ -135,8 +139,10 @@ class Cutter:
                 if matches_null:
                     test |= probe.is_null()
                 split.lower.rewrite(walk.with_row_filter(split.lower, [test]))
+        has_final_rows = rule is splits.RowsBelow and not (division.upper_joins or division.upper_conditions)
+        wanted = rows_wanted(query, self._root) if has_final_rows else None
         for lower in splits.below_union(split, self._types) or [split.lower]:
-            added[lower] = self._fragment(lower, key_lists)
+            added[lower] = self._fragment(lower, key_lists, wanted)
         if self._types(split.upper) != self._types(query):
             raise splits.UnsplittableError
         query.rewrite(split.upper.root)

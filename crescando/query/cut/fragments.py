@@ -11,12 +11,14 @@ from crescando.client.data.answer import Answer
 from crescando.client.data.column_rows import ColumnRows
 from crescando.engine.expressions.values import to_column
 from crescando.engine.statement.shape import Apply, Column, ColumnRef
+from crescando.errors import StatementError
 from crescando.query.execute.joins.binding import ASSUMED_ROWS, JoinTemplate
 from crescando.query.execute.joins.query import JoinQuery, UnshareableError, tables_of
 from crescando.query.execute.merging import Select, UnmergeableError
 from crescando.query.execute.plans import ParamValues, PlanContext
 from crescando.query.execute.select import TableQuery
 from crescando.query.logical import plan
+from crescando.query.rewrite.first_rows import RowsWanted
 from crescando.query.typer import TypedColumn, Typing
 from crescando.schema import DataType, TableSchema
 
@@ -62,15 +64,24 @@ def _with_type(column: Column, kind: DataType) -> Column:
     return to_column(value)
 
 
-def read_of(context: PlanContext, query: plan.Query, typing: Typing) -> tuple[Read, Select]:
+def read_of(
+    context: PlanContext, query: plan.Query, typing: Typing, wanted: RowsWanted | None = None
+) -> tuple[Read, Select]:
     """Return the read of a query with its merged clauses, or raise one of the errors of `JoinQuery`."""
+    if wanted:
+        with suppress(UnmergeableError, UnshareableError, StatementError):
+            return _joined(JoinQuery(query, typing=typing, wanted=wanted), typing)
     with suppress(UnmergeableError):
         select = Select(query, typing=typing)
         if select.names:
             single = TableQuery(replace(context, is_exact=True), select, is_lazy=True)
             single.bind(ParamValues(typing.values))
             return single, select
-    template = JoinTemplate(JoinQuery(query, typing=typing))
+    return _joined(JoinQuery(query, typing=typing), typing)
+
+
+def _joined(query: JoinQuery, typing: Typing) -> tuple[Read, Select]:
+    template = JoinTemplate(query)
     bound, _, _ = template.bind(ParamValues(typing.values), dict.fromkeys(template.schemas, ASSUMED_ROWS))
     bound.validate()
     return template, template.query
@@ -82,5 +93,5 @@ def reduces(read: Read, clauses: Select) -> bool:
         return True
     if isinstance(read, JoinTemplate):
         has_filter = any(len(tables_of(each)) == 1 for each in read.query.conditions)
-        return has_filter or not read.may_multiply_rows()
+        return has_filter or bool(read.query.wanted) or not read.may_multiply_rows()
     return clauses.where is not None or any(term.children() for _, term in clauses.items)

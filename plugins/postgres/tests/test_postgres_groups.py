@@ -11,7 +11,7 @@ import pytest
 
 import crescando
 from crescando.engine.expressions import aggregate
-from crescando.engine.scan.pipeline import stages, tables, totals
+from crescando.engine.scan.pipeline import first_rows, stages, tables, totals
 from crescando.engine.scan.read import collector
 from tests.engine.compiled import using
 from tests.scale import scaled
@@ -103,6 +103,35 @@ def _grouped(rng):
     return f"SELECT {', '.join(outputs)} {source} {positions and 'GROUP BY'} {positions}"
 
 
+def _ranked(rng):
+    names, source = _source(rng)
+    keys = ", ".join(_key(rng, names) for _ in range(rng.choice([1, 1, 2])))
+    first = f"{rng.choice(names)}.{rng.choice(['small', 'big', 'price * 2', 'x', 'at', 'label'])}"
+    order = f"{first} {rng.choice(['', 'DESC'])} NULLS {rng.choice(['FIRST', 'LAST'])}"
+    total = f"{order}, f.id, {names[-1]}.id"
+    call = rng.choice(
+        ["row_number() OVER ({} {total})", "rank() OVER ({} {order})", "dense_rank() OVER ({} {order})"]
+    )
+    call = call.format(
+        rng.choice([f"PARTITION BY {keys} ORDER BY"] * 4 + ["ORDER BY"]), total=total, order=order
+    )
+    other = rng.choice(["f.label"] * 5 + ["count(*) OVER ()"])
+    second_use = rng.choice(["0", "(SELECT count(*) FROM r)"])
+    ranked = f"(SELECT f.id, {other} o, {call} {rng.choice(['', '- 2'])} n {source})"
+    test = rng.choice(
+        ["r.n = 1", "r.n <= 3", "4 > r.n", "r.n BETWEEN 2 AND 5", "r.n < <n>", "r.n < 2.5", "r.n > 2"]
+    )
+    return rng.choice(
+        [
+            f"SELECT DISTINCT ON ({keys}) f.id, f.price {source} ORDER BY {keys}, {total}",
+            f"SELECT * FROM {ranked} r WHERE {test}",
+            f"WITH r AS {ranked} SELECT *, {second_use} FROM r WHERE {test}",
+            f"SELECT d.id, r.n FROM d LEFT JOIN {ranked} r ON r.id = d.id AND {test}",
+            f"SELECT d.id, r.n FROM {ranked} r LEFT JOIN d ON r.id = d.id AND {test}",
+        ]
+    )
+
+
 def _shown(rows):
     return Counter(repr(tuple(row)) for row in rows)
 
@@ -139,6 +168,16 @@ def test_aggregates_of_many_values_run_in_storage(both):
 
 
 def test_a_repeated_number_in_a_distinct_sum_is_found(both, monkeypatch):
-    monkeypatch.setattr(aggregate, "repeated_numbers", lambda groups, _: groups[:0])
+    monkeypatch.setattr(aggregate, "repeated_numbers", lambda groups, _: [each[:0] for each in groups])
 
     assert next(_differences(both, _grouped, range(70)), None)
+
+
+def test_first_rows_of_partitions(both):
+    assert not list(_differences(both, _ranked, range(scaled(40, 2_000))))
+
+
+def test_a_misplaced_null_among_the_first_rows_is_found(both, monkeypatch):
+    monkeypatch.setattr(first_rows, "KEY_MIN", first_rows.KEY_MAX)
+
+    assert next(_differences(both, _ranked, range(100)), None)

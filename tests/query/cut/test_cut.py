@@ -88,6 +88,12 @@ REDUCED = {
         "WHERE region = 'south'",
         40,
     ),
+    "the first row of each key": ("SELECT DISTINCT ON (kind) id FROM sales ORDER BY kind, weight DESC", 12),
+    "a filtered rank": (
+        "WITH r AS (SELECT id, rank() OVER (PARTITION BY kind ORDER BY weight) n FROM sales) "
+        "SELECT * FROM r WHERE n <= 2",
+        24,
+    ),
     "a pushed filter": (f"SELECT * FROM {RANKED} WHERE shop = 1 AND id > 100", 40),
     "EXISTS": ("SELECT EXISTS (SELECT * FROM sales JOIN refunds USING (shop))", 1),
     "IN": ("SELECT n IN (SELECT shop FROM sales) FROM generate_series(3, 6) n", 6),

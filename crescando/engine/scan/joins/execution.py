@@ -15,7 +15,6 @@ from math import prod
 
 import numpy as np
 
-from crescando.engine.expressions.aggregate import finish_value
 from crescando.engine.join_plan import JoinPlan, Types, columns_in, terms_below
 from crescando.engine.scan.joins.direct import DirectLookup, can_be_direct, stored_operands
 from crescando.engine.scan.joins.estimates import Estimates, variants_of
@@ -27,14 +26,14 @@ from crescando.engine.scan.joins.sieve import Request, request_of
 from crescando.engine.scan.joins.sources import HeldSource, Source, TableSource
 from crescando.engine.scan.joins.steps import Condition, KeyFilter, Lookup, Step, in_order
 from crescando.engine.scan.match.group import ShapeGroup
-from crescando.engine.scan.pipeline.rows import HeldRows, JoinedRows, PassFailed, Queries
+from crescando.engine.scan.pipeline.first_rows import candidates
+from crescando.engine.scan.pipeline.rows import HeldRows, JoinedRows, Queries
 from crescando.engine.scan.pipeline.stages import Pipeline
 from crescando.engine.scan.pipeline.totals import GroupTotals, aggregation
 from crescando.engine.scan.read.collector import Collector
 from crescando.engine.scan.working_memory import held_bytes
 from crescando.engine.statement.relations import Grouped, Join, Relation, column_id, split_id
 from crescando.engine.statement.shape import Aggregate, ColumnRef, Term
-from crescando.errors import ReadFailedError
 
 FILTERED_ROWS_MIN, FILTER_RATIO = 1 << 15, 8
 """Keys filter a table of at least this many rows, if it has this many times as many as there are keys."""
@@ -120,6 +119,8 @@ class JoinPass:
         If it `can_share`, it may yield a request before its last scan, which a sieve may then answer.
         """
         output, needed = self._plan.output.shape, set(self._plan.output.used)
+        if wanted := self._plan.root.first_rows:
+            needed |= columns_in(wanted.terms())
         rows = yield from self._prepare(self._plan.root, needed, queries, None)
         if can_share and isinstance(rows.source, TableSource):
             yield request_of(rows.source, rows.steps, queries)
@@ -129,6 +130,11 @@ class JoinPass:
             collector.add_groups(*totals.finish())
             return collector
         pipeline = rows.pipeline()
+        if wanted and (create := candidates(pipeline, wanted, needed)):
+            result = _Output(group, queries)
+            for sink in (yield from self._scanner.scan(rows.source, pipeline, create, is_last=True)):
+                yield from self._scanner.run([map(result.add, sink.rows())])
+            return result.collector
         pipeline.collect(columns=needed)
         first, *others = yield from self._scanner.scan(
             rows.source, pipeline, partial(_Output, group, queries), is_last=True
@@ -274,13 +280,8 @@ class JoinPass:
         )
         rows = yield from self._prepare(source.relation, needed, queries.only(list(variants)), below)
         totals = yield from self._totals(rows, source.keys, source.aggregates, is_last=False)
-        owners, values, accumulators = totals.finish()
-        for accumulator in accumulators:
-            yield
-            try:
-                values.append(finish_value(accumulator.states(), len(owners)))
-            except ReadFailedError as error:
-                raise PassFailed(str(error)) from None
+        owners, values = totals.results()
+        yield
         set_of = np.array([variants.get(n, 0) for n in range(64)], np.uint64)
         sets = queries.sets if len(variants) == 1 else set_of[owners]
         self._scanner.charge(8 * len(owners) * (len(values) + 1))

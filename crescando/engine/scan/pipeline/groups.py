@@ -158,7 +158,9 @@ class Groups:
         pipeline, wants_table = self._pipeline, True
         if isinstance(term, ColumnRef):
             part = pipeline.part_of(term.column)
-            wants_table = part is not None and part.n_rows * _ROWS_PER_PART_ROW <= pipeline.n_rows
+            wants_table = (
+                part is not None and part.is_compact and part.n_rows * _ROWS_PER_PART_ROW <= pipeline.n_rows
+            )
         if wants_table and (table := operands.tables.of(term)):
             firsts, numbers = factorise(equality_keys(value := table.value))
             distinct = Value(term.type, value.data, value.valid, None, value.dictionary).take(firsts)

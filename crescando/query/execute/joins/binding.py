@@ -18,7 +18,15 @@ from crescando.client.expressions.expression import Call, Expr, Placeholder, con
 from crescando.client.expressions.parameters import Rebind, Slot, fill
 from crescando.engine.join_plan import JoinPlan
 from crescando.engine.statement.functions import aggregate_type
-from crescando.engine.statement.relations import Grouped, Join, Relation, Stored, can_be_keys, column_id
+from crescando.engine.statement.relations import (
+    FirstRows,
+    Grouped,
+    Join,
+    Relation,
+    Stored,
+    can_be_keys,
+    column_id,
+)
 from crescando.engine.statement.shape import Aggregate, Apply, JoinShape, Kind, Projection, Sort, Term
 from crescando.errors import TypeMismatchError
 from crescando.query.execute.joins.query import SCALAR, Body, JoinQuery, UnshareableError, tables_of
@@ -262,6 +270,11 @@ class JoinTemplate:
                     "order": tuple(Sort(*each) for each in self._order),
                     "limit": binder.limit(_LIMIT),
                 }
+        if wanted := self.query.wanted:
+            terms = *wanted.partition, wanted.order.term, wanted.n_rows
+            *partition, order, count = (binder.projection(self.query.term(each)) for each in terms)
+            direction = wanted.order.is_descending, wanted.order.are_nulls_first
+            root = replace(root, first_rows=FirstRows(tuple(partition), order, *direction, count))
         version = self.schemas[root.table].version
         return JoinShape(
             Kind.READ,

@@ -28,6 +28,7 @@ from crescando.engine.statement.relations import RELATIONS_MAX, JoinKind
 from crescando.query.execute.merging import Select, UnmergeableError, aggregate, has_aggregate, is_aggregate
 from crescando.query.execute.select import GroupClauses
 from crescando.query.logical import plan, walk
+from crescando.query.rewrite.first_rows import RowsWanted
 from crescando.query.typer import Typing
 from crescando.schema import TableSchema
 from crescando.sql.information_schema import is_system_table
@@ -94,10 +95,16 @@ class JoinQuery(Select):
         Those of the whole statement, by number. A subquery follows its own tables.
     has_output_subquery : bool
         Whether a subquery is among the outputs.
+    wanted : RowsWanted or None
+        The rows that its reader needs, in the expressions of the plan.
     """
 
     def __init__(
-        self, query: plan.Query, outer: JoinQuery | None = None, typing: Typing | None = None
+        self,
+        query: plan.Query,
+        outer: JoinQuery | None = None,
+        typing: Typing | None = None,
+        wanted: RowsWanted | None = None,
     ) -> None:
         self.tables: list[JoinTable] = []
         self.conditions: list[Expr] = []
@@ -105,8 +112,11 @@ class JoinQuery(Select):
         self.has_output_subquery = self._needs_join = False
         self._uncorrelated: list[Expr] = []
         super().__init__(query, outer, typing)
-        if outer is None and not (self.names and (len(self.all_tables) > 1 or self._needs_join)):
+        if outer is None and not (self.names and (len(self.all_tables) > 1 or self._needs_join or wanted)):
             raise UnshareableError
+        if wanted and (self.is_grouped or self.is_distinct or self.has_limit or self.has_offset):
+            raise UnshareableError
+        self.wanted = wanted
         if outer is not None:
             outer.has_output_subquery |= self.has_output_subquery
             outer._needs_join |= self._needs_join

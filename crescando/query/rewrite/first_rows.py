@@ -1,0 +1,84 @@
+"""Finds the queries that need only the first rows of each partition: DISTINCT ON, and a filtered rank.
+
+Such a query has the same result on any part of its input that includes those rows and their ties. A further
+row may get too low a rank there, but never one that passes the filter.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from crescando.client.expressions.expression import Call, Expr, Literal, Ordering, identity_of
+from crescando.query.logical import plan, walk
+
+_RANKS = "row_number", "rank"
+
+
+class RowsWanted(NamedTuple):
+    """The first `n_rows`, a constant, of each partition by the first sort key."""
+
+    partition: Sequence[Expr]
+    order: Ordering
+    n_rows: Expr
+
+
+def rows_wanted(query: plan.Query, root: plan.Query) -> RowsWanted | None:
+    """Return which of its filtered rows a query within `root` needs, unless it needs all."""
+    pipeline = query.pipeline
+    if pipeline.aggregate:
+        return None
+    if pipeline.distinct and pipeline.distinct.keys and pipeline.sort and not pipeline.window:
+        return _wanted(pipeline.distinct.keys, pipeline.sort.keys, Literal(1))
+    if len(pipeline.calls) != 1 or (call := pipeline.calls[0]).name not in _RANKS:
+        return None
+    assert call.window is not None
+    for term, bound in _upper_bounds(query, root):
+        if (n_rows := _rank_bound(walk.without_aliases(term), bound)) is not None:
+            return _wanted(call.window.partition, call.window.order, n_rows)
+    return None
+
+
+def _wanted(partition: Sequence[Expr], order: Sequence[Ordering], n_rows: Expr) -> RowsWanted | None:
+    keys = list(map(walk.without_aliases, partition))
+    names = set(map(identity_of, keys))
+    first = next(
+        (x for x in walk.with_keys(order, walk.without_aliases) if identity_of(x.term) not in names), None
+    )
+    if first is None or not all(map(walk.is_scalar, [*keys, first.term])):
+        return None
+    return RowsWanted(keys, first, n_rows)
+
+
+def _rank_bound(term: Expr, bound: Expr) -> Expr | None:
+    """Return the bound on a window function that a bound on an expression implies."""
+    match term:
+        case plan.Reference(target=plan.Aggregation()):
+            return bound
+        case Call(op="-", args=(rank, Literal(value=int()) as offset)):
+            return _rank_bound(rank, bound + offset)
+    return None
+
+
+def _upper_bounds(query: plan.Query, root: plan.Query) -> Iterator[tuple[Expr, Expr]]:
+    """Yield expressions of a query, each with a constant that it does not exceed in any row that is used."""
+    pipeline = query.pipeline
+    yield from _comparisons(walk.tests_of(pipeline.window_filter))
+    readers = [each for each in walk.queries(root) for child in walk.children(each) if child is query]
+    if len(readers) != 1 or pipeline.distinct or pipeline.limit:
+        return
+    reader = readers[0].pipeline
+    for step in walk.join_steps(reader.source) or ():
+        scan = step.item
+        if isinstance(scan, plan.SubqueryScan) and (scan.common or scan).query is query:
+            for term, bound in _comparisons([*step.conditions, *walk.tests_of(reader.row_filter)]):
+                if (field := walk.as_field(term)) in scan.fields:
+                    yield pipeline.outputs[scan.positions[scan.fields.index(field)]].term, bound
+
+
+def _comparisons(tests: Sequence[Expr]) -> Iterator[tuple[Expr, Expr]]:
+    for test in tests:
+        if isinstance(test, Call) and test.op in ("<", "<=", "=") and not plan.operands(test.args[1:]):
+            yield test.args[0], test.args[1]
+        elif isinstance(test, Call) and test.op in (">", ">=", "=") and not plan.operands(test.args[:1]):
+            yield test.args[1], test.args[0]
