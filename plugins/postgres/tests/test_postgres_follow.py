@@ -127,6 +127,11 @@ def test_types_are_mapped_or_arrive_as_text(pair, caplog):
         ("float8", "NaN", "double precision"),
         ("point", "(1,2)", "text"),
         ("int4range[]", '{"[1,3)"}', "text"),
+        ("jsonb", '{"bb":1.50e1,"a":[-0,"\\u0001/"]}', "jsonb"),
+        ("float8", "-0", "double precision"),
+        ("date", "0001-01-01", "date"),
+        ("timestamp", "9999-12-31 23:59:59.999999", "timestamp without time zone"),
+        ("bigint", "-9223372036854775808", "bigint"),
     ]
     declared = [f"c{n} {kind} DEFAULT '{value}'" for n, (kind, value, _) in enumerate(columns)]
     pair.start(f"""CREATE SCHEMA s; CREATE TYPE s.mood AS ENUM ('sad', 'ok'); CREATE DOMAIN code varchar(3);

@@ -29,7 +29,7 @@ from crescando_postgres.follow.source import Options, Slot
 from crescando_postgres.follow.status import Status, running
 from crescando_postgres.follow.tables import COPY_WAIT_S, OutdatedError
 from crescando_postgres.follow.tracker import Tracker
-from crescando_postgres.follow.values import convert
+from crescando_postgres.follow.values import convert_changed
 
 _log = logging.getLogger(__name__)
 
@@ -143,7 +143,7 @@ class Follower:
                 f"--as-text {min(unknown)} names no published column; write SCHEMA.TABLE.COLUMN"
             )
         self._mapper.check(tables, frozenset())
-        with closing(Mirror(self._store, options.publication, convert)) as mirror:
+        with closing(Mirror(self._store, options.publication, convert_changed)) as mirror:
             if not mirror.note:
                 mirror.note = note.encode()
                 mirror.flush(0)
@@ -194,7 +194,7 @@ class Follower:
         identity = source.identify(link)
         if identity != note.source and not options.may_recopy:
             raise FollowError(f"{_OTHER_SOURCE}; correct it, or start with --recopy to replace the tables")
-        with closing(Mirror(self._store, options.publication, convert)) as mirror:
+        with closing(Mirror(self._store, options.publication, convert_changed)) as mirror:
             slot, end = Slot(link, options.slot), source.probe(link)[0]
             if identity == note.source and end < mirror.position and (options.may_recopy or slot.exists()):
                 mirror.flush(source.REWOUND)
