@@ -344,7 +344,7 @@ class Storage:
                 self.transfers.on_progress_request(peer, message)
             case Ping():
                 # Pings keep the memory measurement of an idle process current.
-                is_due = self.memory.is_stale or self._headroom is not None
+                is_due = self.memory.is_due(now_s) or self._headroom is not None
                 self._must_measure |= is_due and self.memory.is_limited
                 self._out.send.append((peer, Pong(message.sent_s, self.memory.is_full)))
             case _:

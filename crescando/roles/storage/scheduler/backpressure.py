@@ -110,11 +110,15 @@ class MemoryGauge:
         expected = self.n_bytes + EXPANSION * (self._unmeasured_bytes + queued_bytes)
         return expected > self.watermark * self.limit_bytes
 
+    def is_due(self, now_s: float) -> bool:
+        """Return whether the last measurement is stale, and either old or near the watermark."""
+        return self.is_stale and (now_s >= self._measure_at_s or self.may_fill(0))
+
     def begin_cycle(self, written_bytes: int, now_s: float, *, is_forced: bool) -> bool:
         """Account for a cycle's writes, and return whether it must end with a measurement."""
         self._unmeasured_bytes += written_bytes
         self.is_stale = True
-        is_due = is_forced or now_s >= self._measure_at_s or self.may_fill(0)
+        is_due = is_forced or self.is_due(now_s)
         if is_due:
             self._measure_at_s = now_s + MEASURE_S
         return is_due and self.is_limited
