@@ -1,4 +1,4 @@
-"""Measure the star schema and TPC-H queries in an embedded store against DuckDB, and compare the answers."""
+"""Measure star, TPC-H and random joins in an embedded store against DuckDB, and compare the answers."""
 
 import argparse
 import json
@@ -16,15 +16,15 @@ from typing import Any
 import duckdb
 
 import crescando
-from benchmarks.joins import star, tpch
+from benchmarks.joins import ad_hoc, star, tpch
 from benchmarks.joins.data import Schema, generate
 from benchmarks.kernels import wait_for_kernels
-from benchmarks.mixes import Mix, mix_table
+from benchmarks.mixes import Mix, Rates, mix_table
 from benchmarks.report import machine, markdown, out_path, progress
 from benchmarks.shared.__main__ import duckdb_rate, store_rate
 from benchmarks.shared.workloads import Call
 
-SECTIONS = "star", "three", "updates", "tpch", "growth", "shuffled"
+SECTIONS = "star", "three", "updates", "tpch", "growth", "shuffled", "random"
 
 CLIENTS = 64
 
@@ -111,6 +111,24 @@ def footprint(store: Any, queries: dict[str, Query], rates: Figures) -> dict[str
     return {"seconds": sum(1 / each["one"] for each in rates.values()), "peak_bytes": peak}
 
 
+def shuffled(store: Any, link: Any, queries: Sequence[Query], update: Query, seconds: float) -> dict[str, Rates]:
+    """Compare the answers to a shuffled mix with DuckDB's, and return its rates without and with writes."""
+    mix = Mix([partial(calls, query) for query in queries], link, 4 * seconds)
+    mix.verify(store, lambda call, ours, theirs: check(call[0], ours, theirs))
+    return {"quiet": mix.measure(store), "written": mix.measure(store, calls(update))}
+
+
+def run_random(folder: Path, scale: float, seconds: float) -> dict[str, Rates]:
+    """Load the tables of the random joins into both systems, and run their mix."""
+    schema, queries = ad_hoc.generate(folder, scale), [partial(ad_hoc.query, days=x) for x in ad_hoc.PERIODS]
+    with duckdb.connect(config={"threads": os.cpu_count() or 1}) as link, crescando.open(timeout_s=600) as store:
+        progress(f"random joins, scale {scale:g}")
+        link.execute("SET enable_progress_bar = false")
+        schema.load_duckdb(link)
+        schema.load(store, link)
+        return shuffled(store, link, queries * _CHECKED, partial(ad_hoc.update, scale=scale), seconds)
+
+
 def run_schema(name: str, schema: Schema, scale: float, options: argparse.Namespace) -> dict[str, Any]:
     """Load a schema into both systems, and run its sections."""
     queries: dict[str, Query] = (
@@ -131,13 +149,8 @@ def run_schema(name: str, schema: Schema, scale: float, options: argparse.Namesp
             if "growth" in options.only:
                 found[f"{name} footprint"] = footprint(store, queries, found[name])
             if is_main and "shuffled" in options.only:
-                mix = Mix([partial(calls, query) for query in queries.values()], link, 4 * seconds)
-                mix.verify(store, lambda call, ours, theirs: check(call[0], ours, theirs))
-                updates = calls(partial(star.update if name == "star" else tpch.update, scale=scale))
-                found[f"{name} shuffled"] = {
-                    "quiet": mix.measure(store),
-                    "written": mix.measure(store, updates),
-                }
+                update = partial(star.update if name == "star" else tpch.update, scale=scale)
+                found[f"{name} shuffled"] = shuffled(store, link, list(queries.values()), update, seconds)
             if name == "star" and is_main and "updates" in options.only:
                 found["updates"] = with_updates(store, queries, scale, seconds, peer)
         if name == "star" and is_main and "three" in options.only:
@@ -162,7 +175,8 @@ def tables(results: dict[str, Any]) -> Iterator[str]:
     """Yield the results as Markdown."""
     if mixes := {name: found for name, found in results.items() if name.endswith(" shuffled")}:
         yield mix_table(mixes)
-    yield "The best case, with all clients sending one kind of query:"
+    if results.keys() & {"star", "tpch"}:
+        yield "The best case, with all clients sending one kind of query:"
     titles = {"duckdb_one": "DuckDB, 1 client", "one": "1 client", "ratio_one": "Ratio"}
     titles |= {"duckdb_best": "DuckDB, best", "many": f"{CLIENTS} clients", "ratio_many": "Ratio"}
     for name in (each for each in ("star", "tpch") if each in results):
@@ -217,6 +231,8 @@ def main(arguments: Sequence[str] | None = None) -> dict[str, Any]:
             scale, key = options.scale / 10, f"{name} footprint"
             small = run_schema(name, generate(out.parent, scale)[name], scale, options)[key]
             results.setdefault("growth", {})[name] = {x: results[key][x] / small[x] for x in small}
+    if "random" in options.only:
+        results["random joins shuffled"] = run_random(out.parent, options.scale, options.seconds)
     out.write_text(json.dumps(results, indent=1))
     print("\n\n".join(tables(results)))
     return results

@@ -28,3 +28,14 @@ def test_a_wrong_answer_is_found(wrong):
     benchmark.check("", [(1, 2.5)], [(1, 2.5 + 1e-13)])
     with pytest.raises(AssertionError, match="different answers"):
         benchmark.check("", wrong, [(1, 2.5)])
+
+
+def test_random_joins_are_native_and_agree_with_duckdb(tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(mixes, "CLIENTS", [8])
+    monkeypatch.setattr(benchmark, "wait_for_kernels", lambda: None)
+    options = ["--scale", "0.02", "--seconds", "0.001", "--out", str(tmp_path / "joins.json")]
+    with duckdb_runs() as fallback:
+        benchmark.main([*options, "--only", "random"])
+
+    assert "random joins shuffled, written" in capsys.readouterr().out
+    assert not fallback.called
