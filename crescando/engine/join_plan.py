@@ -113,8 +113,8 @@ class JoinPlan:
                 self.stored[tables[number]].add(column)
         self.placement = Placement(self.root, self.schemas)
 
-    def has_unique_key(self, join: Join) -> bool:
-        """Return whether the keys of a join are the primary key or the grouping keys of its source."""
+    def may_have_unique_key(self, join: Join) -> bool:
+        """Return whether the keys of a join are its source's primary key or grouping keys, if it has any."""
         source, number = join.relation.source, join.relation.number
         if isinstance(source, Grouped):
             own = set(range(len(source.keys)))
@@ -122,7 +122,7 @@ class JoinPlan:
             schema = self.schemas[source.table]
             own = {schema.column(name).id for name in schema.primary_key}
         keys = {each.column for each in join.keys if isinstance(each, ColumnRef)}
-        return bool(own) and keys == {column_id(number, each) for each in own}
+        return not own or keys == {column_id(number, each) for each in own}
 
     def _check(self, relation: Relation) -> Types:
         types = self._source(relation)

@@ -16,11 +16,12 @@ from math import prod
 import numpy as np
 
 from crescando.engine.join_plan import JoinPlan, Types, columns_in, terms_below
-from crescando.engine.scan.joins.direct import DirectLookup, can_be_direct, stored_operands
+from crescando.engine.scan.joins.direct import DirectLookup, can_be_direct
 from crescando.engine.scan.joins.estimates import Estimates, variants_of
 from crescando.engine.scan.joins.holding import Holder, Holding
 from crescando.engine.scan.joins.in_place import LookupInPlace, key_columns
 from crescando.engine.scan.joins.kept import KeptIndexes
+from crescando.engine.scan.joins.narrow import encodings_of
 from crescando.engine.scan.joins.scanner import ProgramSink, Resumable, Scanner, SinkComplete
 from crescando.engine.scan.joins.sieve import Request, request_of
 from crescando.engine.scan.joins.sources import HeldSource, Source, TableSource
@@ -80,13 +81,6 @@ class _Input:
     steps: list[Step]
     n_rows: int
     queries: Queries
-    may_repeat: bool = False
-    """Whether the source may have a row of the relation's own table or groups more than once."""
-
-    @property
-    def is_distinct(self) -> bool:
-        """Whether no such row is repeated after the steps."""
-        return not self.may_repeat and not any(each.expands for each in self.steps)
 
     @property
     def n_left(self) -> float:
@@ -161,7 +155,6 @@ class JoinPass:
         """Build the steps of a relation, whose rows must have the columns `needed`."""
         source, key_filter = yield from self._source(relation, queries, key_filter)
         rows, types = _Input(source, [], source.n_rows, queries), self._plan.visible[relation.number]
-        rows.may_repeat = isinstance(source, HeldSource) and len(source.columns.sets) > 1
         conditions = [relation.where] if isinstance(relation.source, Grouped) and relation.where else []
         rows.steps += [Condition(each, queries) for each in (*conditions, *relation.conditions)]
         if key_filter is not None:
@@ -182,7 +175,7 @@ class JoinPass:
             used = needed.union(*(each.needs for each in waiting), *map(_columns_of, joins))
             before = replace(rows, steps=ready)
             if (pair := self._filterable(join, before)) and still_absent.isdisjoint(columns_in(pair[1:])):
-                absent, rows.may_repeat = still_absent, not before.is_distinct
+                absent = still_absent
                 columns = (used | _columns_of(join)) - absent
                 held = yield from self._hold(rows.source, before.pipeline(), _among(types, columns))
                 rows.source, rows.steps, own_filter = (
@@ -225,9 +218,11 @@ class JoinPass:
             sinks = yield from self._scanner.scan(
                 inner.source, pipeline, partial(ProgramSink, direct.storing(pipeline))
             )
-            if join.needs_match:
-                direct.share = direct.rank = min(sum([each.n_rows for each in sinks]) / n_partners, 1.0)
-            return direct
+            if direct.is_complete(n_stored := sum([each.n_rows for each in sinks])):
+                if join.needs_match:
+                    direct.share = direct.rank = min(n_stored / n_partners, 1.0)
+                return direct
+            pipeline = inner.pipeline()
         held = yield from self._hold(inner.source, pipeline, _among(types, with_keys))
         yield
         lookup = Lookup(join, held, 1.0 if key_filter else held.n_rows / n_partners, rows.queries)
@@ -245,15 +240,19 @@ class JoinPass:
         if types and n_left < min(COMPACT_ROWS_MAX, COMPACT_SHARE_MAX * inner.source.n_scanned):
             return None
         is_for_all = len(queries.numbers) == 1 or queries.agree_on(*terms_below(join.relation))
-        is_unique = self._plan.has_unique_key(join) and inner.is_distinct
+        has_variants = isinstance(inner.source, HeldSource) and len(inner.source.columns.sets) > 1
+        may_repeat = has_variants or any(each.expands for each in inner.steps)
+        is_unique = self._plan.may_have_unique_key(join) and not may_repeat
         if not can_be_direct(join, is_unique=is_unique, is_for_all=is_for_all):
             return None
         key = pipeline.column(columns_in(join.keys).pop())
         if key is None or key.high - key.low >= DIRECT_SPAN_PER_ROW * n_left:
             return None
-        if (operands := stored_operands(pipeline, types)) is None:
+        if join.adds_columns and n_left > 2 * (key.high - key.low + 1):  # The key cannot be unique.
             return None
-        direct = DirectLookup(join, key, operands, types, None if is_for_all else queries.mask)
+        if (encodings := encodings_of(pipeline, types)) is None:
+            return None
+        direct = DirectLookup(join, key, encodings, None if is_for_all else queries.mask)
         return direct if direct.n_bytes * KEPT_SHARE < self._scanner.bytes_max else None
 
     def _filterable(self, join: Join, rows: _Input) -> tuple[ColumnRef, Term] | None:

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any, NamedTuple
+from numpy.typing import NDArray
+from crescando.engine.scan.joins.narrow import NarrowRows, encodings_of
 
 import numpy as np
 
@@ -14,44 +17,49 @@ from crescando.engine.scan.pipeline.program import Linear
 from crescando.engine.scan.pipeline.rows import HeldRows, JoinedRows
 from crescando.engine.scan.pipeline.stages import Operand, Pipeline
 
-LOADED_ROWS_MIN = 1 << 12
-"""From this many rows on, the program loads their columns, which is faster than gathering them afterwards."""
+LOADED_ROWS_MIN = 1 << 14
+"""From this many rows on, the program loads their columns, and they are held as `NarrowRows`."""
+
+
+class _Chunk(NamedTuple):
+    rows: HeldRows
+    encoded: dict[int, NDArray[Any]]
 
 
 class Holding:
     """Ends a pipeline so that its rows have the columns `types`."""
 
     def __init__(self, pipeline: Pipeline, types: Types) -> None:
-        self.types, self._loaded = types, dict[int, Operand]()
-        computed: list[Linear] = []
-        for column, kind in types.items():
-            if (
-                pipeline.n_rows >= LOADED_ROWS_MIN
-                and not kind.is_float
-                and (operand := pipeline.column(column))
-            ):
-                self._loaded[column] = operand
-                computed += (operand.numbers, operand.valid) if operand.is_nullable else (operand.numbers,)
-        pipeline.collect(computed, types.keys() - self._loaded.keys())
+        self.types = types
+        encodings = encodings_of(pipeline, types) if pipeline.n_rows >= LOADED_ROWS_MIN else None
+        self._encodings = encodings or {}
+        self._gathered = types.keys() - self._encodings.keys()
+        pipeline.collect([each.emit(pipeline.program) for each in self._encodings.values()], self._gathered)
 
-    def chunk(self, rows: JoinedRows) -> HeldRows:
+    def chunk(self, rows: JoinedRows) -> _Chunk:
         """Copy the columns of some rows."""
-        columns = {column: rows.column(column) for column in self.types.keys() - self._loaded.keys()}
-        computed = iter(rows.computed)
-        for column, operand in self._loaded.items():
-            numbers = next(computed)
-            valid = next(computed) != 0 if operand.is_nullable else None
-            columns[column] = operand.value(self.types[column], numbers, valid)
-        return HeldRows(columns, rows.sets.copy(), rows.n_rows)
+        loaded = zip(self._encodings.items(), rows.computed, strict=True)
+        return _Chunk(
+            HeldRows({column: rows.column(column) for column in self._gathered}, rows.sets.copy(), rows.n_rows),
+            {column: numbers.astype(encoding.dtype) for (column, encoding), numbers in loaded},
+        )
 
     def whole(self, holders: Sequence[Holder]) -> HeldRows:
         """Return the rows of all scan tasks, consuming them."""
         chunks = [chunk for each in holders for chunk in each.chunks]
         if not chunks:
             return HeldRows({x: empty(kind) for x, kind in self.types.items()}, np.zeros(1, np.uint64), 0)
-        lengths = [each.n_rows for each in chunks]
-        values = {x: _concatenated([each.columns.pop(x) for each in chunks], lengths) for x in self.types}
-        return HeldRows(values, _all_sets(chunks), sum(lengths))
+        parts = [each.rows for each in chunks]
+        lengths, sets = [each.n_rows for each in parts], _all_sets(parts)
+        if not self._encodings:
+            values = {x: _concatenated([each.columns.pop(x) for each in parts], lengths) for x in self.types}
+            return HeldRows(values, sets, sum(lengths))
+        arrays = {
+            column: np.concatenate([*(each.encoded.pop(column) for each in chunks), np.zeros(1, encoding.dtype)])
+            for column, encoding in self._encodings.items()
+        }
+        rows = NarrowRows(self._encodings, arrays, sets, sum(lengths))
+        return rows if rows.n_rows >= LOADED_ROWS_MIN else HeldRows(rows.columns, sets, rows.n_rows)
 
 
 class Holder:
@@ -59,7 +67,7 @@ class Holder:
 
     def __init__(self, holding: Holding) -> None:
         self._holding, self.n_bytes = holding, 0
-        self.chunks: list[HeldRows] = []
+        self.chunks: list[_Chunk] = []
 
     def add(self, rows: JoinedRows) -> None:
         """Add rows."""

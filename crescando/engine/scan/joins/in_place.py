@@ -52,6 +52,7 @@ class LookupInPlace(Step):
 
     def emit(self, pipeline: Pipeline) -> None:
         join, part, table = self._join, self._part, self._source.zone_map.table
+        part.columns = self._source.unfiltered
         probes = probes_of(pipeline, join.probes, [table.dictionaries.get(x) for x in self._index.columns])
         program, key, matches = pipeline.program, constant(0), TRUE
         for numbers, valid in probes:

@@ -1,7 +1,8 @@
 """An index on the join keys of rows in memory, and the instructions that search it.
 
 Each distinct key has a *slot*. A first key column that is dense enough indexes a bitmap, in which a key's
-slot is its rank. Any other column is hashed together with the slot that the columns before it have found.
+slot is its rank. So do all columns together, as the digits of one number, if that is dense enough.
+Any other column is hashed together with the slot that the columns before it have found.
 Strings are compared by their codes in the indexed column's dictionary.
 """
 
@@ -9,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import cached_property, partial
+from math import prod
 
 import numpy as np
 
@@ -61,11 +63,25 @@ class KeyIndex:
         self._n_rows, self.n_slots = n_rows, min(n_rows, 1)
         self.bitmap: _Bitmap | None = None
         self.tables: list[I64] = []
+        self.packing = self._pack() if len(self._keys) > 1 else []
+        """The range of each column, if they are indexed as one number."""
         for numbers in self._keys:
             self._add_column(numbers)
         self.is_unique = self.n_slots == n_rows
         self.n_bytes = 24 * n_rows + sum(each.nbytes for each in self.tables)
         self.n_bytes += self.bitmap.n_bytes if self.bitmap else 0
+
+    def _pack(self) -> list[range]:
+        ranges = [range(int(each.min()), int(each.max()) + 1) for each in self._keys]
+        if prod([each.stop - each.start for each in ranges]) > min(SPAN_MAX, SPAN_PER_KEY * self._n_rows):
+            return []
+        packed = self._keys[0] - ranges[0].start
+        for keys, own in zip(self._keys[1:], ranges[1:], strict=True):
+            packed *= len(own)
+            packed += keys
+            packed -= own.start
+        self._keys = [packed]
+        return ranges
 
     def _add_column(self, keys: I64) -> None:
         if self.bitmap is None and not self.tables:
@@ -90,6 +106,8 @@ class KeyIndex:
         """Return which closed intervals may contain a key of the first column."""
         if not self.n_slots:
             return np.zeros(len(lows), np.bool_)
+        if self.packing:
+            return (lows <= self.packing[0][-1]) & (highs >= self.packing[0][0])
         if (bitmap := self.bitmap) is None:
             keys = np.sort(self._keys[0])
             return keys.searchsorted(highs, "right") > keys.searchsorted(lows)
@@ -128,7 +146,12 @@ class KeyIndex:
         return Lane(rows)
 
     @cached_property
-    def _rows_by_slot(self) -> tuple[I64, I64]:
+    def _rows_by_slot(self) -> tuple[I64 | None, I64]:
+        """The rows in the order of their slots, or None if that is their own, and each slot's first."""
+        if self.bitmap and self.bitmap.ascends and not self.tables:
+            is_first, keys = np.ones(self._n_rows + 1, np.bool_), self._keys[0]
+            np.not_equal(keys[1:], keys[:-1], out=is_first[1:-1])
+            return self._rows, is_first.nonzero()[0]
         order, offsets = kernels.selected(group_order)(self._slots, self.n_slots)
         return order if self._rows is None else self._rows[order], offsets
 
@@ -142,7 +165,7 @@ class KeyIndex:
         for start in range(0, int(ends[-1]), PAIRS_MAX):
             stop = min(start + PAIRS_MAX, int(ends[-1]))
             owners, positions = kernels.selected(list_matches)(slots, offsets, ends, start, stop)
-            yield found.take(owners), order.take(positions)
+            yield found.take(owners), positions if order is None else order.take(positions)
 
 
 class Search:
@@ -150,6 +173,8 @@ class Search:
 
     def __init__(self, index: KeyIndex, program: Program, probes: Sequence[Probe]) -> None:
         self._index, self._program = index, program
+        if index.packing:
+            probes = [_packed(program, probes, index.packing)]
         self._hashed = probes[1:] if index.bitmap else probes
         self._tables = [program.lane(Lane(each.reshape(-1))) for each in index.tables]
         self._hashed_slots: Linear | None = None
@@ -206,6 +231,14 @@ class Search:
             return slots
         lane = self._program.lane(rows)
         return lambda: self._program.load(lane, slots())
+
+
+def _packed(program: Program, probes: Sequence[Probe], ranges: Sequence[range]) -> Probe:
+    packed, can_match = constant(0), TRUE
+    for (numbers, valid), own in zip(probes, ranges, strict=True):
+        packed = program.add(packed.times(len(own)), numbers.plus(-own.start))
+        can_match = program.both(can_match, program.both(program.within(numbers, own[0], own[-1]), valid))
+    return packed, can_match
 
 
 def _in_units_of(key: Value, probe: Term) -> Value:

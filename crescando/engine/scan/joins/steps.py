@@ -137,8 +137,8 @@ class Lookup(Step):
         self._is_for_all = len(queries.numbers) == 1 or bool((held.sets == queries.sets).all())
         self.needs_match, self.separates_queries = join.needs_match, not self._is_for_all
         self.expands = join.adds_columns and not self.index.is_unique
-        self.needs = columns_in([*join.probes, join.condition]) - held.columns.keys()
-        self.adds = held.columns.keys() if join.adds_columns else ()
+        self.needs = columns_in([*join.probes, join.condition]) - held.column_ids
+        self.adds = held.column_ids if join.adds_columns else ()
         self.share = min(share, 1.0) if self.needs_match and join.keys else 1.0
         self.rank = _EXPANSION_RANK if self._lists_matches and not self.index.is_unique else self.share
 
@@ -169,7 +169,7 @@ class Lookup(Step):
 
     def key_sets(self, queries: int, span_max: int) -> Iterator[KeySets]:
         bitmap = self.index.bitmap
-        if self.needs_match and bitmap is not None and bitmap.span <= span_max:
+        if self.needs_match and bitmap is not None and bitmap.span <= span_max and not self.index.packing:
             probe = self._join.probes[0]
             if isinstance(probe, ColumnRef) and not probe.type.is_textual:
                 yield KeySets(probe.column, *self.index.first_keys(self._held.sets))

@@ -7,6 +7,7 @@ left by then.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from collections.abc import Set as AbstractSet
 from functools import cached_property
 from typing import Any, NamedTuple, Protocol
 
@@ -170,12 +171,17 @@ class HeldRows:
     """Rows in memory. `sets` has one element if all rows have the same set."""
 
     is_compact = True
-    """If not, some rows are unused, and a lane has a number below the `domain` for NULL."""
+    """If not, rows may be unused, domains are not tight, and a lane has a number below the domain for NULL."""
 
     def __init__(self, columns: dict[int, Value], sets: U64, n_rows: int) -> None:
         self.columns, self.sets, self.n_rows = columns, sets, n_rows
         self._domains: dict[int, Domain | None] = {}
         self._validities: dict[int, Lane] = {}
+
+    @property
+    def column_ids(self) -> AbstractSet[int]:
+        """The ids of the columns."""
+        return self.columns.keys()
 
     def has(self, column: int) -> bool:
         """Return whether a column is one of this part."""
