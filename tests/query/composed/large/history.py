@@ -203,7 +203,7 @@ class History(ExitStack):
     def _run(self, reads, transactions):
         """Run each query during the transactions and after them. Return the observations and the outcomes."""
         self._n_started = self._n_ended = 0
-        futures, outcomes = [], []
+        futures, outcomes, unawaited = [], [], []
         with ThreadPoolExecutor(READERS) as pool, self._session() as snapshot:
             snapshot.sql("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
             snapshot.sql("SELECT count(*) FROM regions")
@@ -212,11 +212,16 @@ class History(ExitStack):
                 batch = [*reads[start:end], Read(BALANCES[number % len(BALANCES)])]
                 wait(futures[: -READERS // 2])
                 futures += (pool.submit(self._observe, each) for each in batch)
+                if number % 2 and len(statements) == 1:
+                    # A write must not overtake the earlier query of its session.
+                    unawaited.append((batch[0], number, self._store.sql_nowait(batch[0].sql)))
                 outcomes.append(_write(self._in_store, statements))
                 self._n_started = self._n_ended = number + 1
             futures += (pool.submit(self._observe, each) for each in reads)
             # These need the old rows, while the others bring bounds and lookups up to date.
             old = [Observation(each, 0, 0, _read(snapshot.sql, each)) for each in reads[::5]]
+        for read, state, handle in unawaited:
+            old.append(Observation(read, state, state, _outcome(read, handle.result)))
         return [*(each.result() for each in futures), *old], outcomes
 
     def _session(self):
@@ -259,8 +264,12 @@ class History(ExitStack):
             yield Difference(self._place, "; ".join(statements), found, expected)
 
 
+def _outcome(read, fetch):
+    return attempt(lambda: Outcome(canonical_rows(fetch(), is_sorted=read.is_sorted)))
+
+
 def _read(execute, read):
-    return attempt(lambda: Outcome(canonical_rows(execute(read.sql), is_sorted=read.is_sorted)))
+    return _outcome(read, lambda: execute(read.sql))
 
 
 def _write(commit, statements):
