@@ -582,10 +582,9 @@ class Executor:
                     PlanContext(self._dispatcher.home, parsed_from(lifted[0]), catalog, is_exact)
                 ).guard_names()
                 inner = shared.query if isinstance(shared, LockingQuery) else shared
-                is_join = isinstance(shared, SharedJoin) and not shared.query.has_output_subquery
-                # Only a translation knows which literals are safe to lift from any clause.
-                is_report = isinstance(shared, CutPlan | SharedJoin) and isinstance(text, Bound)
-                if is_join or is_report or (isinstance(inner, RequestPlan) and inner.is_immediate):
+                if isinstance(shared, CutPlan | SharedJoin) or (
+                    isinstance(inner, RequestPlan) and inner.is_immediate
+                ):
                     entry.plan = shared
             entry.is_planned = True
         if entry.plan is None:

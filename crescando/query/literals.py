@@ -2,20 +2,22 @@
 
 In SET, WHERE and ON clauses, whole operands of comparisons, BETWEEN, LIKE, IN and SET are replaced, as is the
 integer in ``= column + 1``. So are the whole values of a plain INSERT of one row. Any other literal can
-decide a type, an ordinal or an output name. So can one in a subquery among the outputs, but only single
-operations and shared joins use the result, and they have no such subquery.
+decide a type, an ordinal or an output name. So can one in a subquery among the outputs, which is left as it
+is.
 """
 
 from __future__ import annotations
 
 import re
 
+from msgspec import Struct
+
 from crescando.client.binder.normalize import KEY_LENGTH_MAX
 from crescando.errors import StatementError
 from crescando.sql.lexer import number, typed_literal
 from crescando.sql.lexicon import NUMBER, STRING
 
-_VERB = re.compile(r"\s*+(?:select|update|delete|insert)\b", re.IGNORECASE | re.ASCII)
+_VERB = re.compile(r"\s*+(?:select|with|update|delete|insert)\b", re.IGNORECASE | re.ASCII)
 _LITERAL = re.compile(rf"-?{NUMBER}|(?:(?:date|timestamp)\s*+)?{STRING}", re.IGNORECASE)
 _ONE = f"(?:{_LITERAL.pattern})"
 _END = r"(?=\s*+(?:[,);]|\Z|(?:and|or|where|group|order|limit|returning|join|inner|left)\b))"
@@ -33,12 +35,26 @@ _PART = re.compile(
     rf"(?P<operands>(?:[=<>]|like\s)\s*+{_ONE}{_END}|between\s++{_ONE}\s++and\s++{_ONE}{_END}"
     rf"|in\s*+\(\s*+{_ONE}(?:\s*+,\s*+{_ONE})*+\s*+\))"
     rf"|=\s*+{_NAME}\s*+(?!--)[-+]\s*+(?P<amount>-?[0-9]{{1,18}}){_END}"
-    r"|(?P<start>(?:where|set|join)\b)|(?P<stop>(?:group|having|order|limit|returning)\b)"
-    r"|(?P<nested>select\b)|(?P<source>from\b)"
-    r"|(?P<refused>(?:filter|over|case)\b|e'|--|/\*|[?$]|(?<!:):(?!:))"
+    r"|(?P<keyword>(?:select|from|where|set|join|group|having|order|limit|returning)\b)"
+    r"|(?P<open>\()|(?P<close>\))|(?P<write>(?:insert\s++into|delete\s++from|(?<!for\s)(?<!key\s)update)\b)"
+    r"|(?P<refused>e'|--|/\*|[?$]|(?<!:):(?!:))|distinct\s++from\b|as\s++\w++"
     rf'|(?:\.\s*+(?=[^\W\d]))?\w++|{STRING}|"[^"]*+"|`[^`]*+`|\[[^\][]*+\]',
     re.IGNORECASE,
 )
+
+
+class _Level(Struct):
+    """The statement, or a part of it in parentheses."""
+
+    clause: str = ""
+    is_own: bool = True
+    """Whether it has clauses of its own. Those in the parentheses of a call do not count."""
+    is_fixed: bool = False
+    """Whether it is within an output or a key."""
+
+
+_LIFTED = ("where", "set", "join")
+_WITH_LIFTED_SUBQUERIES = ("", "from", "having", *_LIFTED)
 
 
 def lift(text: str) -> tuple[str, tuple[object, ...]] | None:
@@ -54,23 +70,30 @@ def lift(text: str) -> tuple[str, tuple[object, ...]] | None:
     if verb[0].lower().endswith("insert"):
         return _lift_row(text)
     fragments: list[str] = []
-    at, is_query = 0, verb[0][-1] in "tT"
-    is_active = is_paused = is_ended = False  # The outputs of a subquery are a pause.
+    first = verb[0].lstrip().lower()
+    at, is_query = 0, first in ("select", "with")
+    level, outer = _Level("select" if first == "select" else ""), list[_Level]()
     try:
         for part in _PART.finditer(text, verb.end()):
-            kind = part.lastgroup
-            if kind == "refused" or (kind == "nested" and not is_query):
+            if (kind := part.lastgroup) is None:
+                continue
+            if kind == "keyword":
+                word = part[0].lower()
+                if word == "select" and not is_query:
+                    return None
+                level.is_own |= word == "select"
+                if level.is_own and not (is_query and word == "set"):  # In a query, SET can only be a name.
+                    level.clause = word
+                level.is_fixed |= word == "returning"
+            elif kind == "open":
+                outer.append(level)
+                is_fixed = level.is_fixed or level.clause not in _WITH_LIFTED_SUBQUERIES
+                level = _Level(level.clause, level.clause == "from", is_fixed)
+            elif kind == "close" and outer:
+                level = outer.pop()
+            elif kind in ("refused", "write", "close"):
                 return None
-            if kind == "stop":
-                is_active, is_ended = False, True
-            elif kind == "nested":
-                is_active, is_paused = False, is_active or is_paused
-            elif kind == "source":
-                is_active, is_paused = is_active or (is_paused and not is_ended), False
-            elif kind == "start":
-                # In a query, SET can only be a name.
-                is_active |= not is_ended and not (is_query and part[0].lower() == "set")
-            elif kind and is_active:
+            elif level.clause in _LIFTED and not level.is_fixed:
                 fragments += text[at : part.start(kind)], _LITERAL.sub(replace, part[kind])
                 at = part.end()
     except (StatementError, UnicodeError):

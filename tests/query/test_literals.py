@@ -64,6 +64,23 @@ def test_literals_of_joins_and_subqueries_are_lifted():
     assert lift(sql.format(2, 3)) == (sql.format(" ? ", " ? "), (2, 3))
 
 
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "WITH w AS (SELECT a = 1, b FROM t WHERE b = {0} GROUP BY 1, 2) SELECT * FROM w WHERE b > {0}",
+        "SELECT count(*) FILTER (WHERE a = 1), CASE WHEN a IN (1) THEN 1 END FROM t WHERE (b = {0})",
+        "SELECT rank() OVER (ORDER BY a = 1), (SELECT a FROM u WHERE a = 1) FROM t WHERE b = {0}",
+        "SELECT a IS DISTINCT FROM (SELECT a FROM u WHERE a = 1) FROM (t JOIN u ON b = {0})",
+        "SELECT extract(day FROM (SELECT d FROM u WHERE a = 1)) FROM t WHERE b = {0} LIMIT 1 FOR UPDATE",
+        "SELECT a FROM t GROUP BY a HAVING a = 1 OR a IN (SELECT a FROM u WHERE b = {0})",
+        "SELECT a FROM t GROUP BY a UNION SELECT a = 1, b FROM t WHERE b = {0} ORDER BY (a = 1)",
+        "DELETE FROM t WHERE b = {0} RETURNING set, a = 1, b",
+    ],
+)
+def test_conditions_are_lifted_at_any_depth_outside_the_outputs(sql):
+    assert lift(sql.format(7)) == (sql.format(" ? "), (7,) * sql.count("{0}"))
+
+
 def test_generated_statements_agree_with_the_analytic_path(monkeypatch):
     lookup, shared = executor.Executor._lifted, []
 
@@ -86,6 +103,7 @@ def test_generated_statements_agree_with_the_analytic_path(monkeypatch):
             ('UPDATE t SET "a1" = "a1" +  ?  WHERE k =  ? ', (-5, 2)),
         ),
         ("UPDATE t SET a = a --5", None),
+        ("WITH w AS (SELECT 1) UPDATE t SET a = 5 WHERE b = 2", None),
         ("UPDATE t SET a = a + 5 * b, b = b + 0.5", None),
         (
             "INSERT INTO t (a, b) VALUES (-1, 'x'', 2)', NULL, CAST(now() AS date)) RETURNING a;",

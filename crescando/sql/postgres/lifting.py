@@ -106,8 +106,9 @@ class Places:
             self._keeps_outputs = True
         elif node.key == "frame" or (node.key == "eq" and _is_computed_key(node)):
             self._fixed.update(each.start for each in node.parts())
-        elif node.key == "exists" and (limit := node.this.args.get("limit")):
-            self._fixed.update(each.start for each in limit.parts())
+        elif node.key == "exists":
+            for part in filter(None, (node.this.args.get("limit"), *node.this.expressions)):
+                self._fixed.update(each.start for each in part.parts())
 
     def _needs_cast(self, slot: Node) -> bool:
         """A planner merges a subquery only if the types of its outputs do not depend on parameters."""
