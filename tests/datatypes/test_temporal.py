@@ -15,6 +15,7 @@ from crescando.datatypes import intervals
 from crescando.datatypes.datetimes import EPOCH, TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.datatypes.intervals import Interval
 from crescando.datatypes.temporal import patterns
+from crescando.datatypes.temporal.from_char import from_char
 from crescando.datatypes.temporal.units import DAY, HOUR
 from crescando.engine.expressions.local_times import offsets
 from crescando.engine.functions import FUNCTIONS
@@ -195,3 +196,9 @@ def test_a_computed_bound_becomes_a_parameter():
         assert [len(store.sql(query, [x])) for x in ("2000-01-01", "9000-01-01", None)] == [3, 0, 0]
         with pytest.raises(crescando.errors.ReadFailedError):
             store.sql(query, ["9999-12-31"])
+
+
+@pytest.mark.parametrize("day", ["0000-01-01", "0001-01-01", "0069-12-31", "2024-02-29", "2024-00-00"])
+def test_standard_patterns_are_read_like_their_other_spellings(day):
+    for time, pattern in (("", ""), (" 23:59:07", " HH24:MI:SS"), (" 00:00:00.000120", " HH24:MI:SS.US")):
+        assert from_char(day + time, "YYYY-MM-DD" + pattern) == from_char(day + time, "yyyy-MM-DD" + pattern)

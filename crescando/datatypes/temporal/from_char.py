@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import re
+from contextlib import suppress
+from datetime import datetime
 from itertools import zip_longest
 from string import punctuation, whitespace
 
+from crescando.datatypes.datetimes import microseconds
 from crescando.datatypes.registry import DataError
 from crescando.datatypes.temporal.patterns import DIGITS, FRACTIONS, WORDS, Part, parts_of
 from crescando.datatypes.temporal.units import (
@@ -39,9 +42,20 @@ _TARGETS = {
 
 _SEPARATORS = punctuation + whitespace
 
+_DATE, _TIME = r"(?a)\d{4}-\d\d-\d\d", r" (?:[01]\d|2[0-3]):\d\d:\d\d"
+_STANDARD_FORMS = {
+    "YYYY-MM-DD": re.compile(_DATE),
+    "YYYY-MM-DD HH24:MI:SS": re.compile(_DATE + _TIME),
+    "YYYY-MM-DD HH24:MI:SS.US": re.compile(_DATE + _TIME + r"\.\d{6}"),
+}
+"""By pattern, the strings that Python's much faster parser reads alike."""
+
 
 def from_char(string: str, pattern: str) -> tuple[int, int | None]:
     """Return a local time, and its offset if the string has one."""
+    if (form := _STANDARD_FORMS.get(pattern)) and form.fullmatch(string):
+        with suppress(ValueError):  # The general reader decides on a field that is out of range.
+            return microseconds(datetime.fromisoformat(string)), None
     reader = _Reader(string)
     reader.read(parts_of(pattern))
     return rounded_timestamp(reader.day() * DAY + reader.clock(), reader.digits), reader.offset()
