@@ -64,6 +64,7 @@ from crescando.query.execute.plans import (
     access_paths,
     constant,
 )
+from crescando.query.execute.query_handle import QueryHandle
 from crescando.query.execute.running import StatementHandle, StatementRun
 from crescando.query.execute.sequence_outputs import SequenceCalls, SequenceOutputs, can_postpone
 from crescando.query.logical.building import relation_names
@@ -354,7 +355,7 @@ class TableQuery(RequestPlan):
 
     def submit(self, dispatcher: Dispatcher, params: Params) -> ReadHandle[Answer]:
         request, finish = self.bind(params)
-        return dispatcher.track(ReadHandle(self._home, finish, dispatcher.send_one(request, self, params)))  # type: ignore[arg-type]
+        return dispatcher.track(QueryHandle(self._home, finish, dispatcher.send_one(request, self, params)))  # type: ignore[arg-type]
 
     def run_or_submit(self, dispatcher: Dispatcher, params: Params) -> Answer | ReadHandle[Answer]:
         # Only the home of a session that runs one statement at a time has a party.
@@ -367,7 +368,7 @@ class TableQuery(RequestPlan):
         outcome = flight.peek()
         self._was_direct = outcome is not None and self._finish is not None
         return (
-            dispatcher.track(ReadHandle(self._home, finish, flight)) if outcome is None else finish(outcome)
+            dispatcher.track(QueryHandle(self._home, finish, flight)) if outcome is None else finish(outcome)
         )
 
     def run(self, run: StatementRun, params: Params) -> Answer:

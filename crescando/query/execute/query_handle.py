@@ -1,0 +1,49 @@
+"""The handle of a query that is one read. It keeps the work on a large result off an event loop."""
+
+from __future__ import annotations
+
+from asyncio import _get_running_loop
+from concurrent.futures import Future
+from functools import partial
+from typing import Any
+
+from crescando.client.data.answer import Answer
+from crescando.client.execution.handles import PENDING, ReadHandle
+from crescando.client.execution.local_rows import LocalGroups
+from crescando.client.futures.waiting import Steps
+from crescando.client.futures.workers import WorkerPool
+from crescando.protocol.requests import ReadOutcome
+from crescando.sql.clock import carried
+
+INLINE_ROWS_MAX = 8_192
+"""An event loop merges and sorts up to this many rows or groups itself."""
+
+
+def _is_large(outcome: ReadOutcome) -> bool:
+    n_rows = sum(map(len, outcome.pages))
+    for each in outcome.groups:
+        if not isinstance(each.block, LocalGroups):
+            offsets = each.block.partials.offsets
+            n_rows += offsets.item(each.index + 1) - offsets.item(each.index)
+    return n_rows > INLINE_ROWS_MAX
+
+
+class QueryHandle(ReadHandle[Answer], gc=False, eq=False):
+    """A submitted query. Call `result` or await the handle."""
+
+    _finished: Future[Answer] | None = None
+
+    def _peek(self) -> Any:
+        outcome = self._operation.peek()
+        return PENDING if outcome is None or _is_large(outcome) else self._finish(outcome)
+
+    def _steps(self) -> Steps[Answer]:
+        outcome = yield from self._operation.outcome_steps()
+        if _get_running_loop() is None or not _is_large(outcome):
+            return self._finish(outcome)
+        if self._finished is None:
+            self._finished = Future()
+            finish = carried(partial(self._finish, outcome))
+            WorkerPool(1, "crescando-sql-finish", is_daemon=True).submit(self._finished, finish)
+        yield self._finished
+        return self._finished.result()
