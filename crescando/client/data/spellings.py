@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.engine.expressions.values import from_column, to_column
 from crescando.engine.functions.equality import canonical_values
 from crescando.engine.statement.shape import Apply, Column, Term
@@ -24,6 +25,16 @@ def canonical_constant(kind: DataType, value: Constant) -> Constant:
     """Return the string that is stored as the canonical form of a value."""
     own: Any = kind.descriptor
     return None if value is None else own.format(own.canonical(to_stored(value, kind)))
+
+
+def sortable_column(column: Column) -> Column:
+    """Return a column whose equal values are stored alike, as decimals of one scale already are."""
+    if column.type is VARDECIMAL and column.strings.heap.size:
+        heap, ends = column.strings.heap, column.strings.offsets[1:]
+        scales = heap[ends[ends > 0, None] - [2, 1]]
+        if (scales == scales[:1]).all():
+            return column
+    return canonical_column(column)
 
 
 def canonical_column(column: Column) -> Column:

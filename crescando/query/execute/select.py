@@ -21,12 +21,13 @@ from crescando.client.binder.bind import comparison_key
 from crescando.client.binder.template import AggregateCall, Params, Template
 from crescando.client.data.answer import Answer
 from crescando.client.data.columns import take
-from crescando.client.data.spellings import canonical_column
+from crescando.client.data.spellings import canonical_column, sortable_column
 from crescando.client.execution.clauses import BoundTerms, RowEvaluator, sort_and_slice
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ReadHandle, StepsHandle
 from crescando.client.execution.local_rows import LocalGroups, Values, sorted_rows
 from crescando.client.execution.merge import Finish, Resent, count_row_answer, merged_groups, rows_answer
+from crescando.client.expressions.draws import DRAWS
 from crescando.client.expressions.expression import (
     Call,
     ColumnName,
@@ -171,13 +172,21 @@ class GroupClauses:
         self.outputs = [self._over_groups(term, select) for term in outputs]
         self.having = None if select.having is None else self._over_groups(select.having, select)
         self.order = [
-            key for each in select.order_by for key in each.sort_keys(self._over_groups(each.term, select))
+            key
+            for each in select.order_by
+            for key in each.sort_keys(self._as_output(self._over_groups(each.term, select)))
         ]
         self.is_distinct = select.is_distinct and select.is_grouped
         if not self.keys and not self.aggregates:
             self.aggregates[""] = AggregateCall("count", None)
         self._selection = self._plain_selection()
         self._shapes: tuple[Shape, Shape] | None = None
+
+    def _as_output(self, term: Expr) -> Expr:
+        """Return the output that has the same value as a sort key, or else the key."""
+        if _draws(term):
+            return term
+        return next(filter(term.same_as, self.outputs), term)
 
     def _plain_selection(self) -> tuple[list[int], list[tuple[int, bool]]] | None:
         """Return the outputs and sort keys as indexes of keys and aggregates, if no clause needs more."""
@@ -268,7 +277,7 @@ class GroupClauses:
         )
         rows = rows.where(self.having)
         outputs = list(map(rows.compute, self.outputs))
-        keys = [(canonical_column(rows.compute(term)), is_descending) for term, is_descending in self.order]
+        keys = self._sort_keys(rows, outputs)
         ties = rows.columns[: len(self.keys)]
         if self.is_distinct and rows.n_rows > 1:
             compared = map(from_column, map(canonical_column, outputs))
@@ -276,9 +285,26 @@ class GroupClauses:
             first = np.unique(np.stack(words, axis=1), axis=0, return_index=True)[1]
             ties = outputs = [take(column, first) for column in outputs]
             keys = [(take(column, first), is_descending) for column, is_descending in keys]
-        if keys or offset or limit is not None:
+        if self.order or offset or limit is not None:
             keys += [(column, False) for column in ties]
         return sort_and_slice(outputs, keys, limit, offset)
+
+    def _sort_keys(self, rows: RowEvaluator, outputs: Sequence[Column]) -> list[tuple[Column, bool]]:
+        """Evaluate `order`. Most keys are outputs, each after a test that places its NULLs."""
+        known, keys = dict(zip(map(id, self.outputs), outputs, strict=True)), []
+        for term, is_descending in self.order:
+            if isinstance(term, Call) and term.op == "is_null" and id(term.args[0]) in known:
+                column = known[id(term.args[0])]
+                if column.valid is not None:
+                    keys.append((Column(DataType.BOOL, ~column.valid), is_descending))
+            else:
+                column = known[id(term)] if id(term) in known else rows.compute(term)
+                keys.append((sortable_column(column), is_descending))
+        return keys
+
+
+def _draws(term: Expr) -> bool:
+    return (isinstance(term, Call) and term.op in DRAWS) or any(map(_draws, term.children()))
 
 
 def _depends_on(term: Expr, known: set[str]) -> bool:

@@ -130,6 +130,14 @@ def test_the_first_query_of_a_shape_plans_for_other_conditions(both, calls):
     assert calls == {"translations": 1, "plans": 1}
 
 
+@pytest.mark.parametrize("scale", ["2", "id % 3"])
+@pytest.mark.parametrize("order", ["", "DESC", "NULLS FIRST"])
+def test_equal_numerics_tie_in_the_order_of_groups(both, scale, order):
+    query = f"SELECT max(round(floor(price / 20) - 2, {scale})) + 0, id FROM hits GROUP BY id ORDER BY 1 {order}, id DESC"
+    ours_rows, expected = (each.execute(query).fetchall() for each in both)
+    assert ours_rows == expected
+
+
 def related(template):
     """Return statements whose literals first vary together, and then apart."""
     rng = Random(template)
@@ -208,6 +216,7 @@ def test_queries_that_never_recur_are_freed_without_a_collection(monkeypatch, di
         for n in numbers:
             store.sql_nowait(f"SELECT count(*) AS n{n} FROM t WHERE id > 1").result()
             store.sql(f"SELECT a.id AS n{n} FROM t a JOIN t b USING (id) WHERE b.id > 1 GROUP BY 1")
+            store.sql(f"SELECT rank() OVER (ORDER BY count(*)) AS n{n} FROM t WHERE id > 1 GROUP BY id")
         return sum(type(each) is Node for each in gc.get_objects())
 
     monkeypatch.setattr(recent, "UNUSED_MAX", 6)

@@ -93,8 +93,6 @@ class JoinQuery(Select):
         The conjuncts of WHERE and of inner joins.
     all_tables : list of JoinTable
         Those of the whole statement, by number. A subquery follows its own tables.
-    has_output_subquery : bool
-        Whether a subquery is among the outputs.
     wanted : RowsWanted or None
         The rows that its reader needs, in the expressions of the plan.
     """
@@ -109,7 +107,7 @@ class JoinQuery(Select):
         self.tables: list[JoinTable] = []
         self.conditions: list[Expr] = []
         self.all_tables: list[JoinTable] = [] if outer is None else outer.all_tables
-        self.has_output_subquery = self._needs_join = False
+        self._needs_join = False
         self._uncorrelated: list[Expr] = []
         super().__init__(query, outer, typing)
         if outer is None and not (self.names and (len(self.all_tables) > 1 or self._needs_join or wanted)):
@@ -118,7 +116,6 @@ class JoinQuery(Select):
             raise UnshareableError
         self.wanted = wanted
         if outer is not None:
-            outer.has_output_subquery |= self.has_output_subquery
             outer._needs_join |= self._needs_join
         if self.group_by and self._uncorrelated:
             self.having = None if self.having is None else self._per_group(self.having)
@@ -285,10 +282,8 @@ class JoinQuery(Select):
 
     def _output(self, output: plan.Output) -> Expr:
         n_tables, term = len(self.tables), super()._output(output)
-        if len(self.tables) > n_tables:
-            self.has_output_subquery = True
-            if not output.has_alias:
-                raise UnshareableError  # The name would come from the subquery.
+        if len(self.tables) > n_tables and not output.has_alias:
+            raise UnshareableError  # The name would come from the subquery.
         return term
 
     def primary_key(self, column: str) -> Sequence[str]:
