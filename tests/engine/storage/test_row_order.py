@@ -5,8 +5,9 @@ import pytest
 
 import crescando
 from crescando.client.bulk import chunks
-from crescando.engine.scan.match import sampling
+from crescando.engine.scan.match import monotonic, sampling
 from crescando.engine.storage import row_access, segment_set, zones
+from crescando.errors import ReadFailedError
 
 N_ROWS, ZONE_ROWS = 30_000, 64
 
@@ -171,3 +172,29 @@ def test_a_search_by_zones_follows_writes(with_strays, monkeypatch):
         with_strays.sql(write)
         assert with_strays.sql("SELECT n FROM t WHERE n = 7").rows() == [(7,)] * n_rows
     assert len(spans[-1]) == 3
+
+
+@pytest.mark.parametrize("zone", ["Europe/Paris", "America/New_York"])
+def test_growing_expressions_skip_zones(with_strays, zone, monkeypatch):
+    with_strays.sql(f"SET timezone = '{zone}'")
+    for where in (
+        "extract(epoch FROM at) BETWEEN 8640000 AND 8726400",
+        "date_part('year', at) = 1973",
+        "at BETWEEN timestamptz '1971-10-31 05:00Z' AND timestamptz '1971-10-31 07:00Z'",
+        "at + interval '1 day' > '1973-06-01'",
+        "at + interval '1 month' = '1971-02-28 03:00'",
+        "at::timestamptz - interval '1 month' BETWEEN '1973-02-28 22:00' AND '1973-02-28 23:00'",
+        "date_trunc('month', at::timestamptz) = '1972-04-01'",
+    ):
+        sql = f"SELECT count(*), sum(n) FROM t WHERE {where}"
+        with monkeypatch.context() as patch:
+            patch.setattr(monotonic, "SETBACK_DAYS", {})
+            expected = with_strays.sql(sql).rows()
+        assert 0 < expected[0][0] / ZONE_ROWS <= zones_read(with_strays, sql, expected) < 70, where
+
+
+def test_a_growing_expression_that_fails_on_some_row_skips_nothing(with_strays):
+    with_strays.sql("UPDATE t SET at = '9999-12-20' WHERE n >= 29000")
+
+    with pytest.raises(ReadFailedError):
+        with_strays.sql("SELECT count(*) FROM t WHERE at + interval '20 days' < '1970-03-01'")

@@ -9,7 +9,7 @@ NumPy calls do not grow with the shapes.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from operator import gt
 from typing import Any
 
@@ -65,7 +65,7 @@ class ComparisonTable:
     def __init__(
         self, table: ScanTable, groups: Sequence[ShapeGroup], n_operations: int, sample: TableSample
     ) -> None:
-        self._table, self._sample = table, sample
+        self._table, self._sample, self._groups = table, sample, groups
         by_form: dict[object, list[tuple[ColumnPath, ShapeGroup]]] = {}
         for group in groups:
             for access in group.plan.comparisons:
@@ -138,10 +138,18 @@ class ComparisonTable:
             columns[slot] = encoded(source, column_id) or decoded(source, column_id)
         kernel, among = kernels.selected(select), None if visible is None else packed(visible)
         zones = self._zones(source, columns)
-        for subset in slices(self._operations[wanted[self._operations]]):
+        for subset in slices(self._by_group[wanted[self._by_group]]):
             yield Bitmaps(
                 subset, *kernel(columns, source.n_rows, self._starts, self._entries, subset, among, zones)
             )
+
+    @cached_property
+    def _by_group(self) -> I64:
+        """The operations in an order that lets each group take its bitmaps without copying them."""
+        if len(self._groups) == 1:
+            return self._operations
+        order = np.concatenate([each.order for each in self._groups])
+        return order.compress(self._starts[order + 1] > self._starts[order])
 
     def _zones(self, source: RowSource, columns: Sequence[Encoded | None]) -> BlockZones | None:
         loaded = zip(self._accesses, columns, strict=True)
@@ -222,6 +230,10 @@ def intervals(table: ScanTable, uses: list[tuple[ColumnPath, Constants]]) -> tup
     """Convert the constants of comparisons with one `ColumnPath.signature` to closed intervals of keys."""
     access = uses[0][0]
     kind, dictionary = table.types[access.column], table.dictionaries.get(access.column)
+    if len(uses) == 1 and uses[0][1].n == 1 and dictionary is None and _are_exact(kind, access.comparisons):
+        given = [uses[0][1].items(parameter.index)[0] for _, parameter in access.comparisons]
+        first, last = _exact_interval(kind, access.comparisons, given)
+        return [first], [last]
     lists: list[list[Any]] = [[] for _ in access.comparisons]
     for each, constants in uses:
         for values, (_, parameter) in zip(lists, each.comparisons, strict=True):

@@ -19,7 +19,6 @@ from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.evaluate import evaluate
 from crescando.engine.expressions.frame import Frame, RowSource
 from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.values import as_integers
 from crescando.engine.plan import ComputedPath
 from crescando.engine.scan.match.index import CHUNK_PAIRS, Index, IntervalIndex, Pairs, PointIndex
 from crescando.engine.scan.match.join import bounds_of, value_keys
@@ -91,18 +90,16 @@ def variants(term: Term, constants: Constants, operations: I64) -> list[I64]:
     parameters: tuple[Parameter, ...] = parameters_in((term,))
     if not parameters or len(operations) <= 1:
         return [operations] if len(operations) else []
-    number = np.zeros(len(operations), np.int64)
-    for parameter in parameters:
-        value = constants.scalar(parameter).take(operations)
-        keys = as_integers(value.data)  # 0.0 and -0.0 can give different results.
-        if value.valid is not None:
-            keys = np.where(value.valid, keys, 0)
-            number = 2 * number + value.valid
-        distinct, inverse = np.unique(keys, return_inverse=True)
-        _, number = np.unique(number * len(distinct) + inverse, return_inverse=True)
-    order = np.argsort(number, kind="stable")
-    starts = np.flatnonzero(np.diff(number[order], prepend=-1))
-    return np.split(operations[order], starts[1:])
+    columns = [constants.items(each.index) for each in parameters]
+    for parameter, items in zip(parameters, columns, strict=True):
+        if parameter.type.is_float:
+            items[:] = map(repr, items)  # 0.0 and -0.0 can give different results.
+    if all(items.count(items[0]) == len(items) for items in columns):
+        return [operations]
+    keys, by_key = list(zip(*columns, strict=True)), dict[object, list[int]]()
+    for operation in operations.tolist():
+        by_key.setdefault(keys[operation], []).append(operation)
+    return list(map(np.array, by_key.values()))
 
 
 def is_shared(term: Term, constants: Constants, operations: I64) -> bool:

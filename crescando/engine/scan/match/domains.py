@@ -12,7 +12,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.frame_of_reference import FrameOfReference
+from crescando.engine.columns.sort_keys import KEY_MAX, KEY_MIN
 from crescando.engine.expressions.values import Value
 from crescando.engine.storage.table import ScanTable
 
@@ -47,23 +47,15 @@ def small_domain(table: ScanTable, column_id: int) -> Domain | None:
         return Domain(table, column_id, np.arange(len(dictionary), dtype=np.int32))
     if kind.is_float:
         return None
-    ends: list[int] = []
+    low, high = int(KEY_MAX), int(KEY_MIN)
     for segment in table.all_segments():
-        lane, n_rows = segment.data[column_id], segment.n_rows
-        if n_rows == 0:
-            continue
-        # The values of NULL rows only widen the range. Offsets from a large base may wrap around.
-        if isinstance(lane, FrameOfReference) and lane.numbers.ndim == 1:
-            numbers = lane.numbers[:n_rows]
-            ends += (lane.base + lane.scale * int(each) for each in (numbers.min(), numbers.max()))
-        else:
-            ends += int((values := lane[:n_rows]).min()), int(values.max())
-        if max(ends) - min(ends) >= n_max:
+        lows, highs = segment.bounds(column_id)
+        low, high = int(lows.min(initial=low)), int(highs.max(initial=high))
+        if high - low >= n_max:
             return None
     dtype = PHYSICAL[kind]
     bound = 2 if dtype.kind == "b" else np.iinfo(dtype).max
-    if not ends or max(ends) >= bound or min(ends) < -bound:
+    if not -bound <= low <= high < bound:
         return None
-    low = min(ends)
-    values = np.arange(low, max(ends) + 1).astype(dtype)
+    values = np.arange(low, high + 1).astype(dtype)
     return Domain(table, column_id, values, low)

@@ -1,7 +1,7 @@
 """Select the zones of a table (`storage.zones`) in which a predicate can be true or fail.
 
-The zones of all segments are numbered consecutively, and a set of them is a mask. Only a `ColumnPath`
-excludes zones, and only if the sample shows that the rows are roughly in the order of its column.
+The zones of all segments are numbered consecutively, and a set of them is a mask. Comparisons of a column or
+of a `monotonic` expression exclude zones, if the sample shows that the rows are roughly in its order.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.values import both_valid
 from crescando.engine.kernels.zones import exclude_zones
 from crescando.engine.plan import ColumnPath, ShapePlan
+from crescando.engine.scan.match import monotonic
 from crescando.engine.scan.match.comparisons import intervals
 from crescando.engine.scan.match.group import ShapeGroup, index_groups
 from crescando.engine.scan.match.join import bounds_of
@@ -90,7 +91,21 @@ class ZoneMap:
         for access in plan.column_paths:
             if access.comparisons[0][0] == "in" and self.is_selective(access.column):
                 selected = both_valid(selected, self._listing(access, constants))
+        for column, (starts, stops) in self._implied(plan, constants).items():
+            selected = both_valid(selected, self.overlapping(column, starts, stops))
         return selected
+
+    def _implied(self, plan: ShapePlan, constants: Constants) -> dict[int, tuple[I64, I64]]:
+        """Return by column the intersection of the intervals that its growing expressions imply."""
+        implied: dict[int, tuple[I64, I64]] = {}
+        for path in plan.computed:
+            found = monotonic.growing(path.term)
+            if found is None or not self.is_selective(column := found.column.column):
+                continue
+            if own := monotonic.implied_intervals(path, found, constants, self.bounds(column)):
+                low, high = implied.get(column, own)
+                implied[column] = np.maximum(low, own[0]), np.minimum(high, own[1])
+        return implied
 
     def _listing(self, access: ColumnPath, constants: Constants) -> Mask | None:
         kind, dictionary = self.table.types[access.column], self.table.dictionaries.get(access.column)

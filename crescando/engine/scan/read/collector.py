@@ -45,7 +45,7 @@ from crescando.engine.scan.read.paging import (
     row_sizes,
 )
 from crescando.engine.scan.read.pipelined import PipelinedTotals, ReadPipelines
-from crescando.engine.scan.read.rowset import AllRows, TopRows
+from crescando.engine.scan.read.rowset import AllRows, ConstantRows, TopRows
 from crescando.engine.scan.read.totals import Totals
 from crescando.engine.statement.operations import OperationArrays
 from crescando.engine.statement.shape import Apply, Column, ColumnRef, Parameter, Scalar
@@ -128,7 +128,11 @@ class Collector:
         self._n_computed = len(self._terms) - len(self._late)
         outputs = [projection.term for projection in shape.projections]
         self._rows = AllRows(outputs)
-        if shape.limit is not None:
+        given = [term for term in outputs if isinstance(term, Parameter)]
+        if shape.limit is not None and len(given) == len(outputs):
+            values = list(map(group.constants.scalar, given))
+            self._rows = ConstantRows(outputs, values, group.constants.scalar(shape.limit).data)
+        elif shape.limit is not None:
             limits = group.constants.scalar(shape.limit).data
             self._rows = self._top = TopRows(outputs, shape.order, limits)
             # Outputs that cannot fail wait for the pruning. With cutoffs, none can.
@@ -152,6 +156,13 @@ class Collector:
     def pipelined_bytes(self) -> int:
         """The memory that `usage` does not cover."""
         return 0 if self._pipelined is None else self._pipelined.n_bytes // 2
+
+    @property
+    def _counts(self) -> I64 | None:
+        """The matches of each read, if the result needs nothing else."""
+        if self._grouping is not None:
+            return self._grouping.counts
+        return self._rows.counts if isinstance(self._rows, ConstantRows) else None
 
     def cancel(self, names: Collection[tuple[ProcessId, int]]) -> None:
         """Cancel reads by (sender, number). They get no result, not even a failure."""
@@ -196,10 +207,8 @@ class Collector:
     def add_block(self, block: Block, operations: I64, visible: Mask | None) -> None:
         """Add a block whose rows in `visible` (all if None) match all these aggregate or LIMIT reads."""
         shape = self._group.plan.shape
-        if self._grouping is not None and self._grouping.counts is not None:
-            self._grouping.counts[operations] += (
-                block.n_rows if visible is None else np.count_nonzero(visible)
-            )
+        if self._counts is not None:
+            self._counts[operations] += block.n_rows if visible is None else np.count_nonzero(visible)
             return
         if self._pipelined is not None and self._has_shared_outputs:
             selection = None if visible is None else packed(visible)[0]
@@ -219,9 +228,8 @@ class Collector:
     def add_bitmaps(self, block: Block, found: Bitmaps) -> None:
         """Add the matches of aggregate or LIMIT reads, given as one bitmap per read."""
         sink, n_reads = self._grouping or self._top, len(found.counts)
-        assert sink is not None
-        if isinstance(sink, Grouping) and sink.counts is not None:
-            sink.counts[found.operations] += found.counts
+        if self._counts is not None:
+            self._counts[found.operations] += found.counts
             return
         dense = found.counts >= DENSE_SHARE_MIN * block.n_rows
         shape = self._group.plan.shape
@@ -319,6 +327,9 @@ class Collector:
             kept = (errors == 0).nonzero()[0]
             rows, operations = rows[kept], operations[kept]
         if len(rows) == 0:
+            return
+        if isinstance(self._rows, ConstantRows):
+            self._rows.counts += np.bincount(operations, minlength=len(self.members))
             return
         frame = self._frame(source, rows, operations)
         block = source if isinstance(source, Block) and self._top is None and self._grouping is None else None
@@ -463,6 +474,7 @@ class Collector:
 
     def _row_pages(self, workers: Workers) -> list[tuple[ProcessId, Rows | Partials]]:
         projections = self._group.plan.shape.projections
+        self._drop_oversized()
         while True:
             senders, positions = self._layout()
             offsets, columns = self._rows.lay_out(

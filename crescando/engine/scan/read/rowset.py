@@ -35,6 +35,9 @@ from crescando.engine.storage.segment import Block
 
 _PENDING_MIN = 1 << 14
 
+_HEAP_ROWS_MAX = 256
+"""For a larger limit, NumPy's partition is faster than the compiled kernel's heap."""
+
 _KERNEL_ROWS = 128
 """NumPy indexing copies fewer rows than this faster than a kernel call."""
 
@@ -103,6 +106,10 @@ class AllRows:
         self._chunks.extend(other._chunks)
         self._n_pending += other._n_pending
 
+    @property
+    def _row_bytes(self) -> int:
+        return sum(PHYSICAL[term.type].itemsize + 1 for term in self._terms)
+
     def oversized(self) -> list[int]:
         """Return the reads that already exceed `RESULT_BYTES_MAX`, not counting their strings.
 
@@ -111,7 +118,7 @@ class AllRows:
         n_rows = self._n_pending
         if n_rows <= 2 * self._n_checked or n_rows * len(self._terms) * 9 <= RESULT_BYTES_MAX:
             return []
-        row_bytes = sum(PHYSICAL[term.type].itemsize + 1 for term in self._terms)
+        row_bytes = self._row_bytes
         # This never exceeds the final size, so which reads fail does not depend on the layout.
         if n_rows * row_bytes <= RESULT_BYTES_MAX:
             return []
@@ -280,7 +287,12 @@ class TopRows(AllRows):
     def within_limits(self, operations: I64, keys: I64) -> I64:
         """Return the pairs that have the least keys of their reads, with ties."""
         reads = np.ascontiguousarray(operations, np.int64)
-        return kernels.selected(within_limits)(reads, np.ascontiguousarray(keys), self._limits)
+        kernel = (
+            within_limits
+            if self.n_wanted > _HEAP_ROWS_MAX * len(self._limits)
+            else kernels.selected(within_limits)
+        )
+        return kernel(reads, np.ascontiguousarray(keys), self._limits)
 
     def greatest_limit(self, operations: I64) -> int:
         """Return the greatest limit of some reads."""
@@ -366,6 +378,40 @@ class TopRows(AllRows):
         ordered = operations[kept]
         first: I64 = kept[_ranks(ordered) < self._limits[ordered]]
         return first
+
+
+class ConstantRows(AllRows):
+    """The first rows of reads whose outputs are constants, as in ``EXISTS``. Only their number matters.
+
+    `values` has the outputs of each read, and the collector adds the matches to `counts`.
+    """
+
+    def __init__(self, terms: Sequence[Term], values: Sequence[Value], limits: I64) -> None:
+        super().__init__(terms)
+        self._values, self._limits = values, limits.astype(np.int64)
+        self.counts = np.zeros(len(limits), np.int64)
+
+    def merge(self, other: AllRows) -> None:
+        """Add the matches of another scan task."""
+        assert isinstance(other, ConstantRows)
+        self.counts += other.counts
+
+    def oversized(self) -> list[int]:
+        """See `AllRows.oversized`."""
+        n_bytes = np.minimum(self.counts, self._limits) * self._row_bytes
+        found: list[int] = (n_bytes > RESULT_BYTES_MAX).nonzero()[0].tolist()
+        return found
+
+    def drop(self, operations: Sequence[int]) -> None:
+        """Discard the rows of some reads."""
+        self._limits[list(operations)] = 0
+
+    def lay_out(self, positions: I64, n_reads: int, workers: Workers = SERIAL) -> tuple[I64, list[Value]]:
+        """See `AllRows.lay_out`."""
+        reads = positions.argsort()[len(positions) - n_reads :]
+        counts = np.minimum(self.counts, self._limits)[reads]
+        owners = reads.repeat(counts)
+        return np.append(0, counts.cumsum()), [each.take(owners) for each in self._values]
 
 
 def _ranks(operations: I64) -> I64:

@@ -51,6 +51,8 @@ def random_read(random, bench):
         [*[label] * 6, apply("cast", label, to=INT), apply("%", kind, apply("-", key, par(5, INT)))]
     )
     terms = [at, output, key] if random.random() < 0.6 else [apply("is_null", at), at, output, key]
+    if random.random() < 0.1:
+        terms = [par(3, INT), par(4, STRING)]
     outputs = tuple(Projection(f"c{n}", term) for n, term in enumerate(terms))
     order = tuple(Sort(n, random.random() < 0.5) for n in range(random.choice((0, 1, 2, 2, 2))))
     start = random.randrange(N_ROWS // 3)
