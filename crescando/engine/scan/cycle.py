@@ -101,7 +101,10 @@ class Cycle:
         """The row image of each distinct inserted key (`KeySlots`); -1 until it has one."""
         self._matcher = BatchMatcher(table, groups, n_operations, evaluator, sample)
         self._coverage = coverage_of(groups, n_operations, ranges)
-        self._extents = BatchExtents(zone_map, groups, n_operations)
+        located = self._matcher.located
+        if self._slots is not None and self._slots.located is not None:
+            located = located | dict.fromkeys(self._inserts, self._slots.located)
+        self._extents = BatchExtents(zone_map, groups, n_operations, located)
         families = Families(groups, n_operations, table.key_ids, evaluator, self._extents)
         self._context = ScanContext(
             groups, self._matcher, self._coverage, families, self._slots, self._extents

@@ -8,14 +8,20 @@ import pytest
 from crescando.engine.storage import zones
 from crescando.engine.storage.segment import Segment
 from crescando.schema import DataType
+from tests.engine.workbench import Bench, table
 
 ZONE_ROWS = 4
 
 
 def _has_sound_bounds(segment):
     (lows, highs), valid = segment.bounds(0), segment.valid.get(0)
+    deep = segment.ends(0, with_strays=True).tolist()
+
+    def is_covered(zone, key):
+        return lows[zone] <= key <= highs[zone] and (zone == len(deep) or key in deep[zone])
+
     return all(
-        lows[row // ZONE_ROWS] <= segment.data[0].item(row) <= highs[row // ZONE_ROWS]
+        is_covered(row // ZONE_ROWS, segment.data[0].item(row))
         for row in range(segment.n_rows)
         if valid is None or valid.item(row)
     )
@@ -47,6 +53,7 @@ def _stays_sound(seed):
 @pytest.fixture(autouse=True)
 def small_zones(monkeypatch):
     monkeypatch.setattr(zones, "ZONE_ROWS", ZONE_ROWS)
+    monkeypatch.setattr(zones, "STRAYS_MAX", ZONE_ROWS // 2)
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -69,3 +76,15 @@ def test_an_update_also_narrows_the_bounds():
     segment.put(2, {0: 3})
 
     assert segment.bounds(0).tolist() == [[1, 5], [3, 5]]
+
+
+def test_bounds_count_as_memory_until_the_engine_reclaims_it():
+    bench = Bench(table(("n", DataType.INT64)))
+    bench.load(*((key, key) for key in range(200)))
+    before, (segment,) = bench.engine.statistics()["bytes"], bench.engine._tables[1].all_segments()
+
+    n_bytes = segment.ends(1).nbytes + segment.ends(1, with_strays=True).nbytes
+    assert bench.engine.statistics()["bytes"] == before + n_bytes
+
+    bench.engine.reclaim()
+    assert bench.engine.statistics()["bytes"] == before

@@ -51,6 +51,8 @@ class BatchMatcher:
 
     Attributes
     ----------
+    located : dict
+        By group, the rows that have its primary keys.
     unfiltered : list of int
         The groups that aggregate or limit all rows, and so can consume blocks instead of pairs.
     is_write : ndarray of bool, shape (n_operations,), or None
@@ -73,7 +75,7 @@ class BatchMatcher:
         self._evaluator = evaluator
         self._sample = sample
         self._group_of, self._local_of = index_groups(groups, n_operations)
-        self._located: dict[int, Located] = {}
+        self.located: dict[int, Located] = {}
         self._matchers: dict[int, Matcher] = {}
         self._in_table: list[ShapeGroup] = []
         """The groups that the comparison table matches."""
@@ -87,7 +89,7 @@ class BatchMatcher:
                 self._route(index, group, is_read_only)
         writes = [i for i, group in enumerate(groups) if not (group.plan.is_read or group.plan.is_insert)]
         self.is_write = self.mask(writes) if writes else None
-        self._scanned = ~self.mask(self._located) if self._located else None
+        self._scanned = ~self.mask(self.located) if self.located else None
         self._has_residual = None
         if any(group.plan.residual for group in self._in_table):
             self._has_residual = self.mask(i for i, group in enumerate(groups) if group.plan.residual)
@@ -95,7 +97,7 @@ class BatchMatcher:
             ComparisonTable(table, self._in_table, n_operations, sample) if self._in_table else None
         )
         self._scanning = {
-            i: x for i, x in self._matchers.items() if i not in self._undecided and i not in self._located
+            i: x for i, x in self._matchers.items() if i not in self._undecided and i not in self.located
         }
         self._in_sets: Mask | None = None
         self._is_undecided: Mask | None = None
@@ -127,7 +129,7 @@ class BatchMatcher:
         plan = group.plan
         located = locate_group(self._table, group) if plan.fixes_key else None
         if located is not None:
-            self._located[index] = located
+            self.located[index] = located
             if is_read_only:
                 return  # There will be no row images to match.
         fits_table = bool(plan.comparisons) and not self._is_large(group)
@@ -215,7 +217,7 @@ class BatchMatcher:
 
     def scan(self, block: Block, wanted: Mask | None, live: Mask | None) -> Iterator[Matched]:
         """Yield the matches of the wanted operations on the live rows of a block."""
-        for index, located in self._located.items():
+        for index, located in self.located.items():
             rows, operations = located.find(block)
             if len(rows):
                 kept = slice(None) if wanted is None else wanted[self._groups[index].order[operations]]

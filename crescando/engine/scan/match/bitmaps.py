@@ -39,6 +39,16 @@ class Bitmaps:
         subset = slice(first, first + n) if n and chosen[-1] == first + n - 1 else chosen
         return Bitmaps(self.operations[subset], self.words[subset], self.counts[subset])
 
+    def trimmed(self, block: Block) -> tuple[Block, Bitmaps]:
+        """Return the part of a block from the first to the last word with a match, and its bitmaps."""
+        is_used = np.logical_or.reduce(self.words != 0).tobytes()
+        first, end = is_used.find(1), is_used.rfind(1) + 1
+        if first < 0 or end - first == len(is_used):
+            return block, self
+        start, stop = block.start + 64 * first, min(block.start + 64 * end, block.stop)
+        part = Block(block.segment, start, stop, block.types, block.dictionaries)
+        return part, Bitmaps(self.operations, np.ascontiguousarray(self.words[:, first:end]), self.counts)
+
     def split(self, block: Block, n_rows: int) -> Iterator[tuple[Block, Bitmaps]]:
         """Split a block and its bitmaps into sub-blocks of about `n_rows` rows."""
         step = max(n_rows // 64, 1)

@@ -6,7 +6,7 @@ of a `monotonic` expression exclude zones, if the sample shows that the rows are
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Any
 
@@ -22,6 +22,7 @@ from crescando.engine.scan.match import monotonic
 from crescando.engine.scan.match.comparisons import intervals
 from crescando.engine.scan.match.group import ShapeGroup, index_groups
 from crescando.engine.scan.match.join import bounds_of
+from crescando.engine.scan.match.keys import Located
 from crescando.engine.scan.match.matcher import WIDE_BLOCK_ROWS
 from crescando.engine.scan.match.sampling import TableSample
 from crescando.engine.storage import zones
@@ -134,6 +135,11 @@ class ZoneMap:
                     exclude(deep, limits[0], limits[1], overlaps, self._zones[segment].start)
         return overlaps
 
+    def include(self, selected: Mask, segment: Segment, rows: I64) -> None:
+        """Add the zones of some rows to a set."""
+        if len(rows):
+            selected[self._zones[segment]][rows // zones.ZONE_ROWS] = True
+
     def zones_of(self, block: Block) -> slice:
         """Return the zones that a block overlaps."""
         first = self._zones[block.segment].start
@@ -201,22 +207,35 @@ class Extent:
 
 
 class BatchExtents:
-    """The zones that each operation of a cycle needs, by batch index."""
+    """The zones that each operation of a cycle needs, by batch index.
 
-    def __init__(self, zone_map: ZoneMap, groups: Sequence[ShapeGroup], n_operations: int) -> None:
+    `located` has, by group index, the only stored rows that concern some groups.
+    """
+
+    def __init__(
+        self,
+        zone_map: ZoneMap,
+        groups: Sequence[ShapeGroup],
+        n_operations: int,
+        located: Mapping[int, Located],
+    ) -> None:
         self._zone_map, self._groups, self._n_operations = zone_map, groups, n_operations
         self._selected: dict[int, Mask] = {}
         self._parameters: dict[int, Sequence[tuple[Any, ...]]] = {}
         for index, group in enumerate(groups):
-            # The locator finds a key without a scan.
             if (
                 not group.plan.fixes_key
                 and (found := zone_map.select(group.plan, group.constants)) is not None
             ):
                 self._selected[index] = found
+        self.differ = bool(self._selected) and n_operations > 1
+        """Whether a block may have zones that only some operations need."""
         self._needed: Mask | None = None
-        if len(self._selected) == len(groups):
-            self._needed = np.logical_or.reduce(np.concatenate(list(self._selected.values())))
+        if self._selected and len(self._selected) + len(located) == len(groups):
+            needed = self._needed = np.logical_or.reduce(np.concatenate(list(self._selected.values())))
+            for each in located.values():
+                for segment, (rows, _) in each.pairs.items():
+                    zone_map.include(needed, segment, rows)
 
     @property
     def n_rows(self) -> int:
@@ -229,11 +248,11 @@ class BatchExtents:
 
     def wanted(self, block: Block) -> Mask | None:
         """Return the operations that need a block of `runs`, or None for all."""
-        if not self._selected or self._n_operations == 1:
+        if not self.differ:
             return None
         wanted, own = np.ones(self._n_operations, np.bool_), self._zone_map.zones_of(block)
         for index, selected in self._selected.items():
-            wanted[self._groups[index].order] = selected[:, own].any(axis=1)
+            wanted[self._groups[index].order] = np.logical_or.reduce(selected[:, own], axis=1)
         return None if wanted.all() else wanted
 
     @cached_property

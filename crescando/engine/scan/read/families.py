@@ -10,7 +10,6 @@ from collections.abc import Collection, Iterator, Sequence
 from functools import cached_property
 
 import numpy as np
-from numpy.typing import NDArray
 
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.constants import Constants
@@ -40,6 +39,9 @@ SCATTERED_PAIRS_MAX = 1 << 15
 
 _BLOCKS_MAX = 64
 
+_COUNTING_COST, _BITMAPS_COST = 1 / 32, 4.0
+"""The cost of passing bitmaps to a family that only counts, and to others, in units of `PAIRS_MIN` pairs."""
+
 
 class Families:
     """The assignment of a batch's reads to families, shared by all scan tasks.
@@ -58,7 +60,7 @@ class Families:
         evaluator: Evaluator,
         extents: BatchExtents,
     ) -> None:
-        self.groups = groups
+        self.groups, self.have_own_zones = groups, extents.differ
         self._key_ids = key_ids
         self._evaluator = evaluator
         by_output: dict[object, list[ShapeGroup]] = {}
@@ -74,9 +76,9 @@ class Families:
         return len(self._merged)
 
     @cached_property
-    def costs(self) -> NDArray[np.float64]:
-        """By family, the relative cost of passing it bitmaps."""
-        return np.array([1 / 32 if _only_counts(each.plan.shape) else 4.0 for each in self._merged])
+    def only_counts(self) -> list[bool]:
+        """By family, whether it needs only the number of its matches."""
+        return [_only_counts(each.plan.shape) for each in self._merged]
 
     def new_collector(self, family: int) -> Collector:
         """Return a new, empty collector."""
@@ -179,18 +181,26 @@ class Collectors:
         if len(self._families.family_of) == 1:
             self._collector(0).add_bitmaps(block, found)
             return
-        families = self._families.family_of[found.operations]
-        # Few matches are not worth a call for each family.
-        n_matches = np.bincount(families, found.counts, len(self._families))
-        is_worth = n_matches >= collector.PAIRS_MIN * self._families.costs
-        for family in is_worth.nonzero()[0].tolist():
-            subset = found.pick((families == family).nonzero()[0])
-            subset.operations = self._families.number_of[subset.operations]
-            self._collector(family).add_bitmaps(block, subset)
-        if not (is_left := ~is_worth[families]).any():
-            return
-        for pairs in found.pick(is_left.nonzero()[0]).pairs():
-            self.add_matched(block, pairs)
+        families = self._families
+        by_family: dict[int, list[int]] = {}
+        counts, left = found.counts.tolist(), list[int]()
+        for index, family in enumerate(families.family_of[found.operations].tolist()):
+            by_family.setdefault(family, []).append(index)
+        for family, indices in by_family.items():
+            n_matches, only_counts = sum(map(counts.__getitem__, indices)), families.only_counts[family]
+            # Few matches are not worth a call for each family.
+            if n_matches < collector.PAIRS_MIN * (_COUNTING_COST if only_counts else _BITMAPS_COST):
+                left += filter(counts.__getitem__, indices)
+                continue
+            part, subset = block, found.pick(np.array(indices))
+            if families.have_own_zones and not only_counts and 2 * n_matches < block.n_rows:
+                # Collectors judge by the share of a block that matches, and may decode all its rows.
+                part, subset = subset.trimmed(block)
+            subset.operations = families.number_of[subset.operations]
+            self._collector(family).add_bitmaps(part, subset)
+        if left:
+            for pairs in found.pick(np.array(sorted(left))).pairs():
+                self.add_matched(block, pairs)
 
     def cancel(self, names: Collection[tuple[ProcessId, int]]) -> Mask:
         """Cancel reads by sender and number; return which operations of the batch remain."""

@@ -304,6 +304,11 @@ class KeySlots:
         """The number of valid rows, which equals `n_slots` if no key is repeated."""
         return self._n_rows
 
+    @property
+    def located(self) -> Located | None:
+        """The stored rows that have one of the keys, unless the scan must search for them."""
+        return self._index if isinstance(self._index, Located) else None
+
     def find(self, block: Block) -> tuple[I64, I64]:
         """Return the rows of a block that have one of the keys, and their slots."""
         return self._index.find(block)

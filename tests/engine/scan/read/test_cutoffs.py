@@ -6,8 +6,8 @@ from random import Random
 import pytest
 
 from crescando.engine.kv.engine import KvEngine
-from crescando.engine.scan.match import extents, query_sets, sampling
-from crescando.engine.scan.read import cutoffs
+from crescando.engine.scan.match import comparisons, extents, query_sets, sampling
+from crescando.engine.scan.read import collector, cutoffs
 from crescando.engine.scan.read.collector import Collector
 from crescando.engine.statement.shape import Kind, Projection, Shape, Sort
 from crescando.engine.storage import zones
@@ -28,6 +28,8 @@ def small_zones(monkeypatch):
     monkeypatch.setattr(sampling, "ZONED_ROWS_MIN", 0)
     monkeypatch.setattr(query_sets, "ROWS_MIN", 0)
     monkeypatch.setattr(extents, "STRADDLING_MAX", 2)
+    monkeypatch.setattr(comparisons, "BITMAP_ROWS_MIN", 20)
+    monkeypatch.setattr(collector, "PAIRS_MIN", 2)
     monkeypatch.setattr(cutoffs, "GROWTH", 3)
     monkeypatch.setattr(cutoffs, "MARGIN", 0.3)
 
@@ -82,7 +84,7 @@ def outcomes(results):
 
 def agrees(seed):
     random, bench = Random(seed), Bench(table(("at", INT), ("kind", INT), ("label", STRING)))
-    engines = Erratic(random.choice((21, 64))), KvEngine()
+    engines = Erratic((300, 21)[seed % 2]), KvEngine()
     batches = [[bench.insert(*(random_row(random, key, seed % 2 / 100) for key in range(N_ROWS)))]]
     for turn in range(40):
         batch = random_read(random, bench)
