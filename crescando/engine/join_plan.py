@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 import msgspec
+from msgspec.structs import replace
 
+from crescando.engine.join_rules import all_of, column_pairs, equalities, guarding, with_late_tests
 from crescando.engine.plan import ShapePlan, make_plan
 from crescando.engine.statement.functions import aggregate_type
 from crescando.engine.statement.relations import (
@@ -21,7 +23,6 @@ from crescando.engine.statement.relations import (
 )
 from crescando.engine.statement.shape import (
     Aggregate,
-    Apply,
     ColumnRef,
     JoinShape,
     Kind,
@@ -37,6 +38,11 @@ Types = dict[int, DataType]
 """The columns that a term can use."""
 
 _COUNT = (Aggregate("count", None, "n"),)
+
+_DECODER = msgspec.msgpack.Decoder(Relation)
+
+FilterPlans = dict[tuple[int, int, Term], ShapePlan]
+"""By table, schema version and predicate. New shapes mostly recombine the filters of earlier ones."""
 
 
 def columns_in(terms: Iterable[Term | None]) -> set[int]:
@@ -54,18 +60,6 @@ def terms_below(relation: Relation) -> Iterable[Term]:
     return (term for each in relation.walk() for term in each.terms())
 
 
-def column_pairs(relation: Relation, join: Join) -> list[tuple[ColumnRef, ColumnRef]]:
-    """Return the probes and keys of a join that are columns of the sources of its two relations."""
-    return [
-        (probe, key)
-        for probe, key in zip(join.probes, join.keys, strict=True)
-        if isinstance(probe, ColumnRef)
-        and isinstance(key, ColumnRef)
-        and split_id(probe.column)[0] == relation.number
-        and split_id(key.column)[0] == join.relation.number
-    ]
-
-
 class JoinPlan:
     """A valid join. The constructor raises `StaleShape` or `StatementError`, as `validate_shape` does.
 
@@ -79,16 +73,20 @@ class JoinPlan:
         By relation, the columns of its rows.
     stored : dict
         By table, the ids of the columns that the join reads.
+    guarding : set of int
+        See `join_rules.guarding`.
     key_parameters : tuple of int
         Those in join keys. All queries of a pass must agree on them.
     """
 
-    def __init__(self, shape: JoinShape, schemas: Mapping[int, TableSchema]) -> None:
+    def __init__(
+        self, shape: JoinShape, schemas: Mapping[int, TableSchema], known: FilterPlans | None = None
+    ) -> None:
         self.shape, self.schemas = shape, {x: schemas[x] for x in shape.tables if x in schemas}
         self.filters: dict[int, ShapePlan] = {}
         self.visible: dict[int, Types] = {}
         try:
-            self.root = msgspec.msgpack.decode(shape.relation, type=Relation)
+            self.root = with_late_tests(_DECODER.decode(shape.relation))
             relations = self.relations = list(self.root.walk())
         except (msgspec.MsgspecError, RecursionError) as error:
             raise StatementError(f"the join is malformed: {error}") from None
@@ -100,7 +98,7 @@ class JoinPlan:
         if shape.kind is not Kind.READ or shape.where is not None or shape.table != self.root.table:
             raise StatementError("a join must be a read of its driving table")
         clauses = {name: getattr(shape, name) for name in Shape.__struct_fields__}
-        output = msgspec.structs.replace(Shape(**clauses), table=0, names=0)
+        output = replace(Shape(**clauses), table=0, names=0)
         self.output = make_plan(output, _schema(self._check(self.root)))
         terms = (*terms_of(output), *(term for each in relations for term in each.terms()))
         self.parameters = parameters_in(terms)
@@ -111,6 +109,10 @@ class JoinPlan:
         for number, column in map(split_id, columns_in(terms)):
             if number in tables:
                 self.stored[tables[number]].add(column)
+        for each in reversed(relations):
+            if each.number in tables:
+                self._plan_filter(each, {} if known is None else known)
+        self.guarding = guarding(relations, self.visible)
         self.placement = Placement(self.root, self.schemas)
 
     def may_have_unique_key(self, join: Join) -> bool:
@@ -137,21 +139,21 @@ class JoinPlan:
             if columns_of(wanted.count) or not wanted.count.type.is_integer:
                 raise TypeMismatchError("the number of rows of each partition must be an integer constant")
         self.visible[relation.number] = types
-        if not isinstance(relation.source, Grouped):
-            self._plan_filter(relation)
         return types
 
-    def _plan_filter(self, relation: Relation) -> None:
+    def _plan_filter(self, relation: Relation, known: FilterPlans) -> None:
         terms = [] if relation.where is None else [relation.where]
         for join in relation.joins:
             if join.needs_match and (theirs := self.filters.get(join.relation.number)):
                 for probe, key in column_pairs(relation, join):
-                    terms += _equalities(theirs, key, probe)
-        if terms:
-            schema = self.schemas[relation.table]
-            where = on_table(terms[0] if len(terms) == 1 else Apply("and", tuple(terms), DataType.BOOL))
-            read = Shape(Kind.READ, schema.id, schema.version, where, aggregates=_COUNT)
-            self.filters[relation.number] = make_plan(read, schema)
+                    terms += equalities(theirs, key, probe)
+        if (where := all_of(terms)) is None:
+            return
+        schema = self.schemas[relation.table]
+        name = schema.id, schema.version, on_table(where)
+        if (plan := known.get(name)) is None:
+            plan = known[name] = make_plan(Shape(Kind.READ, *name, aggregates=_COUNT), schema)
+        self.filters[relation.number] = plan
 
     def _source(self, relation: Relation) -> Types:
         source = relation.source
@@ -181,24 +183,16 @@ class JoinPlan:
         return joined
 
 
-def _equalities(plan: ShapePlan, key: ColumnRef, probe: ColumnRef) -> list[Term]:
-    """Return a filter's equalities of a key with constants, as those of the column that probes it."""
-    if probe.type is not key.type and not (probe.type.is_integer and key.type.is_integer):
-        return []
-    return [
-        Apply(op, (probe, constant), DataType.BOOL)
-        for path in plan.comparisons
-        for op, constant in path.comparisons
-        if op == "=" and path.column == split_id(key.column)[1]
-    ]
-
-
 def _schema(types: Types) -> TableSchema:
     return TableSchema("join", tuple(ColumnDef(str(x), kind, True, x) for x, kind in types.items()), "", id=0)
 
 
+def _is_column_of(term: Term, types: Types) -> bool:
+    return isinstance(term, ColumnRef) and types.get(term.column) is term.type
+
+
 def _check_terms(types: Types, outputs: Iterable[Term], predicate: Term | None) -> None:
-    projections = tuple(Projection("", term) for term in outputs)
+    projections = tuple(Projection("", term) for term in outputs if not _is_column_of(term, types))
     if projections or predicate is not None:
         read = Shape(Kind.READ, 0, 0, predicate, projections, () if projections else _COUNT)
         validate_shape(read, _schema(types))

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from math import prod
 
-from crescando.engine.join_plan import JoinPlan, column_pairs, indexes_in, terms_below
+from crescando.engine.join_plan import JoinPlan, indexes_in, terms_below
+from crescando.engine.join_rules import column_pairs
 from crescando.engine.scan.joins.sources import TableSource
 from crescando.engine.scan.match.sampling import SampledTable
 from crescando.engine.scan.pipeline.rows import Queries
@@ -19,6 +20,9 @@ _TESTED, _BUILT, _HASHED, _EVALUATED = 1, 5, 30, 15
 """The costs per row of a comparison, of storing or joining the row, of hashing it, and of another filter."""
 
 _VARIANT = 20_000
+"""The cost of emitting a comparison for one variant."""
+
+REFINED_ROWS_MIN = 1 << 13
 
 
 def variants_of(groups: Grouped, queries: Queries) -> dict[int, int]:
@@ -88,12 +92,14 @@ class Estimates:
         """Return the rows that a scan of a relation reads."""
         return self.sources[relation.driving.number].n_scanned
 
-    def is_informed(self, relation: Relation) -> bool:
-        """Return whether the estimate of a relation's rows takes its filter into account."""
-        source = self.sources.get(relation.number)
-        if source is None or source.filter is None:
+    def refine(self, relation: Relation) -> bool:
+        """Estimate a relation's filter unless that costs too much; return whether its share is then known."""
+        if (source := self.sources.get(relation.number)) is None:
             return relation.where is None
-        return source.filter.share is not None
+        if source.filter is not None and source.filter.plan.residual and source.n_scanned < REFINED_ROWS_MIN:
+            return False
+        source.estimate()
+        return True
 
     def n_partners(self, join: Join) -> int | None:
         """Return the rows among which the probes of a join find their partners, unless these are all rows."""
@@ -123,5 +129,7 @@ class Estimates:
         if (tests := source.filter) is not None:
             n_variants = len(tests.sets)
             probing += len(tests.plan.comparisons) * (2 * _TESTED * n_probes + _VARIANT * n_variants)
-            probing += len(tests.plan.residual) * _EVALUATED * n_probes * n_variants
+            if tests.plan.residual:
+                probing += len(tests.plan.residual) * _EVALUATED * n_probes * n_variants
+                scanning += SCAN_COST
         return probing < scanning

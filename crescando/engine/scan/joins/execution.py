@@ -191,7 +191,11 @@ class JoinPass:
     def _in_place(self, join: Join, rows: _Input, others: Sequence[Join]) -> Resumable[Step | None]:
         """Return the step that joins a table in place, if that is possible and cheaper than scanning it."""
         estimates, columns = self._estimates, key_columns(join)
-        if not columns or join.relation.table in self._plan.shape.copies:
+        if (
+            not columns
+            or join.relation.table in self._plan.shape.copies
+            or join.relation.number in self._plan.guarding
+        ):
             return None
         share, source = estimates.share(join), estimates.sources[join.relation.number]
         shares = *(each.share for each in rows.steps), *map(estimates.share, others)
@@ -234,9 +238,9 @@ class JoinPass:
         return lookup
 
     def _direct(self, join: Join, inner: _Input, pipeline: Pipeline, types: Types) -> DirectLookup | None:
-        queries, n_left = inner.queries, inner.n_left
-        if not self._estimates.is_informed(join.relation):
+        if not self._estimates.refine(join.relation):
             return None
+        queries, n_left = inner.queries, inner.n_left
         if types and n_left < min(COMPACT_ROWS_MAX, COMPACT_SHARE_MAX * inner.source.n_scanned):
             return None
         is_for_all = len(queries.numbers) == 1 or queries.agree_on(*terms_below(join.relation))

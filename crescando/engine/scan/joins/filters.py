@@ -6,7 +6,6 @@ A *variant* is a distinct combination of the filter's parameters.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from functools import cached_property
 from math import prod
 
 import numpy as np
@@ -31,9 +30,6 @@ TABULATED_MAX = 1 << 14
 
 _SAMPLED_VARIANTS = 8
 
-_SAMPLED_ROWS_MIN = 1 << 13
-"""On a smaller table, evaluating a filter on the sample costs about as much as the scan."""
-
 
 class TableFilter:
     """The predicate of `plan`, on the relation whose column ids begin at `first_id`."""
@@ -48,9 +44,9 @@ class TableFilter:
         self.is_plain = not plan.residual and not any(source.table.types[x].is_float for x in plan.tested)
         """Whether it only compares integers or codes with constants."""
 
-    @cached_property
-    def share(self) -> float | None:
-        """The estimated share of the rows that some query accepts, if that is worth estimating."""
+    @property
+    def share(self) -> float:
+        """The estimated share of the rows that some query accepts."""
         (table, sample), n_variants = self._source, len(self.sets)
         if self.plan.fixes_key:
             return min(n_variants / table.n_stored, 1.0)
@@ -62,8 +58,6 @@ class TableFilter:
                     x * min((y + 0.5) / size, 1) for x, y in zip(shares, sample.counts(*each), strict=True)
                 ]
             return 1 - prod([1 - each for each in shares])
-        if table.n_stored < _SAMPLED_ROWS_MIN:
-            return None
         n = min(n_variants, _SAMPLED_VARIANTS)
         rows, variants = np.tile(np.arange(size), n), np.arange(n).repeat(size)
         frame = Frame(sample, self.constants, rows, variants if n > 1 else 0, self._queries.evaluator)

@@ -15,7 +15,7 @@ from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.constants import validate_column
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.values import Value, from_column, recode
-from crescando.engine.join_plan import JoinPlan
+from crescando.engine.join_plan import FilterPlans, JoinPlan
 from crescando.engine.parallel import Workers
 from crescando.engine.scan.joins.kept import KeptIndexes
 from crescando.engine.scan.joins.passes import QUERIES_MAX, Batch, Resources, run_passes
@@ -79,6 +79,7 @@ class JoinReads:
         self.bytes_max = BYTES_MAX
         self._indexes = KeptIndexes()
         self._plans: dict[Hashable, JoinPlan] = {}
+        self._filters: FilterPlans = {}
         self._copies: OrderedDict[tuple[ProcessId, int], tuple[TableCopy, int]] = OrderedDict()
 
     def forget_copies(self) -> None:
@@ -102,7 +103,8 @@ class JoinReads:
         if (plan := self._plans.get(key)) is None:
             if len(self._plans) >= _PLANS_MAX:
                 self._plans.clear()
-            plan = self._plans[key] = JoinPlan(shape, schemas)
+                self._filters.clear()
+            plan = self._plans[key] = JoinPlan(shape, schemas, self._filters)
         return plan
 
     def admit(self, plan: JoinPlan, operation: Operation, ranges: tuple[KeyRange, ...]) -> Operation:

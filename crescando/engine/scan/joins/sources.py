@@ -44,6 +44,9 @@ from crescando.types import Scope
 MATCHED_ROWS_MIN = 1 << 17
 """The matcher compares faster than a program, but preparing it pays only for this many rows."""
 
+SAMPLED_ROWS_MIN = 1 << 16
+"""Evaluating an expression on the sample costs about as much as scanning this many rows."""
+
 
 class HeldSource:
     """Rows in memory."""
@@ -76,6 +79,8 @@ class TableSource:
         Those of all rows, of the rows that pass the filter, and of those among them that the joins can use.
     n_rows, n_scanned : int
         The rows of the table, and those in the zones of `columns`.
+    share, density : float
+        The share of either that some query accepts. Before `estimate`, only the zones count.
     """
 
     def __init__(
@@ -96,18 +101,17 @@ class TableSource:
             selected = None if selected is None else np.logical_or.reduce(selected)
             self.filtered = StoredColumns(Extent(zone_map, selected, plan, tests.constants), first_id)
         self.columns = self.filtered
-        self.n_scanned = self._n_filtered = self._n_selected = self.filtered.extent.n_rows
+        self.n_scanned = self._n_selected = self.filtered.extent.n_rows
         self._bitmaps: dict[Segment, U64] | None = None
+        self.share, self.density, self._is_estimated = self.n_scanned / max(self.n_rows, 1), 1.0, False
+        if plan is None or not plan.residual or self.n_scanned >= SAMPLED_ROWS_MIN:
+            self.estimate()
 
-    @property
-    def share(self) -> float:
-        """The estimated share of the table's rows that some query accepts."""
-        return (self.filter.share if self.filter else None) or 1.0
-
-    @property
-    def density(self) -> float:
-        """The same share among the scanned rows."""
-        return min(self.share * self.n_rows / max(self._n_filtered, 1), 1.0)
+    def estimate(self) -> None:
+        """Estimate the filter on the table's sample."""
+        if self.filter is not None and not self._is_estimated and self.share:
+            self.density = min(self.filter.share / self.share, 1.0)
+            self.share, self._is_estimated = self.share * self.density, True
 
     @property
     def n_left(self) -> float:

@@ -131,3 +131,17 @@ def test_a_failing_and_a_cancelled_join_leave_the_others_alone(store):
     del expected[3]
     assert not found.pop(3, None)
     assert found == expected
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT count(*) FROM f JOIN a ON a.id = x WHERE a.v <> a.id AND z / (a.v - a.id) >= 0",
+        "SELECT count(*) FROM f JOIN a ON a.id = x JOIN b ON b.id = a.v WHERE z / a.v >= 0",
+        "SELECT count(*) FROM f JOIN a ON a.id = x WHERE y <> z AND 5 / (y - z) > 0",
+    ],
+)
+def test_an_expression_does_not_fail_on_the_rows_that_its_table_drops(store, monkeypatch, sql):
+    monkeypatch.setattr(estimates, "SCAN_COST", 10**12)
+    store.sql("UPDATE a SET v = id WHERE id = 7")
+    assert Recorded(store, [sql]).alone()[0]
