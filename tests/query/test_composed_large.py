@@ -4,6 +4,7 @@ from collections import Counter
 
 import pytest
 
+from crescando.engine.scan.joins.kept import KeptIndex
 from crescando.engine.storage.zones import Zones
 from tests.query.composed.large.engine import PATHS
 from tests.query.composed.large.history import EVENTS, differences
@@ -30,8 +31,19 @@ def test_each_read_sees_one_recent_state(run, seed):
     difference, counts = run(seed, 1 + len(EVENTS))
 
     assert difference is None, str(difference)
-    for path in (*PATHS, "reads during a commit"):
+    for path in PATHS.keys() - {"passes behind a sieve"} | {
+        "reads during a commit"
+    }:  # A sieve depends on timing.
         assert counts[path], path
+
+
+def test_a_kept_lookup_that_misses_appended_rows_is_found(run, monkeypatch):
+    uncovered = KeptIndex.uncovered
+    monkeypatch.setattr(KeptIndex, "uncovered", lambda *args: [x for x in uncovered(*args) if x[0] == 0])
+    difference, _ = run(4, 5)
+
+    assert difference.found.rows != difference.expected.rows
+    assert difference.found.error is None
 
 
 def test_bounds_that_miss_an_update_are_found(run, monkeypatch):

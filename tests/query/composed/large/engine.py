@@ -14,9 +14,16 @@ REAL_ROWS = 1 << 20
 
 _PACKAGES = "crescando.engine.scan.", "crescando.engine.storage."
 _THRESHOLD = re.compile(
-    r"\w*ROWS_MIN|TASK_COST_MIN|SEGMENT_ROWS_MAX|DIRECT_MAX|(ZONE|GAP|TAIL|SMALL|\w*BLOCK)_ROWS"
+    r"\w*ROWS_MIN|(SEGMENT|COMPACT|SCANNED)_ROWS_MAX|(ZONE|GAP|TAIL|SMALL|LIGHT|\w*BLOCK)_ROWS"
+    r"|TASK_COST_MIN|SCAN_COST|DIRECT_MAX|SPAN_MIN"
 )
 _WORD_ROWS = 64
+_FOR_SMALL_TABLES = {
+    "crescando.engine.storage.zones.STRAYS_MAX": 3,
+    "crescando.engine.scan.match.extents.STRADDLING_MAX": 3,
+    "crescando.engine.scan.joins.sieve.COLUMN_COST": 0,
+    "crescando.engine.scan.joins.sieve.ROWS_MIN": _WORD_ROWS,
+}
 
 PATHS = {
     "scans that skip zones": (
@@ -27,6 +34,11 @@ PATHS = {
     "deferred scans": ("crescando.engine.scan.generations.Generation.start", None),
     "shared deferred scans": ("crescando.engine.scan.generations.Generation.start", lambda x: x.n_reads > 1),
     "join passes": ("crescando.engine.scan.joins.execution.JoinPass.run", None),
+    "kept lookups": ("crescando.engine.scan.joins.in_place.LookupInPlace.emit", None),
+    "direct lookups": ("crescando.engine.scan.joins.direct.DirectLookup.emit", None),
+    "passes behind a sieve": ("crescando.engine.scan.joins.sources.TableSource.select", None),
+    "bounds with stray rows": ("crescando.engine.storage.zones._fill_ends", None),
+    "cutoffs of a limit": ("crescando.engine.scan.read.cutoffs._cut_plan", None),
     "remainders": ("crescando.query.cut.plan._remainder", None),
 }
 """The function that each path calls, and a test of the arguments unless all calls count."""
@@ -43,6 +55,9 @@ def scaled_thresholds(n_rows):
             for name, value in list(vars(module).items()):
                 if _THRESHOLD.fullmatch(name) and value > _WORD_ROWS:
                     stack.enter_context(patch.object(module, name, max(value >> shift, _WORD_ROWS)))
+        if shift:
+            for name, value in _FOR_SMALL_TABLES.items():
+                stack.enter_context(patch(name, value))
         yield
 
 

@@ -5,6 +5,7 @@ transactions that have ended. Each read must equal PostgreSQL's result in one st
 end, so a stale result, or one with a part of a transaction, is a difference.
 """
 
+import asyncio
 import shutil
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor, wait
@@ -203,7 +204,7 @@ class History(ExitStack):
     def _run(self, reads, transactions):
         """Run each query during the transactions and after them. Return the observations and the outcomes."""
         self._n_started = self._n_ended = 0
-        futures, outcomes, unawaited = [], [], []
+        futures, outcomes = [], []
         with ThreadPoolExecutor(READERS) as pool, self._session() as snapshot:
             snapshot.sql("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
             snapshot.sql("SELECT count(*) FROM regions")
@@ -212,17 +213,12 @@ class History(ExitStack):
                 batch = [*reads[start:end], Read(BALANCES[number % len(BALANCES)])]
                 wait(futures[: -READERS // 2])
                 futures += (pool.submit(self._observe, each) for each in batch)
-                if number % 2 and len(statements) == 1:
-                    # A write must not overtake the earlier query of its session.
-                    unawaited.append((batch[0], number, self._store.sql_nowait(batch[0].sql)))
                 outcomes.append(_write(self._in_store, statements))
                 self._n_started = self._n_ended = number + 1
-            futures += (pool.submit(self._observe, each) for each in reads)
+            together = pool.submit(asyncio.run, self._observe_together(reads))
             # These need the old rows, while the others bring bounds and lookups up to date.
             old = [Observation(each, 0, 0, _read(snapshot.sql, each)) for each in reads[::5]]
-        for read, state, handle in unawaited:
-            old.append(Observation(read, state, state, _outcome(read, handle.result)))
-        return [*(each.result() for each in futures), *old], outcomes
+        return [*(each.result() for each in futures), *together.result(), *old], outcomes
 
     def _session(self):
         session = self._store.subsession()
@@ -234,6 +230,18 @@ class History(ExitStack):
             first_state = self._n_ended
             outcome = _read(session.sql, read)
             return Observation(read, first_state, self._n_started, outcome)
+
+    async def _observe_together(self, reads):
+        """Submit queries in one turn of an event loop, so that they share passes. A few more are cancelled."""
+        with self._session() as session:
+            handles = [session.sql_nowait(each.sql) for each in reads]
+            cancelled = [session.sql_nowait(each.sql) for each in reads[::10]]
+            await asyncio.sleep(0.005)
+            for each in cancelled:
+                each.cancel()
+            await asyncio.gather(*handles, return_exceptions=True)
+            outcomes = [_outcome(read, handle.result) for read, handle in zip(reads, handles, strict=True)]
+        return [Observation(x, TRANSACTIONS, TRANSACTIONS, y) for x, y in zip(reads, outcomes, strict=True)]
 
     def _matches(self, observation):
         if observation.read not in self._results:

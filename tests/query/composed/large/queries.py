@@ -40,9 +40,14 @@ def probes(values):
                 middle = values.rng.choice(values.hot)
                 low, high = (values.at(name, column, middle + x) for x in (-values.radius, values.radius))
                 yield f"SELECT count(*), sum(k) FROM {name} WHERE {column} BETWEEN {low} AND {high}"
+                if values.rng.random() < 0.5:
+                    where = values.rng.choice(["TRUE", "k = 1", f"{column} < {high}"])
+                    direction = values.rng.choice(["ASC", "DESC", "DESC NULLS LAST"])
+                    yield f"SELECT {column}, k FROM {name} WHERE {where} ORDER BY 1 {direction}, 2 LIMIT 5"
     for child, parent, columns in REFERENCES:
         tables = f"{child} c JOIN {parent} p ON {' AND '.join(f'c.{x} = p.{x}' for x in columns)}"
-        yield f"SELECT count(*), sum(p.k), sum(c.k * p.k) FROM {tables}"
+        where = values.rng.choice(["", f" WHERE p.k = {values.rng.randrange(4)}"])
+        yield f"SELECT count(*), sum(p.k), sum(c.k * p.k) FROM {tables}{where}"
 
 
 class LargeQueries(Queries):
@@ -54,7 +59,7 @@ class LargeQueries(Queries):
         self._values, self._tables = values, {}
 
     def statement(self):
-        (form,) = self.rng.choices([self._report, self._top, self.query], [5, 2, 3])
+        (form,) = self.rng.choices([self._report, self._top, self._top_of_groups, self.query], [5, 3, 1, 3])
         return form(self.rng.choice([0, 1, 1, 2]))
 
     def _report(self, depth):
@@ -75,6 +80,21 @@ class LargeQueries(Queries):
         limit = self.rng.choice(["1", "10", "10 OFFSET 5", "200"])
         return Query(
             f"{query.sql} ORDER BY c0{direction}, {others} LIMIT {limit}", query.kinds, is_sorted=True
+        )
+
+    def _top_of_groups(self, depth):
+        source, scope = self.source(depth)
+        outputs = [self.key(scope), self.rng.choice(scope[:3]), self.rng.choice(scope)]
+        partition, order = outputs[0].sql, self.order([each.sql for each in outputs[1:]])
+        clauses = f"{source}{self.where(depth, scope)}"
+        if self.chance(0.3):
+            query = _selecting(outputs, f"{clauses} ORDER BY {partition}, {order}")
+            return query._replace(sql=query.sql.replace("SELECT", f"SELECT DISTINCT ON ({partition})", 1))
+        function = self.rng.choice(["row_number", "rank", "dense_rank"])
+        rank = Term(f"{function}() OVER (PARTITION BY {partition} ORDER BY {order})", "int")
+        query = _selecting([*outputs, rank], clauses)
+        return query._replace(
+            sql=f"SELECT * FROM ({query.sql}) q WHERE c3 {self.rng.choice(['= 1', '<= 3'])}"
         )
 
     def key(self, scope):
@@ -158,7 +178,14 @@ class LargeQueries(Queries):
             f"{term} <= {value}": 1,
             f"({term} > {high} OR {term} IS NULL)": 1,
         }
-        if column not in ("ts", "tz"):
+        if column in ("ts", "tz"):
+            day = self._values.at(name, "d", middle)
+            weights |= {
+                f"CAST({term} AS date) = {day}": 2,
+                f"date_trunc('hour', {term}) BETWEEN {low} AND {high}": 1,
+                f"{term} + interval '1 month' < {day}": 1,
+            }
+        else:
             weights |= {f"{term} = {value}": 2, f"{term} IN ({low}, {value}, {high})": 2}
         return self.rng.choices(list(weights), list(weights.values()))[0]
 

@@ -128,9 +128,9 @@ class Values:
         return self.rng.choice(words.VALUES[words.DECLARED.get(kind, kind)])
 
     def row(self, name, position, **given):
-        """Return the literals of a row. One row in 500 is late, and references are skewed."""
+        """Return the literals of a row. One row in 100 is late, and references are skewed."""
         table, random, values = TABLES[name], self.rng.random, []
-        lateness = random() / 4 if random() < 0.002 else 0
+        lateness = random() / 4 if random() < 0.01 else 0
         for column in table.columns:
             if column in given:
                 values.append(str(given[column]))
