@@ -1,14 +1,14 @@
 """Convert the rows of an insert or upsert to requests.
 
-Each request is one atomic operation. An input above `ROWS_MAX` rows or the request size limit is split into
-consecutive parts, because generated keys, skipped duplicates and the bounds of zones depend on the order of
-the rows. Single rows take a fast path, `RowPlan`.
+Each request is one atomic operation. An input above `ROWS_MAX` rows or the request size limit is split by
+key range, so that each operation involves few storage processes. The rows of a range keep their order, on
+which the bounds of its zones depend. Single rows take a fast path, `RowPlan`.
 """
 
 from __future__ import annotations
 
 import secrets
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain, islice
@@ -100,8 +100,10 @@ def submit_rows(
             or any(each.identity and each.identity.is_always for each in schema.columns)
         ):
             key = None
-    bytes_max = dispatcher.backend.request_bytes_max
-    requests = list(load_requests(kind, schema, intake, returned, bytes_max, by_position=by_position))
+    bytes_max, borders = dispatcher.backend.request_bytes_max, dispatcher.backend.borders
+    requests = list(
+        load_requests(kind, schema, intake, returned, bytes_max, by_position=by_position, borders=borders)
+    )
     source, shape = (
         _InsertSource(kind, (schema,), intake.definitions, returned, by_position, intake.omitted),
         requests[0].shape,
@@ -257,8 +259,12 @@ def load_requests(
     bytes_max: int = REQUEST_BYTES_MAX,
     *,
     by_position: bool = False,
+    borders: Callable[[], Sequence[int]] = tuple,
 ) -> Iterator[Request]:
-    """Yield the requests that insert or upsert rows; raise `StatementError` if a row exceeds `bytes_max`."""
+    """Yield the requests that insert or upsert rows; raise `StatementError` if a row exceeds `bytes_max`.
+
+    `borders` returns the ring positions at which key ranges start, as far as they are known.
+    """
     shape, positions = _bind(kind, schema, intake, returning, by_position)
     columns = with_positions(schema, intake.columns, positions)
     n_rows, n_bytes = intake.n_rows, bytes_of_all(columns)
@@ -266,10 +272,10 @@ def load_requests(
         yield Request(shape, columns, ranges_of_positions(positions), schema=schema)
         return
     rows_max = max(1, min(ROWS_MAX, min(PART_BYTES, bytes_max) * n_rows // n_bytes))
-    for start in range(0, n_rows, PARTS_PER_PASS * rows_max):
-        offsets = np.arange(min(PARTS_PER_PASS * rows_max, n_rows - start))
-        part_of = (offsets // rows_max).astype(np.uint8)
-        split = RowSplit.of(start + offsets, part_of, int(part_of[-1]) + 1)
+    # Generated keys and skipped duplicates depend on the order of all rows.
+    part_of = _parts(positions, () if schema.has_rules else borders(), rows_max)
+    for first in range(0, int(part_of.max()) + 1, PARTS_PER_PASS):
+        split = RowSplit.of_parts(part_of, first, PARTS_PER_PASS)
         parts = [split_column(column, split) for column in columns]
         for parameters, rows in zip(zip(*parts, strict=True), split.parts(), strict=True):
             yield from _split_to_fit(schema, shape, parameters, positions[rows], bytes_max)
@@ -308,6 +314,23 @@ def _split_to_fit(
         yield from _split_to_fit(
             schema, shape, tuple(take(column, half) for column in columns), positions[half], bytes_max
         )
+
+
+def _parts(positions: NDArray[np.uint64], borders: Sequence[int], rows_max: int) -> NDArray[np.int64]:
+    """Return each row's part, which has up to `rows_max` consecutive rows of one key range."""
+    rows = np.arange(len(positions))
+    if len(borders) < 2:
+        return rows // rows_max
+    range_of = np.array(sorted(borders), np.uint64).searchsorted(positions, side="right")
+    # A stable sort of narrow integers takes linear time.
+    order = range_of.astype(np.min_scalar_type(len(borders))).argsort(kind="stable")
+    counts = np.bincount(range_of)
+    starts_part = (rows - (counts.cumsum() - counts).repeat(counts)) % rows_max == 0
+    # Numbering the parts by their first rows lets the storage processes work at the same time.
+    numbers = order[starts_part].argsort().argsort()
+    part_of = np.empty(len(rows), np.int64)
+    part_of[order] = numbers[starts_part.cumsum() - 1]
+    return part_of
 
 
 @dataclass(frozen=True, slots=True)

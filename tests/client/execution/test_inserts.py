@@ -59,6 +59,19 @@ def test_every_row_is_sent_once_and_in_order(seed: int, n_keys: int, monkeypatch
     assert [row for rows in operations for row in rows] == list(zip(*columns.values(), strict=True))
 
 
+def test_an_operation_has_consecutive_rows_of_one_key_range(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(loading, "ROWS_MAX", 16)
+    rows, by_half = convert_rows(SCHEMA, {"k": list(range(200))}), {0: [], 1: []}
+
+    for request in load_requests(Kind.INSERT, SCHEMA, rows, borders=lambda: (0, 1 << 63)):
+        (half,) = {position >> 63 for each in request.ranges for position in each}
+        assert len(request.parameters[0]) <= 16
+        by_half[half] += request.parameters[0].to_list()
+
+    assert all(keys == sorted(keys) for keys in by_half.values())
+    assert sorted(by_half[0] + by_half[1]) == list(range(200))
+
+
 @pytest.mark.parametrize("kind", ["few", "many", "all NULL"])
 def test_parts_of_a_column_are_its_rows(kind: str) -> None:
     texts: dict[str, list[Any]] = {
