@@ -1,8 +1,8 @@
 """Decides which literals of a bound tree parameters can replace, so that statements share one plan.
 
-A literal in a condition, a limit or a stored value is always *lifted*. One elsewhere is lifted only after it
-has been seen to vary, because planners can use its value. All such literals with one spelling then share
-their parameters, so that an output still matches its copy in GROUP BY.
+A literal in a condition, a limit or a stored value is always *lifted*. One elsewhere is lifted only if it is
+a date or has been seen to vary, because planners can use its value. All such literals with one spelling then
+share their parameters, so that an output still matches its copy in GROUP BY.
 """
 
 from __future__ import annotations
