@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.functions import FUNCTIONS
 from crescando.engine.statement.shape import Apply, Term
@@ -25,6 +26,10 @@ def fallible_parts(term: Term) -> Iterator[Apply]:
         return
     if term.op == "case" or term.op in CONVERTING:
         is_safe = all(widens(each.type, term.type) for each in branches(term))
+    elif term.op == "numeric_variance":  # Only sums of unlimited size can overflow.
+        is_safe = all(
+            isinstance(x, Apply) and x.op == "cast" and _is_bounded(x.args[0].type) for x in term.args[1:3]
+        )
     elif term.op in FUNCTIONS:
         is_safe = not FUNCTIONS[term.op].can_fail or (term.op in ("like", "ilike") and len(term.args) == 2)
     else:
@@ -45,4 +50,10 @@ def widens(source: DataType, target: DataType) -> bool:
     """Return whether every value of one type converts to another."""
     if source.is_integer and target.is_integer:
         return PHYSICAL[source].itemsize <= PHYSICAL[target].itemsize
+    if target is VARDECIMAL and _is_bounded(source):
+        return True
     return source is target or (source.is_number and target is DataType.FLOAT64)
+
+
+def _is_bounded(kind: DataType) -> bool:
+    return kind.is_integer or bool(kind.precision)

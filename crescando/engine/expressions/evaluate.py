@@ -48,6 +48,7 @@ from crescando.engine.expressions.values import (
     recode,
 )
 from crescando.engine.functions import FUNCTIONS
+from crescando.engine.functions.time_vectors import Spans, canonical_intervals, compared_intervals
 from crescando.engine.functions.vectors import cached, completed, map_distinct, on_columns
 from crescando.engine.statement.functions import LOOKUP, Cause
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
@@ -144,6 +145,8 @@ def compare(op: str, left: Value, right: Value) -> Mask:
     """Return ``left op right``; the result is arbitrary on NULL and ERROR rows."""
     is_unpacked = left.type.precision and Unpacked in (type(left), type(right))
     if is_unpacked and (signs := wide.applied("numeric_compare", DataType.INT64, [left, right])):
+        left, right = signs, Value(signs.type, np.zeros(1, np.int64))
+    if Spans in (type(left), type(right)) and (signs := compared_intervals(left, right)):
         left, right = signs, Value(signs.type, np.zeros(1, np.int64))
     a, b = left.data, right.data
     if left.type.is_textual:
@@ -310,8 +313,13 @@ def _function(term: Apply, values: list[Value]) -> Value:
     if is_wide and (computed := _wide(term, values)):
         return computed
     if term.op in printed.OPERATORS and (computed := printed.applied(term.op, values)):
-        computed.valid, computed.error = _merge_masks(values)
-        return computed
+        return _mapped(values, computed)
+    if (
+        term.op == "canonical"
+        and isinstance(values[0], Spans)
+        and (computed := canonical_intervals(values[0]))
+    ):
+        return _mapped(values, computed)
     function = FUNCTIONS[term.op]
     found = on_columns(function, values, term.type)
     if function.accepts_null:
@@ -321,6 +329,10 @@ def _function(term: Apply, values: list[Value]) -> Value:
 
 def _mapped(values: list[Value], found: Value) -> Value:
     """Like `_result`, for an operator that can yield NULL itself."""
+    if isinstance(found, Spans | printed.Printed) and not any(found is each for each in values):
+        valid, found.error = _merge_masks(values)  # Reading its data would build a dictionary.
+        found.valid = both_valid(valid, found.valid)
+        return found
     result = _result(found.type, values, found.data, found.error, found.dictionary)
     result.valid = both_valid(result.valid, found.valid)
     return result

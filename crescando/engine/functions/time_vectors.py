@@ -64,6 +64,38 @@ def _instants(zone: Zone, local: I64) -> I64:
     return local - offsets(zone, local, is_local=True)
 
 
+class Spans(Value):
+    """Computed intervals whose lengths fit 64 bits. `data` and `dictionary` are computed on first use."""
+
+    __slots__ = ("days", "length", "months")
+
+    def __init__(self, months: I64, days: I64, micros: I64) -> None:
+        self.type, self.valid, self.error = _INTERVAL, None, None
+        self.months, self.days, self.length = months, days, (months * MONTH_DAYS + days) * DAY + micros
+
+    def __getattr__(self, name: str) -> Any:
+        if name not in ("data", "dictionary"):
+            raise AttributeError(name)
+        records, dictionary = np.empty(len(self.length), _LAYOUT), new_dictionary(_INTERVAL)
+        records["high"], records["low"] = 0x8000 - (self.length < 0), self.length
+        records["months"], records["days"] = self.months + _HALF_32, self.days + _HALF_32
+        offsets = offsets_of(np.full(len(records), _LAYOUT.itemsize))
+        codes = dictionary.intern_array(StringArray(records.view(np.uint8), offsets, True))
+        self.dictionary, self.data = dictionary, codes
+        return getattr(self, name)
+
+
+def compared_intervals(*values: Value) -> Value | None:
+    """Return numbers whose signs compare the stored forms of two intervals, unless one is too long."""
+    a, b = (each if isinstance(each, Spans) else intervals(*spans(each)) for each in values)
+    if a is None or b is None:
+        return None
+    signs = a.length - b.length
+    if not signs.all():
+        signs = np.where(signs, signs, np.where(a.months != b.months, a.months - b.months, a.days - b.days))
+    return Value(DataType.INT64, signs)
+
+
 def spans(value: Value) -> tuple[I64, I64, I64]:
     """Return the months, days and microseconds of intervals."""
     used, index = distinct_codes(value.data, len(dictionary := value.get_dictionary()))
@@ -81,27 +113,22 @@ def _are_moderate(*parts: Any) -> bool:
     return all((np.abs(each.astype(np.float64)) < _LENGTH_MAX // size).all() for each, size in pairs)
 
 
-def intervals(*parts: Any) -> Value | None:
-    """Pack months, days and microseconds, unless the lengths need more than 64 bits."""
-    if not _are_moderate(*parts):
-        return None
-    months, days, micros = (each.astype(np.int64) for each in parts)
-    length = (months * MONTH_DAYS + days) * DAY + micros
-    records, dictionary = np.empty(len(length), _LAYOUT), new_dictionary(_INTERVAL)
-    records["high"], records["low"] = 0x8000 - (length < 0), length
-    records["months"], records["days"] = months + _HALF_32, days + _HALF_32
-    strings = StringArray(records.view(np.uint8), offsets_of(np.full(len(length), _LAYOUT.itemsize)), True)
-    return Value(_INTERVAL, dictionary.intern_array(strings), dictionary=dictionary)
+def intervals(*parts: Any) -> Spans | None:
+    """Combine months, days and microseconds, unless the lengths need more than 64 bits."""
+    return Spans(*(each.astype(np.int64, copy=False) for each in parts)) if _are_moderate(*parts) else None
 
 
 def elapsed(micros: Value) -> Value | None:
     """Split microseconds into days and a remainder."""
-    rest = np.fmod(wide := micros.data.astype(np.int64), DAY)
-    return intervals(np.zeros(1), (wide - rest) // DAY, rest)
+    wide = micros.data.astype(np.int64, copy=False)
+    days = (wide + (wide >> 63 & DAY - 1)) // DAY  # Rounded towards zero.
+    return intervals(np.zeros(1), days, wide - days * DAY)
 
 
 def canonical_intervals(value: Value) -> Value | None:
     """Express intervals in whole days and a remainder."""
+    if isinstance(value, Spans):
+        return elapsed(Value(DataType.INT64, value.length))
     used, index = distinct_codes(value.data, len(value.get_dictionary()))
     months, days, micros = spans(Value(_INTERVAL, used, dictionary=value.dictionary))
     if not _are_moderate(months, days, micros):

@@ -113,7 +113,7 @@ def prune_columns(query: plan.Query, fixed: Container[plan.Query]) -> None:
             used |= walk.fields(other.query.outer)
     for scan in _changeable_scans(query, fixed):
         inner, project = scan.query, scan.query.pipeline.project
-        if inner.pipeline.distinct or inner.pipeline.limit:
+        if inner.pipeline.distinct or (inner.pipeline.limit and not used.isdisjoint(scan.fields)):
             continue  # All outputs take part in choosing the rows.
         if project is None or inner.pipeline.aggregate or scan.view:
             continue

@@ -11,7 +11,7 @@ import pytest
 
 import crescando
 from crescando.engine.expressions import aggregate
-from crescando.engine.scan.pipeline import first_rows, stages, tables, totals
+from crescando.engine.scan.pipeline import first_rows, groups, stages, tables, totals
 from crescando.engine.scan.read import collector
 from tests.engine.compiled import using
 from tests.scale import scaled
@@ -68,7 +68,17 @@ def _source(rng):
 
 
 def _key(rng, names):
-    keys = "@.label", "@.label", "@.small", "@.k", "@.x", "@.id % 7", "@.small / 9", "@.at::date"
+    keys = (
+        "@.label",
+        "@.label",
+        "@.small",
+        "@.k",
+        "@.x",
+        "@.id % 7",
+        "@.small / 9",
+        "@.at::date",
+        "extract(year FROM @.at)",
+    )
     bins = f"floor(extract(minute FROM @.at) / {rng.choice([15, 25])})", "md5(@.small::text) || '!'"
     return rng.choice([*keys, *bins]).replace("@", rng.choice(names))
 
@@ -78,8 +88,12 @@ def _aggregate(rng, names):
     exact = rng.choice(["@.small", "@.big", "@.price", "@.free", "@.id / 4.0"])
     within = f"({rng.choice([0, 0.1, 0.5, 0.95, 1])}) WITHIN GROUP (ORDER BY {{}} {rng.choice(['', 'DESC'])})"
     printed = rng.choice(["upper(@.big::text)", "@.small::text", "upper('n' || md5(@.k::text))"])
+    spans = f"f.at - {names[-1]}.at", "age(@.at, '1970-02-01Z')", "interval '-30 days'", "interval '0'"
+    span, other_span = rng.choice(spans[:2]), rng.choice(spans)
     calls = [
         f"count(DISTINCT {number})",
+        f"sum(@.k) + min({number}) + count(@.x) + avg(@.id)",
+        f"sum(({span} {rng.choice(['<', '>=', '<>'])} {other_span})::int)",
         f"count(DISTINCT {rng.choice(['@.k', '@.label', '@.at::date'])})",
         f"percentile_cont{within.format(number)}",
         f"percentile_disc{within.format(rng.choice(['@.big', '@.price', '@.x', '@.at::date']))}",
@@ -150,6 +164,7 @@ def _differences(both, generate, seeds):
             using(rng.choice(["numpy", "numba"])),
             patch.object(totals, "DENSE_MIN", rng.choice([0, 1 << 21])),
             patch.object(tables, "ENTRIES_MIN", rng.choice([1, 1 << 14])),
+            patch.object(groups, "PACKED_ROWS_MIN", 0),
             patch.object(stages, "CHUNK_ROWS", 1_024),
             patch.object(aggregate, "_DISTINCT_SUM_ROWS", rng.choice([0, 1 << 20])),
             patch.object(collector, "PIPELINE_ROWS_MIN", rng.choice([0, 0, 1 << 20])),

@@ -37,6 +37,7 @@ from crescando.engine.scan.match import (
     sampling,
 )
 from crescando.engine.scan.match import matcher as match
+from crescando.engine.scan.pipeline import groups
 from crescando.engine.scan.pipeline import totals as pipeline_totals
 from crescando.engine.scan.read import (
     collector,
@@ -128,6 +129,8 @@ THRESHOLDS: tuple[tuple[Any, str, tuple[Any, ...]], ...] = (
     (extents, "GAP_ROWS", (0, 8)),
     (sampling, "CLUSTERING_MIN", (0,)),
     (totals, "SLOTS_MAX", (2, 1 << 19)),
+    (groups, "PACKED_ROWS_MIN", (0,)),
+    (pipeline_totals, "SET_SLOT_ROWS_MIN", (0.001, 16)),
 )
 
 

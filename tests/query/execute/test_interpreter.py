@@ -49,7 +49,15 @@ class Generator:
             count = self.one_of(0, 1, 12, 20, 20, 30, 30)
             return f"SELECT shop i, kind s, {number} n FROM sales ORDER BY weight LIMIT {count}"
         rule = self.one_of(
-            self.join, self.groups, self.window, self.window, self.union, self.page, self.scalar
+            self.join,
+            self.groups,
+            self.window,
+            self.window,
+            self.union,
+            self.page,
+            self.scalar,
+            self.lookup,
+            self.lists,
         )
         return rule(f"({self.query(depth - 1)}) a")
 
@@ -101,6 +109,27 @@ class Generator:
         if self.rng.random() < 0.5:
             return f"SELECT DISTINCT ON (s) * FROM {source} ORDER BY s DESC, {self.order()}"
         return f"SELECT * FROM {source} ORDER BY {self.order(1)} LIMIT 7 OFFSET {self.one_of(0, 2)}"
+
+    def lookup(self, source):
+        on = self.one_of("b.i = a.i", "b.s = a.s AND b.n < a.n", "b.i > a.i")
+        rows = f"FROM ({self.query(0)}) b WHERE {on}"
+        first = f"ORDER BY b.s {self.one_of('', 'DESC')} LIMIT 1 OFFSET {self.one_of(0, 0, 2)}"
+        value = self.one_of(f"SELECT b.n {rows} {first}", f"SELECT {self.aggregate()} + 1 {rows}")
+        return f"SELECT i, s, ({value}) n FROM {source} WHERE i > 2 OR NOT EXISTS (SELECT 1 {rows} OFFSET 1)"
+
+    def lists(self, source):
+        tail = self.one_of("", "FILTER (WHERE n > 50)")
+        listed = self.one_of(
+            f"string_agg(s, '-' ORDER BY {self.order()}) {tail}",
+            f"string_agg(DISTINCT s, '' ORDER BY s DESC) {tail}",
+            f"array_to_string(array_agg(DISTINCT {self.one_of('s', 'i')}) {tail}, '|', '?')",
+        )
+        days = "generate_series('2020-01-02Z'::timestamptz, '2020-01-06Z', '2 days')"
+        series = self.one_of(
+            f"generate_series({self.one_of('0, 5', '4, -1, -2', '3, 2')}) g",
+            f"(SELECT extract(day FROM d)::int g FROM {days} d) days",
+        )
+        return f"SELECT g i, {listed} s, sum(n) n FROM {series} LEFT JOIN {source} ON i = g GROUP BY g"
 
     def subquery_test(self):
         name = self.one_of("i", "s")

@@ -23,10 +23,11 @@ from crescando.engine.expressions.values import Value, normalise_zero
 from crescando.engine.expressions.wide_sums import POINT
 from crescando.engine.kernels.query_sets import NO_MINIMUM
 from crescando.engine.scan.pipeline.operands import Operands, is_small
+from crescando.engine.scan.pipeline.packing import Bits, pack
 from crescando.engine.scan.pipeline.program import Linear, constant
 from crescando.engine.scan.pipeline.slots import LEAST, NULLS, ROW_COUNT, Field, fields_of, needs_values
 from crescando.engine.scan.pipeline.stages import Operand, Pipeline
-from crescando.engine.scan.pipeline.tables import Digit
+from crescando.engine.scan.pipeline.tables import Digit, Table
 from crescando.engine.statement.functions import SUMS, TEMPORAL, Percentile
 from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, Term
 from crescando.schema import DataType
@@ -39,6 +40,9 @@ _ROWS_PER_PART_ROW = 32
 _CACHED_CELLS = 1 << 16
 """With more, the keys are packed so that neighboring rows are likely to have neighboring cells."""
 
+PACKED_ROWS_MIN = 1 << 15
+"""Fewer rows do not repay the packing of fields."""
+
 _NULL_BITS = -1
 """Stands for NULL among the bits of finite floats."""
 
@@ -49,6 +53,14 @@ class _Key(NamedTuple):
     numbers: Linear
     size: int
     values: Callable[[I64], Value]
+
+
+class _Digit(NamedTuple):
+    """A part of a word. Keys that come from the same input, as year and month do, share one."""
+
+    numbers: Linear
+    size: int
+    keys: dict[int, Callable[[I64], Value]]
 
 
 class Tally(NamedTuple):
@@ -69,24 +81,24 @@ class Tally(NamedTuple):
 
 @dataclass(slots=True)
 class Word:
-    """Some keys, by their index, as one number below `size`. The bits of a float are a word of their own."""
+    """Some keys as one number below `size`. The bits of a float are a word of their own."""
 
     numbers: Linear
     size: int = 1
-    keys: dict[int, _Key] = field(default_factory=dict)
+    digits: list[_Digit] = field(default_factory=list)
 
     def decode(self, numbers: I64) -> Iterator[tuple[int, Value]]:
         """Yield the index and the values of each key."""
-        (first, leading), *others = self.keys.items()
+        leading, *others = self.digits
         if others and self.size < 1 << 31:
             numbers = numbers.astype(np.int32)  # Narrow numbers are divided several times faster.
-        for index, key in reversed(others):
-            rest = numbers // key.size
-            digits = rest * -key.size
-            digits += numbers
-            yield index, key.values(digits)
+        for digit in reversed(others):
+            rest = numbers // digit.size
+            own = rest * -digit.size
+            own += numbers
+            yield from ((index, values(own)) for index, values in digit.keys.items())
             numbers = rest
-        yield first, leading.values(numbers)
+        yield from ((index, values(numbers)) for index, values in leading.keys.items())
 
 
 class Groups:
@@ -96,6 +108,8 @@ class Groups:
     ----------
     words : list of Word
     fields : dict
+    packed : dict
+        The place of each field that shares a word. Only its carrier is among `fields`.
     floats : dict
         By the index of a sum, the column of finite floats that it adds.
     evaluated_keys, evaluated_arguments : dict
@@ -110,29 +124,32 @@ class Groups:
         self.evaluated_keys: dict[int, Term] = {}
         self.evaluated_arguments: dict[int, Term] = {}
         self._pipeline, self._program, operands = pipeline, pipeline.program, Operands(pipeline)
-        self._operands, translated = operands, dict[int, _Key]()
-        for index, term in enumerate(keys):
-            if self._is_eligible(term) and (key := self._key(operands, term)):
-                translated[index] = key
-            else:
-                self.evaluated_keys[index] = term
-        order = list(translated)
-        if prod(each.size for each in translated.values()) > _CACHED_CELLS:
-            order.sort(
-                key=lambda n: (translated[n].size <= WORD_MAX, not _reads_time(keys[n]), -translated[n].size)
-            )
-        for index in order:
-            self._pack(index, translated[index])
+        self._operands, self._totals_max = operands, {ROW_COUNT: pipeline.n_rows_max}
+        digits = self._key_digits()
+        if prod([each.size for each in digits]) > _CACHED_CELLS:
+            digits.sort(key=lambda x: (x.size <= WORD_MAX, not _reads_time(keys[min(x.keys)]), -x.size))
+        for digit in digits:
+            self._append(digit)
         for index, each in enumerate(aggregates):
             if each.term is None:
                 continue
-            found = self._fields(operands, each.function, each.term) if self._is_eligible(each.term) else None
+            found = self._fields(index, each.function, each.term) if self._is_eligible(each.term) else None
             if found is not None:
                 self.fields |= {(index, kind): numbers for kind, numbers in found.items()}
                 continue
             self.evaluated_arguments[index] = each.term
             if each.function in SUMS and (column := self._finite_floats(each.term)):
                 self.floats[index] = column
+        self.packed: dict[Field, Bits] = {}
+
+    def pack_fields(self) -> None:
+        """Fill `packed` if that pays. Without slots, each field is summed with vector instructions."""
+        pipeline = self._pipeline
+        has_slots = self.keys or pipeline.sets is not None
+        if has_slots and pipeline.n_rows >= PACKED_ROWS_MIN and pipeline.n_rows_max < 1 << 31:
+            bounds = self._totals_max | {x: pipeline.n_rows_max for x in self.fields if x[1] == NULLS}
+            if len(bounds) > 1:
+                self.packed = pack(self._program, self.fields, bounds)
 
     def tally(self, index: int) -> Tally | None:
         """Translate an argument that has no fields."""
@@ -140,7 +157,11 @@ class Groups:
         if not (needs_values(function) and self._is_eligible(term)) or term.type.is_wide_decimal:
             return None
         if function != "count_distinct" or not term.type.is_integer:
-            key = self._key(self._operands, term)
+            if table := self._table(term):
+                numbers, size, values = self._tabulated({index: table})
+                key: _Key | None = _Key(numbers, size, values[index])
+            else:
+                key = self._key(term)
             return None if key is None else Tally(key, has_bits=not Percentile.named(function))
         if (operand := self._operands.number(term)) is None:
             return None
@@ -154,17 +175,42 @@ class Groups:
     def _is_eligible(self, term: Term) -> bool:
         return is_small(term) and self.queries.agree_on(term)
 
-    def _key(self, operands: Operands, term: Term) -> _Key | None:
-        pipeline, wants_table = self._pipeline, True
+    def _key_digits(self) -> list[_Digit]:
+        inputs: dict[object, _Digit | dict[int, Table]] = {}
+        for index, term in enumerate(self.keys):
+            is_eligible = self._is_eligible(term)
+            if is_eligible and (table := self._table(term)):
+                tables = inputs.setdefault((table.entry, table.size), {})
+                assert isinstance(tables, dict)
+                tables[index] = table
+            elif is_eligible and (key := self._key(term)):
+                inputs[index] = _Digit(key.numbers, key.size, {index: key.values})
+            else:
+                self.evaluated_keys[index] = term
+        return [self._tabulated(each) if isinstance(each, dict) else each for each in inputs.values()]
+
+    def _table(self, term: Term) -> Table | None:
         if isinstance(term, ColumnRef):
-            part = pipeline.part_of(term.column)
-            wants_table = (
-                part is not None and part.is_compact and part.n_rows * _ROWS_PER_PART_ROW <= pipeline.n_rows
-            )
-        if wants_table and (table := operands.tables.of(term)):
-            firsts, numbers = factorise(equality_keys(value := table.value))
-            distinct = Value(term.type, value.data, value.valid, None, value.dictionary).take(firsts)
-            return _Key(table.gather(self._program, numbers), len(firsts), normalise_zero(distinct).take)
+            part = self._pipeline.part_of(term.column)
+            if not (part and part.is_compact and part.n_rows * _ROWS_PER_PART_ROW <= self._pipeline.n_rows):
+                return None
+        return self._operands.tables.of(term)
+
+    def _tabulated(self, tables: dict[int, Table]) -> _Digit:
+        """Number the distinct combinations in some tables with the same entries."""
+        values = {
+            n: Value(x.value.type, x.value.data, x.value.valid, None, x.value.dictionary)
+            for n, x in tables.items()
+        }
+        firsts, numbers = factorise([key for each in values.values() for key in equality_keys(each)])
+        return _Digit(
+            tables[min(tables)].gather(self._program, numbers),
+            len(firsts),
+            {index: normalise_zero(each.take(firsts)).take for index, each in values.items()},
+        )
+
+    def _key(self, term: Term) -> _Key | None:
+        pipeline, operands = self._pipeline, self._operands
         if column := self._finite_floats(term):
             program, bits = self._program, column.numbers
             bits = program.both(bits, ~program.within(bits, KEY_MIN, KEY_MIN))  # Minus zero equals zero.
@@ -176,17 +222,17 @@ class Groups:
             return None
         return _Key(digit.emit(self._program), digit.size, digit.values)
 
-    def _pack(self, index: int, key: _Key) -> None:
-        if not self.words or self.words[-1].size * key.size > WORD_MAX:
+    def _append(self, digit: _Digit) -> None:
+        if not self.words or self.words[-1].size * digit.size > WORD_MAX:
             self.words.append(Word(constant(0)))
         word = self.words[-1]
-        word.numbers = self._program.add(word.numbers.times(key.size), key.numbers)
-        word.size *= key.size
-        word.keys[index] = key
+        word.numbers = self._program.add(word.numbers.times(digit.size), digit.numbers)
+        word.size *= digit.size
+        word.digits.append(digit)
 
-    def _fields(self, operands: Operands, function: str, term: Term) -> dict[int, Linear] | None:
+    def _fields(self, index: int, function: str, term: Term) -> dict[int, Linear] | None:
         """Like `fields_of`."""
-        is_extreme, program = function in ("min", "max"), self._program
+        is_extreme, program, operands = function in ("min", "max"), self._program, self._operands
         if needs_values(function) or (is_extreme and term.type.is_textual):
             return None
         if function == "count" and isinstance(term, ColumnRef):
@@ -208,9 +254,9 @@ class Groups:
         if is_extreme:
             keys = ~operand.numbers if function == "max" else operand.numbers
             return fields | {LEAST: program.choose(operand.valid, keys, constant(NO_MINIMUM))}
-        return fields if function == "count" else fields | self._digits(operand, term)
+        return fields if function == "count" else fields | self._digits(index, operand, term)
 
-    def _digits(self, operand: Operand, term: Term) -> dict[int, Linear]:
+    def _digits(self, index: int, operand: Operand, term: Term) -> dict[int, Linear]:
         """Return the fields of a sum: the numbers themselves if their total must fit, else smaller digits."""
         program, fields = self._program, dict[int, Linear]()
         place, step, base = 0, 1, 1 << 32
@@ -222,6 +268,8 @@ class Groups:
                 fields[LEAST] = program.both(constant(~operand.scale), operand.valid)
         numbers = program.both(operand.numbers, operand.valid)
         if operand.magnitude * self._pipeline.n_rows_max < 1 << 63:
+            if operand.low >= 0:
+                self._totals_max[index, place] = operand.high * self._pipeline.n_rows_max
             return fields | {place: numbers}
         lowest = min(operand.low, 0) // base
         high = program.divide(numbers.plus(-lowest * base), base).plus(lowest)

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions import string_cost, wide
 from crescando.engine.expressions.evaluate import evaluate
@@ -70,6 +71,8 @@ class Digit(NamedTuple):
         numbers = np.add(digits if valid is None else digits - valid, operand.low // grain, dtype=np.int64)
         if grain > 1:
             numbers = np.minimum(np.maximum(numbers * grain, operand.low), operand.high)
+        if PHYSICAL[self.type] == numbers.dtype and not self.type.is_textual:
+            return Value(self.type, numbers, valid)  # They need no further copy.
         return operand.value(self.type, numbers, valid)
 
 

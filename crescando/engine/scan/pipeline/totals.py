@@ -35,7 +35,8 @@ from crescando.engine.kernels.reducing import FLOAT_LIMBS
 from crescando.engine.scan.pipeline.distinct_sums import DistinctArguments
 from crescando.engine.scan.pipeline.groups import Groups, Tally
 from crescando.engine.scan.pipeline.numbering import Numbering
-from crescando.engine.scan.pipeline.program import NO_MATRIX, Assembled, Linear
+from crescando.engine.scan.pipeline.packing import unpack
+from crescando.engine.scan.pipeline.program import NO_MATRIX, Assembled, Linear, constant
 from crescando.engine.scan.pipeline.rows import JoinedRows, PassFailed, value_of
 from crescando.engine.scan.pipeline.slots import LEAST, NULLS, ROW_COUNT, Field, SlotTotals
 from crescando.engine.scan.pipeline.stages import Pipeline
@@ -47,11 +48,14 @@ from crescando.schema import DataType
 ROWS_MAX = 1 << 30
 """The rows that one scan task can aggregate. More could overflow a sum of 32-bit digits."""
 
-DENSE_MIN, DENSE_MAX, DENSE_PER_ROW = 1 << 15, 1 << 22, 8
+DENSE_MIN, DENSE_MAX, DENSE_PER_ROW = 1 << 15, 1 << 23, 8
 """Dense totals can have the first many numbers, or up to the second at the third many per row."""
 
 _STRIPED_CELLS, _STRIPES = 1 << 10, 4
 """Few cells of a single query have several slots each; see `kernels.pipelines.SLOTS`."""
+
+SET_SLOTS_MAX, SET_SLOT_ROWS_MIN = 1 << 14, 16
+"""Up to the first many, a cell has a slot for each set of queries, if each is for the second many rows."""
 
 _COUNTED_CELLS = 1 << 12
 """Without aggregates, more cells than this have only a bit each."""
@@ -94,15 +98,22 @@ class GroupTotals(SlotTotals):
 
     def finish(self) -> Finished:
         """Return the groups, consuming them."""
-        return Finished(*self._close(), self._finished())
+        return Finished(*self._unpacked(), self._finished())
 
     def results(self) -> tuple[I64, list[Value]]:
         """Like `finish`, with the keys and then the final aggregates. Raise `PassFailed` for an overflow."""
-        owners, keys = self._close()
+        owners, keys = self._unpacked()
         try:
             return owners, [*keys, *map(self._result, range(len(self._aggregates)))]
         except ReadFailedError as error:
             raise PassFailed(str(error)) from None
+
+    def _unpacked(self) -> tuple[I64, list[Value]]:
+        found = self._close()
+        self._fields |= {
+            x: unpack(self._field(place.carrier), place) for x, place in self._groups.packed.items()
+        }
+        return found
 
     def _close(self) -> tuple[I64, list[Value]]:
         """Leave one slot for each group, ordered by query, and return their queries and keys."""
@@ -120,12 +131,20 @@ def aggregation(
 ) -> Callable[[], GroupTotals]:
     """End a pipeline with GROUP BY, and return the function that creates the totals of a scan task."""
     groups = Groups(pipeline, keys, aggregates)
+    groups.pack_fields()
     if (layout := _dense_layout(pipeline, groups)) is not None:
         return partial(_DenseTotals if layout.rows else _MarkedGroups, groups, layout)
     varying = list(dict.fromkeys(each for each in groups.fields.values() if each.register != NONE))
     evaluated = columns_in([*groups.evaluated_keys.values(), *groups.evaluated_arguments.values()])
     pipeline.collect([*(each.numbers for each in groups.words), *varying], evaluated)
     return partial(_NumberedTotals, groups, varying, int(pipeline.n_rows))
+
+
+def aggregation_by_sets(pipeline: Pipeline, groups: Groups) -> Callable[[], GroupTotals] | None:
+    """Like `aggregation`, if no row can fail, and a row costs the same for any number of queries."""
+    groups.pack_fields()
+    layout = _dense_layout(pipeline, groups)
+    return partial(_DenseTotals, groups, layout) if layout and layout.has_sets else None
 
 
 class _Layout(NamedTuple):
@@ -138,6 +157,8 @@ class _Layout(NamedTuple):
     n_rows: int
     n_cells: int
     width: int
+    has_sets: bool = False
+    """Whether the slots of a cell are sets of queries, which `_by_query` converts."""
 
 
 def _dense_layout(pipeline: Pipeline, groups: Groups) -> _Layout | None:
@@ -164,7 +185,14 @@ def _dense_layout(pipeline: Pipeline, groups: Groups) -> _Layout | None:
     if room < 0:
         return None
     width = _STRIPES if n_queries == 1 and n_cells <= _STRIPED_CELLS and not tallies else n_queries
-    program.emit(SLOTS, word.numbers if word else None, pipeline.sets, x=n_cells, y=width)
+    n_slots_max = 0 if tallies or groups.floats else min(SET_SLOTS_MAX, pipeline.n_rows / SET_SLOT_ROWS_MIN)
+    if has_sets := pipeline.sets is not None and n_cells << n_queries <= n_slots_max:
+        assert pipeline.sets is not None
+        width, slots = 1 << n_queries, program.both(pipeline.sets, constant(groups.queries.mask))
+        slots = program.add(word.numbers.times(width), slots) if word else slots
+        program.emit(SLOTS, slots, None, x=n_cells * width, y=1)
+    else:
+        program.emit(SLOTS, word.numbers if word else None, pipeline.sets, x=n_cells, y=width)
     nulls = {(index, NULLS): each.valid.plus(1) for index, each in groups.floats.items() if each.is_nullable}
     rows, merged = dict[Field, int](), dict[tuple[Linear, int], int]()
     for field, numbers in (groups.fields | nulls).items():
@@ -181,7 +209,7 @@ def _dense_layout(pipeline: Pipeline, groups: Groups) -> _Layout | None:
         span = 64 * tally.n_words if tally.has_bits else tally.n_words
         program.emit(TALLY, tally.key.numbers, x=n_rows, y=span, z=tally.has_bits)
         placed[index] = tally, slice(n_rows, n_rows := n_rows + tally.n_words)
-    return _Layout(program.assemble(), rows, placed, n_rows, n_cells, width)
+    return _Layout(program.assemble(), rows, placed, n_rows, n_cells, width, has_sets)
 
 
 class _DenseTotals(GroupTotals):
@@ -218,7 +246,9 @@ class _DenseTotals(GroupTotals):
     def _close(self) -> tuple[I64, list[Value]]:
         layout, numbers = self._layout, self._queries.numbers
         totals = self._totals[: max(layout.rows.values()) + 1].reshape(-1, layout.n_cells, layout.width)
-        if len(numbers) == 1 < layout.width:
+        if layout.has_sets:
+            totals = self._by_query(totals)
+        elif len(numbers) == 1 < layout.width:
             striped, totals = totals, totals.sum(axis=2, keepdims=True)
             for row in self._minima:
                 totals[row] = striped[row].min(axis=1, keepdims=True)
@@ -230,7 +260,7 @@ class _DenseTotals(GroupTotals):
             owners = np.broadcast_to(numbers[0], len(cells))
         else:
             owners, cells = np.divmod(is_used.T.ravel().nonzero()[0], layout.n_cells)
-            slots = cells * layout.width + owners
+            slots = cells * totals.shape[2] + owners
         used = totals.reshape(len(totals), -1).take(slots, axis=1)
         self._fields = {field: used[row] for field, row in layout.rows.items()}
         if self._groups.floats:  # Most of their limbs are unused.
@@ -243,6 +273,14 @@ class _DenseTotals(GroupTotals):
             )
         self._totals = NO_MATRIX
         return owners, self._keys([cells] * len(self._groups.words), ())
+
+    def _by_query(self, totals: I64) -> I64:
+        """Combine the slots of the sets that each query is in."""
+        is_member = np.arange(self._layout.width)[:, None] >> np.arange(self._queries.numbers[-1] + 1) & 1
+        combined: I64 = totals @ is_member
+        for row in self._minima:
+            combined[row] = np.where(is_member, totals[row, :, :, None], NO_MINIMUM).min(axis=1)
+        return combined
 
 
 def _list_tally(tally: Tally, matrix: I64, slots: I64, accumulator: Accumulator) -> None:

@@ -245,6 +245,8 @@ class Collector:
         fixed, each = (x if has_cells else x / 4 for x in SHARED_MATCHES_MIN)
         is_shared = found.counts.sum() >= max((fixed + each * len(found.counts)) * block.n_rows, 1)
         is_shared = is_shared and self._has_shared_outputs
+        if is_shared and shape.group_by and self._pipelined and self._pipelined.add_teams(block, found):
+            return
         if self._pipelined is not None and (n_reads <= _FEW_READS or not is_shared):
             found, is_shared = self._add_pipelined(self._pipelined, block, found), False
         n_rows = min(VALUES_MAX // len(self._terms), 2 * _CACHED_PAIRS) if is_shared else block.n_rows + 63

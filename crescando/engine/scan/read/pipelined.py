@@ -1,23 +1,35 @@
-"""Aggregate the many matches of a single read in a pipeline, which needs no list of them."""
+"""Aggregate the many matches of a read in a pipeline, which needs no list of them.
+
+Reads with equal outputs, few groups and mostly the same rows share a pipeline, in *teams*.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import NamedTuple
 
+import numpy as np
+
+from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.grouping import Grouping
 from crescando.engine.kernels.base import U64
+from crescando.engine.kernels.query_sets import transpose
+from crescando.engine.scan.match.bitmaps import Bitmaps
 from crescando.engine.scan.match.extents import Extent
 from crescando.engine.scan.match.group import ShapeGroup
+from crescando.engine.scan.pipeline.groups import Groups
 from crescando.engine.scan.pipeline.rows import JoinedRows, PassFailed, Queries, StoredColumns, StoredPart
 from crescando.engine.scan.pipeline.stages import Pipeline
-from crescando.engine.scan.pipeline.totals import GroupTotals, aggregation
+from crescando.engine.scan.pipeline.totals import ROWS_MAX, GroupTotals, aggregation, aggregation_by_sets
 from crescando.engine.storage.segment import Block
 
 ENTRIES_MAX = 1 << 20
 """With more groups and distinct values, the totals move into the grouping, which enforces the limits."""
+
+TEAM_SIZE, TEAMS_MAX = 8, 2
+"""Team n has the reads from n times the first on. `read.totals` is faster for more reads."""
 
 
 class _Compiled(NamedTuple):
@@ -31,6 +43,8 @@ class ReadPipelines:
     def __init__(self, group: ShapeGroup, extent_of: Callable[[int], Extent], evaluator: Evaluator) -> None:
         self._group, self._extent_of, self._evaluator = group, extent_of, evaluator
         self._compiled: dict[int, _Compiled] = {}
+        self._of_teams: list[Callable[[], GroupTotals] | None] = []
+        self._n_reads = len(group.members)
 
     def of(self, read: int, share: float, n_rows_min: int) -> _Compiled | None:
         """Return a read's pipeline, unless the `share` of its zones that it matches is too few rows."""
@@ -46,6 +60,27 @@ class ReadPipelines:
             )
         return self._compiled[read]
 
+    def of_teams(self) -> Callable[[], GroupTotals] | None:
+        """Return the function that creates the totals of a team, if teams are possible."""
+        if not self._of_teams:
+            self._of_teams.append(self._compile_teams())
+        return self._of_teams[0]
+
+    def _compile_teams(self) -> Callable[[], GroupTotals] | None:
+        if self._n_reads > TEAM_SIZE * TEAMS_MAX:
+            return None
+        first, shape = self._extent_of(self._group.order.item(0)), self._group.plan.shape
+        extent = Extent(first.zone_map, None, None, first.constants)
+        queries = Queries([()] * TEAM_SIZE, first.constants, self._evaluator, 1)
+        pipeline = Pipeline(StoredColumns(extent, 0), queries, extent.n_rows, extent.n_rows)
+        # The outputs of the first read stand for those of all.
+        groups = Groups(pipeline, shape.group_by, shape.aggregates)
+        groups.queries, pipeline.sets = (
+            queries.only(range(min(self._n_reads, TEAM_SIZE))),
+            pipeline.computed(0),
+        )
+        return aggregation_by_sets(pipeline, groups) if extent.n_rows < ROWS_MAX else None
+
 
 class PipelinedTotals:
     """What one scan task has aggregated in pipelines. Its grouping is incomplete until `flush`."""
@@ -53,6 +88,7 @@ class PipelinedTotals:
     def __init__(self, pipelines: ReadPipelines, grouping: Grouping) -> None:
         self._pipelines, self._grouping = pipelines, grouping
         self._totals: dict[bytes, tuple[I64, GroupTotals]] = {}
+        self._teams: dict[int, GroupTotals] = {}
 
     @property
     def n_bytes(self) -> int:
@@ -83,8 +119,28 @@ class PipelinedTotals:
             self.flush()
         return True
 
+    def add_teams(self, block: Block, found: Bitmaps) -> bool:
+        """Add the matches of reads that all have the same GROUP BY and outputs; return False if it cannot."""
+        if (new_totals := self._pipelines.of_teams()) is None:
+            return False
+        teams, members = np.divmod(found.operations, TEAM_SIZE)
+        for team in set(teams.tolist()):
+            words = np.zeros((TEAM_SIZE, found.words.shape[1]), np.uint64)
+            words[members[teams == team]] = found.words[teams == team]
+            sets = kernels.selected(transpose)(words)
+            rows = JoinedRows(block.n_rows, sets, [(StoredPart(block, 0), None)], np.bitwise_or.reduce(words))
+            rows.computed = [sets]
+            if team not in self._teams:
+                self._teams[team] = new_totals()
+            self._teams[team].add(rows)
+        return True
+
     def merge(self, other: PipelinedTotals) -> None:
         """Merge those of another scan task, consuming them."""
+        while other._teams:
+            team, totals = other._teams.popitem()
+            if self._teams.setdefault(team, totals) is not totals:
+                self._teams[team].merge(totals)
         while other._totals:
             key, (reads, totals) = other._totals.popitem()
             if key in self._totals:
@@ -97,4 +153,7 @@ class PipelinedTotals:
         for reads, totals in self._totals.values():
             _, keys, accumulators = totals.finish()
             self._grouping.add_groups(reads, keys, accumulators)
-        self._totals = {}
+        for team, totals in self._teams.items():
+            owners, keys, accumulators = totals.finish()
+            self._grouping.add_aggregated(owners + team * TEAM_SIZE, keys, accumulators)
+        self._totals, self._teams = {}, {}

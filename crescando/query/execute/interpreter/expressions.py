@@ -13,6 +13,7 @@ from crescando.engine.expressions import wide
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.values import Value
 from crescando.engine.functions.registry import FAMILY_OF, FUNCTIONS
+from crescando.engine.plan import calls_in
 from crescando.engine.statement.shape import Apply, Term
 from crescando.query.execute.interpreter.vectors import (
     DeclinedError,
@@ -34,12 +35,15 @@ _STRING_BYTES_MAX = 1 << 22
 _SLOW_FAMILIES = "regexes", "arrays"
 _CHEAP_SCALARS = "parse_date", "parse_timestamp", "parse_instant", "concat_ws"
 
+_LIST_FUNCTIONS = {"array_to_string": 256, "instant_series": 1, "timestamp_series": 1}
+"""Their results have size limits, so each ends soon for this many rows."""
+
 
 def _is_fast(term: Term) -> bool:
     """Return whether a term ends soon, since its evaluation cannot be cancelled."""
     if not isinstance(term, Apply):
         return True
-    if (function := FUNCTIONS.get(term.op)) and term.op not in _CHEAP_SCALARS:
+    if (function := FUNCTIONS.get(term.op)) and term.op not in (*_CHEAP_SCALARS, *_LIST_FUNCTIONS):
         family = FAMILY_OF[term.op]
         is_vectorised = function.vector or (family == "wide decimals" and term.op in wide.OPERATORS)
         if not is_vectorised or family in _SLOW_FAMILIES:
@@ -78,6 +82,8 @@ class Expressions:
         self._check()
         if not _is_fast(term):
             raise UnimplementedError
+        if any(rows.n_rows > _LIST_FUNCTIONS.get(each.op, rows.n_rows) for each in calls_in([term])):
+            raise DeclinedError
         wanted = list(expression.inputs.values())
         inputs = {n: self._operand(wanted[n].source, rows) for n in columns}
         if any(each.type is not wanted[n].column.type for n, each in inputs.items()):

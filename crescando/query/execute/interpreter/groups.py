@@ -12,6 +12,7 @@ from crescando.client.expressions.expression import Expr, identity_of
 from crescando.engine.expressions.values import Value
 from crescando.query.execute.interpreter.aggregates import Groups, Level, aggregated
 from crescando.query.execute.interpreter.expressions import Expressions
+from crescando.query.execute.interpreter.lists import COLLECTING, collected
 from crescando.query.execute.interpreter.vectors import (
     DeclinedError,
     Rows,
@@ -117,6 +118,8 @@ def grouped(expressions: Expressions, query: plan.Query, operator: plan.Aggregat
             for each in call.arguments:
                 bits = 2 * bits + is_absent[_field_of(each)]
             found.values[call] = Value(DataType.INT64, bits)
+        elif call.name in COLLECTING and len(levels) == 1:
+            found.values[call] = collected(expressions, call, rows, levels[0])
         else:
             found.values[call] = aggregated(expressions, call, rows, Groups(levels))
     return found

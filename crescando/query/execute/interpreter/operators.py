@@ -14,9 +14,11 @@ from crescando.engine.expressions.distinct import leading_rows, stable_order
 from crescando.engine.expressions.unpacked import column_of, concatenated, value_of
 from crescando.engine.expressions.values import Value
 from crescando.engine.statement.shape import Column
+from crescando.query.execute.interpreter.aggregates import Groups, Level, aggregated
 from crescando.query.execute.interpreter.expressions import Expressions, coerced
 from crescando.query.execute.interpreter.groups import grouped
 from crescando.query.execute.interpreter.joins import joined, membership
+from crescando.query.execute.interpreter.lists import series, unnested
 from crescando.query.execute.interpreter.vectors import (
     DeclinedError,
     Rows,
@@ -73,6 +75,8 @@ class Interpreter:
         return self._results[query]
 
     def _subquery(self, subquery: plan.Subquery, rows: Rows) -> Value:
+        if subquery.query.outer:
+            return self._correlated(subquery, rows)
         values, n_rows = self._result(subquery.query)
         if subquery.form == "EXISTS":
             return Value(DataType.BOOL, np.full(rows.n_rows, n_rows > 0))
@@ -85,6 +89,51 @@ class Interpreter:
         if n_rows > 1:
             raise DeclinedError
         return padded(values[0], np.full(rows.n_rows, n_rows - 1))
+
+    def _correlated(self, subquery: plan.Subquery, outer: Rows) -> Value:
+        """Evaluate a subquery that uses the outer rows only in WHERE, by joining them with its source."""
+        query, pipeline, expressions = subquery.query, subquery.query.pipeline, self._expressions
+        groups, limit, used = pipeline.aggregate, pipeline.limit, walk.fields(query.outer)
+        others = [
+            x for each in plan.operators(query.root) if each is not pipeline.row_filter for x in each.terms()
+        ]
+        if subquery.form not in ("VALUE", "EXISTS") or not pipeline.project or query.subqueries:
+            raise UnimplementedError
+        if pipeline.with_ or pipeline.window or pipeline.distinct or pipeline.group_filter:
+            raise UnimplementedError
+        if (groups and groups.has_keys) or used & walk.fields(others) or not used <= outer.values.keys():
+            raise UnimplementedError
+        number, numbers = plan.Field("", "", 0), np.arange(outer.n_rows)
+        left = Rows({each: outer.values[each] for each in used}, outer.n_rows)
+        left.values[number] = Value(DataType.INT64, numbers)
+        right = self._source(pipeline.source, [])
+        rows = joined(expressions, "INNER", left, right, self._conditions(pipeline.row_filter))
+        owners = rows.values[number].data
+        if groups:
+            each_row = Groups([Level(numbers, owners, None)])
+            rows = Rows({x: aggregated(expressions, x, rows, each_row) for x in groups.calls}, outer.n_rows)
+            owners = numbers
+        value = expressions.value(pipeline.outputs[0].term, rows)
+        keys = (
+            expressions.sort_keys(pipeline.sort.keys, rows) + keys_of(value) + spelling_of(value)
+            if pipeline.sort
+            else []
+        )
+        order = stable_order(numbered([owners, *keys], rows.n_rows)[1], rows.n_rows)
+        sizes, (start, stop) = np.bincount(owners, minlength=outer.n_rows), self._bounds(limit)
+        counts = (sizes if stop is None else np.minimum(sizes, stop)) - start
+        if subquery.form == "EXISTS":
+            return Value(DataType.BOOL, counts > 0)
+        if counts.max(initial=0) > 1:
+            raise DeclinedError
+        return padded(value, np.append(order, -1)[np.where(counts > 0, sizes.cumsum() - sizes + start, -1)])
+
+    def _bounds(self, limit: plan.Limit | None) -> tuple[int, int | None]:
+        """Return the range of rows that OFFSET and LIMIT keep."""
+        if limit is None:
+            return 0, None
+        start = 0 if limit.offset is None else self._expressions.row_count(limit.offset)
+        return start, None if limit.count is None else start + self._expressions.row_count(limit.count)
 
     def _pipeline(self, query: plan.Query) -> _Result:
         if query.outer or any(each.is_recursive or not each.is_used for each in walk.common_tables(query)):
@@ -99,6 +148,12 @@ class Interpreter:
         if pipeline.window:
             rows = with_windows(expressions, pipeline.window, rows)
             rows = expressions.filtered(self._conditions(pipeline.window_filter), rows)
+        match pipeline.project:
+            case plan.Project(
+                plan.OneRow(), [plan.Output(term=plan.Reference(target=plan.Invocation("unnest") as call))]
+            ):
+                elements = unnested(expressions.value(call.arguments[0], rows))
+                rows = Rows({call: elements}, len(elements.data))
         for output in pipeline.outputs:
             rows.values[output] = expressions.value(output.term, rows)
         result = _Result([rows.values[each] for each in query.root.columns()], rows.n_rows)
@@ -108,11 +163,7 @@ class Interpreter:
 
     def _chosen(self, pipeline: plan.Pipeline, rows: Rows, outputs: Sequence[Value]) -> I64:
         """Return the rows that DISTINCT and LIMIT keep, in the order of ORDER BY."""
-        index, start, stop = np.arange(rows.n_rows), 0, None
-        if pipeline.limit and pipeline.limit.offset is not None:
-            start = self._expressions.row_count(pipeline.limit.offset)
-        if pipeline.limit and pipeline.limit.count is not None:
-            stop = start + self._expressions.row_count(pipeline.limit.count)
+        index, (start, stop) = np.arange(rows.n_rows), self._bounds(pipeline.limit)
         if pipeline.sort:
             keys = self._expressions.sort_keys(pipeline.sort.keys, rows)
             if stop and not pipeline.distinct:
@@ -156,6 +207,9 @@ class Interpreter:
         match leaf:
             case plan.OneRow():
                 return _Result([], 1)
+            case plan.Series():
+                numbers = series([self._expressions.value(each, Rows({}, 1)) for each in leaf.bounds])
+                return _Result([numbers], len(numbers.data))
             case plan.SubqueryScan():
                 values, n_rows = self._result(leaf.common.query if leaf.common else leaf.query)
                 return _Result([values[at] for at in leaf.positions], n_rows)

@@ -22,6 +22,9 @@ from crescando.schema import DataType
 ROWS_MAX = 1 << 19
 """The rows of all inputs, and of each intermediate result. It bounds the time between deadline checks."""
 
+CALLS_MAX = 4_096
+"""The rows for which a step can run Python code."""
+
 
 class DeclinedError(Exception):
     """DuckDB must run this execution."""

@@ -1,6 +1,7 @@
 """Grouped and limited reads on the stored encodings equal the reference engine."""
 
 from random import Random
+from unittest.mock import patch
 
 import numpy as np
 import pytest
@@ -9,6 +10,8 @@ from crescando.engine import kernels
 from crescando.engine.expressions.aggregate import finish
 from crescando.engine.kernels import reducing
 from crescando.engine.kv.engine import KvEngine
+from crescando.engine.scan.match import comparisons
+from crescando.engine.scan.pipeline import groups, totals
 from crescando.engine.scan.read import collector, whole_blocks
 from crescando.engine.statement.shape import Aggregate, Kind, Projection, Shape, Sort
 from crescando.errors import ReadFailedError
@@ -140,3 +143,27 @@ def test_float_sums_are_identical_on_both_kernel_sets():
     with using("numba"):
         found = kernels.selected(reducing.float_totals)(groups, numbers, 5)
     np.testing.assert_array_equal(found, reducing.float_totals(groups, numbers, 5))
+
+
+@pytest.mark.parametrize("n_reads", [3, 8, 13])
+def test_overlapping_reads_share_a_pipeline(n_reads, kernel_set, monkeypatch):
+    monkeypatch.setattr(groups, "PACKED_ROWS_MIN", 0)
+    monkeypatch.setattr(totals, "SET_SLOT_ROWS_MIN", 1)
+    monkeypatch.setattr(comparisons, "BITMAP_ROWS_MIN", 0)
+    random, bench = Random(n_reads), Bench(table(("a", INT64), ("b", INT64)), 1_024)
+    rows = [(k, random.choice([None, 3, 5]), random.choice([None, k, 7_000])) for k in range(3_000)]
+    bench.load(*rows)
+    aggregates = tuple(Aggregate(each, bench.col("b"), each) for each in ("count", "sum", "min"))
+    where = apply(">=", bench.col("k"), par(0, INT64))
+    shape = Shape(Kind.READ, 1, 1, where, aggregates=aggregates, group_by=(bench.col("a"),))
+    reads = [bench.operation(shape, random.randrange(2_000)) for _ in range(n_reads)]
+
+    combine = totals._DenseTotals._by_query
+    with patch.object(totals._DenseTotals, "_by_query", autospec=True, side_effect=combine) as combined:
+        found = answers(bench.run(*reads))
+
+    assert combined.called
+    for read in reads:
+        matches = rows[read.parameters[0] :]
+        values = {key: [b for _, a, b in matches if a == key and b is not None] for key in (None, 3, 5)}
+        assert found[read.number] == sorted(repr((key, len(x), sum(x), min(x))) for key, x in values.items())
