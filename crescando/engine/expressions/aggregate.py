@@ -12,7 +12,7 @@ Wide decimals are summed in base 10**9 instead, in units of ``10**-wide_sums.POI
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from decimal import Decimal
 from typing import Any
 
@@ -250,29 +250,30 @@ class Accumulator:
         self._append(groups, _NO_LIMBS, weights, value)
         self._n_pending, self._n_reduced, self._may_repeat = 0, len(groups), False
 
-    def add_totals(self, counts: I64, sums: I64 | None) -> None:
-        """Add the number of values in each group, and their integer sum."""
-        self._emit(counts, _COUNT, 0)
-        if sums is not None:
-            self.add_digits(sums, 0)
+    def add_totals(self, counts: I64, sums: Mapping[int, I64], scales: I64 | None) -> None:
+        """Add each group's number of values, its sums by limb or decimal place, and its largest scale."""
+        columns = self._columns(sums) | {_COUNT: counts}
+        if scales is not None:
+            columns[_SCALE] = scales
+        is_first, limbs = not self._groups, sorted(columns)
+        digits = np.stack([columns[each] for each in limbs], axis=1).ravel()
+        places = np.frombuffer(bytearray(limbs) * len(counts), np.uint8)
+        self._append(np.arange(len(counts)).repeat(len(limbs)), places, digits, None)
+        if is_first:
+            self._n_pending, self._n_reduced = 0, len(digits)
 
-    def add_digits(self, sums: I64, limb: int) -> None:
-        """Add ``sums * 2**(32 * limb)`` units to the groups."""
-        if magnitude(sums) <= _MASK:
-            self._emit(sums, limb, 0)
-            return
-        self._emit(sums & _MASK, limb, 0)
-        self._emit(sums >> _LIMB, limb + 1, 0)
-
-    def add_decimal_digits(self, sums: I64, place: int, first: int = 0) -> None:
-        """Add each group's sum of the digits at a place of wide decimals."""
-        lowest, shift = divmod(place, decimal_limbs.DIGITS)
-        for limb, digits in enumerate(decimal_limbs.spread(decimal_limbs.shifted([sums], shift)), lowest):
-            self._emit(digits, limb, first)
-
-    def add_scales(self, scales: I64) -> None:
-        """Raise each group's scale to at least the given one."""
-        self._emit(scales, _SCALE, 0)
+    def _columns(self, sums: Mapping[int, I64]) -> dict[int, I64]:
+        """Split sums into digits by limb."""
+        columns: dict[int, I64] = {}
+        for place, each in sums.items():
+            if self._kind.is_wide_decimal:
+                lowest, shift = divmod(place, decimal_limbs.DIGITS)
+                parts = decimal_limbs.spread(decimal_limbs.shifted([each], shift))
+            else:
+                lowest, parts = place, [each] if magnitude(each) <= _MASK else [each & _MASK, each >> _LIMB]
+            for limb, digits in enumerate(parts, lowest):
+                columns[limb] = columns[limb] + digits if limb in columns else digits
+        return columns
 
     def add_float_totals(self, sums: I64, first: int = 0) -> None:
         """Add the result of `float_totals`, whose group 0 has the number `first` here."""
@@ -408,7 +409,8 @@ class Accumulator:
             places, scales, is_nan = wide_sums.irregular_digits(value)
             self._emit(np.bincount(groups[is_nan], minlength=n_groups), _NAN, first)
         for place, digits in places:
-            self.add_decimal_digits(_merged(groups, n_groups, digits, ADD), place, first)
+            for limb, sums in self._columns({place: _merged(groups, n_groups, digits, ADD)}).items():
+                self._emit(sums, limb, first)
         if value.type is VARDECIMAL:
             self._emit(-_merged(groups, n_groups, -scales, MINIMUM), _SCALE, first)
 
@@ -690,6 +692,11 @@ def _wide_results(states: States, count: I64, kind: DataType) -> Column:
 
 
 def _counter(states: States, limb: int, n_groups: int) -> I64:
+    step, rest = divmod(len(states.limb), max(n_groups, 1))
+    if not rest and n_groups > _FEW_GROUPS:  # Often all groups have the same limbs.
+        first = states.limb[:step].tobytes().find(limb)
+        if first >= 0 and (states.limb[first::step] == limb).all():
+            return states.digit[first::step].copy()
     found = np.zeros(n_groups, np.int64)
     at = (states.limb == limb).nonzero()[0]
     found[states.group[at]] = states.digit[at]
@@ -711,10 +718,11 @@ def _small_totals(states: States, n_groups: int) -> I64 | None:
     """Return the exact sums of many groups, if all are certain to have at most 18 digits."""
     if n_groups <= _FEW_GROUPS or np.count_nonzero((states.limb > 1) & (states.limb < _COUNT)):
         return None
-    low, high = _counter(states, 0, n_groups), _counter(states, 1, n_groups)
-    if int(np.abs(low).max()) + (int(np.abs(high).max()) << _LIMB) > UNITS_MAX:
-        return None
-    return low + (high << _LIMB)
+    low = _counter(states, 0, n_groups)
+    if not (states.limb == 1).any():
+        return low if magnitude(low) <= UNITS_MAX else None
+    high = _counter(states, 1, n_groups)
+    return low + (high << _LIMB) if magnitude(low) + (magnitude(high) << _LIMB) <= UNITS_MAX else None
 
 
 def _integer_totals(states: States, n_groups: int) -> list[int]:

@@ -26,38 +26,38 @@ _UNIT_US = {"day": DAY_US, "hour": 3_600_000_000, "minute": 60_000_000, "second"
 _UNIT_MONTHS = {"year": 12, "quarter": 3, "month": 1}
 _TABLE_ROWS_MIN = 256
 
+_ERA_DAYS, _ERA_MONTHS = 146_097, 4_800
+"""The calendar repeats after an *era* of 400 years. Era 0 begins in 1970."""
+
+_MONTH_STARTS = np.arange(_ERA_MONTHS + 1).astype("datetime64[M]").astype("datetime64[D]").astype(np.int64)
+_MONTH_OF_DAY = np.arange(_ERA_MONTHS, dtype=np.int16).repeat(np.diff(_MONTH_STARTS))
+
 Array = NDArray[Any]
 Checked = tuple[Array, Errors | None]
 
 
 def civil(days: I64) -> tuple[I64, I64, I64]:
-    """Return the year, month (1-12) and day of month of dates.
+    """Return the year, month (1-12) and day of month of dates."""
+    eras, months = _months(days)
+    years = months // 12
+    return eras * 400 + years + 1970, months - years * 12 + 1, days - _first_of(eras, months) + 1
 
-    The calculation starts the year in March, so that the leap day comes last
-    (after Hinnant, "chrono-compatible low-level date algorithms").
-    """
-    shifted = days + 719_468
-    era = shifted // 146_097
-    day_of_era = shifted - era * 146_097
-    year_of_era = (day_of_era - day_of_era // 1_460 + day_of_era // 36_524 - day_of_era // 146_096) // 365
-    day_of_year = day_of_era - (365 * year_of_era + year_of_era // 4 - year_of_era // 100)
-    month_from_march = (5 * day_of_year + 2) // 153
-    day = day_of_year - (153 * month_from_march + 2) // 5 + 1
-    month = month_from_march + np.where(month_from_march < 10, 3, -9)
-    year = year_of_era + era * 400 + (month <= 2)
-    return year, month, day
+
+def _months(days: I64) -> tuple[I64, I64]:
+    """Return the era of dates, and their month within it."""
+    eras = days // _ERA_DAYS
+    return eras, _MONTH_OF_DAY.take(days - eras * _ERA_DAYS).astype(np.int64)
+
+
+def _first_of(eras: I64, months: I64) -> I64:
+    return eras * _ERA_DAYS + _MONTH_STARTS.take(months)
 
 
 def month_start(year: I64, month: I64) -> I64:
     """Return the date of the first day of each month."""
-    shifted = year - (month <= 2)
-    era = shifted // 400
-    year_of_era = shifted - era * 400
-    month_from_march = month + np.where(month > 2, -3, 9)
-    day_of_year = (153 * month_from_march + 2) // 5
-    day_of_era = year_of_era * 365 + year_of_era // 4 - year_of_era // 100 + day_of_year
-    days: I64 = era * 146_097 + day_of_era - 719_468
-    return days
+    months = (year - 1970) * 12 + (month - 1)
+    eras = months // _ERA_MONTHS
+    return _first_of(eras, months - eras * _ERA_MONTHS)
 
 
 def _days(kind: DataType, data: Array) -> I64:
@@ -93,8 +93,8 @@ def _by_day(function: Callable[[I64], I64], days: I64) -> I64:
 
 
 def _first_day(n_months: int, days: I64) -> I64:
-    year, month, _ = civil(days)
-    return month_start(year, month - (month - 1) % n_months)
+    eras, months = _months(days)
+    return _first_of(eras, months // n_months * n_months)
 
 
 def _monday(days: I64) -> I64:

@@ -45,6 +45,9 @@ def _load(matrix: I64, column: int, x: I64) -> Any:
     for i in range(last):
         x[i] = matrix[i, column]
     top = matrix[last, column]
+    if top < _BASE:
+        x[last] = top
+        return _significant(x, last + 1)
     x[last], x[last + 1], x[last + 2] = top % _BASE, top // _BASE % _BASE, top // _BASE // _BASE
     return _significant(x, last + 3)
 
@@ -86,7 +89,7 @@ def _multiply_add(x: I64, n: int, factor: int, carry: Any) -> Any:
 def _shift(x: I64, n: int, places: int) -> Any:
     """Multiply by ``10**places``, and round down."""
     moves, rest = divmod(places, _DIGITS)
-    n = _multiply_add(x, n, _POWERS[rest], 0)
+    n = _multiply_add(x, n, _POWERS[rest], 0) if rest else _significant(x, n)
     if moves < 0:
         for i in range(n + moves):
             x[i] = x[i - moves]
@@ -245,10 +248,24 @@ def print_decimals(matrix: I64, is_negative: Mask, scale: int, scales: I64) -> t
 
 
 @_helper
-def _leading(x: I64, n: int, scale: int) -> tuple[int, int]:
-    """Return the position and value of the first digit in base 10,000. It destroys `x`."""
-    weight = (_count_digits(x, n) - 1 - scale) >> 2 if n else 0
-    return weight, x[0] if _shift(x, n, -scale - 4 * weight) else 0
+def _leading(x: I64, n: int, scale: int) -> Any:
+    """Return the position and value of the first digit in base 10,000."""
+    if n == 0:
+        return 0, 0
+    weight = (_count_digits(x, n) - 1 - scale) >> 2
+    head, n_dropped = x[n - 1] * _BASE + (x[n - 2] if n > 1 else 0), scale + 4 * weight - _DIGITS * (n - 2)
+    return weight, np.int64(np.uint64(head) // np.uint64(_POWERS[n_dropped]))
+
+
+@_helper
+def _divide_by_limb(x: I64, n: int, divisor: int) -> Any:
+    """Divide in place, and round half up."""
+    n, rest = _multiply_add(x, n, 1, divisor >> 1), 0
+    for i in range(n - 1, -1, -1):
+        total = rest * _BASE + x[i]
+        x[i] = np.uint64(total) // np.uint64(divisor)
+        rest = total - x[i] * divisor
+    return _significant(x, n)
 
 
 @compiled((_MATRIX, _INT, _MATRIX, _INT, _INTS, _INT))
@@ -272,8 +289,13 @@ def quotients(
     )
     for row in range(count):
         m = _load(divisors, row, y)
-        if m:
-            n = _shift(x, _load(dividends, row, x), scales[row] + 1 + divisor_scale - dividend_scale)
+        places = scales[row] + divisor_scale - dividend_scale
+        if m == 1:
+            # A negative shift drops only zeros, since the scale is at least the dividend's own.
+            n = _divide_by_limb(x, _shift(x, _load(dividends, row, x), places), y[0])
+            _store(x, _shift(x, n, scale - scales[row]), matrix, row)
+        elif m:
+            n = _shift(x, _load(dividends, row, x), places + 1)
             n = _round_last_digit(quotient, _divide(x, n, y, m, quotient))
             _store(quotient, _shift(quotient, n, scale - scales[row]), matrix, row)
     return matrix, scale, scales

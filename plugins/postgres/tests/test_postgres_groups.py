@@ -11,7 +11,8 @@ import pytest
 
 import crescando
 from crescando.engine.expressions import aggregate
-from crescando.engine.scan.pipeline import first_rows, groups, stages, tables, totals
+from crescando.engine.scan.joins import scanner
+from crescando.engine.scan.pipeline import first_rows, groups, pairs, stages, tables, totals
 from crescando.engine.scan.read import collector
 from tests.engine.compiled import using
 from tests.scale import scaled
@@ -80,7 +81,8 @@ def _key(rng, names):
         "extract(year FROM @.at)",
     )
     bins = f"floor(extract(minute FROM @.at) / {rng.choice([15, 25])})", "md5(@.small::text) || '!'"
-    return rng.choice([*keys, *bins]).replace("@", rng.choice(names))
+    unit = rng.choice(["day", "hour", "minute", "quarter"])
+    return rng.choice([*keys, *bins, f"date_trunc('{unit}', @.at)"]).replace("@", rng.choice(names))
 
 
 def _aggregate(rng, names):
@@ -92,6 +94,7 @@ def _aggregate(rng, names):
     span, other_span = rng.choice(spans[:2]), rng.choice(spans)
     calls = [
         f"count(DISTINCT {number})",
+        "min(@.label) || max(@.small::text)",
         f"sum(@.k) + min({number}) + count(@.x) + avg(@.id)",
         f"sum(({span} {rng.choice(['<', '>=', '<>'])} {other_span})::int)",
         f"count(DISTINCT {rng.choice(['@.k', '@.label', '@.at::date'])})",
@@ -147,7 +150,7 @@ def _ranked(rng):
 
 
 def _shown(rows):
-    return Counter(repr(tuple(row)) for row in rows)
+    return Counter(tuple(map(str, row)) for row in rows)
 
 
 def _differences(both, generate, seeds):
@@ -165,6 +168,9 @@ def _differences(both, generate, seeds):
             patch.object(totals, "DENSE_MIN", rng.choice([0, 1 << 21])),
             patch.object(tables, "ENTRIES_MIN", rng.choice([1, 1 << 14])),
             patch.object(groups, "PACKED_ROWS_MIN", 0),
+            patch.object(pairs, "PENDING_ROWS_MIN", 0),
+            patch.object(first_rows, "PENDING_ROWS_MIN", 0),
+            patch.object(scanner, "TASK_ROWS_MIN", 256),
             patch.object(stages, "CHUNK_ROWS", 1_024),
             patch.object(aggregate, "_DISTINCT_SUM_ROWS", rng.choice([0, 1 << 20])),
             patch.object(collector, "PIPELINE_ROWS_MIN", rng.choice([0, 0, 1 << 20])),

@@ -5,5 +5,5 @@ prove that its arithmetic cannot fail. Any other expression becomes a table that
 inputs have few values. What remains interrupts the program, and is evaluated on the rows that are left.
 
 Reading order: rows, places, program, stages, grains, tables, operands, slots, numbering, packing, groups,
-distinct_sums, totals, first_rows.
+pairs, distinct_sums, totals, first_rows.
 """

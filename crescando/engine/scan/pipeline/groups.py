@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from crescando.datatypes.temporal.units import DAY, MICROS
 from crescando.engine.columns import limbs
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN, float_keys
@@ -42,6 +43,8 @@ _CACHED_CELLS = 1 << 16
 
 PACKED_ROWS_MIN = 1 << 15
 """Fewer rows do not repay the packing of fields."""
+
+_TRUNCATIONS = {f"trunc_{each}": MICROS.get(each, DAY) for each in ("day", "hour", "minute", "second")}
 
 _NULL_BITS = -1
 """Stands for NULL among the bits of finite floats."""
@@ -110,6 +113,8 @@ class Groups:
     fields : dict
     packed : dict
         The place of each field that shares a word. Only its carrier is among `fields`.
+    ranked : dict
+        By the index of an extreme of strings, its possible values in order.
     floats : dict
         By the index of a sum, the column of finite floats that it adds.
     evaluated_keys, evaluated_arguments : dict
@@ -120,6 +125,7 @@ class Groups:
         self.keys, self.aggregates, self.queries = keys, aggregates, pipeline.queries
         self.words: list[Word] = []
         self.fields: dict[Field, Linear] = {ROW_COUNT: constant(1)}
+        self.ranked: dict[int, Value] = {}
         self.floats: dict[int, Operand] = {}
         self.evaluated_keys: dict[int, Term] = {}
         self.evaluated_arguments: dict[int, Term] = {}
@@ -167,9 +173,7 @@ class Groups:
             return None
         low = operand.low // 64 * 64
         numbers = self._program.either(operand.numbers.plus(-low), ~operand.valid)
-        key = _Key(
-            numbers, operand.high - low + 1, lambda words: operand.value(term.type, 64 * words + low, None)
-        )
+        key = _Key(numbers, operand.high - low + 1, partial(_first_of_words, term.type, low))
         return Tally(key, has_bits=True, has_masks=True)
 
     def _is_eligible(self, term: Term) -> bool:
@@ -179,7 +183,9 @@ class Groups:
         inputs: dict[object, _Digit | dict[int, Table]] = {}
         for index, term in enumerate(self.keys):
             is_eligible = self._is_eligible(term)
-            if is_eligible and (table := self._table(term)):
+            if key := self._truncation(term):
+                inputs[index] = _Digit(key.numbers, key.size, {index: key.values})
+            elif is_eligible and (table := self._table(term)):
                 tables = inputs.setdefault((table.entry, table.size), {})
                 assert isinstance(tables, dict)
                 tables[index] = table
@@ -188,6 +194,16 @@ class Groups:
             else:
                 self.evaluated_keys[index] = term
         return [self._tabulated(each) if isinstance(each, dict) else each for each in inputs.values()]
+
+    def _truncation(self, term: Term) -> _Key | None:
+        """Translate a timestamp in whole days or smaller units, which needs no table."""
+        match term:
+            case Apply(op, (ColumnRef(column),), kind) if op in _TRUNCATIONS and kind.is_timestamp:
+                if (operand := self._pipeline.column(column)) is not None:
+                    unit = _TRUNCATIONS[op]
+                    digit = Digit(operand._replace(low=operand.low // unit * unit), kind, unit)
+                    return _Key(digit.emit(self._program), digit.size, digit.values)
+        return None
 
     def _table(self, term: Term) -> Table | None:
         if isinstance(term, ColumnRef):
@@ -233,8 +249,10 @@ class Groups:
     def _fields(self, index: int, function: str, term: Term) -> dict[int, Linear] | None:
         """Like `fields_of`."""
         is_extreme, program, operands = function in ("min", "max"), self._program, self._operands
-        if needs_values(function) or (is_extreme and term.type.is_textual):
+        if needs_values(function):
             return None
+        if is_extreme and term.type.is_textual:
+            return self._ranks(index, function, term)
         if function == "count" and isinstance(term, ColumnRef):
             operand = self._pipeline.column(term.column)
         elif is_extreme and (operand := self._finite_floats(term)):
@@ -255,6 +273,16 @@ class Groups:
             keys = ~operand.numbers if function == "max" else operand.numbers
             return fields | {LEAST: program.choose(operand.valid, keys, constant(NO_MINIMUM))}
         return fields if function == "count" else fields | self._digits(index, operand, term)
+
+    def _ranks(self, index: int, function: str, term: Term) -> dict[int, Linear] | None:
+        """Return the fields of an extreme of few strings."""
+        if (table := self._operands.tables.of(term)) is None:
+            return None
+        value = table.value
+        firsts, ranks = factorise([value.keys()])
+        self.ranked[index] = Value(term.type, value.data[firsts], dictionary=value.dictionary)
+        found = fields_of(function, Value(DataType.INT64, ranks, value.valid), splits_floats=False)
+        return found and {kind: table.gather(self._program, numbers) for kind, numbers in found.items()}
 
     def _digits(self, index: int, operand: Operand, term: Term) -> dict[int, Linear]:
         """Return the fields of a sum: the numbers themselves if their total must fit, else smaller digits."""
@@ -290,6 +318,10 @@ class Groups:
             return None
         column = self._pipeline.column(term.column)
         return column if column is not None and column.magnitude < _INFINITE_KEY else None
+
+
+def _first_of_words(kind: DataType, low: int, words: I64) -> Value:
+    return Value(kind, (64 * words + low).astype(PHYSICAL[kind], copy=False))
 
 
 def _floats(kind: DataType, bits: I64) -> Value:

@@ -57,6 +57,8 @@ class SlotTotals:
     def __init__(self, aggregates: Sequence[Aggregate]) -> None:
         self._aggregates = aggregates
         self._takes_distinct = list(map(_takes_distinct, aggregates))
+        self._ranked: dict[int, Value] = {}
+        """By aggregate, the strings whose ranks stand for them in `LEAST`."""
         self._clear()
 
     def _clear(self) -> None:
@@ -158,17 +160,19 @@ class SlotTotals:
             kind, groups = aggregate.term.type, (counts != 0).nonzero()[0]
             keys = self._field((index, LEAST))[groups]
             keys = ~keys if aggregate.function == "max" else keys
+            if index in self._ranked:
+                accumulator.set_entries(groups, self._ranked[index].take(keys))
+                return
             data = (key_floats(keys) if kind.is_float else keys).astype(PHYSICAL[kind], copy=False)
             accumulator.set_entries(groups, normalise_zero(Value(kind, data)))
             return
-        accumulator.add_totals(counts, None)
-        is_wide = aggregate.term is not None and aggregate.term.type.is_wide_decimal
-        add = accumulator.add_decimal_digits if is_wide else accumulator.add_digits
-        if (index, LEAST) in self._fields:
-            accumulator.add_scales(np.maximum(~self._field((index, LEAST)), 0))
-        for owner, limb in list(self._fields):
-            if owner == index and limb >= 0:
-                add(self._field((owner, limb)), limb)
+        sums = {
+            limb: self._field((index, limb))
+            for owner, limb in list(self._fields)
+            if owner == index and limb >= 0
+        }
+        scales = np.maximum(~self._field((index, LEAST)), 0) if (index, LEAST) in self._fields else None
+        accumulator.add_totals(counts, sums, scales)
 
 
 def needs_values(function: str) -> bool:

@@ -36,6 +36,7 @@ from crescando.engine.scan.pipeline.distinct_sums import DistinctArguments
 from crescando.engine.scan.pipeline.groups import Groups, Tally
 from crescando.engine.scan.pipeline.numbering import Numbering
 from crescando.engine.scan.pipeline.packing import unpack
+from crescando.engine.scan.pipeline.pairs import VALUE_BITS, DistinctPairs
 from crescando.engine.scan.pipeline.program import NO_MATRIX, Assembled, Linear, constant
 from crescando.engine.scan.pipeline.rows import JoinedRows, PassFailed, value_of
 from crescando.engine.scan.pipeline.slots import LEAST, NULLS, ROW_COUNT, Field, SlotTotals
@@ -75,6 +76,7 @@ class GroupTotals(SlotTotals):
     def __init__(self, groups: Groups) -> None:
         super().__init__(groups.aggregates)
         self._groups, self._queries, self._n_rows = groups, groups.queries, 0
+        self._ranked = groups.ranked
 
     @property
     def n_bytes(self) -> int:
@@ -134,10 +136,19 @@ def aggregation(
     groups.pack_fields()
     if (layout := _dense_layout(pipeline, groups)) is not None:
         return partial(_DenseTotals if layout.rows else _MarkedGroups, groups, layout)
-    varying = list(dict.fromkeys(each for each in groups.fields.values() if each.register != NONE))
+    varying, tallies = (
+        list(dict.fromkeys(each for each in groups.fields.values() if each.register != NONE)),
+        {},
+    )
+    for index, term in list(groups.evaluated_arguments.items()):
+        is_counted = aggregates[index].function == "count_distinct" and term.type.is_integer
+        if is_counted and (tally := groups.tally(index)) and tally.key.size <= 1 << VALUE_BITS:
+            tallies[index] = tally
+            varying.append(tally.key.numbers)
+            del groups.evaluated_arguments[index]
     evaluated = columns_in([*groups.evaluated_keys.values(), *groups.evaluated_arguments.values()])
     pipeline.collect([*(each.numbers for each in groups.words), *varying], evaluated)
-    return partial(_NumberedTotals, groups, varying, int(pipeline.n_rows))
+    return partial(_NumberedTotals, groups, varying, tallies, int(pipeline.n_rows))
 
 
 def aggregation_by_sets(pipeline: Pipeline, groups: Groups) -> Callable[[], GroupTotals] | None:
@@ -314,7 +325,9 @@ class _MarkedGroups(_DenseTotals):
 class _NumberedTotals(GroupTotals):
     """Numbers the groups that occur. Its rows bring their words, and then the numbers `varying`."""
 
-    def __init__(self, groups: Groups, varying: Sequence[Linear], n_rows: int) -> None:
+    def __init__(
+        self, groups: Groups, varying: Sequence[Linear], tallies: dict[int, Tally], n_rows: int
+    ) -> None:
         super().__init__(groups)
         self._varying, numbers = varying, self._queries.numbers
         self._is_shared = self._queries.agree_on(
@@ -326,6 +339,7 @@ class _NumberedTotals(GroupTotals):
         self._dictionaries: dict[Term, Dictionary] = {}
         self._numberings = [Numbering(n_rows, each.size) for each in groups.words]
         self._numberings += [Numbering(n_rows) for _ in groups.evaluated_keys]
+        self._counted = {index: DistinctPairs(tally) for index, tally in tallies.items()}
         terms = groups.evaluated_arguments
         summed = {n: term for n, term in terms.items() if groups.aggregates[n].function in DISTINCT_SUMS}
         self._arguments = {n: term for n, term in terms.items() if n not in summed}
@@ -337,6 +351,10 @@ class _NumberedTotals(GroupTotals):
         self._slot_pairs: list[tuple[I64, I64]] = [(ALL_ROWS, ALL_ROWS)]
         if not groups.keys:
             self._slots(np.zeros(len(numbers), np.int64), np.array(numbers))
+
+    @property
+    def n_entries(self) -> int:
+        return super().n_entries + sum([each.size for each in self._counted.values()])
 
     @property
     def n_bytes(self) -> int:
@@ -376,6 +394,8 @@ class _NumberedTotals(GroupTotals):
             for field, numbers in fields.items():
                 self._merge(field, slots, numbers, at)
             self._add_others(slots, {n: each.take(at) if len(at) else each for n, each in others.items()})
+            for pairs in self._counted.values():
+                pairs.add(slots, varying[pairs.numbers].take(at) if len(at) else varying[pairs.numbers])
             if self._summed and len(slots):
                 self._add_others(*self._summed.evaluate(frame, at, owners, slots))
 
@@ -427,10 +447,14 @@ class _NumberedTotals(GroupTotals):
         for accumulator, theirs in zip(self._accumulators, other._accumulators, strict=True):
             theirs.renumber(slots)
             accumulator.join(theirs, 0)
+        for index, pairs in self._counted.items():
+            pairs.merge(other._counted[index], slots)
         self._distinct = other._distinct | self._distinct
 
     def _close(self) -> tuple[I64, list[Value]]:
         (keys, cells, owners), n_words = self._listed(), len(self._groups.words)
+        for index, pairs in self._counted.items():
+            pairs.move_into(self._accumulators[index])
         if self._pairs is not None:
             order = kernels.selected(group_order)(owners, 64)[0]
             cells, owners, ranks = cells[order], owners[order], np.empty_like(order)

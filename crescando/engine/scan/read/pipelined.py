@@ -25,7 +25,7 @@ from crescando.engine.scan.pipeline.stages import Pipeline
 from crescando.engine.scan.pipeline.totals import ROWS_MAX, GroupTotals, aggregation, aggregation_by_sets
 from crescando.engine.storage.segment import Block
 
-ENTRIES_MAX = 1 << 20
+ENTRIES_MAX = 3 << 20
 """With more groups and distinct values, the totals move into the grouping, which enforces the limits."""
 
 TEAM_SIZE, TEAMS_MAX = 8, 2
