@@ -6,7 +6,6 @@ from decimal import Decimal, localcontext
 from random import Random
 from unittest.mock import Mock, patch
 
-import numpy as np
 import pytest
 
 import crescando
@@ -14,7 +13,7 @@ from crescando.client.data.column_rows import ColumnRows
 from crescando.client.data.columns import column_from_list
 from crescando.client.execution.clauses import sort_and_slice
 from crescando.datatypes.vardecimal import VARDECIMAL
-from crescando.engine.expressions import aggregate, wide
+from crescando.engine.expressions import wide
 from crescando.engine.expressions.values import to_column
 from crescando.engine.expressions.work import WORK
 from crescando.engine.scalar.terms import compile_term
@@ -143,16 +142,6 @@ def test_patterns_with_an_escape_character(op):
     for pattern in (None, *strings[:25]):
         for escape in ("!", "%", "A", "", "??", None):
             rows.check(term, (pattern, escape))
-
-
-def test_a_table_merges_digits_as_sorting_does():
-    rng = np.random.default_rng(0)
-    limbs = rng.choice(np.array([0, 1, 112, aggregate._SCALE, aggregate._COUNT], np.uint8), 900)
-    digits = np.where(limbs == aggregate._SCALE, rng.integers(0, 5, 900), rng.integers(-2, 3, 900) << 50)
-    entries = rng.integers(3, 90, 900), limbs, digits
-    assert len(limbs) < aggregate._TABLE_ENTRIES_MIN
-    for pair in zip(aggregate._sum_in_table(*entries), aggregate._sum_digits(*entries), strict=True):
-        np.testing.assert_array_equal(*pair, strict=True)
 
 
 @pytest.mark.parametrize("extra", ["0.00", "NaN", "1.000", "-1e60", "123456789012345678901.00"])

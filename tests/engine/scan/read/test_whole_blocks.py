@@ -151,13 +151,13 @@ def test_overlapping_reads_share_a_pipeline(n_reads, kernel_set, monkeypatch):
     monkeypatch.setattr(totals, "SET_SLOT_ROWS_MIN", 1)
     monkeypatch.setattr(comparisons, "BITMAP_ROWS_MIN", 0)
     monkeypatch.setattr(query_sets, "ROWS_MIN", 1)
-    random, bench = Random(n_reads), Bench(table(("a", INT64), ("b", INT64)), 1_024)
-    rows = [(k, random.choice([None, 3, 5]), random.choice([None, k, 7_000])) for k in range(3_000)]
+    random, bench = Random(n_reads), Bench(table(("a", INT64), ("b", INT64)), 4_096)
+    rows = [(k, random.choice([None, 3, 5]), random.choice([None, k, 7_000])) for k in range(20_000)]
     bench.load(*rows)
     aggregates = tuple(Aggregate(each, bench.col("b"), each) for each in ("count", "sum", "min"))
     where = apply(">=", bench.col("k"), par(0, INT64))
     shape = Shape(Kind.READ, 1, 1, where, aggregates=aggregates, group_by=(bench.col("a"),))
-    reads = [bench.operation(shape, random.randrange(1_200)) for _ in range(n_reads)]
+    reads = [bench.operation(shape, random.randrange(9_000)) for _ in range(n_reads)]
 
     combine = totals._DenseTotals._by_query
     with patch.object(totals._DenseTotals, "_by_query", autospec=True, side_effect=combine) as combined:
