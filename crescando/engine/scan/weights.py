@@ -16,7 +16,7 @@ from crescando.engine.statement.relations import Grouped, Relation
 LIGHT_ROWS = 1 << 18
 """A read is light if its work is at most that of aggregating this many rows."""
 
-TEST_COST = 1 / 16
+TEST_COST = 1 / 8
 """The work of testing a row, relative to that of aggregating it."""
 
 

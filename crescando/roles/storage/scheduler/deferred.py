@@ -40,7 +40,7 @@ GATHERING_CYCLES = 4
 """A scan waits up to this many cycles for queued operations, which may join it."""
 
 STARTED_MAX = 3
-"""The scans of one lane that take turns; each has its own working memory."""
+"""The scans of one table and weight that take turns; each has its own working memory."""
 
 SCANS_MAX = 16
 """With this many unfinished scans in a lane without joins, no cycle starts. Such scans accumulate only if
@@ -94,8 +94,11 @@ class _Tracked:
 
     @property
     def queue(self) -> Hashable:
-        """Scans of pins queue apart, so that hundreds do not delay the live table's."""
-        return self.lane, self.is_pinned
+        """A table's reads and joins alternate, so that each gathers while the other runs.
+
+        Scans of pins queue apart, so that hundreds do not delay the live table's.
+        """
+        return self.lane.table, self.lane.weight, self.is_pinned
 
     @property
     def allowance_left_s(self) -> float:
