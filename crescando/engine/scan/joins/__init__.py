@@ -5,5 +5,5 @@ bit each. The scan of the *driving* table looks up the other tables, and interse
 different shapes share the kept indexes, and the scan that selects their rows.
 
 Reading order: `engine.join_plan`, `scan.pipeline`, index, steps, filters, sources, narrow, holding, direct,
-entries, kept, in_place, estimates, scanner, sieve, execution, passes, reads.
+entries, translations, kept, in_place, estimates, scanner, sieve, execution, passes, reads.
 """

@@ -29,7 +29,7 @@ from crescando.engine.scan.joins.steps import Condition, KeyFilter, Lookup, Step
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.pipeline.first_rows import candidates
 from crescando.engine.scan.pipeline.rows import HeldRows, JoinedRows, Queries
-from crescando.engine.scan.pipeline.stages import Pipeline
+from crescando.engine.scan.pipeline.stages import Pipeline, Translate
 from crescando.engine.scan.pipeline.totals import GroupTotals, aggregation
 from crescando.engine.scan.read.collector import Collector
 from crescando.engine.scan.working_memory import held_bytes
@@ -81,6 +81,7 @@ class _Input:
     steps: list[Step]
     n_rows: int
     queries: Queries
+    translate: Translate
 
     @property
     def n_left(self) -> float:
@@ -91,6 +92,7 @@ class _Input:
     def pipeline(self) -> Pipeline:
         source, n_left = self.source, self.n_left
         pipeline = Pipeline(source.columns, self.queries, source.n_left, source.n_rows)
+        pipeline.translate = self.translate
         if (tests := source.inline_filter) is not None:
             tests.emit(pipeline, source.density)
         for step in self.steps:
@@ -154,12 +156,13 @@ class JoinPass:
     ) -> Resumable[_Input]:
         """Build the steps of a relation, whose rows must have the columns `needed`."""
         source, key_filter = yield from self._source(relation, queries, key_filter)
-        rows, types = _Input(source, [], source.n_rows, queries), self._plan.visible[relation.number]
+        rows = _Input(source, [], source.n_rows, queries, self._indexes.translations.codes)
+        types = self._plan.visible[relation.number]
         conditions = [relation.where] if isinstance(relation.source, Grouped) and relation.where else []
         rows.steps += [Condition(each, queries) for each in (*conditions, *relation.conditions)]
         if key_filter is not None:
             self._scanner.charge(key_filter.index.n_bytes)
-            source.restrict([key_filter.column], key_filter.index)
+            source.restrict([key_filter.column], key_filter.index, rows.translate)
             rows.steps.append(key_filter)
         absent = {column for column in types if split_id(column)[0] != relation.number}
         joins = list(relation.joins)
@@ -233,7 +236,7 @@ class JoinPass:
         self._scanner.charge(lookup.index.n_bytes)
         if join.needs_match:
             n_before = source.n_scanned
-            source.restrict(join.probes, lookup.index)
+            source.restrict(join.probes, lookup.index, rows.translate)
             lookup.share = min(lookup.share * n_before / max(source.n_scanned, 1), 1.0)
         return lookup
 

@@ -11,8 +11,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from functools import cached_property, partial
 from math import prod
+from typing import Any
 
 import numpy as np
+from numpy.typing import NDArray
 
 from crescando.engine import kernels
 from crescando.engine.columns.scaled import scale_up
@@ -109,12 +111,17 @@ class KeyIndex:
         if self.packing:
             return (lows <= self.packing[0][-1]) & (highs >= self.packing[0][0])
         if (bitmap := self.bitmap) is None:
-            keys = np.sort(self._keys[0])
-            return keys.searchsorted(highs, "right") > keys.searchsorted(lows)
+            return _contain_any(lows, highs, self._keys[0])
         low, high = bitmap.low, bitmap.low + bitmap.span - 1
         first, last = (np.minimum(np.maximum(each, low), high) - low >> 6 for each in (lows, highs))
         found: Mask = (bitmap.ranks[last + 1] > bitmap.ranks[first]) & (lows <= high) & (highs >= low)
         return found
+
+    def overlaps_translated(self, lows: I64, highs: I64, codes: NDArray[Any]) -> Mask:
+        """Like `overlaps`, for intervals in another dictionary, which has these `codes` for ours."""
+        if self.packing or not self.n_slots:
+            return np.full(len(lows), bool(self.n_slots))
+        return _contain_any(lows, highs, codes.take(self._keys[0]))
 
     def first_keys(self, sets: U64) -> tuple[I64, U64]:
         """Return the first key column of the rows that can match, and their sets, given those of all rows."""
@@ -231,6 +238,11 @@ class Search:
             return slots
         lane = self._program.lane(rows)
         return lambda: self._program.load(lane, slots())
+
+
+def _contain_any(lows: I64, highs: I64, keys: NDArray[Any]) -> Mask:
+    keys = np.sort(keys)
+    return keys.searchsorted(highs, "right") > keys.searchsorted(lows)
 
 
 def _packed(program: Program, probes: Sequence[Probe], ranges: Sequence[range]) -> Probe:

@@ -25,6 +25,7 @@ from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
 from crescando.engine.expressions.values import both_valid
 from crescando.engine.kernels.pipelines import ROW_BITS
 from crescando.engine.scan.joins.entries import DirectEntries, Entries, HashedEntries
+from crescando.engine.scan.joins.translations import Translations
 from crescando.engine.scan.match.extents import ZoneMap
 from crescando.engine.storage import zones
 from crescando.engine.storage.segment import Segment
@@ -179,18 +180,21 @@ class KeptIndexes:
 
     def __init__(self) -> None:
         self._indexes: dict[_Name, KeptIndex] = {}
+        self.translations = Translations()
         self._writers: dict[_Name, object] = {}
         self._duplicated: dict[_Name, int] = {}
         """The keys that were not unique, with the table's compactions. The next allows another attempt."""
 
     @property
     def n_bytes(self) -> int:
-        """The memory of the indexes."""
-        return sum([each.entries.array.nbytes for each in list(self._indexes.values())])
+        """The memory of the indexes and the translations."""
+        return self.translations.n_bytes + sum(
+            [each.entries.array.nbytes for each in list(self._indexes.values())]
+        )
 
     def clear(self) -> None:
         """Free the indexes until passes need them again."""
-        self._indexes, self._duplicated = {}, {}
+        self._indexes, self._duplicated, self.translations = {}, {}, Translations()
 
     def covering(
         self, zone_map: ZoneMap, columns: tuple[int, ...], bytes_max: int

@@ -33,6 +33,7 @@ from crescando.engine.scan.pipeline.rows import (
     check_errors,
     unite,
 )
+from crescando.engine.scan.pipeline.stages import Translate
 from crescando.engine.statement.operations import OperationArrays
 from crescando.engine.statement.owned_ranges import NONE, PART, coverage
 from crescando.engine.statement.relations import column_id, split_id
@@ -47,6 +48,9 @@ MATCHED_ROWS_MIN = 1 << 17
 SAMPLED_ROWS_MIN = 1 << 16
 """Evaluating an expression on the sample costs about as much as scanning this many rows."""
 
+_ROWS_PER_TRANSLATED_KEY = 8
+"""With fewer rows per key, sorting string keys costs more than skipping zones can save."""
+
 
 class HeldSource:
     """Rows in memory."""
@@ -57,7 +61,7 @@ class HeldSource:
         self.columns, self.n_rows = held, held.n_rows
         self.n_scanned = self.n_left = held.n_rows
 
-    def restrict(self, probes: Sequence[Term], index: KeyIndex) -> None:
+    def restrict(self, probes: Sequence[Term], index: KeyIndex, translate: Translate) -> None:
         """Do nothing, since these rows have no zones."""
 
     def parts(self, n_parts: int, block_rows: int) -> list[Iterator[JoinedRows]]:
@@ -129,13 +133,22 @@ class TableSource:
             is_few = 8 * self._n_selected < self.n_scanned * len(self.filter.sets)
         return self.filter if is_few else None
 
-    def restrict(self, probes: Sequence[Term], index: KeyIndex) -> None:
+    def restrict(self, probes: Sequence[Term], index: KeyIndex, translate: Translate) -> None:
         """Skip the zones in which no row can find a key in an index."""
-        first = probes[0] if probes else None
-        if isinstance(first, ColumnRef) and not first.type.is_textual:
-            number, column = split_id(first.column)
-            if number == self.number and self.zone_map.is_selective(column):
-                self._keep_zones(index.overlaps(*self.zone_map.bounds(column)))
+        if not probes or not isinstance(probes[0], ColumnRef):
+            return
+        number, column = split_id(probes[0].column)
+        if number != self.number or not self.zone_map.is_selective(column):
+            return
+        (lows, highs), dictionary = self.zone_map.bounds(column), index.dictionaries[0]
+        if dictionary is None:
+            self._keep_zones(index.overlaps(lows, highs))
+        elif index.n_slots * _ROWS_PER_TRANSLATED_KEY < self.n_scanned:
+            self._keep_zones(
+                index.overlaps_translated(
+                    lows, highs, translate(dictionary, self._table.dictionaries[column])
+                )
+            )
 
     def restrict_to(self, column: int, other: TableSource, key: int) -> bool:
         """Skip the zones in which a column cannot equal another source's key; return whether any were."""

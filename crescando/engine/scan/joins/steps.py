@@ -26,7 +26,7 @@ from crescando.engine.scan.pipeline.rows import (
     unite,
     value_of,
 )
-from crescando.engine.scan.pipeline.stages import Pipeline
+from crescando.engine.scan.pipeline.stages import Pipeline, Translate
 from crescando.engine.statement.relations import Join
 from crescando.engine.statement.shape import ColumnRef, Term
 
@@ -221,12 +221,12 @@ def probes_of(
     found = [x for x in map(partial(_translated, pipeline), terms, dictionaries) if x is not None]
     if len(found) == len(terms):
         return found
-    queries = pipeline.queries
+    queries, codes_of = pipeline.queries, partial(_codes, pipeline.translate)
 
     def evaluated(rows: JoinedRows) -> Iterator[JoinedRows]:
         values = [value_of(each, queries.frame(rows)) for each in terms]
         rows.computed = [
-            *map(_codes, values, dictionaries),
+            *map(codes_of, values, dictionaries),
             *(mask_lane(x.valid).numbers for x in values),
         ]
         yield rows
@@ -247,14 +247,15 @@ def _translated(pipeline: Pipeline, term: Term, dictionary: Dictionary | None) -
     if column.dictionary is dictionary:
         return column.numbers, column.valid
     return program.load(
-        program.lane(lane_of(column.dictionary.codes_in(dictionary))), column.numbers
+        program.lane(lane_of(pipeline.translate(column.dictionary, dictionary))), column.numbers
     ), column.valid
 
 
-def _codes(value: Value, dictionary: Dictionary | None) -> I64:
+def _codes(translate: Translate, value: Value, dictionary: Dictionary | None) -> I64:
     if dictionary is None or value.dictionary is dictionary:
         return value.data
-    return value.get_dictionary().codes_in(dictionary).take(value.data)
+    codes: I64 = translate(value.get_dictionary(), dictionary).take(value.data)
+    return codes
 
 
 def in_order(steps: Sequence[Step], absent: set[int]) -> tuple[list[Step], list[Step]]:

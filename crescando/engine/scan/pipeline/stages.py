@@ -7,9 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
+from numpy.typing import NDArray
 
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.dtypes import PHYSICAL
@@ -40,6 +41,9 @@ DENSE_SHARE = 0.6
 
 Operator = Callable[[JoinedRows], Iterator[JoinedRows]]
 """Turns rows into chunks of other rows. An empty chunk lets the scan pause."""
+
+Translate = Callable[[Dictionary, Dictionary], NDArray[Any]]
+"""Returns the code in the second dictionary for each code of the first, or one that the second lacks."""
 
 Joined = HeldRows | PlacedRows
 
@@ -114,6 +118,7 @@ class Pipeline:
         self, source: StoredColumns | HeldRows, queries: Queries, n_rows: float, n_rows_max: int
     ) -> None:
         self.queries, self.n_rows, self.n_rows_max = queries, n_rows, n_rows_max
+        self.translate: Translate = Dictionary.codes_in
         self._source = source
         self._domains: dict[int, Domain | None] = {}
         self._operators: list[Operator] = []

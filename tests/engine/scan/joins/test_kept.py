@@ -5,11 +5,12 @@ from contextlib import ExitStack
 from random import Random
 from unittest.mock import patch
 
+import pyarrow as pa
 import pytest
 
 import crescando
 from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.scan.joins import estimates, in_place, kept
+from crescando.engine.scan.joins import estimates, in_place, kept, sources, translations
 from crescando.engine.scan.pipeline import places
 from crescando.engine.storage import zones
 from tests.engine.compiled import using
@@ -98,6 +99,7 @@ def first_difference(shop, n_steps):
 def shop(request, monkeypatch):
     monkeypatch.setattr(estimates, "SCAN_COST", 10**12)
     monkeypatch.setattr(zones, "ZONE_ROWS", 64)
+    monkeypatch.setattr(translations, "STRINGS_MIN", 0)
     monkeypatch.setattr(kept, "CHUNK_ROWS", 50)
     with crescando.open(timeout_s=120) as store:
         yield Shop(store, Random(getattr(request, "param", 0)))
@@ -118,8 +120,15 @@ def test_lookups_are_right_between_writes_and_on_old_snapshots(shop, kernel_set)
         (kept.KeptIndex, "is_exact", property(lambda _: True, lambda *_: None)),
         (kept._Refresh, "_copy", lambda _: None),
         (places.PlacedRows, "live", lambda part: part._each(places._all_rows)),
+        (translations, "_Known", lambda codes, n, _, known=translations._Known: known(codes, n, 10**6)),
     ],
-    ids=["ignores changed keys", "trusts stale entries", "replaces shared entries", "ignores tombstones"],
+    ids=[
+        "ignores changed keys",
+        "trusts stale entries",
+        "replaces shared entries",
+        "ignores tombstones",
+        "ignores new strings",
+    ],
 )
 def test_a_planted_bug_is_found(shop, bug):
     with patch.object(*bug):
@@ -161,3 +170,27 @@ def test_indexes_count_as_memory_and_are_reclaimed(shop):
     engine.reclaim()
     assert indexes.n_bytes == 0
     assert is_right(shop.store, shop.rows, "d.code = f.id AND d.zero = f.zero")
+
+
+@pytest.mark.parametrize("key", ["number", "name"])
+def test_a_filter_on_the_parent_skips_the_zones_of_its_children(key):
+    def rows(ids, parents):
+        return {
+            "id": list(ids),
+            "number": list(parents),
+            "name": [f"k{each * 7919 % 10**6}" for each in parents],
+        }
+
+    with crescando.open(timeout_s=120) as store:
+        for table in "pc":
+            store.sql(f"CREATE TABLE {table} (id INT PRIMARY KEY, number INT, name TEXT)")
+        store.table("p").insert(pa.table(rows(range(70_000), range(70_000)))).result()
+        for first, end, expected in (0, 200_000, 200), (200_000, 210_000, 600):
+            ids = range(first, end)
+            store.table("c").insert(pa.table(rows(ids, [each // 4 + 9_000 for each in ids]))).result()
+            with spy(sources.TableSource, "parts") as scans:
+                found = store.sql(
+                    f"SELECT count(*) FROM c JOIN p USING ({key}) WHERE p.id BETWEEN 58950 AND 59099"
+                )
+            assert found.rows() == [(expected,)]
+            assert sum(call.args[0].n_scanned for call in scans.call_args_list) < 30_000

@@ -1,0 +1,69 @@
+"""Keeps the translations between the dictionaries of string keys, so that a pass looks up only new strings.
+
+Dictionaries only grow, so a code that has been found is right for every snapshot. Threads may therefore
+extend one array at the same time.
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+from weakref import ref
+
+import numpy as np
+from numpy.typing import NDArray
+
+from crescando.engine.columns.dictionary import Dictionary, Lineage
+from crescando.engine.kernels.base import I32
+
+STRINGS_MIN = 1 << 10
+"""A smaller dictionary is translated by every pass."""
+
+
+class _Known(NamedTuple):
+    """`codes` has every string that the first `n_from` of one dictionary share with the other's `n_to`."""
+
+    codes: I32
+    n_from: int
+    n_to: int
+
+
+class Translations:
+    """The translations of an engine."""
+
+    def __init__(self) -> None:
+        self._known: dict[tuple[ref[Lineage], ref[Lineage]], _Known] = {}
+
+    @property
+    def n_bytes(self) -> int:
+        """Their memory."""
+        return sum([each.codes.nbytes for each in list(self._known.values())])
+
+    def codes(self, source: Dictionary, target: Dictionary) -> NDArray[Any]:
+        """Like `Dictionary.codes_in`, but a string that `target` lacks may get a code beyond its end."""
+        n_from, n_to, name = len(source), len(target), (ref(source.lineage), ref(target.lineage))
+        if n_from < STRINGS_MIN:
+            return source.codes_in(target)
+        if (known := self._known.get(name)) is None:
+            self._forget_unused()
+            known = _Known(np.zeros(0, np.int32), 0, n_to)
+        if n_from > known.n_from or n_to > known.n_to:
+            known = self._known[name] = _Known(_extended(known, source, target), n_from, n_to)
+        return known.codes[:n_from]
+
+    def _forget_unused(self) -> None:
+        for source, target in list(self._known):
+            if source() is None or target() is None:
+                self._known.pop((source, target), None)
+
+
+def _extended(known: _Known, source: Dictionary, target: Dictionary) -> I32:
+    codes = known.codes
+    if len(codes) < len(source):
+        codes = np.concatenate((codes, np.full(9 * len(source) // 8 - len(codes), -1, np.int32)))
+    if len(new := np.arange(known.n_from, len(source))):
+        found = target.find_array(source.take(new))
+        codes[new[found >= 0]] = found[found >= 0]
+    if len(new := np.arange(known.n_to, len(target))):
+        found = source.find_array(target.take(new))
+        codes[found[found >= 0]] = new[found >= 0]
+    return codes
