@@ -119,6 +119,9 @@ class EngineBackend:
     def call_later(self, seconds, callback):
         """This backend has no clock; unread failures are logged on close."""
 
+    def borders(self) -> tuple[int, ...]:
+        return ()
+
     def flush(self, number=0) -> None:
         """Nothing waits."""
 

@@ -70,7 +70,8 @@ def growing(term: Term) -> Growing | None:
             is_ordered = _is_dated(source)
         if not is_ordered:
             return None
-        term, n_days = inner[0], n_days + SETBACK_DAYS[term.op]
+        n_days += SETBACK_DAYS[term.op]
+        term = inner[0]
     if not (isinstance(term, ColumnRef) and _is_dated(term.type)):
         return None
     return Growing(term, n_days * DAY if term.type.is_timestamp else n_days)

@@ -119,7 +119,7 @@ def guess(
         if comparisons or not zone_map.n_stored:
             return None  # A repetition would read the whole table again.
         keys = sample.sorted_keys(ColumnPath(column, (), (), ()))
-        rank = ceil(n_rows * sample.n_rows / zone_map.n_stored) * GROWTH**attempt
+        rank: int = ceil(n_rows * sample.n_rows / zone_map.n_stored) * GROWTH**attempt
         if rank * SAVING_MIN >= len(keys):
             return None
         return keys[~rank] if sort.is_descending else keys[rank]
