@@ -242,7 +242,7 @@ class ScanEngine(OldEngineMethods):
     def drop_table(self, table: int) -> None:
         """Drop a table and free its rows."""
         self._before_change((table,))
-        self._joins.forget_copies()
+        self._joins.forget()
         self._tables.pop(table, None)
         self._samples.pop(table, None)
 
@@ -629,7 +629,7 @@ class ScanEngine(OldEngineMethods):
     def reclaim(self) -> None:
         """Free the memory of deleted rows and unused strings; see `ReclaimingEngine`."""
         self._generations.release_unused()
-        self._joins.forget_copies()
+        self._joins.forget()
         for table_id, table in self._tables.items():
             if table.reclaim():
                 self._samples.pop(table_id, None)
@@ -681,7 +681,7 @@ class ScanEngine(OldEngineMethods):
             "loads": self._loads.n_open,
             "bytes": sum(x.n_bytes for x in tables)
             + self._retained_bytes(snapshots)
-            + self._joins.copy_bytes,
+            + self._joins.kept_bytes,
             "pinned_bytes": self._retained_bytes(pins),
             **self._counters,
             "compactions": sum(table.n_compactions for table in tables),

@@ -61,7 +61,8 @@ class HashedEntries:
 
     def find(self, keys: I64) -> I64:
         """Return the place of each key, or -1."""
-        return self.array[self._slots(keys), 1]
+        places: I64 = self.array[self._slots(keys), 1]
+        return places
 
     def put(self, keys: I64, places: I64) -> None:
         """Add or replace entries."""

@@ -82,13 +82,13 @@ class JoinReads:
         self._filters: FilterPlans = {}
         self._copies: OrderedDict[tuple[ProcessId, int], tuple[TableCopy, int]] = OrderedDict()
 
-    def forget_copies(self) -> None:
+    def forget(self) -> None:
         """Free the copies and the indexes; they are sent or built again when they are needed."""
         self._indexes.clear()
         self._copies.clear()
 
     @property
-    def copy_bytes(self) -> int:
+    def kept_bytes(self) -> int:
         """The approximate memory of the copies and the indexes. Any thread may read this."""
         return self._copy_bytes + self._indexes.n_bytes
 

@@ -278,7 +278,7 @@ def _bits_of(bitmap: U64, block: Block) -> U64:
     """Return a block's part of the bitmap of its segment."""
     first, shift = divmod(block.start, 64)
     words = bitmap[first : first - (-block.n_rows // 64) + 1]
-    return words[:-1] >> shift | words[1:] << 64 - shift if shift else words[:-1]
+    return words[:-1] >> np.uint64(shift) | words[1:] << np.uint64(64 - shift) if shift else words[:-1]
 
 
 def _in_scope(block: Block, scope: Scope) -> Mask:
