@@ -45,7 +45,8 @@ PATHS = {
 
 
 @contextmanager
-def scaled_thresholds(n_rows):
+def scaled_thresholds(n_rows, *, favors_kept):
+    """If it `favors_kept`, joins of small tables use kept lookups wherever they can."""
     shift = max((REAL_ROWS // n_rows).bit_length() - 1, 0)
     initialize = ScanEngine.__init__
     defaults = tuple(each >> shift if each is LONG_ROWS else each for each in initialize.__defaults__)
@@ -58,6 +59,8 @@ def scaled_thresholds(n_rows):
         if shift:
             for name, value in _FOR_SMALL_TABLES.items():
                 stack.enter_context(patch(name, value))
+            if favors_kept:
+                stack.enter_context(patch("crescando.engine.scan.joins.estimates.SCAN_COST", 10**12))
         yield
 
 

@@ -81,7 +81,7 @@ class History(ExitStack):
         if loading := warming.warm_kernels():
             loading.join()  # It would switch the kernels later.
         self.enter_context(using("numpy" if self._seed % 3 == 1 else "numba"))
-        self.enter_context(engine.scaled_thresholds(self._n_rows))
+        self.enter_context(engine.scaled_thresholds(self._n_rows, favors_kept=self._seed % 4 == 0))
         self.enter_context(engine.counting_paths(self._counts))
         self._path = Path(self.enter_context(TemporaryDirectory())) / "store"
         self._open()
@@ -232,7 +232,7 @@ class History(ExitStack):
             return Observation(read, first_state, self._n_started, outcome)
 
     async def _observe_together(self, reads):
-        """Submit queries in one turn of an event loop, so that they share passes. A few more are cancelled."""
+        """Submit queries from an event loop, so that they share passes. Some copies are cancelled."""
         with self._session() as session:
             handles = [session.sql_nowait(each.sql) for each in reads]
             cancelled = [session.sql_nowait(each.sql) for each in reads[::10]]
