@@ -101,6 +101,7 @@ class _Refresh:
 
     def __init__(self, index: KeptIndex, segments: Sequence[Segment]) -> None:
         self.index, self._segments, self._is_copy = index, segments, False
+        self._n_read = 0
 
     def run(self) -> Iterator[None]:
         """Yield wherever the pass can pause or be abandoned."""
@@ -138,7 +139,10 @@ class _Refresh:
                 keys, kept = self._keys(segment, rows)
                 if len(keys):
                     self._enter(keys, kept + (number << ROW_BITS))
-                yield
+                self._n_read += len(rows)
+                if self._n_read >= CHUNK_ROWS:  # Other passes must scan the table while this one pauses.
+                    self._n_read = 0
+                    yield
         self.index.covered[name] = _Covered(number, self.index.versions(segment), segment.n_rows, n_dead)
 
     def _keys(self, segment: Segment, rows: I64) -> tuple[I64, I64]:

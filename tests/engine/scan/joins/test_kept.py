@@ -194,3 +194,19 @@ def test_a_filter_on_the_parent_skips_the_zones_of_its_children(key):
                 )
             assert found.rows() == [(expected,)]
             assert sum(call.args[0].n_scanned for call in scans.call_args_list) < 30_000
+
+
+def test_an_abandoned_refresh_blocks_no_later_pass(shop):
+    with spy(kept.KeptIndexes, "covering") as covering:
+        assert is_right(shop.store, shop.rows, "d.id = f.id")
+    indexes, *arguments = covering.call_args.args
+    indexes.clear()
+    paused = indexes.covering(*arguments)
+    next(paused)
+
+    with spy(in_place.LookupInPlace, "emit") as lookups:
+        assert is_right(shop.store, shop.rows, "d.id = f.id")
+        assert not lookups.called
+        paused.close()
+        assert is_right(shop.store, shop.rows, "d.id = f.id")
+        assert lookups.called
