@@ -233,7 +233,7 @@ class Collector:
             return
         dense = found.counts >= DENSE_SHARE_MIN * block.n_rows
         shape = self._group.plan.shape
-        # Without GROUP BY or DISTINCT, `_add_shared` costs much less, so it pays off with fewer matches.
+        # Without GROUP BY, DISTINCT or LIMIT, `_add_shared` costs much less, so fewer matches suffice.
         has_cells = bool(shape.group_by) or any(
             each.function == "count_distinct" for each in shape.aggregates
         )
@@ -242,7 +242,7 @@ class Collector:
                 one, mask = found.operations[index : index + 1], found.mask(index, block.n_rows)
                 dense[index] = whole_blocks.add_block(sink, shape, block, one, mask)
             found = found.pick((~dense).nonzero()[0])
-        fixed, each = (x if has_cells else x / 4 for x in SHARED_MATCHES_MIN)
+        fixed, each = (x if has_cells or self._top else x / 4 for x in SHARED_MATCHES_MIN)
         is_shared = found.counts.sum() >= max((fixed + each * len(found.counts)) * block.n_rows, 1)
         is_shared = is_shared and self._has_shared_outputs
         if is_shared and shape.group_by and self._pipelined and self._pipelined.add_teams(block, found):
