@@ -103,11 +103,11 @@ def test_joins_are_refused_while_their_snapshots_exceed_the_memory_limit():
     assert log.send(shape_of(floats=True)) == []
 
 
-@pytest.mark.parametrize(("end", "weight"), [(100, Weight.LIGHT), (4_000, Weight.HEAVY)])
+@pytest.mark.parametrize(("end", "weight"), [(100, Weight.LIGHT), (40_000, Weight.HEAVY)])
 def test_the_weight_follows_the_selected_rows(end, weight, monkeypatch):
     monkeypatch.setattr(weights, "LIGHT_ROWS", 1_000)
     log, key = Log(), ColumnRef(0, INT)
-    log.upsert(range(5_000))
+    log.upsert(range(100_000))
     own, parent = (Apply("<", (each, Parameter(0, INT)), BOOL) for each in (key, KEYS[1]))
     log.send(Shape(Kind.READ, 1, SCHEMA.version, own, aggregates=(Aggregate("sum", key, "n"),)), end)
     log.send(shape_of(replace(JOIN, relation=replace(INNER, where=parent))), end)
