@@ -87,7 +87,8 @@ class Writes:
         indices = sorted(columns)
         definitions, values = (tuple(y[x] for x in indices) for y in (self._schema.columns, columns))
         rows = TypedRows(len(columns[indices[0]]), definitions, values)  # type: ignore[arg-type]
-        return load_requests(kind, self._schema, rows, (), self._link.backend.request_bytes_max)
+        backend = self._link.backend
+        return load_requests(kind, self._schema, rows, (), backend.request_bytes_max, borders=backend.borders)
 
     def _supplied(self, rows: Sequence[RawRow]) -> dict[int, Column]:
         """Convert rows that all omit the same columns."""

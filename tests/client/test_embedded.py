@@ -31,7 +31,7 @@ def flights(store: crescando.Store) -> Table:
     }
     result = table.insert(rows).result()
     assert result.affected == N_ROWS
-    assert len(result.positions) == 3
+    assert len(result.positions) == 4  # One part for each key range.
     return table
 
 

@@ -108,6 +108,7 @@ class InsertPlan(WritePlan):
         """The columns whose defaults wait for a sequence, with their indexes in a row."""
         self.is_immediate &= len(self._rows) <= BATCH_ROWS_MAX and not (self._numbered or self._has_query)
         self._bytes_max = context.dispatcher.backend.request_bytes_max
+        self._borders = context.dispatcher.root.backend.borders
         shape = insert_shape(self._kind, self.schema, self._columns, self.returning)
         # Any schema change alters a statement that refers to columns without naming them.
         names_all = write.are_targets_named and len(write.targets) == len(self._columns)
@@ -201,7 +202,9 @@ class InsertPlan(WritePlan):
             )
         else:
             intake = self._intake(values)
-            parts = load_requests(self._kind, self.schema, intake, (), self._bytes_max, by_position=True)
+            parts = load_requests(
+                self._kind, self.schema, intake, (), self._bytes_max, by_position=True, borders=self._borders
+            )
             requests = [msgspec.structs.replace(each, shape=self._shape) for each in parts]
             if self._update is not None:
                 requests = self._update.around(requests, intake, values)
@@ -225,7 +228,9 @@ class InsertPlan(WritePlan):
         intake = self._intake(*sets)
         if not self._may_merge(intake):
             return super().requests(params_list)
-        parts = load_requests(self._kind, self.schema, intake, (), self._bytes_max, by_position=True)
+        parts = load_requests(
+            self._kind, self.schema, intake, (), self._bytes_max, by_position=True, borders=self._borders
+        )
         writes = [msgspec.structs.replace(each, shape=self._shape, arbiters=self._arbiters) for each in parts]
         return [combine_writes(writes)]
 
