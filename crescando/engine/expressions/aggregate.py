@@ -359,8 +359,8 @@ class Accumulator:
         if not is_holistic(self._function):
             return self
         result = self.result(n_groups)
-        single = Accumulator("min", result.type)
-        single.add_distinct(np.arange(n_groups), result)
+        single, groups = Accumulator("min", result.type), result.known().nonzero()[0]
+        single.set_entries(groups, result.take(groups))
         return single
 
     def _append(self, group: I64, limb: Limbs, digit: I64, value: Value | None) -> None:

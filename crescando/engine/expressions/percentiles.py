@@ -2,14 +2,23 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import numpy as np
+from numpy.typing import NDArray
 
 from crescando.engine import kernels
 from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.sort_keys import I64, key_floats, order_keys
+from crescando.engine.columns.sort_keys import I64, Mask, key_floats, order_keys
 from crescando.engine.expressions.values import Value
 from crescando.engine.kernels.ranking import select_ranks
 from crescando.engine.statement.functions import Percentile
+
+
+def is_minus_zero(floats: NDArray[Any]) -> Mask:
+    """Return which floats are -0, which a percentile must not turn into 0."""
+    found: Mask = (floats == 0) & np.signbit(floats)
+    return found
 
 
 def percentiles(wanted: Percentile, groups: I64, n_groups: int, values: Value, weights: I64) -> Value:
@@ -23,8 +32,12 @@ def percentiles(wanted: Percentile, groups: I64, n_groups: int, values: Value, w
     else:
         positions = np.maximum(np.ceil(wanted.fraction * counts) - 1, 0)
     keys, ranks = order_keys(values.data), positions.astype(np.int64)
-    inputs = (np.require(x, np.int64, ("C", "A")) for x in (~keys if wanted.is_descending else keys, weights))
-    neighbors = np.array(kernels.selected(select_ranks)(*inputs, offsets, ranks))
+    if values.type.is_float:
+        keys = keys - is_minus_zero(values.data)  # Its own key lies between those of zero and the negatives.
+    keys, weights = (
+        np.require(x, np.int64, ("C", "A")) for x in (~keys if wanted.is_descending else keys, weights)
+    )
+    neighbors = np.array(kernels.selected(select_ranks)(keys, weights, offsets, ranks))
     neighbors = ~neighbors if wanted.is_descending else neighbors
     found, following = key_floats(neighbors) if values.type.is_float else neighbors
     if wanted.is_continuous:

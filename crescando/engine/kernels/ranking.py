@@ -74,7 +74,8 @@ def list_bits(words: I64) -> I64:
     """Return the positions of the bits that are set."""
     used = words.nonzero()[0]
     bits = np.unpackbits(words[used].view(np.uint8), bitorder="little").view(np.bool_).nonzero()[0]
-    return used[bits >> 6] << 6 | bits & 63
+    positions: I64 = used[bits >> 6] << 6 | bits & 63
+    return positions
 
 
 @kernel

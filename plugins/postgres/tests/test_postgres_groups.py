@@ -95,7 +95,7 @@ def _aggregate(rng, names):
     calls = [
         f"count(DISTINCT {number})",
         "min(@.label) || max(@.small::text)",
-        f"sum(@.k) + min({number}) + count(@.x) + avg(@.id)",
+        f"avg(@.id) + sum(@.k) + min({number}) + count(@.x)",
         f"sum(({span} {rng.choice(['<', '>=', '<>'])} {other_span})::int)",
         f"count(DISTINCT {rng.choice(['@.k', '@.label', '@.at::date'])})",
         f"percentile_cont{within.format(number)}",
@@ -192,6 +192,17 @@ def test_a_repeated_number_in_a_distinct_sum_is_found(both, monkeypatch):
     monkeypatch.setattr(aggregate, "repeated_numbers", lambda groups, _: [each[:0] for each in groups])
 
     assert next(_differences(both, _grouped, range(70)), None)
+
+
+@pytest.mark.parametrize("value", ["-(id % 2)::float8", "x * 'Infinity'", "id::float8 * 5e304 - 9e307"])
+def test_percentiles_of_special_floats(both, value):
+    store, oracle = both
+    calls = [
+        f"percentile_{x}({y}) WITHIN GROUP (ORDER BY {value})" for x in ("cont", "disc") for y in (0.3, 1)
+    ]
+    sql = f"SELECT {', '.join(calls)} FROM f GROUP BY label"
+
+    assert _shown(store.sql(sql).rows()) == _shown(oracle.execute(sql))
 
 
 def test_first_rows_of_partitions(both):

@@ -20,6 +20,7 @@ from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN, float_keys
 from crescando.engine.expressions.aggregate import FLOAT_SCALE
 from crescando.engine.expressions.distinct import equality_keys, factorise
+from crescando.engine.expressions.percentiles import is_minus_zero
 from crescando.engine.expressions.values import Value, normalise_zero
 from crescando.engine.expressions.wide_sums import POINT
 from crescando.engine.kernels.query_sets import NO_MINIMUM
@@ -164,6 +165,8 @@ class Groups:
             return None
         if function != "count_distinct" or not term.type.is_integer:
             if table := self._table(term):
+                if term.type.is_float and is_minus_zero(table.value.data).any():
+                    return None
                 numbers, size, values = self._tabulated({index: table})
                 key: _Key | None = _Key(numbers, size, values[index])
             else:
@@ -282,7 +285,8 @@ class Groups:
         firsts, ranks = factorise([value.keys()])
         self.ranked[index] = Value(term.type, value.data[firsts], dictionary=value.dictionary)
         found = fields_of(function, Value(DataType.INT64, ranks, value.valid), splits_floats=False)
-        return found and {kind: table.gather(self._program, numbers) for kind, numbers in found.items()}
+        assert found is not None
+        return {kind: table.gather(self._program, numbers) for kind, numbers in found.items()}
 
     def _digits(self, index: int, operand: Operand, term: Term) -> dict[int, Linear]:
         """Return the fields of a sum: the numbers themselves if their total must fit, else smaller digits."""
