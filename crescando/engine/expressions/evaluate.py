@@ -33,6 +33,7 @@ from crescando.engine.expressions.distinct import factorise
 from crescando.engine.expressions.frame import Frame
 from crescando.engine.expressions.fused import ROWS_MIN
 from crescando.engine.expressions.in_list import is_member
+from crescando.engine.expressions.intervals import Spans, canonical_intervals, compared_intervals
 from crescando.engine.expressions.row_hash import hash_rows
 from crescando.engine.expressions.slices import read_numbers
 from crescando.engine.expressions.strings import format_value, parse_string
@@ -48,7 +49,6 @@ from crescando.engine.expressions.values import (
     recode,
 )
 from crescando.engine.functions import FUNCTIONS
-from crescando.engine.functions.time_vectors import Spans, canonical_intervals, compared_intervals
 from crescando.engine.functions.vectors import cached, completed, map_distinct, on_columns
 from crescando.engine.statement.functions import LOOKUP, Cause
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term

@@ -14,27 +14,25 @@ from crescando.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.datatypes.registry import DataError
 from crescando.datatypes.temporal.patterns import ZONES, parts_of
 from crescando.datatypes.temporal.to_char import resolution, timestamp_to_char
-from crescando.datatypes.temporal.units import DAY, MICROS, MONTH_DAYS, POSTGRES_EPOCH, SECOND, unit_named
+from crescando.datatypes.temporal.units import DAY, MICROS, POSTGRES_EPOCH, SECOND, unit_named
 from crescando.datatypes.temporal.zones import UTC, Zone, zone_of
 from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.columns.string_heap import StringArray, offsets_of
 from crescando.engine.expressions import datetimes
+from crescando.engine.expressions.intervals import are_moderate
+from crescando.engine.expressions.intervals import canonical_intervals as canonical_intervals
+from crescando.engine.expressions.intervals import elapsed as elapsed
+from crescando.engine.expressions.intervals import intervals as intervals
+from crescando.engine.expressions.intervals import spans as spans
 from crescando.engine.expressions.local_times import offsets
-from crescando.engine.expressions.values import Value, distinct_codes, errors_where, new_dictionary
+from crescando.engine.expressions.values import Value, distinct_codes, errors_where
 from crescando.engine.functions.vectors import Computed, from_results
 from crescando.engine.statement.functions import TRUNC_UNITS, Cause
 from crescando.schema import DataType
 
 T = TypeVar("T")
 
-_INTERVAL, _TIMESTAMP = DataType("interval"), DataType.TIMESTAMP
-_LAYOUT = np.dtype([("high", ">u2"), ("low", ">i8"), ("months", ">u4"), ("days", ">u4")])
-"""The stored form of `datatypes.intervals`."""
-
+_TIMESTAMP = DataType.TIMESTAMP
 _MEAN_MONTH = 146_097 * DAY // (400 * 12)
-_HALF_32 = 1 << 31
-_LENGTH_MAX = 1 << 60
-"""More microseconds than the calendar has, and few enough that sums of parts do not overflow."""
 
 
 def _constant(value: Value, read: Callable[[Any], T]) -> T | None:
@@ -64,79 +62,6 @@ def _instants(zone: Zone, local: I64) -> I64:
     return local - offsets(zone, local, is_local=True)
 
 
-class Spans(Value):
-    """Computed intervals whose lengths fit 64 bits. `data` and `dictionary` are computed on first use."""
-
-    __slots__ = ("days", "length", "months")
-
-    def __init__(self, months: I64, days: I64, micros: I64) -> None:
-        self.type, self.valid, self.error = _INTERVAL, None, None
-        self.months, self.days, self.length = months, days, (months * MONTH_DAYS + days) * DAY + micros
-
-    def __getattr__(self, name: str) -> Any:
-        if name not in ("data", "dictionary"):
-            raise AttributeError(name)
-        records, dictionary = np.empty(len(self.length), _LAYOUT), new_dictionary(_INTERVAL)
-        records["high"], records["low"] = 0x8000 - (self.length < 0), self.length
-        records["months"], records["days"] = self.months + _HALF_32, self.days + _HALF_32
-        offsets = offsets_of(np.full(len(records), _LAYOUT.itemsize))
-        codes = dictionary.intern_array(StringArray(records.view(np.uint8), offsets, True))
-        self.dictionary, self.data = dictionary, codes
-        return getattr(self, name)
-
-
-def compared_intervals(*values: Value) -> Value | None:
-    """Return numbers whose signs compare the stored forms of two intervals, unless one is too long."""
-    a, b = (each if isinstance(each, Spans) else intervals(*spans(each)) for each in values)
-    if a is None or b is None:
-        return None
-    signs = a.length - b.length
-    if not signs.all():
-        signs = np.where(signs, signs, np.where(a.months != b.months, a.months - b.months, a.days - b.days))
-    return Value(DataType.INT64, signs)
-
-
-def spans(value: Value) -> tuple[I64, I64, I64]:
-    """Return the months, days and microseconds of intervals."""
-    used, index = distinct_codes(value.data, len(dictionary := value.get_dictionary()))
-    heap, starts, lengths = dictionary.slices(used)
-    is_stored, parts = lengths == _LAYOUT.itemsize, np.zeros((3, len(used)), np.int64)
-    records = heap[starts[is_stored, None] + np.arange(_LAYOUT.itemsize)].view(_LAYOUT)[:, 0]
-    months, days = (records[name].astype(np.int64) - _HALF_32 for name in ("months", "days"))
-    # The product can wrap around, but the difference fits.
-    parts[:, is_stored] = months, days, records["low"] - (months * MONTH_DAYS + days) * DAY
-    return parts[0].take(index), parts[1].take(index), parts[2].take(index)
-
-
-def _are_moderate(*parts: Any) -> bool:
-    pairs = zip(parts, (MONTH_DAYS * DAY, DAY, 1), strict=True)
-    return all((np.abs(each.astype(np.float64)) < _LENGTH_MAX // size).all() for each, size in pairs)
-
-
-def intervals(*parts: Any) -> Spans | None:
-    """Combine months, days and microseconds, unless the lengths need more than 64 bits."""
-    return Spans(*(each.astype(np.int64, copy=False) for each in parts)) if _are_moderate(*parts) else None
-
-
-def elapsed(micros: Value) -> Value | None:
-    """Split microseconds into days and a remainder."""
-    wide = micros.data.astype(np.int64, copy=False)
-    days = (wide + (wide >> 63 & DAY - 1)) // DAY  # Rounded towards zero.
-    return intervals(np.zeros(1), days, wide - days * DAY)
-
-
-def canonical_intervals(value: Value) -> Value | None:
-    """Express intervals in whole days and a remainder."""
-    if isinstance(value, Spans):
-        return elapsed(Value(DataType.INT64, value.length))
-    used, index = distinct_codes(value.data, len(value.get_dictionary()))
-    months, days, micros = spans(Value(_INTERVAL, used, dictionary=value.dictionary))
-    if not _are_moderate(months, days, micros):
-        return None
-    found = elapsed(Value(DataType.INT64, (months * MONTH_DAYS + days) * DAY + micros))
-    return None if found is None else found.take(index)
-
-
 def age(a: Value, b: Value) -> Computed | None:
     """Subtract timestamps field by field. A borrowed month has the length of the earlier one's month."""
     early, late = np.minimum(a.data, b.data), np.maximum(a.data, b.data)
@@ -153,7 +78,7 @@ def age(a: Value, b: Value) -> Computed | None:
 def combined(operate: Callable[..., I64], *values: Value) -> Computed | None:
     """Add, subtract or negate intervals."""
     operands = list(map(spans, values))
-    return intervals(*map(operate, *operands)) if all(_are_moderate(*x) for x in operands) else None
+    return intervals(*map(operate, *operands)) if all(are_moderate(*x) for x in operands) else None
 
 
 def to_local(instants: Value, definition: Value) -> Computed | None:
@@ -178,7 +103,7 @@ def from_epoch(seconds: Value) -> Computed:
 def shifted(start: Value, amount: Value, definition: Value | None = None) -> Computed | None:
     """Add intervals to timestamps."""
     months, days, micros = spans(amount)
-    if (zone := _zone(definition)) is None or not _are_moderate(months, days, micros):
+    if (zone := _zone(definition)) is None or not are_moderate(months, days, micros):
         return None
     data, failed = start.data, np.zeros(1, np.bool_)
     for counts in filter(np.any, (months, days)):
@@ -204,7 +129,7 @@ def binned(stride: Value, value: Value, origin: Value) -> Computed | None:
     """Round timestamps down to multiples of a stride."""
     months, days, micros = spans(stride)
     size = days * DAY + micros
-    if months.any() or (size <= 0).any() or not _are_moderate(months, days, micros):
+    if months.any() or (size <= 0).any() or not are_moderate(months, days, micros):
         return None
     return _timestamps((value.data - origin.data) // size * size + origin.data)
 

@@ -153,6 +153,8 @@ def aggregation(
 
 def aggregation_by_sets(pipeline: Pipeline, groups: Groups) -> Callable[[], GroupTotals] | None:
     """Like `aggregation`, if no row can fail, and a row costs the same for any number of queries."""
+    if groups.evaluated_arguments:
+        return None
     groups.pack_fields()
     layout = _dense_layout(pipeline, groups)
     return partial(_DenseTotals, groups, layout) if layout and layout.has_sets else None

@@ -105,7 +105,7 @@ def grouped(expressions: Expressions, query: plan.Query, operator: plan.Aggregat
     sets = _combined(list(map(_sets_of, operator.keys)))
     levels = _levels(expressions, sets, rows)
     counts, firsts = [len(each.firsts) for each in levels], np.concatenate([each.firsts for each in levels])
-    found = Rows({}, bounded(len(firsts)))
+    found = Rows({}, bounded(len(firsts), len(keys) + len(operator.calls)))
     is_absent = {}
     if operator.sets:
         members = [set(map(_field_of, each)) for each in sets]

@@ -97,9 +97,10 @@ def joined(
     """Return the rows of a join."""
 
     def paired(lefts: I64, rights: I64) -> Rows:
+        n_rows = bounded(len(lefts), len(left.values) + len(right.values))
         values = {x: padded(value, lefts) for x, value in left.values.items()}
         values |= {x: padded(value, rights) for x, value in right.values.items()}
-        return Rows(values, bounded(len(lefts)))
+        return Rows(values, n_rows)
 
     equalities = {each: found for each in conditions if (found := _equality(expressions, each, left, right))}
     lefts, rights = _pairs(list(equalities.values()), left.n_rows, right.n_rows)

@@ -145,6 +145,7 @@ class Interpreter:
         if pipeline.aggregate:
             rows = grouped(expressions, query, pipeline.aggregate, rows)
             rows = expressions.filtered(self._conditions(pipeline.group_filter), rows)
+        bounded(rows.n_rows, len(pipeline.outputs) + len(pipeline.calls))
         if pipeline.window:
             rows = with_windows(expressions, pipeline.window, rows)
             rows = expressions.filtered(self._conditions(pipeline.window_filter), rows)
@@ -228,7 +229,7 @@ class Interpreter:
         self, leaf: plan.Leaf, parts: Sequence[_Result], columns: Sequence[Sequence[TypedColumn]]
     ) -> _Result:
         lengths, values = [each.n_rows for each in parts], []
-        n_rows = bounded(sum(lengths))
+        n_rows = bounded(sum(lengths), len(leaf.fields))
         for at, field in enumerate(leaf.fields):
             kind, pairs = self._typing.of(field).type, zip(parts, columns, strict=True)
             values.append(

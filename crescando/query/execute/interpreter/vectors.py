@@ -22,6 +22,9 @@ from crescando.schema import DataType
 ROWS_MAX = 1 << 19
 """The rows of all inputs, and of each intermediate result. It bounds the time between deadline checks."""
 
+VALUES_MAX = 1 << 23
+"""The values of an intermediate result, which bounds its memory."""
+
 CALLS_MAX = 4_096
 """The rows for which a step can run Python code."""
 
@@ -45,9 +48,9 @@ class Rows(NamedTuple):
         return Rows({x: value.take(index) for x, value in self.values.items()}, len(index))
 
 
-def bounded(n_rows: int) -> int:
+def bounded(n_rows: int, n_columns: int = 1) -> int:
     """Return a number of rows, or decline it."""
-    if n_rows > ROWS_MAX:
+    if n_rows > ROWS_MAX or n_rows * n_columns > VALUES_MAX:
         raise DeclinedError
     return n_rows
 
