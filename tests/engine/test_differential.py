@@ -22,10 +22,12 @@ from crescando.engine.expressions import aggregate, decimals, grouping
 from crescando.engine.expressions import evaluate as terms
 from crescando.engine.expressions.frame import Frame
 from crescando.engine.expressions.values import Value
+from crescando.engine.kernels.limits import within_limits
 from crescando.engine.scan import engine as scan
 from crescando.engine.scan.match import comparisons, join
 from crescando.engine.scan.match.group import Coverage
 from crescando.engine.scan.read import collector, leading, rowset
+from crescando.engine.scan.read.rowset import TopRows
 from crescando.engine.scan.write import inserts as incoming
 from crescando.engine.scan.write import matches as events
 from crescando.engine.scan.write import replay as order
@@ -221,6 +223,9 @@ def first_rows_pruned_too_early(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(collector, "PAIRS_MIN", 1)
     patch.setattr(leading, "ROWS_PER_STRIPE", 0.01)
     patch.setattr(leading, "_bounds", lambda minima, limits: minima.min(axis=1))
+    patch.setattr(
+        TopRows, "within_limits", lambda self, reads, keys: within_limits(reads, keys, self.limits.clip(0, 1))
+    )
 
 
 def after_image_told_as_before(patch: pytest.MonkeyPatch) -> None:
