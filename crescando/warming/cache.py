@@ -28,6 +28,8 @@ FIRST = (
     "comparing",
     "rows",
     "pipelines",
+    "zones",
+    "limits",
     "query_sets",
     "reducing",
     "grouping",
@@ -37,6 +39,7 @@ FIRST = (
     "posting",
     "strings",
     "string_offsets",
+    "ranking",
 )
 """The modules in the order of their use, in which they are compiled. The others follow."""
 
