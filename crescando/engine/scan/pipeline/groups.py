@@ -180,7 +180,7 @@ class Groups:
         return Tally(key, has_bits=True, has_masks=True)
 
     def _is_eligible(self, term: Term) -> bool:
-        return is_small(term) and self.queries.agree_on(term)
+        return is_small(term) and self._pipeline.queries.agree_on(term)
 
     def _key_digits(self) -> list[_Digit]:
         inputs: dict[object, _Digit | dict[int, Table]] = {}
