@@ -25,6 +25,7 @@ from benchmarks.dashboards.writes import RATE
 from benchmarks.kernels import wait_for_kernels
 from benchmarks.report import markdown, progress
 from crescando.errors import CrescandoError
+from crescando.runtime.interpreter import share_heap
 
 PARTS, SAMPLES = 10, 30
 """The rows of the report, and the samples of the resident memory in each."""
@@ -128,6 +129,7 @@ def main() -> None:
     parser.add_argument("--clients", type=int, default=64)
     parser.add_argument("--seconds", type=float, default=600.0)
     args = parser.parse_args()
+    share_heap()  # As the server does.
     wait_for_kernels()
     crescando.tune_interpreter()
     print(measure(Shop(args.scale), args.clients, args.seconds))

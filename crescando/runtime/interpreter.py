@@ -5,8 +5,11 @@ They affect the whole program, so the library leaves it to the application to ap
 
 from __future__ import annotations
 
+import ctypes
 import gc
+import os
 import sys
+from contextlib import suppress
 
 COLLECTOR_THRESHOLDS = 100_000, 20, 50
 """By default Python collects after every 700 allocations and repeatedly traverses all objects. Ten thousand
@@ -18,6 +21,19 @@ SWITCH_S = 0.0005
 """The GIL switch interval, a tenth of the default. One result needs the GIL many times: at each step of a
 scan, and at each hand-over between the event loop and the caller.
 """
+
+_M_ARENA_MAX = -8
+
+
+def share_heap() -> None:
+    """Make threads that start later allocate from the same heap, unless ``MALLOC_ARENA_MAX`` is set.
+
+    By default, glibc gives each thread a heap that retains its peak. Separate heaps save no waiting here,
+    since nearly all allocations hold the interpreter lock.
+    """
+    if sys.platform == "linux" and "MALLOC_ARENA_MAX" not in os.environ:
+        with suppress(AttributeError, OSError):  # Another C library.
+            ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
 
 
 def tune_interpreter() -> None:

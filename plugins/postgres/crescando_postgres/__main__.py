@@ -236,6 +236,7 @@ def _run(args: argparse.Namespace) -> None:
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the server until SIGINT, SIGTERM or the end of its store, and return the exit status."""
     args = make_parser().parse_args(argv)
+    share_heap()
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
     # The command itself reports a failed disk, without the stack of the process that noticed it.
     logging.getLogger("crescando.runtime.pump").addFilter(
