@@ -23,6 +23,7 @@ from crescando.engine.statement.relations import (
 )
 from crescando.engine.statement.shape import (
     Aggregate,
+    Apply,
     ColumnRef,
     JoinShape,
     Kind,
@@ -36,6 +37,23 @@ from crescando.schema import ColumnDef, DataType, TableSchema
 
 Types = dict[int, DataType]
 """The columns that a term can use."""
+
+_PLAIN_OPERATORS = {
+    "=",
+    "<>",
+    "<",
+    "<=",
+    ">",
+    ">=",
+    "in",
+    "is_null",
+    "is_true",
+    "is_false",
+    "and",
+    "or",
+    "not",
+}
+_PLAIN_OPERATORS |= {"case", "coalesce", "+", "-", "*", "neg", "cast", "widen"}
 
 _COUNT = (Aggregate("count", None, "n"),)
 
@@ -60,6 +78,15 @@ def terms_below(relation: Relation) -> Iterable[Term]:
     return (term for each in relation.walk() for term in each.terms())
 
 
+def _calls_function(term: Term) -> bool:
+    """Return whether an expression does more with a column than compare, choose, add and multiply."""
+    if not isinstance(term, Apply):
+        return False
+    if term.op in _PLAIN_OPERATORS and not (term.op == "cast" and term.type.is_textual):
+        return any(map(_calls_function, term.args))
+    return bool(columns_of(term))
+
+
 class JoinPlan:
     """A valid join. The constructor raises `StaleShape` or `StatementError`, as `validate_shape` does.
 
@@ -76,7 +103,8 @@ class JoinPlan:
     guarding : set of int
         See `join_rules.guarding`.
     key_parameters : tuple of int
-        Those in join keys. All queries of a pass must agree on them.
+        Those in join keys, and in expressions with functions other than the tables' filters. All queries of a
+        pass must agree on them, since such an expression is fast only if it is the same for all.
     """
 
     def __init__(
@@ -103,7 +131,11 @@ class JoinPlan:
         terms = (*terms_of(output), *(term for each in relations for term in each.terms()))
         self.parameters = parameters_in(terms)
         joins = [join for each in relations for join in each.joins]
-        self.key_parameters = indexes_in(term for each in joins for term in (*each.probes, *each.keys))
+        keys = [term for each in joins for term in (*each.probes, *each.keys)]
+        filters = {id(each.where) for each in relations}
+        self.key_parameters = indexes_in(
+            [*keys, *(x for x in terms if id(x) not in filters and _calls_function(x))]
+        )
         self.stored: dict[int, set[int]] = {table: set() for table in self.schemas}
         tables = {each.number: each.table for each in relations if not isinstance(each.source, Grouped)}
         for number, column in map(split_id, columns_in(terms)):

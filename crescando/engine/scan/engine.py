@@ -284,12 +284,13 @@ class ScanEngine(OldEngineMethods):
     def _weighed(self, lanes: dict[int, Lane], entries: Sequence[DataEntry]) -> dict[int, Lane]:
         """Move the light shapes to their lanes. One read stands for all of its shape."""
         for key, read in {id(each.shape): each for each in entries}.items():
-            if key in lanes and lanes[key].weight is Weight.HEAVY:
+            if key in lanes:
                 source = self._sampled(read.shape.table)
                 plan = self._plan(read.shape, source.table)
                 assert isinstance(plan, ShapePlan)
                 first = read if isinstance(read, Operation) else read.cut(0, 1).split()[0]
-                lanes[key] = Lane(read.shape.table, weight_of_read(plan, source, first.parameters))
+                weight = weight_of_read(plan, source, first.parameters, lanes[key].weight)
+                lanes[key] = Lane(read.shape.table, weight)
         return lanes
 
     def read_keys(self, shape: Shape, parameters: tuple[Any, ...]) -> list[tuple[Any, ...]] | None:

@@ -9,6 +9,7 @@ from crescando.engine.base import Weight
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.join_plan import JoinPlan
 from crescando.engine.plan import ShapePlan
+from crescando.engine.scan.cycle import LONG_STRING
 from crescando.engine.scan.match.comparisons import intervals
 from crescando.engine.scan.match.sampling import SampledTable
 from crescando.engine.statement.relations import Grouped, Relation
@@ -16,19 +17,30 @@ from crescando.engine.statement.relations import Grouped, Relation
 LIGHT_ROWS = 1 << 18
 """A read is light if its work is at most that of aggregating this many rows."""
 
+SLOW_ROWS = 1 << 15
+"""A read with slow functions is light if its zones have at most this many rows."""
+
 TEST_COST = 1 / 8
 """The work of testing a row, relative to that of aggregating it."""
 
 
-def weight_of_read(plan: ShapePlan, source: SampledTable, parameters: tuple[Any, ...]) -> Weight:
-    """Return the weight of a read, whose parameters may be invalid."""
-    constants = Constants([[parameters]])
+def weight_of_read(
+    plan: ShapePlan, source: SampledTable, parameters: tuple[Any, ...], at_most: Weight
+) -> Weight:
+    """Return the weight of a read, given that on the whole table. The parameters may be invalid."""
+    constants, table = Constants([[parameters]]), source.table
     if not (plan.used and constants.check(plan.parameters)):
         return Weight.LIGHT
     tested, matched = _shares(plan, source, constants)
+    if at_most is Weight.SLOW:
+        longest = max(
+            [table.dictionaries[x].longest for x in plan.used & table.dictionaries.keys()], default=0
+        )
+        is_short = tested < 1 and tested * table.n_stored <= SLOW_ROWS and longest < LONG_STRING
+        return Weight.LIGHT if is_short else Weight.SLOW
     if plan.shape.limit is not None and not (plan.shape.is_grouped or plan.residual):
         matched = 0.0
-    return _weight(source.table.n_stored * (TEST_COST * tested + matched))
+    return _weight(table.n_stored * (TEST_COST * tested + matched))
 
 
 def weight_of_join(

@@ -6,6 +6,8 @@
 
 from __future__ import annotations
 
+from functools import cached_property
+
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.dictionary_view import DictionaryView
 from crescando.engine.storage.table import ScanTable
@@ -57,6 +59,8 @@ class TableSnapshot:
     def array_bytes(self) -> dict[int, int]:
         """Return the size of each retained array and dictionary, by its id."""
         kept = {id(dictionary): dictionary.n_bytes for dictionary in self._dictionaries.values()}
-        for snapshot in self._snapshots:
-            kept |= snapshot.array_bytes()
-        return kept
+        return kept | self._segment_bytes if self._snapshots else kept
+
+    @cached_property
+    def _segment_bytes(self) -> dict[int, int]:
+        return {key: n_bytes for each in self._snapshots for key, n_bytes in each.array_bytes().items()}

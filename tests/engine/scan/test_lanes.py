@@ -4,6 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from crescando.engine.base import Weight
+from crescando.engine.join_plan import JoinPlan
 from crescando.engine.scan import weights
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.statement.row_errors import JOINS_OVERLOADED
@@ -127,3 +128,10 @@ def test_an_upsert_copies_only_the_columns_that_it_changes(n_rows):
     assert set(table.array_ids()) == shared
     log.upsert(range(n_rows), "b")
     assert set(table.array_ids()) != shared
+
+
+@pytest.mark.parametrize(("operator", "fixed"), [("+", ()), ("%", (0,))])
+def test_the_joins_of_a_pass_agree_on_the_constants_of_functions(operator, fixed):
+    shape = shape_of(group_by=(Apply(operator, (KEYS[0], Parameter(0, INT)), INT),))
+
+    assert JoinPlan(shape, {1: SCHEMA}).key_parameters == fixed

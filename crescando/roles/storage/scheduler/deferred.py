@@ -30,7 +30,7 @@ TURN_S = 0.02
 SLICE_S = 0.25
 """The longest slice and the longest allowance."""
 
-LIGHT_READ_S = 0.03
+LIGHT_READ_S = 0.06
 """The allowance for each light read of a scan. It limits the harm of an underestimate."""
 
 STEP_S = SLICE_S / 4
