@@ -19,6 +19,7 @@ from typing import Any
 
 import crescando
 from crescando.errors import ClosedError, CrescandoError, DiskError, SpecError
+from crescando.runtime.interpreter import share_heap
 from crescando_postgres import auth, service
 from crescando_postgres.activity import options as monitoring
 from crescando_postgres.endpoint import DEFAULT_ADDRESS, Endpoint
