@@ -159,6 +159,8 @@ class PostgresServer:
 
 def program_folder() -> Path | None:
     """Give the folder of the server's programs; Debian keeps them off the path."""
+    if chosen := os.environ.get("CRESCANDO_POSTGRES_BIN"):
+        return Path(chosen)
     found = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
     if found:
         return found[-1].parent

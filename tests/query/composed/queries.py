@@ -1,9 +1,13 @@
 """Generates queries whose rows do not depend on the plan. Their outputs are named c0, c1 and so on."""
 
+import re
 from typing import NamedTuple
 
 from tests.query.composed import vocabulary as words
 from tests.query.composed.expressions import Expressions, Term, listed, of_kind
+
+MAY_FOLD = re.compile(r"coalesce\((?!t\d)|WHEN (TRUE|FALSE) ")
+"""PostgreSQL may fold such a key to a constant, which it sets to NULL in only some uses of a subtotal."""
 
 
 class Query(NamedTuple):
@@ -99,7 +103,7 @@ class Queries(Expressions):
         keys = list(dict.fromkeys(self.key(scope) for _ in range(self.rng.choice([0, 1, 1, 2, 2, 3]))))
         results = [*keys, *(self.aggregate(scope) for _ in range(self.rng.randint(1, 2)))]
         clauses = f" GROUP BY {listed(keys)}" if keys else ""
-        if keys and self.chance(0.3):
+        if keys and self.chance(0.3) and not MAY_FOLD.search(listed(keys)):
             form = self.rng.choice(["ROLLUP ({})", "CUBE ({})", "GROUPING SETS ({}, ())"])
             clauses = f" GROUP BY {form.format(listed(keys))}"
             if self.chance(0.4):
