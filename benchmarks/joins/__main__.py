@@ -111,7 +111,9 @@ def footprint(store: Any, queries: dict[str, Query], rates: Figures) -> dict[str
     return {"seconds": sum(1 / each["one"] for each in rates.values()), "peak_bytes": peak}
 
 
-def shuffled(store: Any, link: Any, queries: Sequence[Query], update: Query, seconds: float) -> dict[str, Rates]:
+def shuffled(
+    store: Any, link: Any, queries: Sequence[Query], update: Query, seconds: float
+) -> dict[str, Rates]:
     """Compare the answers to a shuffled mix with DuckDB's, and return its rates without and with writes."""
     mix = Mix([partial(calls, query) for query in queries], link, 4 * seconds)
     mix.verify(store, lambda call, ours, theirs: check(call[0], ours, theirs))
@@ -121,7 +123,10 @@ def shuffled(store: Any, link: Any, queries: Sequence[Query], update: Query, sec
 def run_random(folder: Path, scale: float, seconds: float) -> dict[str, Rates]:
     """Load the tables of the random joins into both systems, and run their mix."""
     schema, queries = ad_hoc.generate(folder, scale), [partial(ad_hoc.query, days=x) for x in ad_hoc.PERIODS]
-    with duckdb.connect(config={"threads": os.cpu_count() or 1}) as link, crescando.open(timeout_s=600) as store:
+    with (
+        duckdb.connect(config={"threads": os.cpu_count() or 1}) as link,
+        crescando.open(timeout_s=600) as store,
+    ):
         progress(f"random joins, scale {scale:g}")
         link.execute("SET enable_progress_bar = false")
         schema.load_duckdb(link)

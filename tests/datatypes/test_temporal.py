@@ -200,5 +200,7 @@ def test_a_computed_bound_becomes_a_parameter():
 
 @pytest.mark.parametrize("day", ["0000-01-01", "0001-01-01", "0069-12-31", "2024-02-29", "2024-00-00"])
 def test_standard_patterns_are_read_like_their_other_spellings(day):
-    for time, pattern in (("", ""), (" 23:59:07", " HH24:MI:SS"), (" 00:00:00.000120", " HH24:MI:SS.US")):
-        assert from_char(day + time, "YYYY-MM-DD" + pattern) == from_char(day + time, "yyyy-MM-DD" + pattern)
+    for clock, pattern in (("", ""), (" 23:59:07", " HH24:MI:SS"), (" 00:00:00.000120", " HH24:MI:SS.US")):
+        assert from_char(day + clock, "YYYY-MM-DD" + pattern) == from_char(
+            day + clock, "yyyy-MM-DD" + pattern
+        )

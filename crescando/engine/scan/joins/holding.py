@@ -4,18 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import Any, NamedTuple
-from numpy.typing import NDArray
-from crescando.engine.scan.joins.narrow import NarrowRows, encodings_of
 
 import numpy as np
+from numpy.typing import NDArray
 
 from crescando.engine.expressions.unpacked import Unpacked
 from crescando.engine.expressions.values import Value, concatenate, empty
 from crescando.engine.join_plan import Types
 from crescando.engine.kernels.base import U64
-from crescando.engine.scan.pipeline.program import Linear
+from crescando.engine.scan.joins.narrow import NarrowRows, encodings_of
 from crescando.engine.scan.pipeline.rows import HeldRows, JoinedRows
-from crescando.engine.scan.pipeline.stages import Operand, Pipeline
+from crescando.engine.scan.pipeline.stages import Pipeline
 
 LOADED_ROWS_MIN = 1 << 14
 """From this many rows on, the program loads their columns, and they are held as `NarrowRows`."""
@@ -40,7 +39,9 @@ class Holding:
         """Copy the columns of some rows."""
         loaded = zip(self._encodings.items(), rows.computed, strict=True)
         return _Chunk(
-            HeldRows({column: rows.column(column) for column in self._gathered}, rows.sets.copy(), rows.n_rows),
+            HeldRows(
+                {column: rows.column(column) for column in self._gathered}, rows.sets.copy(), rows.n_rows
+            ),
             {column: numbers.astype(encoding.dtype) for (column, encoding), numbers in loaded},
         )
 
@@ -55,7 +56,9 @@ class Holding:
             values = {x: _concatenated([each.columns.pop(x) for each in parts], lengths) for x in self.types}
             return HeldRows(values, sets, sum(lengths))
         arrays = {
-            column: np.concatenate([*(each.encoded.pop(column) for each in chunks), np.zeros(1, encoding.dtype)])
+            column: np.concatenate(
+                [*(each.encoded.pop(column) for each in chunks), np.zeros(1, encoding.dtype)]
+            )
             for column, encoding in self._encodings.items()
         }
         rows = NarrowRows(self._encodings, arrays, sets, sum(lengths))

@@ -60,7 +60,13 @@ class NarrowRows(HeldRows):
     is_compact = False
 
     def __init__(
-        self, encodings: dict[int, Encoding], arrays: dict[int, NDArray[Any]], sets: U64, n_rows: int, *, is_outer: bool = False
+        self,
+        encodings: dict[int, Encoding],
+        arrays: dict[int, NDArray[Any]],
+        sets: U64,
+        n_rows: int,
+        *,
+        is_outer: bool = False,
     ) -> None:
         self._encodings, self._arrays, self._is_outer = encodings, arrays, is_outer
         self.sets, self.n_rows = sets, n_rows
@@ -85,7 +91,9 @@ class NarrowRows(HeldRows):
             stored = stored.take(np.minimum(rows.view(np.uint64), len(stored) - 1).view(np.int64))
         numbers = np.maximum(stored, 1).astype(np.int64)
         numbers += encoding.base
-        return encoding.operand.value(encoding.type, numbers, stored != 0 if self.domain(column).is_nullable else None)
+        return encoding.operand.value(
+            encoding.type, numbers, stored != 0 if self.domain(column).is_nullable else None
+        )
 
     def domain(self, column: int) -> Domain:
         each = self._encodings[column].operand

@@ -171,7 +171,7 @@ class HeldRows:
     """Rows in memory. `sets` has one element if all rows have the same set."""
 
     is_compact = True
-    """If not, rows may be unused, domains are not tight, and a lane has a number below the domain for NULL."""
+    """If not, rows may be unused, domains are not tight, and NULL is a number below the domain."""
 
     def __init__(self, columns: dict[int, Value], sets: U64, n_rows: int) -> None:
         self.columns, self.sets, self.n_rows = columns, sets, n_rows
