@@ -70,7 +70,7 @@ def request_of(source: TableSource, steps: Sequence[Step], queries: Queries) -> 
 
 
 def sift(requests: Sequence[Request], tasks: Scanner) -> Resumable[None]:
-    """Give the sources of at most 64 queries on one table their bitmaps, if that saves work."""
+    """Compute the row bitmaps of at most 64 queries on one table, if that saves work."""
     zone_map, selections = requests[0].source.zone_map, [x.source.columns.extent.selected for x in requests]
     masks = [each for each in selections if each is not None]
     runs = zone_map.runs(np.logical_or.reduce(masks) if len(masks) == len(selections) else None)

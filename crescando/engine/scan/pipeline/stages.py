@@ -193,7 +193,7 @@ class Pipeline:
         return self._readers[name](self.row_numbers(part))
 
     def narrow(self, part: PlacedRows, columns: StoredColumns) -> None:
-        """Give a part the tighter domains of the rows that have passed its filter."""
+        """Narrow the domains of a part to the rows that have passed its filter."""
         part.columns = columns
         self._domains = {column: each for column, each in self._domains.items() if not part.has(column)}
 
