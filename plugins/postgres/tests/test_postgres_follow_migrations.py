@@ -223,6 +223,16 @@ def test_verify_finds_writes_to_a_table_that_was_unlogged(pair):
     assert problems(pair) == {"t": "rows of the source that it lacks: 1; rows that only it has: 1"}
 
 
+def test_verify_finds_a_partition_that_one_transaction_created_filled_and_truncated(pair):
+    pair.start(PARTED, VIA_ROOT)
+    pair.check("sales")
+    pair.change(
+        """CREATE TABLE late PARTITION OF sales FOR VALUES FROM (20) TO (30);
+        INSERT INTO sales VALUES (21, 3); TRUNCATE late"""
+    )
+    assert problems(pair) == {"sales": "rows of the source that it lacks: 0; rows that only it has: 1"}
+
+
 def test_verify_finds_commits_that_the_source_has_lost(pair):
     pair.start(f"{TABLES} CREATE TABLE log AS SELECT 1 AS n")
     pair.check("log")
