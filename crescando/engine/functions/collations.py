@@ -1,6 +1,6 @@
 """The functions that sort strings and change their case by a collation, which their last argument names.
 
-They depend on the host's libraries, so only reads may use them.
+Only reads may use those that depend on the host's libraries.
 """
 
 from __future__ import annotations
@@ -50,13 +50,13 @@ def _class(string: str, name: str) -> bytes | Cause:
     return collation.key(string) if collation and collation.key else Cause.NO_COLLATION
 
 
-@_define("collation_tagged", "_: bytea text -> bytea", "_: text text -> bytea", can_fail=False)
+@define("collations", "collation_tagged", "_: bytea text -> bytea", "_: text text -> bytea", can_fail=False)
 def _tagged(key: bytes | str, string: str) -> bytes:
     """A key that equal strings share, followed by one of them."""
     return (key if isinstance(key, bytes) else key.encode()) + b"\0" + string.encode()
 
 
-@_define("collation_string", "_: bytea -> text", "_: _bytea -> _text")
+@define("collations", "collation_string", "_: bytea -> text", "_: _bytea -> _text")
 def _string(key: Any) -> Any:
     """The string after the last NUL of a key."""
     return _each(lambda each: each.rpartition(b"\0")[2].decode(errors="replace"), key)

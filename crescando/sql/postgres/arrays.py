@@ -203,10 +203,14 @@ def has_keys(kind: Type, *, is_ordered: bool = False) -> bool:
 @rules.KEYS.on("array")
 def keys(array: Value, is_ordered: bool) -> Value | None:
     """Return the array of the `element_key` of each element, if that is another array."""
-    key = element_key(element(_ELEMENT, array.type), is_ordered=is_ordered)
+
+    def key_of(each: Value) -> Value:
+        return element_key(replace(each, meaning=array.meaning), is_ordered=is_ordered)
+
+    key = key_of(element(_ELEMENT, array.type))
     if key.node is _ELEMENT:
         return whole(array) if is_ordered and not array.type.is_array else None
-    return for_each("array_map", array, partial(element_key, is_ordered=is_ordered), "", key.type.array)
+    return for_each("array_map", array, key_of, "", key.type.array)
 
 
 def printable(array: Value) -> Value:

@@ -57,7 +57,7 @@ def _has_keys(keys: re.Pattern[str], pattern: str) -> bool:
 
 
 def localized(call: Value, pattern: Value, formats: Formats) -> Value:
-    """Give a call of ``to_char`` or ``to_number`` the formats, if its pattern can need them."""
+    """Pass the formats to a call of ``to_char`` or ``to_number``, if its pattern can need them."""
     operator = call.node.this
     if operator in OF_NUMBERS:
         needed, keys = replace(formats, names=()), _SYMBOLS

@@ -173,6 +173,9 @@ class Queries:
                 f"SELECT id FROM {rows} ORDER BY {a} {order}, {b}, id",
                 f"SELECT facts, greatest(facts, jsonb_build_object('k', {a})), id "
                 f"FROM {rows} ORDER BY {rng.randint(1, 2)} {order}, id",
+                f"SELECT id, least(ARRAY[facts], ARRAY[to_jsonb({a}), facts]) "
+                f"FROM {rows} ORDER BY 2 {order}, id",
+                f"SELECT min(ARRAY[to_jsonb({a}), facts]), max(ARRAY[facts]) FROM {rows}",
                 f"SELECT * FROM towns ORDER BY {rng.randint(2, 5)} {order}, 1",
                 f"SELECT {a} AS k, count(*), min({b}), max(pad) FROM {rows} GROUP BY 1 ORDER BY 1 {order}",
                 f"SELECT DISTINCT {a} FROM {rows} ORDER BY 1 {order}",

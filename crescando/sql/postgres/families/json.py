@@ -9,7 +9,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from crescando.errors import PostgresError
-from crescando.sql.postgres import json_records, literals, meanings, rules
+from crescando.sql.postgres import arrays, json_records, literals, meanings, rules
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.overloads import bound, is_implicit, overloaded
 from crescando.sql.postgres.types import BOOL, BYTEA, INT4, NUMERIC, RECORD, TEXT, UNKNOWN, Type
@@ -76,18 +76,24 @@ def _key(value: Value, is_ordered: bool) -> Value:
     return invoked("jsonb_canonical", value, result=JSONB)
 
 
-@rules.CALLS.on("greatest", "least")
+@rules.CALLS.on(*meanings.EXTREMES)
 def _extreme(name: str, arguments: Sequence[Value], call: rules.Call) -> Value | None:
-    if not any(each.type == JSONB for each in arguments):
+    kinds = [each.type for each in arguments]
+    if not {JSONB, JSONB.array} & set(kinds) or (name in ("min", "max") and kinds != [JSONB.array]):
         return None
     documents, kind = unified(arguments, name.upper())
     _require_order(kind)
-    if meanings.rules_of(meaning := meanings.common(arguments)).key:
-        keys = (keyed(replace(each, meaning=meaning), is_ordered=True) for each in documents)
-        tagged = [
-            invoked("collation_tagged", *each, result=BYTEA) for each in zip(keys, documents, strict=True)
-        ]
-        return Value(function("collation_string", call(name, tagged)), JSONB)
+    meaning = meanings.common(arguments)
+
+    def tagged(document: Value) -> Value:
+        key = keyed(replace(document, meaning=meaning), is_ordered=True)
+        return invoked("collation_tagged", key, document, result=BYTEA)
+
+    if kind.is_array:
+        keys = [arrays.for_each("array_map", each, tagged, "", BYTEA.array) for each in documents]
+        return converted(Value(function("collation_string", call(name, keys)), TEXT.array), kind)
+    if meanings.rules_of(meaning).key:
+        return Value(function("collation_string", call(name, list(map(tagged, documents)))), JSONB)
     return invoked("jsonb_extreme", Value(literal(name == "greatest"), BOOL), *documents, result=JSONB)
 
 

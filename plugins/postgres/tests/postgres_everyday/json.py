@@ -149,6 +149,7 @@ jsonb_pretty(<jsonb>)
 (SELECT <jsonb!> EXCEPT SELECT '1.0')
 greatest(<jsonb>, <number>, '9')
 least(<jsonb>, <jsonb>)
+greatest(ARRAY[<jsonb>, <jsonb>], ARRAY[<number>], '{9}')
 <json> @> <json>
 <json>::jsonb
 <jsonb>::json
