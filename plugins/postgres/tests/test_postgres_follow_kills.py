@@ -169,6 +169,7 @@ class Soak:
                         assert self.version < 0, "a complete copy is refused again"
                     elif not self.counts["cluster"]:  # Only its outage explains the error.
                         raise
+                    connection.rollback()
                     continue
                 assert is_consistent, f"the source never had the state read at transaction {version}"
                 assert version >= self.version, f"reads went back from {self.version} to {version}"
