@@ -114,6 +114,12 @@ def shifted(start: Value, amount: Value, definition: Value | None = None) -> Com
     return _timestamps(data + micros, failed)
 
 
+def shift_length(start: Value, amount: Value, definition: Value) -> Computed | None:
+    """Return the microseconds that intervals add, unless a result is out of range."""
+    found = shifted(start, amount, definition)
+    return (found[0] - start.data, None) if found and found[1] is None else None
+
+
 def truncated(word: Value, value: Value, definition: Value | None = None) -> Computed | None:
     """Truncate timestamps in local time."""
     unit, zone = _constant(word, unit_named), _zone(definition)

@@ -17,6 +17,7 @@ from crescando.datatypes.temporal.to_char import timestamp_to_char
 from crescando.datatypes.temporal.units import (
     DAY,
     MICROS,
+    MONTH_DAYS,
     POSTGRES_EPOCH,
     SECOND,
     Span,
@@ -104,6 +105,17 @@ def _shifted(stored: int, span: Span, zone: str = "UTC") -> int:
     if days:
         stored = rules.instant(_checked(_checked(rules.local(stored)) + days * DAY))
     return _checked(stored + micros)
+
+
+@_define("shift_length", "_: timestamptz interval zone -> int8", vector=vectors.shift_length)
+def _shift_length(stored: int, span: Span, zone: str) -> int:
+    """The microseconds that an interval adds to an instant, or that lead past all instants."""
+    try:
+        return _shifted(stored, span, zone) - stored
+    except DataError:
+        months, days, micros = span
+        is_later = (months * MONTH_DAYS + days) * DAY + micros > 0
+        return (TIMESTAMP_MAX + 1 if is_later else TIMESTAMP_MIN - 1) - stored
 
 
 @_define("age", "age: timestamp timestamp -> interval", vector=vectors.age)

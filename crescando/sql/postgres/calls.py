@@ -70,6 +70,7 @@ class Calls(Expressions, ABC):
             if self.system and name in self.system.functions:
                 return self._of_system(name, self.system.functions[name], node)
             if known := next((y for x, y in self.scope.joined_sets if x.equals(node)), None):
+                self._operands.append(known)  # It stands for the arguments, whose collation it has.
                 return known
             if sets := self.sets(node):
                 rows = list(map(unnested, sets))
@@ -294,7 +295,9 @@ class Calls(Expressions, ABC):
             is_temporal = key.type.category in ("time", "clock", "interval")
             if is_temporal and has_columns:
                 raise PostgresError("42P10", "argument of RANGE must not contain variables")
-            if is_temporal and (found := overloads.bound("frame offset", [key, offset])):
+            is_later = (node.value.upper() == "FOLLOWING") != order.expressions[0].args["desc"]
+            rule = "later frame bound" if is_later else "earlier frame bound"
+            if is_temporal and (found := overloads.bound(rule, [key, offset])):
                 return Node("bound", -1, node.value, this=found.node)
         offset = converted(offset, INT8) if offset.type == UNKNOWN else scalar(offset)
         return Node("bound", -1, node.value, this=offset.bare or offset.node)

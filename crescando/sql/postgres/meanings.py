@@ -91,7 +91,7 @@ def derived(
     if not has_strings(value.type):
         return replace(value, meaning=default)
     has_own_type = source_type(value) == MONEY or (node.key == "cast" and source_type(value))
-    if has_own_type or node.key in ("column", "paren", "subquery", "case"):
+    if has_own_type or node.key in ("column", "paren", "subquery", "case", "field"):
         return value if value.meaning else replace(value, meaning=default)
     if value.type == UNKNOWN or node.key == "placeholder":
         is_untyped = value.type == UNKNOWN or not is_declared

@@ -86,15 +86,22 @@ class Sources(Calls, ABC):
             for call in level:  # Calls of one depth advance together.
                 if any(call.equals(each) for each, _ in self.scope.joined_sets):
                     continue
-                columns = []
+                columns, n_operands = [], len(self._operands)
                 for each in map(unnested, self.sets(call) or ()):
                     outputs.append(replace(each, name=f"{alias}.{len(outputs)}"))
                     columns.append(Value(column(alias, outputs[-1].name), each.type, each.name))
+                columns = self._with_meanings(columns, call, n_operands)
                 self.scope.joined_sets.append((call, as_value(call.this, columns)))
             query = Node("subquery", this=Node("select", expressions=select_list(outputs)))
             self.scope.labels[alias] = alias
             items.append(Node("lateral", this=query, alias=table_alias(alias, [])))
         return items
+
+    def _with_meanings(self, columns: Sequence[Value], call: Node, n_operands: int) -> list[Value]:
+        """Derive the collations of a function's columns. Its arguments follow `n_operands` other operands."""
+        if not self.collation:
+            return list(columns)
+        return [self._with_meaning(each, call, self._operands[n_operands:]) for each in columns]
 
     def _grouped(self, key: Node, outputs: Sequence[Node]) -> Node:
         """Return the output that a key of GROUP BY names, or else the key."""
@@ -161,7 +168,9 @@ class Sources(Calls, ABC):
             item = item if inner is node else Node("lateral", node.start, this=item)
         elif inner.this.key == "function":
             name = node.alias or inner.this.this
+            n_operands = len(self._operands)
             item, columns = self._function(inner, name)
+            columns = self._with_meanings(columns, inner.this, n_operands)
             if len(columns) == 1 and inner.this.this not in json_records.NAMES:
                 self.scope.functions.add(name)
         else:

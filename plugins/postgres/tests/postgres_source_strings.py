@@ -162,6 +162,12 @@ class Queries:
     def query(self):
         rng = self._rng
         a, b, order = self._string(), self._string(1), rng.choice(["", "DESC", "NULLS FIRST"])
+        offset = rng.choice(["'1 day'", "'22 days'", "'2 months'", "'90 minutes'", "'1 day 2 hours'"])
+        frame = rng.choice([f"{offset} PRECEDING", f"BETWEEN '1 day' PRECEDING AND {offset} FOLLOWING"])
+        bucket = f"date_trunc('{rng.choice(['month', 'day'])}', nullif(at, '2024-04-01'))"
+        elements = rng.choice(
+            ["unnest(tags)", f"regexp_split_to_table({b}, ' ')", "unnest(ARRAY[code, 'a'])"]
+        )
         operator = rng.choice(["UNION", "UNION ALL", "EXCEPT"])
         columns = "s.id, name, code, pad, tags, buyer, at, facts"
         inner = f"(SELECT {columns} FROM sales s JOIN towns t ON t.id = town) j"
@@ -189,6 +195,12 @@ class Queries:
                 f"SELECT {a} FROM {rows} {operator} SELECT 'm' ORDER BY 1",
                 f"WITH w (k) AS (SELECT {a} FROM {rows}) SELECT * FROM w WHERE k > 'd' ORDER BY k",
                 f"SELECT k FROM (SELECT unnest(tags) FROM {rows}) u (k) ORDER BY k {order}",
+                f"SELECT u.* FROM (SELECT * FROM {rows}) r, {elements} u ORDER BY 1 {order}",
+                f"SELECT {elements}, count(*) FROM {rows} GROUP BY 1 ORDER BY 1 {order}",
+                f"SELECT (t).{rng.choice(['name', 'code'])} FROM towns t ORDER BY 1 {order}",
+                f"SELECT id, count(*) OVER (ORDER BY {bucket} {order} RANGE {frame}) FROM {rows} ORDER BY 1",
+                f"SELECT {bucket}, sum(count(*)) OVER (ORDER BY {bucket} {order} RANGE {frame}) "
+                f"FROM {rows} GROUP BY 1 ORDER BY 1",
                 f"SELECT name, buyer, count(*) FROM {rows} GROUP BY ROLLUP (name, buyer) ORDER BY 1, 2, 3",
                 f"SELECT date_trunc('month', at), max({a}) FROM {rows} GROUP BY 1 ORDER BY 1",
             ]

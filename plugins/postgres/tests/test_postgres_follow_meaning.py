@@ -95,6 +95,17 @@ def test_dashboards_have_the_answers_of_the_source(follow, locale):
                 assert are_same([(n, *x) for n, x in given], [(n, *x) for n, x in expected]), total
 
 
+def test_a_range_frame_counts_days_in_the_zone(follow):
+    days = "date_trunc('day', at)"
+    view = (
+        f"SELECT {days}, sum(count(*)) OVER (ORDER BY {days} RANGE '1 day' PRECEDING) FROM sales GROUP BY 1"
+    )
+    pair = follow(f"{NEW_YORK}; {schema(1)}; CREATE VIEW rolling AS {view}")
+    frames = "'1 day' PRECEDING", "'3000 years' PRECEDING", "BETWEEN CURRENT ROW AND '9000 years' FOLLOWING"
+    queries = [f"SELECT count(*) OVER (ORDER BY at RANGE {each}) FROM sales ORDER BY id" for each in frames]
+    assert differences(pair, [*queries, "TABLE rolling ORDER BY 1"]) == []
+
+
 def test_the_meaning_survives_partitioning_a_transaction_a_backup_and_the_end_of_following(
     source_server, tmp_path
 ):

@@ -226,8 +226,8 @@ def interpolated(interval: Node, fraction: Node, clauses: dict[str, Any], *, is_
     return function("interpolate_intervals", *ends, fraction, function("count", key, **clauses))
 
 
-@rules.CALLS.on("frame offset")
-def _frame_offset(_name: str, arguments: Sequence[Value], _call: rules.Call) -> Value:
+@rules.CALLS.on("earlier frame bound", "later frame bound")
+def _frame_offset(name: str, arguments: Sequence[Value], _call: rules.Call) -> Value:
     """Bind the offset of a RANGE frame, given its sort key."""
     key, offset = arguments
     if offset.type.category not in ("interval", "unknown") or key.type.category != "time":
@@ -235,10 +235,20 @@ def _frame_offset(_name: str, arguments: Sequence[Value], _call: rules.Call) -> 
     amount = resolved(converted(offset, INTERVAL).node)
     found = parts(amount, merges_days=True)
     if found is None or any(x and x.key != "literal" for x in found):
-        checked = function("frame_offset", amount)
-        found = [function(each, checked) for each in ("months_of", "days_of", "micros_of")]
+        amount = function("frame_offset", amount)
+        found = [function(each, amount) for each in ("months_of", "days_of", "micros_of")]
     elif sum(x.value * size for x, size in zip(found, _SIZES, strict=True) if x) < 0:
         raise PostgresError("22013", "invalid preceding or following size in window function")
+    if key.type.base == TIMESTAMPTZ and not zones.current().is_utc:
+        found = [None, None, _distance(key, amount, is_later=name == "later frame bound")]
     units = ("MONTH", "DAY", "MICROSECOND")
     amounts = [function("interval", x, literal(unit)) for x, unit in zip(found, units, strict=True) if x]
     return Value(reduce(lambda a, b: binary(a, "+", b), amounts), INTERVAL)
+
+
+def _distance(key: Value, amount: Node, *, is_later: bool) -> Node:
+    """Return the microseconds from a row to its frame's bound, since a day can have 23 or 25 hours."""
+    step = amount if is_later else function("negate_interval", amount)
+    micros = function("shift_length", key.node, step, session_zone().node)
+    # An offset must not be NULL, even if the key is.
+    return function("greatest", micros if is_later else Node("neg", this=micros), literal(0))
