@@ -176,6 +176,22 @@ def test_a_table_that_never_fitted_does_not_delay_the_first_copy(pair):
     pair.change("UPDATE t SET d = NULL", "t")
 
 
+def test_a_local_view_follows_a_renamed_enum(pair):
+    pair.start(
+        """CREATE TYPE mood AS ENUM ('b', 'a'); CREATE TABLE e (id int PRIMARY KEY, m mood, ms mood[]);
+        INSERT INTO e VALUES (1, 'a', '{a}'), (2, 'b', '{}')"""
+    )
+    pair.check("e")
+    served(pair, "CREATE VIEW mine AS SELECT * FROM e WHERE m > 'b'")
+    pair.change(
+        """ALTER TYPE mood RENAME TO feeling; ALTER TYPE feeling RENAME VALUE 'a' TO 'c';
+        INSERT INTO e VALUES (3, 'c', '{b,c}')""",
+        "e",
+        mine="SELECT * FROM e WHERE m > 'b'",
+    )
+    assert rows(pair.server.url, "SELECT DISTINCT pg_typeof(m) FROM mine")[1] == [[b"feeling"]]
+
+
 def test_a_temporary_view_blocks_no_migration(pair):
     pair.start(TABLES)
     pair.check("t")

@@ -60,6 +60,34 @@ def test_views_over_a_parent_survive_its_migrations_with_their_grants(pair):
     served(pair, "SET ROLE reader; TABLE sold; TABLE summed")
 
 
+def test_a_parent_takes_over_the_name_of_a_dropped_view(pair):
+    pair.start(f"{PARTED}; CREATE VIEW total AS SELECT sum(v) FROM sales")
+    pair.check("total")
+    served(pair, "CREATE ROLE reader; GRANT SELECT ON sales, total TO reader; CREATE VIEW own AS TABLE sales")
+    pair.change("ALTER TABLE sales RENAME TO old; CREATE VIEW sales AS TABLE old", "sales")
+    pair.change("DROP VIEW sales; ALTER TABLE old RENAME TO sales", "sales")
+    script = "CREATE TABLE top PARTITION OF sales DEFAULT; INSERT INTO sales VALUES (30, 3)"
+    pair.change(script, "total", own="TABLE sales")
+    served(pair, "SET ROLE reader; TABLE sales; TABLE total")
+
+
+def test_a_parent_that_cannot_follow_its_new_name_is_suspended(pair):
+    pair.start(PARTED)
+    pair.check("sales")
+    served(pair, "CREATE VIEW own AS TABLE sales")
+    pair.change("CREATE SCHEMA archive; ALTER TABLE sales SET SCHEMA archive", "archive.sales")
+    with pytest.raises(psycopg.errors.ObjectNotInPrerequisiteState, match=r"renamed it to archive\.sales"):
+        served(pair, "TABLE own")
+
+
+def test_the_keys_of_a_parent_are_listed_as_missing(pair):
+    pair.start(f"{PARTED}; CREATE TABLE notes (sale int REFERENCES sales)")
+    pair.check("sales")
+    found = omissions(pair)
+    assert {name for _, name in found} == {"public.sales.sales_pkey", "public.notes.notes_sale_fkey"}
+    assert all("publish_via_partition_root" in each for each in found.values())
+
+
 def test_keys_are_catalog_entries(pair):
     query = """SELECT conname, pg_get_constraintdef(oid) FROM pg_constraint
         WHERE contype <> 'n' AND conrelid IN ('t'::regclass, 'u'::regclass)"""

@@ -82,6 +82,17 @@ class Mapper:
             for statement in self.prerequisites(tables):
                 session.sql(statement)
 
+    def rename_enum(self, oid: int, enum: Enum, in_use: Set[Enum]) -> None:
+        """Give a stored type the name of an enum in its schema, unless either name is that of another."""
+        for entry in self.session.schemas().values():
+            stored = entry.columns[0].enum if entry.kind == "type" else None
+            if stored and stored.oid == oid and entry.namespace.schema == enum.schema:
+                is_needed = any(self._stored_enum(each) == stored for each in in_use)
+                if not is_needed and self._stored_enum(enum) is None:
+                    name = f"{quoted(enum.schema)}.{quoted(entry.local_name)}"
+                    with self.session.subsession(dialect="postgres") as session:
+                        session.sql(f"ALTER TYPE {name} RENAME TO {quoted(enum.name)}")
+
     def table(self, table: Table) -> TableSchema:
         """Return a table without constraints other than its key, since the source enforces them."""
         for name in table.generated:

@@ -23,6 +23,8 @@ _ACTIONS: dict[str, Action] = {
     "d": "set default",
 }
 
+_OF_PARENT = "a partitioned table that arrives as a view has no keys; set publish_via_partition_root"
+
 
 class Objects:
     """The views and keys of one mirror. Updating them commits at once, apart from its rows."""
@@ -37,17 +39,22 @@ class Objects:
         found = [Omission(KINDS[view.kind], str(view), reason) for view, reason in reasons.items()]
         found += (Omission("collation", *each) for each in self._mapper.collations.doubts().items())
         published = {*current, *tables.outdated, *tables.behind, *tables.new, *failed}
+        parents = {oid for oid, each in relations.items() if each.kind == "p"} - published
         for each in relations.values():
             if each.oid in current:
-                found += self._record_keys(each, current)
+                found += self._record_keys(each, current, parents)
                 found += self._omissions_of(each, current[each.oid])
+            elif each.oid in parents and each not in reasons:
+                found += (Omission("constraint", f"{each}.{key.name}", _OF_PARENT) for key in each.keys)
             elif each.kind in ("m", "f"):
                 found.append(Omission(KINDS[each.kind], str(each), "PostgreSQL does not publish its rows"))
             elif each.kind == "r" and each.oid not in published:
                 found.append(Omission("table", str(each), "the publication has no changes under this name"))
         return found
 
-    def _record_keys(self, relation: Relation, current: Mapping[int, Table]) -> list[Omission]:
+    def _record_keys(
+        self, relation: Relation, current: Mapping[int, Table], parents: Set[int]
+    ) -> list[Omission]:
         catalog, name = self._store.schemas(), current[relation.oid].stored_name
         stored, key_name, constraints, omitted = catalog[name], "", list[Constraint](), []
         for key in relation.keys:
@@ -58,6 +65,7 @@ class Objects:
                 constraints.append(constraint)
             else:
                 reason = "it refers to a table or column that is not followed"
+                reason = _OF_PARENT if key.target in parents else reason
                 omitted.append(Omission("constraint", f"{relation}.{key.name}", reason))
         if tuple(constraints) != stored.constraints or key_name not in ("", stored.key_name):
             try:

@@ -140,6 +140,7 @@ class Replication:
         tables, started_s = self._tables, monotonic()
         self._read_settings()
         if not needs_slot:
+            tables.rename_enums()
             tables.rename_labels()
         self._mapper.prepare(tables.followed())
         if not needs_slot:

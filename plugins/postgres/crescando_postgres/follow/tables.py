@@ -114,6 +114,19 @@ class Tables:
             for x in oids
         }
 
+    def rename_enums(self) -> None:
+        """Give enums their new names, so that the local views of their columns survive the new copies."""
+        in_use = {enum for table in self.followed() for enum in enums_of(table, self._mapper).values()}
+        for table in self.followed():
+            record = self.note.tables[table.oid]
+            stored = dict(zip(record.numbers, self._mirror.tables[record.name].columns, strict=False))
+            for at, enum in enums_of(table, self._mapper).items():
+                old = stored.get(table.columns[at].number)
+                # Labels keep their OIDs, so a type without a known one has replaced the old type.
+                known = {self.note.labels[oid] for oid, _ in enum.labels if oid in self.note.labels}
+                if old and old.enum and known and known <= set(old.enum.labels):
+                    self._mapper.rename_enum(old.enum.oid, enum, in_use)
+
     def rename_labels(self) -> None:
         """Rename enum labels in place. It must precede all changes of the mirror, and of its types."""
         users: dict[Enum, set[int]] = {}

@@ -88,6 +88,7 @@ class Views:
         available, frozen = {*tables.current, *tables.outdated}, set(tables.behind)
         wanted = {x: y for x, y in relations.items() if y.kind in ("v", "p") and x not in available | frozen}
         kept, reasons = set[str](), dict[Relation, str]()
+        self._free_names(wanted, relations.keys())
         for view in _in_order(wanted):
             is_parent = view.kind == "p"
             needs = [x for x in _leaves(view, relations) if x not in tables.new] if is_parent else view.needs
@@ -111,11 +112,20 @@ class Views:
                     if not awaits_copy:
                         self._suspend(view.stored_name, str(error))
             kept.add(view.stored_name)
-        return reasons | self._drop_others(kept)
+        return reasons | self._drop_others(kept, wanted)
 
     def _read_own(self) -> None:
         views = self._mirror.entries.views()
         self._own = {name: msgspec.json.decode(each, type=_Version) for name, each in views.items()}
+
+    def _free_names(self, wanted: Mapping[int, Relation], existing: Set[int]) -> None:
+        """Drop each view that the source has dropped and whose name it has given to another of these."""
+        new_names = {wanted[each.oid].stored_name for each in self._own.values() if each.oid in wanted}
+        for name in sorted(new_names & self._own.keys()):
+            if name in self._own and self._own[name].oid not in existing:
+                with suppress(RefusedError):  # A local view needs it, and will read its successor.
+                    self._mirror.entries.drop_view(name)
+                    self._read_own()
 
     def _follow_names(self, view: Relation) -> None:
         """Rename a view and its columns in place, so that its grants and the views over it stay."""
@@ -195,7 +205,7 @@ class Views:
             if each.view and each.local_name.startswith(self._provisional):
                 self._mirror.entries.drop_view(each.name)
 
-    def _drop_others(self, kept: Set[str]) -> dict[Relation, str]:
+    def _drop_others(self, kept: Set[str], wanted: Mapping[int, Relation]) -> dict[Relation, str]:
         reasons = {}
         for name in sorted(self._own.keys() - kept):
             try:
@@ -204,7 +214,11 @@ class Views:
             except RefusedError as error:
                 entry = self._store.schemas()[name]
                 gone = Relation(0, entry.namespace.schema, entry.local_name, "v")
-                reasons[gone] = f"it stays, although the source has dropped it: {error}"
+                if successor := wanted.get(self._own[name].oid):
+                    reasons[gone] = f"the source has renamed it to {successor}; use that name in local views"
+                    self._suspend(name, reasons[gone])
+                else:
+                    reasons[gone] = f"it stays, although the source has dropped it: {error}"
         return reasons
 
 
