@@ -24,7 +24,7 @@ from crescando.datatypes.temporal.units import (
 )
 from crescando.datatypes.temporal.zones import ABBREVIATIONS, Zone, offset_string, posix_zone, unknown_zone
 
-RANGE_HINT = "Dates and timestamps range from year 1 to year 9999."
+RANGE_HINT = "Dates and timestamps range from year 1 to year 9999; those with a time zone, in UTC."
 RELATIVE = {"now": 0, "yesterday": -1, "today": 0, "tomorrow": 1}
 """The words that read the clock, and their days from today."""
 
