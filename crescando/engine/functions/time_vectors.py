@@ -116,8 +116,10 @@ def shifted(start: Value, amount: Value, definition: Value | None = None) -> Com
 
 def shift_length(start: Value, amount: Value, definition: Value) -> Computed | None:
     """Return the microseconds that intervals add, unless a result is out of range."""
-    found = shifted(start, amount, definition)
-    return (found[0] - start.data, None) if found and found[1] is None else None
+    match shifted(start, amount, definition):
+        case (data, None):
+            return data - start.data, None
+    return None
 
 
 def truncated(word: Value, value: Value, definition: Value | None = None) -> Computed | None:
