@@ -83,7 +83,7 @@ class Mapper:
                 session.sql(statement)
 
     def rename_enum(self, oid: int, enum: Enum, in_use: Set[Enum]) -> None:
-        """Give a stored type the name of an enum in its schema, unless either name is that of another."""
+        """Rename a stored type as an enum of its schema, unless another enum has either name."""
         for entry in self.session.schemas().values():
             stored = entry.columns[0].enum if entry.kind == "type" else None
             if stored and stored.oid == oid and entry.namespace.schema == enum.schema:

@@ -115,7 +115,7 @@ class Tables:
         }
 
     def rename_enums(self) -> None:
-        """Give enums their new names, so that the local views of their columns survive the new copies."""
+        """Apply the new names of enums, so that local views of their columns survive the new copies."""
         in_use = {enum for table in self.followed() for enum in enums_of(table, self._mapper).values()}
         for table in self.followed():
             record = self.note.tables[table.oid]
