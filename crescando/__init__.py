@@ -17,7 +17,6 @@ from crescando import errors
 from crescando._moved import old_names
 from crescando.catalog.constraints import Check, ForeignKey, Identity, Unique
 from crescando.client import agg
-from crescando.client.binder.arguments import expr
 from crescando.client.bulk.load import Load, StagedPart
 from crescando.client.bulk.tickets import LoadOutcome, LoadTicket, PartReceipt
 from crescando.client.data.answer import Answer
@@ -26,13 +25,14 @@ from crescando.client.execution.dispatcher import LockSettings
 from crescando.client.execution.handles import ReadHandle, TransactionHandle, WriteBatchHandle, WriteHandle
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.execution.sql_types import SqlHandle, SqlResult
-from crescando.client.expressions import functions
-from crescando.client.expressions.expression import Expr, col, lit, param
 from crescando.client.feeds.feed import Feed
 from crescando.client.feeds.subscription import ChangeBatch
 from crescando.client.table import Table
 from crescando.client.write_batch import Transaction, WriteBatch
 from crescando.datatypes.intervals import Interval
+from crescando.expressions import functions
+from crescando.expressions.binder.arguments import expr
+from crescando.expressions.expression import Expr, col, lit, param
 from crescando.protocol.pins import PinnedPart, PinTicket
 from crescando.query.description import Description
 from crescando.registry import plugin

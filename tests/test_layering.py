@@ -16,7 +16,12 @@ from tests.layering import Fault, check, module_name
 
 ROOT = Path(__file__).parent.parent
 
-ACYCLIC = ("crescando.catalog", "crescando.client.data", "crescando.transactions")
+ACYCLIC = (
+    "crescando.catalog",
+    "crescando.client.data",
+    "crescando.expressions.values",
+    "crescando.transactions",
+)
 
 
 def test_every_module_keeps_the_rules() -> None:

@@ -32,7 +32,7 @@ RELEASED = {
     "roles.client:Client": "roles.client.core",
     "roles.super:SuperTiming": "spec",
     "roles.healing:HealingPolicy": "spec",
-    "sql.where:parse_where": "client.expressions.parser",
+    "sql.where:parse_where": "expressions.parser",
     "testing.judge:ConfigJudge": "testing.checks.judge",
     "testing.order_run:run_order_seed": "testing.ordering.run",
     "testing.simulation:run_seed": "testing.simulation.run",

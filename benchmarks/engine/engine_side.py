@@ -20,10 +20,7 @@ from benchmarks.tickets.work import (
     Changes,
     Points,
 )
-from crescando.client.binder.arguments import read_template, update_template
-from crescando.client.binder.template import bind_template
 from crescando.client.data.arrow import arrow_table
-from crescando.client.data.columns import string_column
 from crescando.client.data.inference import schema_from
 from crescando.client.data.intake import convert_rows
 from crescando.client.execution.inserts import load_requests
@@ -33,6 +30,9 @@ from crescando.engine.plan import make_plan
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.statement.operations import Entry, Operations
 from crescando.engine.statement.shape import Column, Kind, Operation, Shape
+from crescando.expressions.binder.arguments import read_template, update_template
+from crescando.expressions.binder.template import bind_template
+from crescando.expressions.values.columns import string_column
 from crescando.runtime.scan_threads import HelperPool
 from crescando.schema import DataType, TableSchema
 from crescando.types import FULL_RING, RING_MAX, KeyRange, ProcessId, Scope

@@ -9,8 +9,8 @@ from decimal import Decimal
 from crescando import DataType, Session, TableSchema
 from crescando.catalog.constraints import quoted
 from crescando.catalog.names import DATABASE, SCHEMA, Namespace
-from crescando.client.expressions.expression import ColumnName, Identifier
 from crescando.errors import NotSupportedError, PostgresError, StatementError
+from crescando.expressions.expression import ColumnName, Identifier
 from crescando.query.ddl.changes import base_table, find_column
 from crescando.schema import ColumnDef
 from crescando.sql.dialects import CRESCANDO

@@ -19,8 +19,8 @@ from crescando.cli.pg_dumps import ON_SEQUENCE, SKIPPED, depends_on_dialect, is_
 from crescando.cli.scripts import keyword, read_script, script_name, split_commands
 from crescando.cli.sequences import ScriptSequences
 from crescando.cli.sqlite_dumps import SqliteDump
-from crescando.client.data.columns import string_column
 from crescando.errors import CrescandoError, PostgresError, StatementError, UnknownTableError
+from crescando.expressions.values.columns import string_column
 from crescando.query.ddl import create_table_statement
 from crescando.query.dialects import NATIVE, POSTGRES
 from crescando.query.views import create_view_statement

@@ -7,9 +7,9 @@ averages of floats are rounded only once.
 
 from __future__ import annotations
 
-from crescando.client.binder.arguments import ExpressionLike, expression_of
-from crescando.client.binder.template import AggregateCall
-from crescando.client.expressions.expression import ColumnName
+from crescando.expressions.binder.arguments import ExpressionLike, expression_of
+from crescando.expressions.binder.template import AggregateCall
+from crescando.expressions.expression import ColumnName
 
 
 def count(value: ExpressionLike | None = None) -> AggregateCall:

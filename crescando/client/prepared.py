@@ -16,22 +16,11 @@ import msgspec
 import numpy as np
 
 from crescando._arguments import former_arguments
-from crescando.client.binder.normalize import (
-    Uncacheable,
-    call_key,
-    call_without_constants,
-    constant_key,
-    is_short,
-    template_key,
-    without_constants,
-)
-from crescando.client.binder.template import Params, Prepared, Template, bind_returning
+from crescando._slices import yielding_slices
 from crescando.client.execution.backend import OperationFuture
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ControlHandle, ReadHandle, WriteHandle
 from crescando.client.execution.merge import Finish
-from crescando.client.expressions.parameters import Value
-from crescando.client.futures.slices import yielding_slices
 from crescando.errors import (
     KeyUpdateError,
     PredicateError,
@@ -41,6 +30,17 @@ from crescando.errors import (
     UnknownColumnError,
     UnknownTableError,
 )
+from crescando.expressions.binder.normalize import (
+    Uncacheable,
+    call_key,
+    call_without_constants,
+    constant_key,
+    is_short,
+    template_key,
+    without_constants,
+)
+from crescando.expressions.binder.template import Params, Prepared, Template, bind_returning
+from crescando.expressions.parameters import Value
 from crescando.protocol.requests import Explanation, Explanations, Request
 from crescando.schema import TableSchema
 

@@ -21,7 +21,26 @@ from crescando._arguments import former_arguments
 from crescando.catalog.constraints import Constraint
 from crescando.client.alteration.changes import alter_table
 from crescando.client.alteration.definitions import without_constraint
-from crescando.client.binder.arguments import (
+from crescando.client.data.answer import Answer
+from crescando.client.execution.clauses import Clauses
+from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.handles import ControlHandle, ReadHandle, WriteHandle
+from crescando.client.execution.inserts import submit_rows
+from crescando.client.execution.merge import count_answer, groups_answer, rows_answer
+from crescando.client.execution.params import detached
+from crescando.client.feeds.feed import Feed
+from crescando.client.prepared import (
+    SCHEMA_ERRORS,
+    Build,
+    PreparedStatement,
+    ResolvedStatement,
+    builder,
+    copied,
+    submit_once,
+)
+from crescando.engine.statement.shape import Kind
+from crescando.errors import CrescandoError, RefusedError, SpecError, StatementError
+from crescando.expressions.binder.arguments import (
     Columns,
     OrderBy,
     Returning,
@@ -38,32 +57,13 @@ from crescando.client.binder.arguments import (
     update_template,
     with_sort_keys,
 )
-from crescando.client.binder.template import (
+from crescando.expressions.binder.template import (
     AggregateCall,
     Params,
     Template,
     group_columns,
 )
-from crescando.client.data.answer import Answer
-from crescando.client.execution.clauses import Clauses
-from crescando.client.execution.dispatcher import Dispatcher
-from crescando.client.execution.handles import ControlHandle, ReadHandle, WriteHandle
-from crescando.client.execution.inserts import submit_rows
-from crescando.client.execution.merge import count_answer, groups_answer, rows_answer
-from crescando.client.execution.params import detached
-from crescando.client.expressions.expression import data_type
-from crescando.client.feeds.feed import Feed
-from crescando.client.prepared import (
-    SCHEMA_ERRORS,
-    Build,
-    PreparedStatement,
-    ResolvedStatement,
-    builder,
-    copied,
-    submit_once,
-)
-from crescando.engine.statement.shape import Kind
-from crescando.errors import CrescandoError, RefusedError, SpecError, StatementError
+from crescando.expressions.expression import data_type
 from crescando.protocol.requests import Explanation, Isolation, ReadInterruptedError, Request
 from crescando.schema import ColumnDef, DataType, TableSchema, check_column_name
 

@@ -11,7 +11,6 @@ from collections.abc import Callable, Sequence
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
-from crescando.client.binder.sizes import checked_size
 from crescando.client.execution.backend import OperationFuture
 from crescando.client.execution.batches import BatchSource, combine_writes, rows_of
 from crescando.client.execution.dispatcher import Dispatcher, Rebindable
@@ -22,6 +21,7 @@ from crescando.client.prepared import BoundOperation, submit_many
 from crescando.client.table import Table
 from crescando.engine.statement.shape import STEPS_MAX, Kind
 from crescando.errors import RefusedError, StatementError
+from crescando.expressions.binder.sizes import checked_size
 from crescando.protocol.requests import Request, WriteOutcome
 
 V = TypeVar("V")

@@ -8,11 +8,11 @@ from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from typing import Any, NamedTuple, Self
 
-from crescando.client.binder.template import Params
 from crescando.client.data.answer import Answer
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.dbapi import errors, stores
 from crescando.dbapi.errors import InterfaceError, ProgrammingError, translated
+from crescando.expressions.binder.template import Params
 from crescando.query.dialects import NATIVE, checked_dialect
 from crescando.query.executor import UnbatchableError
 from crescando.schema import DataType

@@ -14,10 +14,10 @@ from sqlalchemy.engine.reflection import cache
 from crescando.catalog.constraints import _QUOTED, Check, Constraint, ForeignKey, Index, Unique, quoted
 from crescando.catalog.names import PUBLIC, SCHEMA, SCHEMA_ALIAS, Namespace, namespace_of
 from crescando.catalog.namespaces import namespaces_of
-from crescando.client.expressions.expression import ColumnName, Identifier, resolve
 from crescando.dbapi import column_types
 from crescando.dbapi.connection import Connection
 from crescando.dbapi.errors import translated
+from crescando.expressions.expression import ColumnName, Identifier, resolve
 from crescando.schema import ColumnDef, TableSchema
 
 COUNTER_TABLE = "crescando_sequences"

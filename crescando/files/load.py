@@ -30,9 +30,7 @@ from crescando.client.bulk.chunks import CHUNK_BYTES_MAX
 from crescando.client.bulk.load import Load, StagedPart
 from crescando.client.bulk.tickets import LoadOutcome, LoadRuleName
 from crescando.client.data.arrow import arrow_table
-from crescando.client.data.columns import column_from_list
 from crescando.client.data.intake import convert_rows
-from crescando.client.data.spellings import canonical_column
 from crescando.client.execution.handles import ControlHandle
 from crescando.client.futures.workers import WorkerPool
 from crescando.client.table import Table
@@ -50,6 +48,8 @@ from crescando.errors import (
     ValueTooLongError,
     counted,
 )
+from crescando.expressions.values.columns import column_from_list
+from crescando.expressions.values.spellings import canonical_column
 from crescando.files.base import Findings, Input, Options, RowBatch, as_numpy, shown
 from crescando.files.columns import Columns
 from crescando.files.dataset import Dataset

@@ -19,10 +19,10 @@ from crescando.catalog.names import COLLATION, FOLLOWED, STALLED
 from crescando.catalog.namespaces import located
 from crescando.catalog.sources import settings_of
 from crescando.catalog.user_types import TYPE_ENTRY, EnumType
-from crescando.client.binder.sizes import bytes_of_all
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import table_of
 from crescando.errors import ClosedError, Refused, RefusedError, SpecError, UnknownTableError, is_contention
+from crescando.expressions.binder.sizes import bytes_of_all
 from crescando.mirror.changes import Changes, DivergedError, RawRow
 from crescando.mirror.copies import HiddenCopy
 from crescando.mirror.definitions import broken_views, is_expendable, redefinition, respelled_views

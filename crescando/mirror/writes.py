@@ -10,7 +10,6 @@ from typing import Any
 import numpy as np
 from msgspec.structs import replace
 
-from crescando.client.binder.sizes import bytes_of_all
 from crescando.client.data.intake import TypedRows, convert_rows
 from crescando.client.execution.inserts import PART_BYTES, ROWS_MAX, load_requests
 from crescando.client.execution.local_rows import hashable
@@ -26,6 +25,7 @@ from crescando.engine.statement.shape import (
     Term,
     column_of,
 )
+from crescando.expressions.binder.sizes import bytes_of_all
 from crescando.mirror.changes import UNCHANGED, Changes, KeyedChanges, KeylessChanges, RawRow, diverged
 from crescando.mirror.link import Link
 from crescando.protocol.requests import Request

@@ -7,8 +7,8 @@ from contextlib import suppress
 from typing import Any
 
 from crescando.client.execution.dispatcher import Catalog
-from crescando.client.expressions.expression import Placeholder
 from crescando.errors import StatementError
+from crescando.expressions.expression import Placeholder
 from crescando.query.bind.binder import QueryBinder, bind
 from crescando.query.inference import list_keys, sample, type_sources
 from crescando.query.logical import walk

@@ -20,14 +20,11 @@ from typing import Any, NoReturn
 
 import msgspec
 
-from crescando.client.binder.normalize import KEY_LENGTH_MAX
-from crescando.client.binder.template import Params
 from crescando.client.execution.current_values import CurrentValues
 from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.locks import UNLOCK_TIMEOUT_S
 from crescando.client.execution.params import detached
-from crescando.client.expressions.parameters import by_key
 from crescando.client.futures.promise import Waitable
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, block_all, checked_timeout, wait
 from crescando.client.futures.workers import WorkerPool
@@ -40,6 +37,9 @@ from crescando.errors import (
     StatementError,
     TableChangedError,
 )
+from crescando.expressions.binder.normalize import KEY_LENGTH_MAX
+from crescando.expressions.binder.template import Params
+from crescando.expressions.parameters import by_key
 from crescando.protocol.requests import ReadInterruptedError
 from crescando.query.bind.binder import QueryBinder
 from crescando.query.bind.translate import UNKNOWN_SCHEMA

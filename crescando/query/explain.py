@@ -6,9 +6,9 @@ import time
 from collections.abc import Callable
 from html import escape
 
-from crescando.client.binder.template import Params
 from crescando.client.data.answer import Answer
-from crescando.client.data.columns import string_column
+from crescando.expressions.binder.template import Params
+from crescando.expressions.values.columns import string_column
 from crescando.protocol.result_block import ResultPage
 from crescando.query.cut import CutPlan
 from crescando.query.execute.joins import JoinScheduler, SharedJoin

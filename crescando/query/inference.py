@@ -10,13 +10,13 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
-from crescando.client.binder.bind import Binder
-from crescando.client.binder.intervals import INTERVAL_TYPE, SHIFTED
 from crescando.client.execution.dispatcher import Catalog
-from crescando.client.expressions.expression import Call, ColumnName, Expr, InList, Literal, Placeholder
-from crescando.client.expressions.interval import parts_of
 from crescando.engine.functions import FUNCTIONS
 from crescando.errors import StatementError
+from crescando.expressions.binder.bind import Binder
+from crescando.expressions.binder.intervals import INTERVAL_TYPE, SHIFTED
+from crescando.expressions.expression import Call, ColumnName, Expr, InList, Literal, Placeholder
+from crescando.expressions.interval import parts_of
 from crescando.query.bind.binder import QueryBinder, WriteSources
 from crescando.query.bind.scope import NameScope, find_field
 from crescando.query.logical import plan

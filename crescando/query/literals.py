@@ -12,8 +12,8 @@ import re
 
 from msgspec import Struct
 
-from crescando.client.binder.normalize import KEY_LENGTH_MAX
 from crescando.errors import StatementError
+from crescando.expressions.binder.normalize import KEY_LENGTH_MAX
 from crescando.sql.lexer import number, typed_literal
 from crescando.sql.lexicon import NUMBER, STRING
 

@@ -7,8 +7,8 @@ from collections.abc import Callable, Sequence
 import numpy as np
 
 from crescando.client.data.answer import Answer
-from crescando.client.expressions.expression import Literal, Ordering
 from crescando.engine.statement.shape import Column
+from crescando.expressions.expression import Literal, Ordering
 from crescando.query.execute.plans import PlanContext, SqlPlan
 from crescando.query.execute.select import plan_query
 from crescando.query.logical import plan

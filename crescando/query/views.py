@@ -18,9 +18,9 @@ from crescando.catalog.user_types import EnumType
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.locks import require_unlocked
-from crescando.client.expressions.expression import ColumnName, resolve
 from crescando.datatypes import STORED_AS
 from crescando.errors import OUTDATED, RefusedError, StatementError, UnknownTableError, counted
+from crescando.expressions.expression import ColumnName, resolve
 from crescando.query.bind.binder import bind
 from crescando.query.bind.expansion import opened
 from crescando.query.cut import plan_select

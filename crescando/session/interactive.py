@@ -9,11 +9,11 @@ from typing import Self
 from crescando._arguments import former_arguments
 from crescando.catalog.names import resolve_name
 from crescando.client.alteration.copies import begin_insertion
-from crescando.client.binder.template import Params
 from crescando.client.bulk.load import Load, StagedPart
 from crescando.client.execution.sql_types import SqlHandle, SqlResult
 from crescando.client.table import Table
 from crescando.errors import StatementError
+from crescando.expressions.binder.template import Params
 from crescando.query.dialects import NATIVE
 from crescando.session.executors import Executors
 from crescando.transactions.dispatcher import TransactionDispatcher

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from functools import cached_property
 
-from crescando.client.binder.template import Params
 from crescando.client.bulk import pin
 from crescando.client.bulk.queries import PinnedDispatcher
 from crescando.client.bulk.snapshot import Snapshot
 from crescando.client.data.answer import Answer
 from crescando.client.table import Table
 from crescando.errors import PluginError
+from crescando.expressions.binder.template import Params
 from crescando.protocol.pins import PinReplicas
 from crescando.query.dialects import NATIVE
 from crescando.session.executors import Executors

@@ -24,8 +24,6 @@ import msgspec
 from crescando.catalog.constraints import Constraint, ForeignKey
 from crescando.catalog.names import resolve_name
 from crescando.client.alteration import alter_table, prepared_schema
-from crescando.client.binder.arguments import Columns, Where
-from crescando.client.binder.template import Params
 from crescando.client.bulk.load import Load, StagedPart
 from crescando.client.bulk.pin import LEASE_S_DEFAULT, pin, read_pinned
 from crescando.client.bulk.tickets import (
@@ -50,6 +48,8 @@ from crescando.client.prepared import BoundOperation, submit_many
 from crescando.client.table import Table
 from crescando.client.write_batch import WriteBatch
 from crescando.errors import ClosedError, SpecError, StatementError, UnknownTableError
+from crescando.expressions.binder.arguments import Columns, Where
+from crescando.expressions.binder.template import Params
 from crescando.protocol.pins import PinnedPart, PinTicket
 from crescando.query.description import Description
 from crescando.query.dialects import NATIVE, POSTGRES, VisibleSchemas, checked_dialect

@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from crescando.client.bulk.tickets import LoadOutcome, LoadTicket
-from crescando.client.expressions.expression import Expr
 from crescando.errors import CrescandoError, PluginError, SpecError
+from crescando.expressions.expression import Expr
 from crescando.registry import Choice, Factory, select
 from crescando.schema import CustomPartition, Partition, select_partition
 from crescando.spark.connections import ConnectionInfo

@@ -11,9 +11,9 @@ from functools import partial, reduce
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from crescando.client.data.columns import column_from_list
-from crescando.client.expressions.expression import Expr, col, param
 from crescando.errors import TypeMismatchError
+from crescando.expressions.expression import Expr, col, param
+from crescando.expressions.values.columns import column_from_list
 from crescando.protocol.requests import Isolation
 from crescando.schema import TableSchema
 from crescando.spark.connections import ConnectionInfo, connected

@@ -11,10 +11,10 @@ from dataclasses import dataclass
 from inspect import signature
 from typing import TYPE_CHECKING, Any
 
-from crescando.client.binder.arguments import expr
 from crescando.client.data.arrow_results import result_array
-from crescando.client.expressions.expression import Expr, col
 from crescando.errors import SnapshotExpiredError, TypeMismatchError
+from crescando.expressions.binder.arguments import expr
+from crescando.expressions.expression import Expr, col
 from crescando.protocol.pins import PinnedPart, PinTicket
 from crescando.schema import TableSchema
 from crescando.spark.connections import ConnectionInfo, connected

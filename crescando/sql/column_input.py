@@ -1,7 +1,7 @@
 """Normalises a value through the declared type of its column, which can say more than its `DataType`.
 
-Every write and every comparison with a constant uses these rules; `client.data.fitting` applies them to whole
-columns. Only clients do so. Recovery, restores and cascades copy stored rows unchanged.
+Every write and every comparison with a constant uses these rules; `expressions.values.fitting` applies them
+to whole columns. Only clients do so. Recovery, restores and cascades copy stored rows unchanged.
 """
 
 from __future__ import annotations

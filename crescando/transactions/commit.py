@@ -13,7 +13,6 @@ from itertools import chain
 
 from msgspec.structs import replace
 
-from crescando.client.binder.sizes import bytes_of_all
 from crescando.client.execution.locks import pauses
 from crescando.client.execution.together import are_consecutive
 from crescando.client.futures.pending import Pending
@@ -28,6 +27,7 @@ from crescando.errors import (
     ReadFailedError,
     TransactionTooLargeError,
 )
+from crescando.expressions.binder.sizes import bytes_of_all
 from crescando.protocol.commits import CONFLICT_MESSAGE, CommitCertificate, HeldLock, encode_certificate
 from crescando.protocol.requests import BatchStep, Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema

@@ -12,8 +12,6 @@ import numpy as np
 from msgspec.structs import replace
 
 from crescando.catalog.constraints import Key
-from crescando.client.data.columns import take
-from crescando.client.data.fitting import fitted_column
 from crescando.client.data.sources import is_generated
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.defaults import (
@@ -27,6 +25,8 @@ from crescando.client.execution.generated import formulas_of
 from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.shape import Kind, Row, column_of
 from crescando.engine.write_results import Count
+from crescando.expressions.values.columns import take
+from crescando.expressions.values.fitting import fitted_column
 from crescando.protocol.requests import Request
 from crescando.schema import ColumnDef
 from crescando.sql.clock import current_time

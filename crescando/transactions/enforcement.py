@@ -14,7 +14,6 @@ from typing import Any, Protocol, TypeVar
 from msgspec.structs import replace
 
 from crescando.catalog.constraints import ForeignKey, Key, Unique
-from crescando.client.data.fitting import fitted_column, fitted_value
 from crescando.client.execution.batches import rows_of
 from crescando.client.execution.defaults import default_column, default_expression
 from crescando.client.execution.dispatcher import Catalog
@@ -26,6 +25,7 @@ from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Kind
 from crescando.engine.write_results import Count
 from crescando.errors import RowsRejectedError, TransactionTooLargeError
+from crescando.expressions.values.fitting import fitted_column, fitted_value
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.tree import LockStrength

@@ -16,11 +16,9 @@ from typing import Any, cast
 from msgspec.structs import replace
 
 from crescando.catalog.constraints import Check, Key, Unique
-from crescando.client.binder.key_ranges import RangeResolver
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.inserts import place_rows
 from crescando.client.execution.local_rows import hashable
-from crescando.client.expressions.parameters import literal_type
 from crescando.client.integrity.checks import BoundCheck, row_condition
 from crescando.client.integrity.keys import ComputedKey
 from crescando.engine.expressions.constants import as_value
@@ -46,6 +44,8 @@ from crescando.engine.statement.shape import (
     Term,
     column_of,
 )
+from crescando.expressions.binder.key_ranges import RangeResolver
+from crescando.expressions.parameters import literal_type
 from crescando.protocol.requests import Request
 from crescando.schema import DataType, TableSchema
 from crescando.sql.tree import LockStrength

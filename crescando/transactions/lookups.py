@@ -6,12 +6,12 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import chain
 from typing import Any
 
-from crescando.client.binder.key_ranges import RangeResolver
 from crescando.client.execution.local_rows import hashable
 from crescando.client.integrity.keys import ComputedKey
 from crescando.engine.expressions.row_hash import hash_each
 from crescando.engine.statement.ranges import key_ranges
 from crescando.engine.statement.shape import Kind, Projection, Shape, Term
+from crescando.expressions.binder.key_ranges import RangeResolver
 from crescando.protocol.requests import Request
 from crescando.transactions.layout import Parts, TableLayout, Values, inputs_of, projector
 from crescando.transactions.reads import RecordedRead, check_shape

@@ -15,9 +15,9 @@ MODULES = (
     "crescando.session.store",
     "crescando.client.table",
     "crescando.client.bulk.load",
-    "crescando.client.expressions.expression",
-    "crescando.client.expressions.functions",
-    "crescando.client.expressions.parser",
+    "crescando.expressions.expression",
+    "crescando.expressions.functions",
+    "crescando.expressions.parser",
 )
 
 

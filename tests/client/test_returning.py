@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from crescando.client.execution.inserts import ROWS_MAX
-from crescando.client.expressions.expression import col
 from crescando.client.table import Table
 from crescando.engine import returning
 from crescando.errors import PredicateError, ReturnedLostError, RowsRejectedError, UnknownColumnError
+from crescando.expressions.expression import col
 from crescando.session.store import Session
 from tests.client.backend import EngineBackend
 from tests.client.tables import FLIGHTS

@@ -11,12 +11,12 @@ import pytest
 import crescando
 from crescando import ColumnDef, DataType, RangePartition, TableSchema, col
 from crescando.client import prepared
-from crescando.client.data.columns import column_from_list
 from crescando.client.execution import clauses, dispatcher
 from crescando.engine.statement.partition import position_function, positions_of
 from crescando.engine.statement.ranges import key_ranges
 from crescando.engine.statement.shape import Row
 from crescando.errors import LostError, StatementError
+from crescando.expressions.values.columns import column_from_list
 from crescando.protocol.requests import SchemaChanged
 from crescando.schema import HashPartition
 from crescando.session.store import Session

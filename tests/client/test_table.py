@@ -12,11 +12,7 @@ import pyarrow as pa
 import pytest
 
 from crescando.client import agg
-from crescando.client.binder import template
-from crescando.client.binder.arguments import expr
 from crescando.client.execution.inserts import ROWS_MAX
-from crescando.client.expressions import functions as f
-from crescando.client.expressions.expression import col, lit
 from crescando.client.table import Table
 from crescando.errors import (
     ClosedError,
@@ -27,6 +23,10 @@ from crescando.errors import (
     TypeMismatchError,
     UnknownColumnError,
 )
+from crescando.expressions import functions as f
+from crescando.expressions.binder import template
+from crescando.expressions.binder.arguments import expr
+from crescando.expressions.expression import col, lit
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.session.store import Session
 from tests.client.backend import EngineBackend

@@ -7,11 +7,11 @@ import sys
 import pytest
 
 import crescando
-from crescando.client.data.columns import string_column
 from crescando.datatypes import json
 from crescando.datatypes.registry import DataError
 from crescando.engine.functions import FUNCTIONS, json_comparison
 from crescando.engine.statement.functions import Cause
+from crescando.expressions.values.columns import string_column
 
 DEEPEST = '[{"a": ' * (json.DEPTH_MAX // 2) + "1" + "}]" * (json.DEPTH_MAX // 2)
 DOCUMENTS = [

@@ -7,7 +7,7 @@ import sqlalchemy as sa
 
 import crescando
 from crescando import col, errors
-from crescando.client.data import fitting
+from crescando.expressions.values import fitting
 from tests.datatypes.spellings import SETUP, VALUES
 from tests.datatypes.ways import WAYS, Target, attempts, duplicated_keys, quoted, wrong_values
 from tests.scale import scaled

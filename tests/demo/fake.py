@@ -17,9 +17,9 @@ from typing import Any
 
 import numpy as np
 
-from crescando.client.expressions.expression import Call, ColumnName, Expr, InList, Literal
 from crescando.demo.workload import TIME_FORMAT
 from crescando.errors import DeadlineError, LostError, ReadLostError, RefusedError
+from crescando.expressions.expression import Call, ColumnName, Expr, InList, Literal
 from crescando.schema import TableSchema
 from crescando.types import RING_MAX, KeyRange, ProcessId
 

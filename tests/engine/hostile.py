@@ -17,8 +17,8 @@ from typing import Any
 
 import msgspec
 
-from crescando.client.expressions.expression import Expr, col
 from crescando.engine.statement.shape import Apply, ColumnRef, Kind, Parameter, Projection, Shape, Term
+from crescando.expressions.expression import Expr, col
 from crescando.schema import DataType
 from tests.engine.generator import World
 

@@ -19,10 +19,6 @@ import msgspec
 import numexpr
 import pytest
 
-from crescando.client.binder.template import Template, bind_template
-from crescando.client.expressions.expression import Expr, col
-from crescando.client.expressions.functions import all_of
-from crescando.client.expressions.parser import parse_where, substitute
 from crescando.engine.expressions import evaluate as terms
 from crescando.engine.expressions import fused as evaluator
 from crescando.engine.expressions.aggregate import finish
@@ -31,6 +27,10 @@ from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.read import collector as reader
 from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, Kind, Operation, Projection, Shape
 from crescando.errors import CrescandoError
+from crescando.expressions.binder.template import Template, bind_template
+from crescando.expressions.expression import Expr, col
+from crescando.expressions.functions import all_of
+from crescando.expressions.parser import parse_where, substitute
 from crescando.schema import DataType, TableSchema
 from crescando.types import FULL_RING
 from tests.engine import workbench

@@ -8,8 +8,8 @@ import pytest
 
 import crescando
 from crescando import col, lit
-from crescando.client.expressions.parser import parse_output
 from crescando.errors import ReadFailedError, TypeMismatchError
+from crescando.expressions.parser import parse_output
 from tests.sql.paths import BOTH_PATHS, in_duckdb
 
 LITERALS = "3", "3.0", "3.00", "3e0", "3.0000000000000001", "0.0", "0e0", "-0e0"

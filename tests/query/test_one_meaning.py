@@ -180,7 +180,7 @@ def test_write_with_many_rows_in_a_subquery_agrees_with_the_query(store):
 def test_first_parses_of_a_process_can_be_concurrent():
     program = """
 import threading, time
-from crescando.client.expressions.parser import parse_where
+from crescando.expressions.parser import parse_where
 from crescando.sql.parser import parse
 
 calls = [(parse, "SELECT 1"), (parse_where, "a = 1")] * 4

@@ -2,7 +2,7 @@
 
 import pytest
 
-from crescando.client.binder import bind
+from crescando.expressions.binder import bind
 from crescando.query.execute.analytic.scalars import ScalarCompiler
 from crescando.query.writes import terms
 from tests.scale import scaled

@@ -5,8 +5,8 @@ from datetime import UTC, datetime
 import pytest
 
 import crescando
-from crescando.client.expressions.parser import parse_where
 from crescando.errors import PredicateError, SqlError, TypeMismatchError
+from crescando.expressions.parser import parse_where
 from crescando.query.bind.translate import StatementTranslator
 from crescando.sql.dialects import CRESCANDO, EXPRESSION
 from crescando.sql.parser import parse

@@ -24,7 +24,6 @@ from crescando.client.execution.locks import (
     result_steps,
     try_lock_steps,
 )
-from crescando.client.expressions.expression import Expr
 from crescando.client.futures.promise import resolve
 from crescando.client.futures.waiting import Steps, checked_timeout, timeout_error, wait
 from crescando.engine.statement.shape import Column
@@ -40,6 +39,7 @@ from crescando.errors import (
     SnapshotExpiredError,
     is_contention,
 )
+from crescando.expressions.expression import Expr
 from crescando.schema import TableSchema
 
 T = TypeVar("T")

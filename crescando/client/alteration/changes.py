@@ -16,11 +16,11 @@ from crescando.client.alteration.definitions import Alteration, Requirements, pr
 from crescando.client.alteration.dependents import cascaded, dependents, require_readable_views
 from crescando.client.alteration.validation import Rows, extreme, verify, verify_not_null
 from crescando.client.alteration.views import renamed_columns, views_on
-from crescando.client.binder.arguments import ExpressionLike
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.locks import Locked, require_unlocked, table_of
 from crescando.engine.statement.shape import Column
 from crescando.errors import OUTDATED, RefusedError, StatementError
+from crescando.expressions.binder.arguments import ExpressionLike
 from crescando.schema import DataType, TableSchema, sources_of
 
 

@@ -5,10 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from crescando.client.alteration.attempts import SchemaChange
-from crescando.client.binder.bind import Binder
 from crescando.client.bulk.pin import Pinned
 from crescando.client.data.column_rows import ColumnRows
-from crescando.client.expressions.expression import Expr, col
 from crescando.engine.expressions.python_values import python_value
 from crescando.engine.expressions.values import to_column
 from crescando.engine.functions import OVERLOADS
@@ -17,6 +15,8 @@ from crescando.engine.statement.row_errors import read_failed, sqlstate_of
 from crescando.engine.statement.shape import Apply
 from crescando.engine.validate import columns_of
 from crescando.errors import ConversionError, ReadFailedError
+from crescando.expressions.binder.bind import Binder
+from crescando.expressions.expression import Expr, col
 from crescando.schema import DataType, TableSchema
 
 

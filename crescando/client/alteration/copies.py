@@ -12,18 +12,18 @@ from crescando.catalog.constraints import Identity
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.definitions import Alteration, has_new_rules
 from crescando.client.alteration.validation import DUPLICATED, verify_not_null
-from crescando.client.binder.arguments import expression_of
 from crescando.client.bulk.load import Load, StagedPart
 from crescando.client.bulk.pin import Pinned
 from crescando.client.bulk.tickets import LoadTicket, make_begin
-from crescando.client.data.fitting import checked_column, normalised_column
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.locks import result_steps
-from crescando.client.expressions.expression import Expr, col
 from crescando.client.futures.waiting import wait
 from crescando.client.integrity.generated import with_generated_page
 from crescando.engine.statement.shape import Column
 from crescando.errors import ConstraintError, LoadConflictError, ReadFailedError, ValueTooLongError
+from crescando.expressions.binder.arguments import expression_of
+from crescando.expressions.expression import Expr, col
+from crescando.expressions.values.fitting import checked_column, normalised_column
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.sql.clock import current_time
 from crescando.types import HIDDEN, NAMELESS

@@ -17,10 +17,10 @@ from crescando.catalog.constraints import (
     with_columns_renamed,
 )
 from crescando.catalog.references import has_same_layout, linked, retargeted
-from crescando.client.binder.arguments import ExpressionLike
 from crescando.client.execution.dispatcher import Catalog
 from crescando.engine.statement.partitioner import with_fingerprint
 from crescando.errors import Refused, RefusedError, SpecError, StatementError
+from crescando.expressions.binder.arguments import ExpressionLike
 from crescando.schema import LENGTH_CHECK, ColumnDef, HashPartition, TableSchema
 from crescando.sql.column_input import input_of
 

@@ -16,7 +16,6 @@ from numpy.typing import NDArray
 from crescando.catalog.constraints import Constraint, ForeignKey, Key, Unique
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.bulk.pin import Pinned
-from crescando.client.expressions.expression import col
 from crescando.client.integrity.checks import BoundCheck, row_condition
 from crescando.client.integrity.keys import ComputedKey
 from crescando.client.integrity.violations import dangling, duplicate
@@ -24,6 +23,7 @@ from crescando.engine.expressions.row_hash import hash_rows
 from crescando.engine.expressions.values import Value, from_column
 from crescando.engine.statement.shape import Column
 from crescando.errors import ConstraintError
+from crescando.expressions.expression import col
 from crescando.schema import ColumnDef, DataType, TableSchema
 
 HASHES_MAX = 1 << 24

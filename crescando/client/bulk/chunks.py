@@ -16,13 +16,13 @@ from itertools import pairwise
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.client.data.columns import null_column, take
 from crescando.client.data.intake import convert_rows
 from crescando.client.execution.inserts import place_rows
 from crescando.engine.statement.partition import with_positions
 from crescando.engine.statement.ranges import ranges_of_positions
 from crescando.engine.statement.shape import Column, Kind, Shape, encode_parameters
 from crescando.errors import StatementError, TypeMismatchError
+from crescando.expressions.values.columns import null_column, take
 from crescando.schema import TableSchema
 from crescando.types import Scope
 

@@ -7,7 +7,6 @@ from contextlib import suppress
 
 import numpy as np
 
-from crescando.client.binder.template import Prepared, Template
 from crescando.client.bulk.tickets import PartReceipt
 from crescando.client.execution.claims import (
     Claims,
@@ -20,11 +19,12 @@ from crescando.client.execution.claims import (
 from crescando.client.execution.defaults import next_value
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.merge import rows_answer
-from crescando.client.expressions.expression import ColumnName
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.shape import Column, Kind
 from crescando.errors import CrescandoError
+from crescando.expressions.binder.template import Prepared, Template
+from crescando.expressions.expression import ColumnName
 from crescando.protocol.requests import SchemaChanged
 from crescando.schema import TableSchema
 

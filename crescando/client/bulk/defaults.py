@@ -8,7 +8,6 @@ import numpy as np
 
 from crescando.client.bulk.rows import Rows, stored_rows
 from crescando.client.bulk.validation import EXISTED, LoadPlan
-from crescando.client.data.columns import concatenate, take
 from crescando.client.data.intake import TypedRows
 from crescando.client.execution.claims import furthest_in, furthest_keys
 from crescando.client.execution.defaults import (
@@ -22,6 +21,7 @@ from crescando.client.execution.generated import generated_columns
 from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError
+from crescando.expressions.values.columns import concatenate, take
 from crescando.schema import DataType
 
 

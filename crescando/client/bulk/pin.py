@@ -18,8 +18,6 @@ import numpy as np
 
 from crescando._arguments import former_arguments
 from crescando.catalog.names import resolve_name
-from crescando.client.binder.arguments import Columns, Where, read_template
-from crescando.client.binder.template import Params, Prepared
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import Steps, checked_timeout, wait
@@ -40,6 +38,8 @@ from crescando.errors import (
     StatementError,
     UnknownTableError,
 )
+from crescando.expressions.binder.arguments import Columns, Where, read_template
+from crescando.expressions.binder.template import Params, Prepared
 from crescando.protocol.pins import (
     LEASE_S_MAX,
     FetchPinned,

@@ -7,11 +7,8 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from crescando.client.binder.template import Prepared, Template
-from crescando.client.data.columns import concatenate, take
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.merge import merged_groups, rows_answer
-from crescando.client.expressions.expression import ColumnName, Expr, call, param
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.keys import ComputedKey
@@ -22,6 +19,9 @@ from crescando.engine.expressions.python_values import python_values
 from crescando.engine.expressions.values import from_column
 from crescando.engine.statement.shape import Column, Kind
 from crescando.errors import ReadFailedError
+from crescando.expressions.binder.template import Prepared, Template
+from crescando.expressions.expression import ColumnName, Expr, call, param
+from crescando.expressions.values.columns import concatenate, take
 from crescando.schema import TableSchema
 
 LISTED_MAX = 262_144

@@ -15,7 +15,6 @@ import numpy as np
 from crescando.catalog.constraints import ForeignKey, Reference, Unique
 from crescando.catalog.load_rules import load_rules
 from crescando.client.bulk.rows import Rows, stored_rows
-from crescando.client.data.columns import null_column
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.generated import formulas_of
 from crescando.client.futures.waiting import Steps
@@ -24,6 +23,7 @@ from crescando.client.integrity.keys import ComputedKey
 from crescando.client.integrity.violations import dangling, duplicate, orphaned
 from crescando.engine.statement.shape import Column, Kind, Shape, decode_parameters, encode_parameters
 from crescando.errors import ConflictError, ConstraintError, StatementError
+from crescando.expressions.values.columns import null_column
 from crescando.schema import ColumnDef, DataType, TableSchema
 
 EVIDENCE_BYTES_MAX = 2 << 30

@@ -13,15 +13,6 @@ from typing import Any
 import numpy as np
 
 from crescando.client.data.arrow_stored import large_type, stored_arrow
-from crescando.client.data.columns import (
-    Mask,
-    check_nullable,
-    column_from_array,
-    column_from_list,
-    null_column,
-    string_column,
-)
-from crescando.client.data.decimals import units_from_arrow
 from crescando.client.data.sources import normalise_column
 from crescando.datatypes.intervals import Interval
 from crescando.engine import kernels
@@ -32,6 +23,15 @@ from crescando.engine.expressions.decimal128 import from_decimal128
 from crescando.engine.kernels.string_codes import NO_MASK, factorize_strings
 from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError
+from crescando.expressions.values.columns import (
+    Mask,
+    check_nullable,
+    column_from_array,
+    column_from_list,
+    null_column,
+    string_column,
+)
+from crescando.expressions.values.decimals import units_from_arrow
 from crescando.schema import ColumnDef, DataType
 from crescando.sql.column_input import UUID, form_of, is_json
 from crescando.sql.constant import stored_array

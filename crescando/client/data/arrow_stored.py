@@ -6,8 +6,8 @@ from typing import Any
 
 import numpy as np
 
-from crescando.client.data.decimals import arrow_decimals
 from crescando.engine.statement.shape import Column
+from crescando.expressions.values.decimals import arrow_decimals
 from crescando.schema import DataType
 
 _LARGE_BYTES = 1 << 31

@@ -10,7 +10,6 @@ from typing import Any
 
 import numpy as np
 
-from crescando.client.data.columns import is_nan
 from crescando.client.data.sources import normalise_column, sample_columns
 from crescando.datatypes import BY_CLASS
 from crescando.datatypes.arrays import array_type
@@ -18,6 +17,7 @@ from crescando.datatypes.registry import PRECISION_MAX
 from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.engine.statement.shape import Column
 from crescando.errors import SpecError, TypeMismatchError
+from crescando.expressions.values.columns import is_nan
 from crescando.registry import Choice
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, Partition, TableSchema, select_partition
 from crescando.sql.constant import normalise, scale_of, type_of

@@ -15,12 +15,12 @@ from msgspec.structs import replace
 
 from crescando.client.data.answer import Answer
 from crescando.client.data.arrow import column_from_arrow, is_marked_normal
-from crescando.client.data.coercion import coerced_column
-from crescando.client.data.columns import Mask, column_from_array, column_from_list, take
-from crescando.client.data.fitting import checked_column, fitted_column
 from crescando.client.data.sources import Ragged, is_generated, normalise_column, split_columns
 from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError, UnknownColumnError, counted
+from crescando.expressions.values.coercion import coerced_column
+from crescando.expressions.values.columns import Mask, column_from_array, column_from_list, take
+from crescando.expressions.values.fitting import checked_column, fitted_column
 from crescando.schema import ColumnDef, TableSchema
 
 _ITERTUPLES = "if the rows come from itertuples(), call it with index=False, name=None"

@@ -16,11 +16,7 @@ from typing import Any
 
 import numpy as np
 
-from crescando.client.binder.bind import Binder
 from crescando.client.data.column_rows import ROW_NUMBER, ColumnRows
-from crescando.client.data.columns import take
-from crescando.client.expressions.expression import ColumnName, Expr, Ordering
-from crescando.client.expressions.parameters import NOW, Rebind, Slot, fill
 from crescando.engine.expressions.distinct import factorise, leading_rows, stable_order
 from crescando.engine.expressions.evaluate import matches
 from crescando.engine.expressions.python_values import python_value
@@ -31,6 +27,10 @@ from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import read_failed
 from crescando.engine.statement.shape import Column, Term
 from crescando.errors import TypeMismatchError
+from crescando.expressions.binder.bind import Binder
+from crescando.expressions.expression import ColumnName, Expr, Ordering
+from crescando.expressions.parameters import NOW, Rebind, Slot, fill
+from crescando.expressions.values.columns import take
 from crescando.protocol.result_block import FEW_ROWS
 from crescando.schema import ColumnDef, DataType, TableSchema
 

@@ -17,10 +17,6 @@ from crescando.catalog.sequences import (
     sequences_in,
     with_calls_as_columns,
 )
-from crescando.client.binder.generated import generated_error
-from crescando.client.data.coercion import coerced, coerced_column
-from crescando.client.data.columns import check_nullable, column_from_list, concatenate, null_column, take
-from crescando.client.data.fitting import fitted_column
 from crescando.client.data.intake import TypedRows
 from crescando.client.data.sources import is_generated
 from crescando.client.execution.backend import Backend
@@ -28,21 +24,6 @@ from crescando.client.execution.claims import furthest_in
 from crescando.client.execution.clauses import RowEvaluator
 from crescando.client.execution.current_values import CurrentValues
 from crescando.client.execution.sequences import next_values
-from crescando.client.expressions.draws import has_draws
-from crescando.client.expressions.expression import (
-    CLOCKS,
-    Call,
-    ColumnName,
-    Expr,
-    Identifier,
-    InList,
-    Literal,
-    Placeholder,
-    call,
-    with_children,
-)
-from crescando.client.expressions.parameters import NOW
-from crescando.client.expressions.parser import parse_where
 from crescando.client.futures.waiting import Steps
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.expressions.python_values import python_values
@@ -55,6 +36,31 @@ from crescando.errors import (
     TableChangedError,
     TypeMismatchError,
 )
+from crescando.expressions.binder.generated import generated_error
+from crescando.expressions.draws import has_draws
+from crescando.expressions.expression import (
+    CLOCKS,
+    Call,
+    ColumnName,
+    Expr,
+    Identifier,
+    InList,
+    Literal,
+    Placeholder,
+    call,
+    with_children,
+)
+from crescando.expressions.parameters import NOW
+from crescando.expressions.parser import parse_where
+from crescando.expressions.values.coercion import coerced, coerced_column
+from crescando.expressions.values.columns import (
+    check_nullable,
+    column_from_list,
+    concatenate,
+    null_column,
+    take,
+)
+from crescando.expressions.values.fitting import fitted_column
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.sql.clock import CLOCK, current_time
 from crescando.sql.constant import INTEGER_RANGE

@@ -27,6 +27,7 @@ from functools import cached_property, partial
 from itertools import repeat
 from typing import Any, Protocol, TypeVar
 
+from crescando._slices import yielding_slices
 from crescando.client.execution.backend import Backend, OperationFuture
 from crescando.client.execution.batches import BatchSource, combine_writes
 from crescando.client.execution.batches import Catalog as Catalog
@@ -38,7 +39,6 @@ from crescando.client.execution.together import ConsistentReads
 from crescando.client.execution.unread import UnreadWrites
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
-from crescando.client.futures.slices import yielding_slices
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, TIMEOUT_S_MAX, Steps, block
 from crescando.engine.statement.shape import Kind, Shape
 from crescando.errors import (

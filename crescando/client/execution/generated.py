@@ -13,11 +13,8 @@ import numpy as np
 from msgspec.structs import replace
 
 from crescando.catalog.constraints import columns_in
-from crescando.client.binder.bind import Binder
 from crescando.client.data.column_rows import ColumnRows
-from crescando.client.data.columns import null_column
 from crescando.client.data.intake import TypedRows
-from crescando.client.expressions.parser import parse_where
 from crescando.engine.expressions.values import to_column
 from crescando.engine.scalar.terms import prepare_assignment
 from crescando.engine.statement.functions import Cause
@@ -26,6 +23,9 @@ from crescando.engine.statement.ranges import ranges_of_positions
 from crescando.engine.statement.row_errors import sqlstate_of
 from crescando.engine.statement.shape import Apply, Column, Row
 from crescando.errors import TypeMismatchError
+from crescando.expressions.binder.bind import Binder
+from crescando.expressions.parser import parse_where
+from crescando.expressions.values.columns import null_column
 from crescando.protocol.requests import Request
 from crescando.schema import ColumnDef, TableSchema
 from crescando.types import KeyRange

@@ -18,12 +18,6 @@ import numpy as np
 from msgspec.structs import replace
 from numpy.typing import NDArray
 
-from crescando.client.binder.arguments import Returning, returning_of
-from crescando.client.binder.fast_bind import PHYSICAL_TYPES
-from crescando.client.binder.sizes import bytes_of_all, checked_size
-from crescando.client.binder.template import ReturnedColumn, bind_returning
-from crescando.client.data.columns import Mask, RowSplit, split_column, take
-from crescando.client.data.fitting import fitted_column
 from crescando.client.data.intake import TypedRows, convert_rows
 from crescando.client.execution.defaults import (
     check_not_supplied,
@@ -34,7 +28,6 @@ from crescando.client.execution.defaults import (
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.generated import nulls, with_generated_rows
 from crescando.client.execution.handles import WriteHandle
-from crescando.client.expressions.parameters import fit_column
 from crescando.client.futures.waiting import wait
 from crescando.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.datatypes.precisions import with_precision
@@ -48,6 +41,13 @@ from crescando.engine.statement.ranges import ranges_of_positions
 from crescando.engine.statement.shape import Column, Kind, Row, Shape
 from crescando.engine.validate import with_name_check
 from crescando.errors import StatementError, TableChangedError, TypeMismatchError, UnknownTableError
+from crescando.expressions.binder.arguments import Returning, returning_of
+from crescando.expressions.binder.fast_bind import PHYSICAL_TYPES
+from crescando.expressions.binder.sizes import bytes_of_all, checked_size
+from crescando.expressions.binder.template import ReturnedColumn, bind_returning
+from crescando.expressions.parameters import fit_column
+from crescando.expressions.values.columns import Mask, RowSplit, split_column, take
+from crescando.expressions.values.fitting import fitted_column
 from crescando.protocol.requests import REQUEST_BYTES_MAX, Request
 from crescando.schema import ColumnDef, CustomPartition, DataType, TableSchema
 from crescando.sql.column_input import form_of, precision_of

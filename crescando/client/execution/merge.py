@@ -14,13 +14,13 @@ from typing import Any, TypeVar
 import numpy as np
 
 from crescando.client.data.answer import Answer
-from crescando.client.data.columns import concatenate
 from crescando.client.execution.clauses import Clauses, sort_and_slice
 from crescando.client.execution.local_rows import sorted_rows
 from crescando.engine.expressions.aggregate import finish
 from crescando.engine.expressions.grouping import merge_groups
 from crescando.engine.statement.shape import Column
 from crescando.errors import InvariantError
+from crescando.expressions.values.columns import concatenate
 from crescando.protocol.requests import GroupsPage, ReadOutcome, ResultBlock, ResultPage, SinglePageRead
 from crescando.protocol.result_block import SLICE_ROWS, TupleBlock
 from crescando.schema import DataType

@@ -11,13 +11,13 @@ import msgspec
 import numpy as np
 
 from crescando.client.data.answer import Answer
-from crescando.client.data.columns import concatenate
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.expressions.python_values import python_value
 from crescando.engine.returning import RETURNED_MAX
 from crescando.engine.statement.shape import Column, Returned
 from crescando.engine.write_results import Count, Rejection
 from crescando.errors import ReturnedLostError
+from crescando.expressions.values.columns import concatenate
 from crescando.protocol.requests import WriteOutcome
 from crescando.schema import TableSchema
 from crescando.types import Position

@@ -5,9 +5,9 @@ from __future__ import annotations
 import copy
 from typing import Any
 
-from crescando.client.binder.template import Params
-from crescando.client.expressions.parameters import by_key
 from crescando.datatypes.array_literals import starting_at
+from crescando.expressions.binder.template import Params
+from crescando.expressions.parameters import by_key
 
 
 def detached(params: Any) -> Params:

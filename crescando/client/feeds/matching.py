@@ -14,7 +14,6 @@ from itertools import chain
 import numpy as np
 
 from crescando.client.data.column_rows import ColumnRows
-from crescando.client.data.columns import take
 from crescando.client.feeds.subscription import Delta, Subscription
 from crescando.engine.changes import HAS_AFTER, HAS_BEFORE, Events
 from crescando.engine.columns.sort_keys import I64
@@ -24,6 +23,7 @@ from crescando.engine.expressions.evaluate import evaluate, matches
 from crescando.engine.expressions.frame import Frame
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.plan import make_plan
+from crescando.expressions.values.columns import take
 from crescando.protocol.requests import ResultBlock, ResultPage
 from crescando.schema import TableSchema
 

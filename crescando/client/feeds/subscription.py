@@ -17,13 +17,13 @@ import msgspec
 import numpy as np
 
 from crescando.client.data.answer import Answer
-from crescando.client.data.columns import concatenate, take
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
 from crescando.engine.changes import key_numbers
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.statement.shape import Column
 from crescando.errors import StatementError
+from crescando.expressions.values.columns import concatenate, take
 from crescando.protocol.feeds import row_layout
 from crescando.protocol.requests import Request, ResultPage
 from crescando.schema import DataType, TableSchema

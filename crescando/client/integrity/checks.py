@@ -9,21 +9,21 @@ from typing import Any
 from msgspec.structs import replace
 
 from crescando.catalog.constraints import Check, Constraint, ForeignKey, Unique, columns_in, quoted
-from crescando.client.binder.bind import Binder
 from crescando.client.data.column_rows import ColumnRows
-from crescando.client.expressions.expression import (
-    ColumnName,
-    Identifier,
-    references,
-    resolve,
-)
-from crescando.client.expressions.parameters import NOW, placeholders
-from crescando.client.expressions.parser import ExpressionLexer, parse_where
 from crescando.client.integrity.violations import unsatisfied
 from crescando.engine.expressions.evaluate import matches
 from crescando.engine.scalar.terms import compile_term
 from crescando.engine.statement.shape import Apply, Column, Term
 from crescando.errors import ConstraintError, PredicateError, SpecError, StatementError
+from crescando.expressions.binder.bind import Binder
+from crescando.expressions.expression import (
+    ColumnName,
+    Identifier,
+    references,
+    resolve,
+)
+from crescando.expressions.parameters import NOW, placeholders
+from crescando.expressions.parser import ExpressionLexer, parse_where
 from crescando.schema import DataType, TableSchema
 from crescando.sql.tokens import Token, unquoted
 

@@ -8,18 +8,18 @@ from typing import Any
 import numpy as np
 
 from crescando.catalog.constraints import Unique
-from crescando.client.binder.bind import Binder
 from crescando.client.data.column_rows import ColumnRows
-from crescando.client.data.columns import take
 from crescando.client.execution.local_rows import hashable
-from crescando.client.expressions.parameters import literal_type
-from crescando.client.expressions.parser import parse_where
 from crescando.engine.expressions.evaluate import matches
 from crescando.engine.expressions.row_hash import hash_each
 from crescando.engine.expressions.values import to_column
 from crescando.engine.scalar.terms import compile_term
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Apply, Column, Parameter, Term
+from crescando.expressions.binder.bind import Binder
+from crescando.expressions.parameters import literal_type
+from crescando.expressions.parser import parse_where
+from crescando.expressions.values.columns import take
 from crescando.schema import DataType, TableSchema
 
 NULL = ()

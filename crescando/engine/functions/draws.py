@@ -1,4 +1,4 @@
-"""Turns hashes into random values. `client.expressions.draws` describes where the hashes come from."""
+"""Turns hashes into random values. `expressions.draws` describes where the hashes come from."""
 
 from __future__ import annotations
 

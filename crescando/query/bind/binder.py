@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from crescando.catalog.sources import require_current
 from crescando.client.execution.dispatcher import Catalog
-from crescando.client.expressions.expression import Literal, Ordering
 from crescando.errors import UnknownColumnError, counted
+from crescando.expressions.expression import Literal, Ordering
 from crescando.query.bind.expansion import ViewCatalog, opened, visible_names
 from crescando.query.bind.expressions import ExpressionBinder, NodeLocation, Use, session_key
 from crescando.query.bind.scope import Names, NameScope, find_field

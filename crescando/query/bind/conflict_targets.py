@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from crescando.catalog.constraints import Key, Unique
-from crescando.client.binder.bind import Binder
-from crescando.client.expressions.expression import (
+from crescando.expressions.binder.bind import Binder
+from crescando.expressions.expression import (
     ColumnName,
     Expr,
     Placeholder,
     conjuncts,
     resolve,
 )
-from crescando.client.expressions.parameters import placeholders
-from crescando.client.expressions.parser import parse_where
-from crescando.client.expressions.translate import name_of
+from crescando.expressions.parameters import placeholders
+from crescando.expressions.parser import parse_where
+from crescando.expressions.translate import name_of
 from crescando.query.bind.expressions import ExpressionBinder
 from crescando.query.logical.plan import Field, Reference, substituted
 from crescando.schema import TableSchema

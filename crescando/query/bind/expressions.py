@@ -7,9 +7,9 @@ from typing import Any
 
 from msgspec import Struct
 
-from crescando.client.expressions.draws import DRAWS
-from crescando.client.expressions.expression import CLOCKS, Call, Expr, Literal, Ordering
 from crescando.errors import NotSupportedError, SqlError, counted
+from crescando.expressions.draws import DRAWS
+from crescando.expressions.expression import CLOCKS, Call, Expr, Literal, Ordering
 from crescando.query.bind.refusals import routine_refusal, sequence_refusal
 from crescando.query.bind.scope import NameScope, find
 from crescando.query.bind.translate import StatementTranslator, is_constant_query, output_name

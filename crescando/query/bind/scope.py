@@ -7,10 +7,10 @@ from typing import NamedTuple, TypeVar
 
 from msgspec import Struct
 
-from crescando.client.expressions.expression import CLOCKS
-from crescando.client.expressions.translate import check_args
 from crescando.engine.expressions import case
 from crescando.errors import StatementError, UnknownColumnError
+from crescando.expressions.expression import CLOCKS
+from crescando.expressions.translate import check_args
 from crescando.query.logical.plan import CommonTable, Field, Output, meaning_of
 from crescando.sql import information_schema
 from crescando.sql.tree import Node, Parsed

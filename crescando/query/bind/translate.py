@@ -7,18 +7,18 @@ import re
 from crescando.catalog.names import DATABASE, PUBLIC, SCHEMA, Namespace
 from crescando.catalog.namespaces import namespaces_of
 from crescando.client.execution.dispatcher import Catalog
-from crescando.client.expressions.expression import (
+from crescando.errors import NotSupportedError, UnknownTableError
+from crescando.expressions.expression import (
     ColumnName,
     Expr,
     Literal,
     resolve,
 )
-from crescando.client.expressions.translate import (
+from crescando.expressions.translate import (
     Translator,
     check_args,
     name_of,
 )
-from crescando.errors import NotSupportedError, UnknownTableError
 from crescando.schema import TableSchema
 from crescando.sql import information_schema
 from crescando.sql.aggregates import AGGREGATES

@@ -7,12 +7,12 @@ from collections.abc import Sequence
 from typing import Any
 
 from crescando.catalog import sequences
-from crescando.client.binder.generated import generated_error
 from crescando.client.data.sources import is_generated
 from crescando.client.execution.dispatcher import Catalog
-from crescando.client.expressions.expression import Expr, Placeholder
 from crescando.engine.statement.shape import Kind
 from crescando.errors import TypeMismatchError, counted
+from crescando.expressions.binder.generated import generated_error
+from crescando.expressions.expression import Expr, Placeholder
 from crescando.query.bind.binder import QueryBinder
 from crescando.query.bind.conflict_targets import ConflictTargets
 from crescando.query.bind.expressions import ExpressionBinder, is_copy

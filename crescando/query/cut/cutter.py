@@ -9,9 +9,9 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from crescando.client.expressions.expression import Call, Expr, InList, Literal, Placeholder, identity_of
-from crescando.client.expressions.parameters import UNBOUND
 from crescando.errors import StatementError
+from crescando.expressions.expression import Call, Expr, InList, Literal, Placeholder, identity_of
+from crescando.expressions.parameters import UNBOUND
 from crescando.query.cut.fragments import Fragment, KeyList, read_of, reduces
 from crescando.query.execute.analytic.extracts import KEYS_MAX
 from crescando.query.execute.joins.query import UnshareableError

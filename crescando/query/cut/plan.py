@@ -10,13 +10,13 @@ from decimal import Decimal
 from typing import NamedTuple
 
 from crescando.catalog.sources import require_one_state
-from crescando.client.binder.template import PLANS_MAX, Params
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Catalog
-from crescando.client.expressions.draws import DRAWS
-from crescando.client.expressions.expression import CLOCKS
-from crescando.client.expressions.parameters import NOW
 from crescando.errors import ReadFailedError, StatementError, counted
+from crescando.expressions.binder.template import PLANS_MAX, Params
+from crescando.expressions.draws import DRAWS
+from crescando.expressions.expression import CLOCKS
+from crescando.expressions.parameters import NOW
 from crescando.query.cut.cutter import Cutter
 from crescando.query.cut.fragments import Fragment
 from crescando.query.cut.reading import Part, Reading

@@ -17,8 +17,8 @@ from crescando.catalog.sequences import SERIALS, sequences_in, sequences_of, unl
 from crescando.client.alteration import apply_alteration
 from crescando.client.alteration.definitions import Alteration, without_constraint
 from crescando.client.execution.dispatcher import Catalog
-from crescando.client.expressions.translate import Translator
 from crescando.errors import CrescandoError, Refused, RefusedError
+from crescando.expressions.translate import Translator
 from crescando.query.bind.translate import find_table
 from crescando.query.ddl import changes
 from crescando.query.ddl.changes import is_among, name_of, resolved, with_column_changed

@@ -12,8 +12,8 @@ from crescando.catalog.constraints import Constraint, ForeignKey, Identity, Uniq
 from crescando.catalog.remarks import with_comments_moved
 from crescando.client.alteration import alter_table, definitions
 from crescando.client.execution.dispatcher import Catalog
-from crescando.client.expressions.expression import ColumnName, Identifier, resolve
 from crescando.errors import NotSupportedError, RefusedError, SpecError
+from crescando.expressions.expression import ColumnName, Identifier, resolve
 from crescando.query.bind.translate import find_table
 from crescando.query.execute.running import StatementRun
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, TableSchema

@@ -17,8 +17,8 @@ from crescando.client.alteration import prepared_schema
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import await_unlocked
-from crescando.client.expressions.expression import Identifier, resolve
 from crescando.errors import CrescandoError, Refused, RefusedError, RowsRejectedError, StatementError
+from crescando.expressions.expression import Identifier, resolve
 from crescando.query.bind.binder import bind
 from crescando.query.bind.write_binder import bind_write
 from crescando.query.ddl import changes

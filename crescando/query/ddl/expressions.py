@@ -12,9 +12,9 @@ from decimal import Decimal
 from crescando.catalog.constraints import Identity
 from crescando.catalog.sequences import SERIALS, find_sequence, nextval_sql
 from crescando.client.execution.dispatcher import Catalog
-from crescando.client.expressions.expression import ColumnName, Identifier, resolve
 from crescando.engine.expressions.python_values import python_values
 from crescando.errors import CrescandoError
+from crescando.expressions.expression import ColumnName, Identifier, resolve
 from crescando.query.ddl.changes import with_column_changed, with_identity
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.sql.lexer import Scanner

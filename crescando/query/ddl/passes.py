@@ -11,9 +11,9 @@ from crescando.catalog.constraints import Check, columns_in
 from crescando.client.alteration.definitions import Alteration, prepared_schema
 from crescando.client.alteration.dependents import cascaded, in_use
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
-from crescando.client.expressions.expression import Expr
 from crescando.client.integrity.checks import canonical_check
 from crescando.errors import NotSupportedError, TypeMismatchError
+from crescando.expressions.expression import Expr
 from crescando.query.ddl.changes import with_column_changed, with_referenced_widths, without_constraint
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.type_names import type_name

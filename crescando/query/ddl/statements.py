@@ -6,8 +6,8 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from crescando.catalog.names import namespace_of
-from crescando.client.binder.template import Params
 from crescando.client.execution import temporary
+from crescando.expressions.binder.template import Params
 from crescando.query import views
 from crescando.query.ddl import alter, databases, drop, ignored, indexes, schemas, sequences, user_types
 from crescando.query.ddl.access import set_access

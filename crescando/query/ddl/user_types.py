@@ -26,8 +26,8 @@ from crescando.client.alteration.definitions import Alteration, prepared_schema,
 from crescando.client.alteration.dependents import dependents
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import require_unlocked
-from crescando.client.expressions.parser import parse_where
 from crescando.errors import PostgresError, RefusedError
+from crescando.expressions.parser import parse_where
 from crescando.query.ddl.alter import without_column
 from crescando.query.execute.running import StatementRun, verified
 from crescando.schema import ColumnDef, TableSchema, dependent_views, sources_of

@@ -11,8 +11,11 @@ from contextlib import nullcontext, suppress
 from decimal import Decimal
 from typing import Self
 
-from crescando.client.expressions.draws import DRAWS
-from crescando.client.expressions.expression import (
+from crescando.engine.expressions.aggregate import is_holistic
+from crescando.engine.statement.functions import Percentile
+from crescando.errors import StatementError
+from crescando.expressions.draws import DRAWS
+from crescando.expressions.expression import (
     CLOCKS,
     Call,
     ColumnName,
@@ -25,9 +28,6 @@ from crescando.client.expressions.expression import (
     connect,
     references,
 )
-from crescando.engine.expressions.aggregate import is_holistic
-from crescando.engine.statement.functions import Percentile
-from crescando.errors import StatementError
 from crescando.query.logical import plan, walk
 from crescando.query.logical.errors import NESTING_MAX, naming_errors
 from crescando.query.typer.operators import GenericTyping, Typing

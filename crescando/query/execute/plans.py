@@ -8,16 +8,16 @@ from typing import Any, Self
 
 import numpy as np
 
-from crescando.client.binder.normalize import Uncacheable
-from crescando.client.binder.template import Params, Prepared, Template
 from crescando.client.execution.clauses import BoundTerms, RowEvaluator
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.merge import Finish
-from crescando.client.expressions.expression import Expr, Literal, Placeholder
-from crescando.client.expressions.parameters import bindings
 from crescando.client.prepared import shared_plan
 from crescando.engine.statement.shape import Column
 from crescando.errors import StatementError, TableChangedError, counted
+from crescando.expressions.binder.normalize import Uncacheable
+from crescando.expressions.binder.template import Params, Prepared, Template
+from crescando.expressions.expression import Expr, Literal, Placeholder
+from crescando.expressions.parameters import bindings
 from crescando.protocol.requests import Explanations, ReadOutcome, Request
 from crescando.query.execute.running import StatementRun
 from crescando.schema import DataType, TableSchema

@@ -16,19 +16,22 @@ from typing import Any, Self
 
 import numpy as np
 
-from crescando.client.binder.arguments import with_sort_keys
-from crescando.client.binder.bind import comparison_key
-from crescando.client.binder.template import AggregateCall, Params, Template
 from crescando.client.data.answer import Answer
-from crescando.client.data.columns import take
-from crescando.client.data.spellings import canonical_column, sortable_column
 from crescando.client.execution.clauses import BoundTerms, RowEvaluator, sort_and_slice
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ReadHandle, StepsHandle
 from crescando.client.execution.local_rows import LocalGroups, Values, sorted_rows
 from crescando.client.execution.merge import Finish, Resent, count_row_answer, merged_groups, rows_answer
-from crescando.client.expressions.draws import DRAWS
-from crescando.client.expressions.expression import (
+from crescando.client.futures.waiting import Steps
+from crescando.engine.expressions.values import from_column, sort_keys
+from crescando.engine.statement.functions import aggregate_type
+from crescando.engine.statement.shape import Column, ColumnRef, Kind, Projection, Shape
+from crescando.errors import PredicateError, TableChangedError
+from crescando.expressions.binder.arguments import with_sort_keys
+from crescando.expressions.binder.bind import comparison_key
+from crescando.expressions.binder.template import AggregateCall, Params, Template
+from crescando.expressions.draws import DRAWS
+from crescando.expressions.expression import (
     Call,
     ColumnName,
     Expr,
@@ -38,12 +41,9 @@ from crescando.client.expressions.expression import (
     identity_of,
     with_children,
 )
-from crescando.client.expressions.parameters import placeholders
-from crescando.client.futures.waiting import Steps
-from crescando.engine.expressions.values import from_column, sort_keys
-from crescando.engine.statement.functions import aggregate_type
-from crescando.engine.statement.shape import Column, ColumnRef, Kind, Projection, Shape
-from crescando.errors import PredicateError, TableChangedError
+from crescando.expressions.parameters import placeholders
+from crescando.expressions.values.columns import take
+from crescando.expressions.values.spellings import canonical_column, sortable_column
 from crescando.protocol.requests import GroupsPage, ReadOutcome, Request, ResultPage
 from crescando.protocol.result_block import TupleBlock
 from crescando.query.bind.binder import bind

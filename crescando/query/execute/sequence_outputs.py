@@ -13,12 +13,12 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from crescando.client.binder.template import Params
 from crescando.client.data.answer import Answer
-from crescando.client.data.columns import column_from_list
 from crescando.client.execution.clauses import RowEvaluator
-from crescando.client.expressions.expression import Call, ColumnName, Expr, Literal, call, with_children
 from crescando.engine.expressions.python_values import python_values
+from crescando.expressions.binder.template import Params
+from crescando.expressions.expression import Call, ColumnName, Expr, Literal, call, with_children
+from crescando.expressions.values.columns import column_from_list
 from crescando.query.execute.plans import ParamValues, PlanContext, SqlPlan
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan, walk

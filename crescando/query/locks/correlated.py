@@ -14,11 +14,11 @@ from typing import NamedTuple
 import numpy as np
 from msgspec.structs import replace
 
-from crescando.client.binder.template import Params
 from crescando.client.data.answer import Answer
-from crescando.client.data.columns import concatenate, take
-from crescando.client.expressions.expression import Expr, Literal, Ordering
 from crescando.engine.statement.shape import Column
+from crescando.expressions.binder.template import Params
+from crescando.expressions.expression import Expr, Literal, Ordering
+from crescando.expressions.values.columns import concatenate, take
 from crescando.query.execute.plans import PlanContext
 from crescando.query.execute.running import StatementRun
 from crescando.query.locks.rows import (

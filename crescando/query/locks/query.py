@@ -6,11 +6,11 @@ from collections.abc import Callable
 from contextlib import nullcontext
 from typing import Any
 
-from crescando.client.binder.template import Params
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import PENDING, ReadHandle
 from crescando.errors import NotSupportedError
+from crescando.expressions.binder.template import Params
 from crescando.protocol.commits import require_writable
 from crescando.query.execute.plans import PlanContext, SqlPlan
 from crescando.query.execute.running import StatementRun

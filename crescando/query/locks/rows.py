@@ -15,13 +15,13 @@ from typing import Any
 import numpy as np
 
 from crescando.client.data.answer import Answer
-from crescando.client.data.columns import take
 from crescando.client.execution.handles import StepsHandle, read_together
 from crescando.client.execution.local_rows import hashable
 from crescando.client.execution.merge import rows_answer
-from crescando.client.expressions.expression import Literal, Placeholder
 from crescando.engine.statement.shape import Column
 from crescando.errors import ConflictError
+from crescando.expressions.expression import Literal, Placeholder
+from crescando.expressions.values.columns import take
 from crescando.query.execute.plans import ParamValues, PlanContext, SqlPlan
 from crescando.query.execute.running import StatementRun
 from crescando.query.execute.select import row_bounds

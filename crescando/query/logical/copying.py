@@ -7,7 +7,7 @@ from typing import cast
 
 from msgspec.structs import replace
 
-from crescando.client.expressions.expression import Expr, with_children
+from crescando.expressions.expression import Expr, with_children
 from crescando.query.logical import plan, walk
 
 

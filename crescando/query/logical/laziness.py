@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from crescando.client.expressions.expression import Call, Expr
+from crescando.expressions.expression import Call, Expr
 from crescando.query.logical import plan
 
 

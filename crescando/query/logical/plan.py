@@ -13,8 +13,10 @@ from typing import NamedTuple, Protocol, Self
 from msgspec import Struct
 from msgspec.structs import replace
 
-from crescando.client.expressions.exact import fold
-from crescando.client.expressions.expression import (
+from crescando.engine.statement.shape import Column as ColumnValues
+from crescando.errors import NotSupportedError, SqlError
+from crescando.expressions.exact import fold
+from crescando.expressions.expression import (
     Call,
     ColumnName,
     Expr,
@@ -24,8 +26,6 @@ from crescando.client.expressions.expression import (
     connect,
     identity_of,
 )
-from crescando.engine.statement.shape import Column as ColumnValues
-from crescando.errors import NotSupportedError, SqlError
 from crescando.schema import TableSchema
 from crescando.sql.routines import Routine
 from crescando.sql.tree import RowLock

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TypeGuard
 
-from crescando.client.expressions.draws import DRAWS
-from crescando.client.expressions.expression import Expr
+from crescando.expressions.draws import DRAWS
+from crescando.expressions.expression import Expr
 from crescando.query.logical import plan, walk
 
 

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from crescando.client.expressions.expression import (
+from crescando.expressions.expression import (
     CLOCKS,
     INTERVAL,
     Call,
@@ -19,7 +19,7 @@ from crescando.client.expressions.expression import (
     connect,
     with_children,
 )
-from crescando.client.expressions.parameters import placeholders
+from crescando.expressions.parameters import placeholders
 from crescando.query.logical import plan
 from crescando.sql.tree import COMPARISON_SYMBOLS
 

@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from crescando.catalog.constraints import Key
-from crescando.client.expressions.expression import Expr
 from crescando.engine.statement.shape import Kind
+from crescando.expressions.expression import Expr
 from crescando.query.logical import plan
 from crescando.schema import ColumnDef
 

@@ -16,7 +16,6 @@ from typing import Any, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
-from crescando.client.binder.template import Params
 from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle, _Handle
 from crescando.client.futures.waiting import Steps
@@ -27,6 +26,7 @@ from crescando.errors import (
     StatementError,
     TableChangedError,
 )
+from crescando.expressions.binder.template import Params
 from crescando.query.describe import ParameterTypes, given_types
 from crescando.query.description import Description
 from crescando.query.dialects import VisibleSchemas

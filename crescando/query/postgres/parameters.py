@@ -7,13 +7,13 @@ from collections.abc import Mapping, Sequence
 from decimal import Decimal
 from typing import Any, NamedTuple
 
-from crescando.client.binder.template import Params
-from crescando.client.expressions.parameters import by_key
 from crescando.datatypes import BY_CLASS
 from crescando.datatypes.array_literals import lower_bound, mapped, multidimensional, starting_at
 from crescando.datatypes.documents import Document
 from crescando.datatypes.elements import to_string
 from crescando.errors import PostgresError
+from crescando.expressions.binder.template import Params
+from crescando.expressions.parameters import by_key
 from crescando.sql.constant import AssumedUtc, UuidString, is_list, normalise, physical
 from crescando.sql.postgres import inputs, oids
 from crescando.sql.postgres.fields import oid_of

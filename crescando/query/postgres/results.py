@@ -8,10 +8,10 @@ from typing import Any
 from msgspec.structs import replace
 
 from crescando.client.data.answer import Answer
-from crescando.client.data.columns import string_column
 from crescando.client.execution.outcome import WriteResult
 from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.shape import Column
+from crescando.expressions.values.columns import string_column
 from crescando.protocol.result_block import ResultPage
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.fields import Field

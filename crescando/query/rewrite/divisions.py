@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from crescando.client.expressions.expression import Expr
+from crescando.expressions.expression import Expr
 from crescando.query.logical import plan, walk
 
 

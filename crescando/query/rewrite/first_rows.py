@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from crescando.client.expressions.expression import Call, Expr, Literal, Ordering, identity_of
+from crescando.expressions.expression import Call, Expr, Literal, Ordering, identity_of
 from crescando.query.logical import plan, walk
 
 _RANKS = "row_number", "rank"

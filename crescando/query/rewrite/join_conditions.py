@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from crescando.client.expressions.expression import Call, Expr, InList, Literal, Placeholder
+from crescando.expressions.expression import Call, Expr, InList, Literal, Placeholder
 from crescando.query.logical import plan, walk
 from crescando.schema import DataType
 from crescando.sql.tree import COMPARISON_SYMBOLS

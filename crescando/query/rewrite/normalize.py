@@ -11,7 +11,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from crescando.client.expressions.expression import Call, Expr, Literal, call, connect, references
+from crescando.expressions.expression import Call, Expr, Literal, call, connect, references
 from crescando.query.logical import plan, walk
 from crescando.query.rewrite.join_conditions import copy_constants_across_joins, make_joins_inner
 from crescando.sql.aggregates import AGGREGATES

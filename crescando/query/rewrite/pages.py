@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from crescando.client.expressions.expression import Call, Expr
+from crescando.expressions.expression import Call, Expr
 from crescando.query.logical import plan, walk
 from crescando.query.rewrite.splits import UnsplittableError
 

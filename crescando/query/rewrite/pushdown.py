@@ -9,7 +9,7 @@ from collections.abc import Container, Iterator
 
 from msgspec.structs import replace
 
-from crescando.client.expressions.expression import Call, Expr, InList, Literal
+from crescando.expressions.expression import Call, Expr, InList, Literal
 from crescando.query.logical import plan, walk
 from crescando.sql.tree import COMPARISON_SYMBOLS
 

@@ -12,8 +12,8 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from crescando.client.expressions.draws import DRAWS
-from crescando.client.expressions.expression import Call, Expr, call, identity_of
+from crescando.expressions.draws import DRAWS
+from crescando.expressions.expression import Call, Expr, call, identity_of
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import outputs_of
 from crescando.query.logical.copying import PlanCopier

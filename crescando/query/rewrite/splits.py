@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
-from crescando.client.expressions.expression import (
+from crescando.expressions.expression import (
     Call,
     ColumnName,
     Expr,

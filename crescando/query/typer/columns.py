@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import Any, NamedTuple, cast
 
-from crescando.client.expressions.exact import SCALE_MAX, compared
-from crescando.client.expressions.parameters import UNBOUND, Value, type_constant
 from crescando.engine.statement.functions import TEMPORAL, common_type
 from crescando.errors import TypeMismatchError
+from crescando.expressions.exact import SCALE_MAX, compared
+from crescando.expressions.parameters import UNBOUND, Value, type_constant
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType
 from crescando.sql.constant import Constant, Numeral, scale_of
 

@@ -12,9 +12,10 @@ from typing import Any, NamedTuple, cast
 
 from msgspec import Struct
 
-from crescando.client.binder.bind import Binder
-from crescando.client.expressions.exact import SCALE_MAX
-from crescando.client.expressions.expression import (
+from crescando.engine.statement.shape import ColumnRef, Term
+from crescando.expressions.binder.bind import Binder
+from crescando.expressions.exact import SCALE_MAX
+from crescando.expressions.expression import (
     Call,
     ColumnName,
     Expr,
@@ -23,8 +24,7 @@ from crescando.client.expressions.expression import (
     references,
     with_children,
 )
-from crescando.client.expressions.parameters import UNBOUND, Slot, Value
-from crescando.engine.statement.shape import ColumnRef, Term
+from crescando.expressions.parameters import UNBOUND, Slot, Value
 from crescando.query.logical import plan
 from crescando.query.typer.columns import TypedColumn, are_decimals, literal_scale
 from crescando.schema import ColumnDef, DataType, TableSchema

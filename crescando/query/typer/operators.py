@@ -8,12 +8,12 @@ from typing import Any, NamedTuple, cast
 
 from msgspec.structs import replace
 
-from crescando.client.expressions.expression import Expr, Literal, Placeholder, references, with_children
-from crescando.client.expressions.interval import parts_of
-from crescando.client.expressions.parameters import NOW, Rebind, Value, fill
 from crescando.datatypes.arrays import array_type
 from crescando.engine.statement.functions import aggregate_type, common_type
 from crescando.errors import StatementError, TypeMismatchError
+from crescando.expressions.expression import Expr, Literal, Placeholder, references, with_children
+from crescando.expressions.interval import parts_of
+from crescando.expressions.parameters import NOW, Rebind, Value, fill
 from crescando.query.logical import plan, walk
 from crescando.query.logical.errors import check_width, naming_errors, too_deep
 from crescando.query.typer.columns import TypedColumn, shared_column, shared_type

@@ -7,23 +7,23 @@ from typing import Any, Self
 
 import msgspec
 
-from crescando.client.binder.template import Params, ReturnedColumn
 from crescando.client.data.answer import Answer
-from crescando.client.data.coercion import coerced
-from crescando.client.data.columns import null_column
 from crescando.client.execution.backend import OperationFuture
 from crescando.client.execution.clauses import RowEvaluator, bind_outputs
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.outcome import WriteResult, summarise
-from crescando.client.expressions.expression import (
+from crescando.errors import (
+    TableChangedError,
+)
+from crescando.expressions.binder.template import Params, ReturnedColumn
+from crescando.expressions.expression import (
     ColumnName,
     Expr,
     Placeholder,
 )
-from crescando.errors import (
-    TableChangedError,
-)
+from crescando.expressions.values.coercion import coerced
+from crescando.expressions.values.columns import null_column
 from crescando.protocol.requests import Request
 from crescando.query.bind.write_binder import bind_write
 from crescando.query.execute.plans import (

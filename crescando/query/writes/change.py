@@ -5,10 +5,10 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from crescando.client.binder.template import Params, Template
 from crescando.errors import (
     TypeMismatchError,
 )
+from crescando.expressions.binder.template import Params, Template
 from crescando.protocol.requests import Request
 from crescando.query.execute.plans import (
     PlanContext,

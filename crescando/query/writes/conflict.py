@@ -12,21 +12,21 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from crescando.catalog.constraints import Key, Unique
-from crescando.client.binder.template import Template
 from crescando.client.data.intake import TypedRows
 from crescando.client.execution.dispatcher import Dispatcher
-from crescando.client.expressions.expression import (
+from crescando.client.integrity.keys import ComputedKey
+from crescando.engine.expressions.python_values import python_value, python_values
+from crescando.engine.statement.shape import STEPS_MAX, Row
+from crescando.errors import NotSupportedError, StatementError
+from crescando.expressions.binder.template import Template
+from crescando.expressions.expression import (
     Call,
     ColumnName,
     Expr,
     Placeholder,
     with_columns,
 )
-from crescando.client.expressions.functions import all_of, any_of
-from crescando.client.integrity.keys import ComputedKey
-from crescando.engine.expressions.python_values import python_value, python_values
-from crescando.engine.statement.shape import STEPS_MAX, Row
-from crescando.errors import NotSupportedError, StatementError
+from crescando.expressions.functions import all_of, any_of
 from crescando.protocol.requests import Request
 from crescando.query.execute.plans import Binding, ParamValues
 from crescando.schema import ColumnDef, TableSchema

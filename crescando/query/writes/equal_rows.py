@@ -19,10 +19,10 @@ from crescando.client.execution.defaults import default_expression
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.handles import read_together
 from crescando.client.execution.merge import rows_answer
-from crescando.client.expressions.draws import DRAWS, has_draws
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.statement.shape import Apply, Assignment, Kind, Parameter, Projection, Shape, Term
 from crescando.errors import ReadFailedError, TableChangedError, TransactionTooLargeError
+from crescando.expressions.draws import DRAWS, has_draws
 from crescando.protocol.requests import Request
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun

@@ -9,21 +9,10 @@ import msgspec
 import numpy as np
 
 from crescando.catalog.constraints import Unique
-from crescando.client.binder.generated import generated_error
-from crescando.client.binder.sizes import are_short, bytes_of_all, checked_size
-from crescando.client.binder.template import Params, Template
 from crescando.client.bulk.load import Load, StagedPart
 from crescando.client.bulk.rows import Rows
 from crescando.client.bulk.tickets import LoadRuleName, LoadTicket, LoadWriteName, make_begin
 from crescando.client.data.answer import Answer
-from crescando.client.data.coercion import coerced_column
-from crescando.client.data.columns import (
-    column_from_list,
-    concatenate,
-    null_column,
-    take,
-)
-from crescando.client.data.fitting import fitted_column
 from crescando.client.data.intake import TypedRows, fillable
 from crescando.client.data.sources import is_generated
 from crescando.client.execution.batches import combine_writes
@@ -39,8 +28,6 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.generated import with_generated, with_generated_rows
 from crescando.client.execution.inserts import insert_shape, load_requests
 from crescando.client.execution.outcome import WriteResult
-from crescando.client.expressions.expression import ColumnName
-from crescando.client.expressions.parameters import NOW
 from crescando.client.write_batch import BATCH_ROWS_MAX
 from crescando.engine.statement.shape import Kind, Row
 from crescando.engine.validate import with_name_check
@@ -52,6 +39,19 @@ from crescando.errors import (
     TypeMismatchError,
     counted,
 )
+from crescando.expressions.binder.generated import generated_error
+from crescando.expressions.binder.sizes import are_short, bytes_of_all, checked_size
+from crescando.expressions.binder.template import Params, Template
+from crescando.expressions.expression import ColumnName
+from crescando.expressions.parameters import NOW
+from crescando.expressions.values.coercion import coerced_column
+from crescando.expressions.values.columns import (
+    column_from_list,
+    concatenate,
+    null_column,
+    take,
+)
+from crescando.expressions.values.fitting import fitted_column
 from crescando.protocol.requests import Arbiters, Request
 from crescando.query.bind.write_binder import width_mismatch
 from crescando.query.execute.plans import ParamValues, PlanContext

@@ -15,20 +15,20 @@ from typing import Any
 
 import msgspec
 
-from crescando.client.binder.bind import Binder
-from crescando.client.binder.fast_bind import PHYSICAL_TYPES, FastFill, decimal_units, fast_fill
-from crescando.client.binder.template import PLANS_MAX
-from crescando.client.data.coercion import coerced
 from crescando.client.execution.clauses import BoundTerms
 from crescando.client.execution.inserts import RowPlan, row_plan
-from crescando.client.expressions.expression import Call, Expr, Literal, Placeholder
-from crescando.client.expressions.parameters import Rebind
 from crescando.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN, microseconds
 from crescando.engine.expressions.python_values import python_value
 from crescando.engine.scalar.terms import prepare_term
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Row, Shape
 from crescando.errors import StatementError
+from crescando.expressions.binder.bind import Binder
+from crescando.expressions.binder.fast_bind import PHYSICAL_TYPES, FastFill, decimal_units, fast_fill
+from crescando.expressions.binder.template import PLANS_MAX
+from crescando.expressions.expression import Call, Expr, Literal, Placeholder
+from crescando.expressions.parameters import Rebind
+from crescando.expressions.values.coercion import coerced
 from crescando.protocol.requests import Request
 from crescando.query.execute.plans import ParamValues, constant
 from crescando.query.logical.writes import DEFAULT

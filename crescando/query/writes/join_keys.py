@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from crescando.client.binder.template import Params
 from crescando.client.data.answer import Answer
-from crescando.client.expressions.expression import Call, Expr, InList, Literal
+from crescando.expressions.binder.template import Params
+from crescando.expressions.expression import Call, Expr, InList, Literal
 from crescando.query.execute.analytic.extracts import KEYS_MAX
 from crescando.query.execute.plans import PlanContext, SqlPlan
 from crescando.query.execute.running import StatementRun

@@ -13,19 +13,12 @@ from typing import Any, NoReturn
 import numpy as np
 from msgspec.structs import replace
 
-from crescando.client.binder.bind import Binder
-from crescando.client.binder.generated import with_generated_assignments
-from crescando.client.binder.sizes import checked_size
-from crescando.client.binder.template import Params, ReturnedColumn, Template
 from crescando.client.data.answer import Answer
-from crescando.client.data.columns import null_column, take
 from crescando.client.execution.clauses import RowEvaluator
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.local_rows import hashable
 from crescando.client.execution.outcome import WriteResult
-from crescando.client.expressions.draws import has_draws
-from crescando.client.expressions.expression import ColumnName, Expr
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.row_hash import hash_rows
 from crescando.engine.expressions.values import from_column
@@ -38,6 +31,13 @@ from crescando.errors import (
     TableChangedError,
     TransactionTooLargeError,
 )
+from crescando.expressions.binder.bind import Binder
+from crescando.expressions.binder.generated import with_generated_assignments
+from crescando.expressions.binder.sizes import checked_size
+from crescando.expressions.binder.template import Params, ReturnedColumn, Template
+from crescando.expressions.draws import has_draws
+from crescando.expressions.expression import ColumnName, Expr
+from crescando.expressions.values.columns import null_column, take
 from crescando.protocol.requests import Request
 from crescando.query.execute.plans import Binding, ParamValues, PlanContext, indented
 from crescando.query.execute.running import StatementRun

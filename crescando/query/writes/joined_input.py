@@ -14,11 +14,11 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from crescando.client.data.answer import Answer
-from crescando.client.data.coercion import coerced_column
-from crescando.client.data.fitting import fitted_column
-from crescando.client.expressions.expression import Expr, Literal
 from crescando.engine.statement.shape import Column
 from crescando.errors import ReadFailedError
+from crescando.expressions.expression import Expr, Literal
+from crescando.expressions.values.coercion import coerced_column
+from crescando.expressions.values.fitting import fitted_column
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import outputs_of, selecting
 from crescando.query.logical.volatility import is_volatile

@@ -12,10 +12,10 @@ from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from typing import Any, TypeVar
 
-from crescando.client.binder.template import Params
 from crescando.client.execution.dispatcher import Dispatcher, Rebindable, SentOperation
 from crescando.client.execution.handles import read_together
 from crescando.errors import ReadFailedError, ReadLostError, TableChangedError
+from crescando.expressions.binder.template import Params
 from crescando.protocol.requests import ReadOutcome, Request
 from crescando.query.execute.plans import SqlPlan
 from crescando.query.execute.running import StatementRun

@@ -11,11 +11,11 @@ from decimal import Decimal
 from typing import Any, NamedTuple, cast
 
 from crescando.client.data.answer import Answer
-from crescando.client.expressions.expression import Expr, InList, Literal, call
-from crescando.client.expressions.functions import all_of, any_of, concat, when
 from crescando.engine.expressions.decimals import format_decimal
 from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.shape import Column
+from crescando.expressions.expression import Expr, InList, Literal, call
+from crescando.expressions.functions import all_of, any_of, concat, when
 from crescando.schema import DataType
 from crescando.sql.constant import normalise, physical, units_of
 

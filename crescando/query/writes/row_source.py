@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from crescando.client.binder.template import Params
+from crescando.expressions.binder.template import Params
 from crescando.query.cut.plan import plan_select
 from crescando.query.execute.joins.plan import SharedJoin
 from crescando.query.execute.joins.scheduler import JoinScheduler

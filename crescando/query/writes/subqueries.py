@@ -6,8 +6,8 @@ from collections import Counter
 from collections.abc import Collection, Mapping
 from functools import cached_property, partial
 
-from crescando.client.binder.template import Params
 from crescando.client.data.answer import Answer
+from crescando.expressions.binder.template import Params
 from crescando.query.execute.plans import PlanContext, SqlPlan, indented
 from crescando.query.execute.running import StatementRun
 from crescando.query.extras import has_duckdb

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from crescando.client.binder.bind import Binder
-from crescando.client.binder.template import ReturnedColumn
 from crescando.client.data.answer import Answer
-from crescando.client.data.coercion import coerced
 from crescando.client.execution.defaults import default_expression
-from crescando.client.expressions.expression import (
+from crescando.errors import ReadFailedError
+from crescando.expressions.binder.bind import Binder
+from crescando.expressions.binder.template import ReturnedColumn
+from crescando.expressions.expression import (
     Call,
     ColumnName,
     Expr,
@@ -20,7 +20,7 @@ from crescando.client.expressions.expression import (
     call,
     connect,
 )
-from crescando.errors import ReadFailedError
+from crescando.expressions.values.coercion import coerced
 from crescando.query.execute.plans import ParamValues
 from crescando.query.logical import plan
 from crescando.query.logical.writes import Assignment, Insert, Returning, Write

@@ -15,7 +15,6 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from crescando.client.data.columns import take
 from crescando.client.data.inference import schema_from
 from crescando.client.data.intake import convert_rows
 from crescando.engine.statement.partition import U64, ring_positions
@@ -23,6 +22,7 @@ from crescando.engine.statement.partitioner import with_fingerprint
 from crescando.engine.statement.ranges import key_interval, number_of
 from crescando.engine.statement.shape import Column, Kind, Shape, decode_parameters, encode_parameters
 from crescando.errors import PluginError, SpecError
+from crescando.expressions.values.columns import take
 from crescando.registry import Choice, select
 from crescando.schema import CustomPartition, Partition, TableSchema
 from crescando.testing.conformance.rules import ConformanceError

@@ -16,7 +16,6 @@ from importlib import import_module
 from itertools import count
 from typing import Any
 
-from crescando.client.expressions.expression import col
 from crescando.errors import (
     ConstraintError,
     DeadlineError,
@@ -25,6 +24,7 @@ from crescando.errors import (
     SpecError,
     StatementError,
 )
+from crescando.expressions.expression import col
 from crescando.schema import DataType
 from crescando.session.store import Session
 from crescando.testing.checks.checkers import Violations

@@ -19,7 +19,6 @@ from typing import cast
 from msgspec.structs import replace
 
 from crescando.catalog.constraints import Check, Unique
-from crescando.client.binder.sizes import checked_size
 from crescando.client.execution.batches import (
     BatchSource,
     Rebindable,
@@ -43,6 +42,7 @@ from crescando.errors import (
     RefusedError,
     RowsRejectedError,
 )
+from crescando.expressions.binder.sizes import checked_size
 from crescando.protocol.commits import CONFLICT_MESSAGE, needs_commit, require_writable, unwritable
 from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema

@@ -14,11 +14,11 @@ import pytest
 
 from crescando import errors
 from crescando.client.data.answer import Answer
-from crescando.client.data.columns import column_from_list
 from crescando.client.execution.clauses import sort_and_slice
 from crescando.client.execution.merge import rows_answer
 from crescando.engine.statement.shape import Column
 from crescando.errors import UnknownColumnError
+from crescando.expressions.values.columns import column_from_list
 from crescando.protocol.requests import MultiPartRead, ResultPage
 from crescando.schema import ColumnDef, DataType
 from crescando.types import FULL_RING, Position

@@ -13,12 +13,12 @@ import pytest
 
 import crescando
 from crescando import agg, col, errors, lit
-from crescando.client.binder.bind import Binder
 from crescando.client.data.inference import schema_from
 from crescando.client.data.intake import convert_rows
-from crescando.client.expressions.parser import parse_where
 from crescando.client.table import Table
 from crescando.errors import TypeMismatchError
+from crescando.expressions.binder.bind import Binder
+from crescando.expressions.parser import parse_where
 from crescando.schema import ColumnDef, DataType, RangePartition, TableSchema
 from crescando.spec import ClusterSpec
 

@@ -11,7 +11,6 @@ from concurrent.futures import Future
 
 import pytest
 
-from crescando.client.expressions.expression import col
 from crescando.client.table import Table
 from crescando.errors import (
     DeadlineError,
@@ -22,6 +21,7 @@ from crescando.errors import (
     TypeMismatchError,
     UnknownTableError,
 )
+from crescando.expressions.expression import col
 from crescando.protocol.requests import ReadInterruptedError, SchemaChanged
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.session.store import Session

@@ -9,13 +9,13 @@ import pytest
 
 import crescando
 from crescando import col, param
-from crescando.client.binder.sizes import bytes_of_all
-from crescando.client.data.columns import RowSplit, column_from_list, split_column, take
 from crescando.client.data.intake import convert_rows
 from crescando.client.execution import inserts as loading
 from crescando.client.execution.inserts import load_requests
 from crescando.engine.statement.shape import Column, Kind
 from crescando.errors import StatementError
+from crescando.expressions.binder.sizes import bytes_of_all
+from crescando.expressions.values.columns import RowSplit, column_from_list, split_column, take
 from crescando.protocol.requests import REQUEST_BYTES_MAX
 from crescando.roles.limits import ClientLimits
 from crescando.schema import ColumnDef, DataType, TableSchema

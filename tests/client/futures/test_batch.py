@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import crescando
-from crescando.client.futures import slices as stretches
+from crescando import _slices as stretches
 from crescando.client.futures.pending import Pending
 from crescando.errors import ClosedError, LostError, RefusedError
 from crescando.protocol.requests import MultiPartRead, SchemaChanged, WriteOutcome

@@ -12,14 +12,14 @@ from typing import Any
 
 import pytest
 
-from crescando.client.binder.fast_bind import fast_fill
-from crescando.client.expressions.expression import Placeholder
-from crescando.client.expressions.parameters import Slot, bindings, fill
 from crescando.client.futures.eventloop import LoopWaits, current_waits
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise, Waitable
 from crescando.client.futures.waiting import Awaited, Steps, wait, wait_async
 from crescando.errors import DeadlineError, RefusedError
+from crescando.expressions.binder.fast_bind import fast_fill
+from crescando.expressions.expression import Placeholder
+from crescando.expressions.parameters import Slot, bindings, fill
 from crescando.schema import DataType
 
 

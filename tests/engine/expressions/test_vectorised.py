@@ -8,7 +8,6 @@ import numpy as np
 import pytest
 
 from crescando.client.data.column_rows import ColumnRows
-from crescando.client.data.columns import column_from_list
 from crescando.datatypes import STORED_AS
 from crescando.datatypes.vardecimal import UNROUNDED, VARDECIMAL
 from crescando.engine.expressions.aggregate import Accumulator, finish
@@ -16,6 +15,7 @@ from crescando.engine.expressions.values import Value, to_column
 from crescando.engine.scalar.terms import compile_term
 from crescando.engine.statement.functions import Cause, result_type
 from crescando.engine.statement.shape import Apply, ColumnRef
+from crescando.expressions.values.columns import column_from_list
 from crescando.schema import ColumnDef, DataType
 from tests.engine.compiled import using
 from tests.engine.expressions.test_wide import INT, PRICE, numbers

@@ -10,7 +10,6 @@ import pytest
 
 import crescando
 from crescando.client.data.column_rows import ColumnRows
-from crescando.client.data.columns import column_from_list
 from crescando.datatypes.vardecimal import VARDECIMAL, canonical, pack, unpack
 from crescando.engine.expressions import evaluate, unpacked, wide_sums
 from crescando.engine.expressions.decimal128 import from_decimal128, to_decimal128
@@ -20,6 +19,7 @@ from crescando.engine.scalar.terms import compile_term
 from crescando.engine.statement.functions import Cause, result_type
 from crescando.engine.statement.shape import Apply, ColumnRef
 from crescando.errors import CrescandoError
+from crescando.expressions.values.columns import column_from_list
 from crescando.schema import ColumnDef, DataType
 from tests.scale import scaled
 

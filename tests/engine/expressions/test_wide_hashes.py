@@ -3,12 +3,12 @@
 from random import Random
 
 from crescando.client.data.column_rows import ColumnRows
-from crescando.client.data.columns import column_from_list
 from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.engine.expressions.values import to_column
 from crescando.engine.scalar.terms import compile_term
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Apply, ColumnRef
+from crescando.expressions.values.columns import column_from_list
 from crescando.schema import ColumnDef, DataType
 from tests.engine.expressions.test_wide import INT, numbers
 from tests.scale import scaled

@@ -8,7 +8,6 @@ import msgspec
 import numpy as np
 import pytest
 
-from crescando.client.data.columns import column_from_list
 from crescando.engine.columns.string_heap import StringArray
 from crescando.engine.statement import shape as statement
 from crescando.engine.statement.shape import (
@@ -18,6 +17,7 @@ from crescando.engine.statement.shape import (
     decode_parameters,
     encode_parameters,
 )
+from crescando.expressions.values.columns import column_from_list
 from crescando.schema import ColumnDef, DataType
 
 SHAPE = Shape(kind=Kind.INSERT, table=1, schema_version=1, columns=(1, 2, 3, 4))

@@ -9,8 +9,8 @@ import pytest
 
 import crescando
 from crescando import col, errors
-from crescando.client.binder import generated
 from crescando.client.integrity.keys import ComputedKey
+from crescando.expressions.binder import generated
 from crescando.query.ddl.rendering import create_table_statement
 from tests.scale import scaled
 

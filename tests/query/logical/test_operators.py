@@ -7,7 +7,7 @@ import pytest
 from msgspec import Struct
 from msgspec.structs import astuple
 
-from crescando.client.expressions.expression import Expr, Ordering
+from crescando.expressions.expression import Expr, Ordering
 from crescando.query.bind.binder import bind
 from crescando.query.bind.expressions import NodeLocation
 from crescando.query.logical import plan, walk

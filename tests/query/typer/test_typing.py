@@ -6,8 +6,8 @@ from unittest.mock import patch
 import pytest
 
 import crescando
-from crescando.client.binder.bind import Binder
 from crescando.errors import CrescandoError
+from crescando.expressions.binder.bind import Binder
 from crescando.query.bind.binder import QueryBinder
 from crescando.query.execute.analytic.compiler import QueryCompiler
 from tests.sql.paths import in_storage, with_cut

@@ -13,10 +13,10 @@ from itertools import count
 from typing import Any, NamedTuple, cast
 
 from crescando.catalog.constraints import ViewSource
-from crescando.client.expressions.expression import Expr, Ordering
-from crescando.client.expressions.parameters import Value
 from crescando.engine.functions.floats import DUCKDB_FAILURE
 from crescando.engine.statement.functions import Cause
+from crescando.expressions.expression import Expr, Ordering
+from crescando.expressions.parameters import Value
 from crescando.query.execute.analytic import row_order
 from crescando.query.execute.analytic.cancellation import Cancellation
 from crescando.query.execute.analytic.draws import is_random

@@ -16,12 +16,12 @@ from functools import partial
 from typing import Any
 
 from crescando.client.data.answer import Answer
-from crescando.client.data.columns import null_column
 from crescando.client.futures.promise import fork_safe_lock
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import read_failed
 from crescando.engine.statement.shape import Column
 from crescando.errors import ConfigError, CrescandoError, ReadCancelledError, ReadFailedError, StatementError
+from crescando.expressions.values.columns import null_column
 from crescando.query.execute.analytic import lists, routines
 from crescando.query.execute.analytic.admission import OUT_OF_MEMORY, Admission
 from crescando.query.execute.analytic.callbacks import evaluate_callback

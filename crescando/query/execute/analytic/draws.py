@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Collection
 from functools import cached_property
 
-from crescando.client.expressions.draws import DRAWS, new_seed
+from crescando.expressions.draws import DRAWS, new_seed
 from crescando.query.execute.analytic.fields import CompiledField
 from crescando.query.execute.analytic.routines import NAMES
 from crescando.query.execute.analytic.terms import Bindings, Callback

@@ -13,16 +13,16 @@ from dataclasses import dataclass
 from typing import Any
 
 from crescando.catalog.names import DATABASE
-from crescando.client.binder.arguments import read_template
 from crescando.client.bulk.pin import pin, read_pinned
 from crescando.client.data.answer import Answer
-from crescando.client.data.columns import column_from_list
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import read_together
 from crescando.client.execution.merge import rows_answer
-from crescando.client.expressions.expression import ColumnName, Expr, connect
 from crescando.engine.statement.shape import Column
 from crescando.errors import CrescandoError, ReadFailedError, ReadLostError
+from crescando.expressions.binder.arguments import read_template
+from crescando.expressions.expression import ColumnName, Expr, connect
+from crescando.expressions.values.columns import column_from_list
 from crescando.protocol.requests import ReadOutcome, Request, SchemaChanged
 from crescando.query.execute.analytic.cancellation import Cancellation
 from crescando.query.execute.analytic.system_tables import session_columns

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from crescando.client.expressions.parameters import UNBOUND, Value
+from crescando.expressions.parameters import UNBOUND, Value
 from crescando.query.execute.analytic.pushdown import Origin, TableScan
 from crescando.query.execute.analytic.terms import sql_type
 from crescando.query.typer import TypedColumn

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Hashable, Mapping, Sequence
 from typing import Any
 
-from crescando.client.expressions.expression import Literal, identity_of
-from crescando.client.expressions.parameters import Value
+from crescando.expressions.expression import Literal, identity_of
+from crescando.expressions.parameters import Value
 from crescando.query.execute.analytic.cancellation import Cancellation
 from crescando.query.execute.analytic.compiler import Program, QueryCompiler
 from crescando.query.logical import plan, walk

@@ -10,14 +10,14 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from crescando.client.expressions.expression import (
+from crescando.engine.statement.shape import Apply, ColumnRef, Term
+from crescando.expressions.expression import (
     ColumnName,
     Expr,
     connect,
     with_columns,
 )
-from crescando.client.expressions.parameters import Value, with_values
-from crescando.engine.statement.shape import Apply, ColumnRef, Term
+from crescando.expressions.parameters import Value, with_values
 from crescando.query.execute.analytic.extracts import TableExtract
 from crescando.query.execute.analytic.terms import can_fail
 from crescando.schema import ColumnDef, TableSchema

@@ -15,11 +15,9 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
-from crescando.client.binder.template import Params
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ControlHandle
-from crescando.client.expressions.parameters import bindings
 from crescando.client.futures.waiting import checked_timeout
 from crescando.client.futures.workers import WorkerPool
 from crescando.client.prepared import SCHEMA_ERRORS
@@ -32,6 +30,8 @@ from crescando.errors import (
     StatementError,
     TableChangedError,
 )
+from crescando.expressions.binder.template import Params
+from crescando.expressions.parameters import bindings
 from crescando.protocol.requests import SchemaChanged
 from crescando.query.execute.analytic.cancellation import Cancellation
 from crescando.query.execute.analytic.compiler import Program, QueryCompiler

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from enum import Enum, auto
 
-from crescando.client.expressions.draws import DRAWS
-from crescando.client.expressions.expression import CLOCKS, Expr, InList, Placeholder
+from crescando.expressions.draws import DRAWS
+from crescando.expressions.expression import CLOCKS, Expr, InList, Placeholder
 from crescando.query.execute.analytic.terms import LIST_MAX
 from crescando.query.logical import plan, walk
 

@@ -6,9 +6,12 @@ from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass, field
 from typing import Any, cast
 
-from crescando.client.expressions.draws import DRAWS
-from crescando.client.expressions.exact import compared
-from crescando.client.expressions.expression import (
+from crescando.datatypes.arrays import array_type
+from crescando.engine.functions.floats import DUCKDB_FAILURE
+from crescando.engine.statement.shape import Apply
+from crescando.expressions.draws import DRAWS
+from crescando.expressions.exact import compared
+from crescando.expressions.expression import (
     Call,
     ColumnName,
     Expr,
@@ -16,11 +19,8 @@ from crescando.client.expressions.expression import (
     Ordering,
     references,
 )
-from crescando.client.expressions.interval import UNITS, parts_of, steps_of
-from crescando.client.expressions.parameters import UNBOUND
-from crescando.datatypes.arrays import array_type
-from crescando.engine.functions.floats import DUCKDB_FAILURE
-from crescando.engine.statement.shape import Apply
+from crescando.expressions.interval import UNITS, parts_of, steps_of
+from crescando.expressions.parameters import UNBOUND
 from crescando.query.execute.analytic import lists
 from crescando.query.execute.analytic.aggregates import checked_sum, corrected, wide_sum
 from crescando.query.execute.analytic.draws import Draws, is_random

@@ -7,9 +7,9 @@ from typing import Any
 
 import numpy as np
 
-from crescando.client.data.columns import column_from_list, take
-from crescando.client.expressions.expression import Call, ColumnName, Expr, Literal, conjuncts
 from crescando.engine.statement.shape import Column
+from crescando.expressions.expression import Call, ColumnName, Expr, Literal, conjuncts
+from crescando.expressions.values.columns import column_from_list, take
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.routines import SystemSession
 

@@ -6,8 +6,6 @@ from collections.abc import Callable, Iterable, Sequence
 
 import numpy as np
 
-from crescando.client.expressions.expression import Expr, Ordering
-from crescando.client.expressions.parameters import UNBOUND
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions import wide
 from crescando.engine.expressions.constants import as_value
@@ -15,6 +13,8 @@ from crescando.engine.expressions.values import Value
 from crescando.engine.functions.registry import FAMILY_OF, FUNCTIONS
 from crescando.engine.plan import calls_in
 from crescando.engine.statement.shape import Apply, Term
+from crescando.expressions.expression import Expr, Ordering
+from crescando.expressions.parameters import UNBOUND
 from crescando.query.execute.interpreter.vectors import (
     DeclinedError,
     Rows,

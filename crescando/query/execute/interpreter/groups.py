@@ -8,8 +8,8 @@ from math import prod
 
 import numpy as np
 
-from crescando.client.expressions.expression import Expr, identity_of
 from crescando.engine.expressions.values import Value
+from crescando.expressions.expression import Expr, identity_of
 from crescando.query.execute.interpreter.aggregates import Groups, Level, aggregated
 from crescando.query.execute.interpreter.expressions import Expressions
 from crescando.query.execute.interpreter.lists import COLLECTING, collected

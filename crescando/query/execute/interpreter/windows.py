@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import numpy as np
 
-from crescando.client.expressions.expression import Expr
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.distinct import stable_order
 from crescando.engine.expressions.values import Value, concatenate
+from crescando.expressions.expression import Expr
 from crescando.query.execute.interpreter.aggregates import Ranges, aggregated
 from crescando.query.execute.interpreter.expressions import Expressions, coerced
 from crescando.query.execute.interpreter.vectors import Rows, UnimplementedError, keys_of, numbered, padded

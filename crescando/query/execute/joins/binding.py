@@ -10,12 +10,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from crescando.client.binder.bind import Binder, comparison_key
-from crescando.client.binder.template import PLANS_MAX, AggregateCall
 from crescando.client.data.answer import Answer
 from crescando.client.execution.merge import Finish, rows_answer
-from crescando.client.expressions.expression import Call, Expr, Placeholder, connect, identity_of
-from crescando.client.expressions.parameters import Rebind, Slot, fill
 from crescando.engine.join_plan import JoinPlan
 from crescando.engine.statement.functions import aggregate_type
 from crescando.engine.statement.relations import (
@@ -29,6 +25,10 @@ from crescando.engine.statement.relations import (
 )
 from crescando.engine.statement.shape import Aggregate, Apply, JoinShape, Kind, Projection, Sort, Term
 from crescando.errors import TypeMismatchError
+from crescando.expressions.binder.bind import Binder, comparison_key
+from crescando.expressions.binder.template import PLANS_MAX, AggregateCall
+from crescando.expressions.expression import Call, Expr, Placeholder, connect, identity_of
+from crescando.expressions.parameters import Rebind, Slot, fill
 from crescando.query.execute.joins.query import SCALAR, Body, JoinQuery, UnshareableError, tables_of
 from crescando.query.execute.joins.tree import Branch, Key, Link, TreeBuilder
 from crescando.query.execute.plans import ParamValues

@@ -7,9 +7,6 @@ from contextlib import suppress
 from copy import copy
 from typing import Any
 
-from crescando.client.binder.template import Params
-from crescando.client.expressions.expression import ColumnName, Expr, connect, with_columns
-from crescando.client.expressions.parameters import NOW
 from crescando.client.futures.waiting import wait
 from crescando.errors import (
     PluginError,
@@ -19,6 +16,9 @@ from crescando.errors import (
     SnapshotExpiredError,
     StatementError,
 )
+from crescando.expressions.binder.template import Params
+from crescando.expressions.expression import ColumnName, Expr, connect, with_columns
+from crescando.expressions.parameters import NOW
 from crescando.protocol.requests import SchemaChanged
 from crescando.query.bind.binder import bind
 from crescando.query.execute.joins.binding import JoinTemplate

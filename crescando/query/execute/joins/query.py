@@ -12,8 +12,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from crescando.client.binder.template import AggregateCall
-from crescando.client.expressions.expression import (
+from crescando.engine.statement.relations import RELATIONS_MAX, JoinKind
+from crescando.expressions.binder.template import AggregateCall
+from crescando.expressions.expression import (
     Call,
     ColumnName,
     Expr,
@@ -24,7 +25,6 @@ from crescando.client.expressions.expression import (
     with_children,
     with_columns,
 )
-from crescando.engine.statement.relations import RELATIONS_MAX, JoinKind
 from crescando.query.execute.merging import Select, UnmergeableError, aggregate, has_aggregate, is_aggregate
 from crescando.query.execute.select import GroupClauses
 from crescando.query.logical import plan, walk

@@ -11,7 +11,6 @@ from collections.abc import Callable, Hashable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from crescando.client.binder.sizes import are_short, checked_size
 from crescando.client.data.answer import Answer
 from crescando.client.execution.merge import Finish, count_answer
 from crescando.client.futures.pending import Pending
@@ -19,6 +18,7 @@ from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.relations import COPY_MISSING, NOT_LOCAL, NOT_STORED
 from crescando.engine.statement.shape import Aggregate, JoinShape, Kind, Shape, encode_parameters
+from crescando.expressions.binder.sizes import are_short, checked_size
 from crescando.protocol.requests import Request
 from crescando.query.execute.joins.binding import BoundJoin, JoinTemplate
 from crescando.query.execute.joins.copies import LARGE_BYTES, Copies

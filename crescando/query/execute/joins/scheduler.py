@@ -20,8 +20,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from crescando.client.binder.sizes import checked_size
-from crescando.client.binder.template import Params
 from crescando.client.bulk.queries import PinnedDispatcher
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
@@ -31,6 +29,8 @@ from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps, block, wait
 from crescando.client.futures.workers import WorkerPool
 from crescando.errors import ClosedError, CrescandoError, ReadCancelledError
+from crescando.expressions.binder.sizes import checked_size
+from crescando.expressions.binder.template import Params
 from crescando.protocol.requests import Request
 from crescando.query.execute.joins.plan import FALLBACK_ERRORS, SharedJoin
 from crescando.query.execute.joins.query import UnshareableError

@@ -12,7 +12,8 @@ from dataclasses import dataclass, field
 from functools import cache
 from itertools import chain
 
-from crescando.client.expressions.expression import (
+from crescando.engine.statement.relations import JoinKind
+from crescando.expressions.expression import (
     Call,
     ColumnName,
     Expr,
@@ -22,8 +23,7 @@ from crescando.client.expressions.expression import (
     identity_of,
     with_columns,
 )
-from crescando.client.expressions.parameters import placeholders
-from crescando.engine.statement.relations import JoinKind
+from crescando.expressions.parameters import placeholders
 from crescando.query.execute.joins.query import Body, JoinTable, UnshareableError, tables_of
 from crescando.schema import TableSchema
 from crescando.sql.tree import COMPARISON_SYMBOLS

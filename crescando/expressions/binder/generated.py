@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from crescando.catalog.constraints import columns_in
-from crescando.client.binder.bind import Binder
-from crescando.client.expressions.parser import parse_where
 from crescando.engine.statement.shape import Apply, Assignment, ColumnRef, Parameter, Term
 from crescando.errors import StatementError
+from crescando.expressions.binder.bind import Binder
+from crescando.expressions.parser import parse_where
 from crescando.schema import ColumnDef, TableSchema
 
 

@@ -13,8 +13,8 @@ from dataclasses import replace
 from types import NoneType
 from typing import Any
 
-from crescando.client.binder.template import AggregateCall, Template
-from crescando.client.expressions.expression import (
+from crescando.expressions.binder.template import AggregateCall, Template
+from crescando.expressions.expression import (
     Aliased,
     Call,
     ColumnName,
@@ -25,7 +25,7 @@ from crescando.client.expressions.expression import (
     Placeholder,
     lit,
 )
-from crescando.client.expressions.parameters import Value
+from crescando.expressions.parameters import Value
 
 CONSTANTS_MAX = 64
 """A statement with more constants is unlikely to recur, and is not cached."""

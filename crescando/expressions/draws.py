@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 
-from crescando.client.expressions.expression import Call, Expr
+from crescando.expressions.expression import Call, Expr
 from crescando.sql.tree import Node
 
 DRAWS = {"random": ("fraction_of_hash", 1), "gen_random_uuid": ("uuid_of_hashes", 2)}

@@ -9,9 +9,9 @@ from functools import reduce
 import numpy as np
 import pytest
 
-from crescando.client.expressions import functions as f
-from crescando.client.expressions.expression import DEPTH_MAX, Call, Expr, Literal, col, lit, param
 from crescando.errors import PredicateError, TypeMismatchError
+from crescando.expressions import functions as f
+from crescando.expressions.expression import DEPTH_MAX, Call, Expr, Literal, col, lit, param
 from crescando.sql.constant import type_of
 
 a, b = col("a"), col("b")

@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from functools import partial, reduce
 
-from crescando.client.expressions.expression import Call, Expr, Operand, call, connect, lit
 from crescando.engine.functions import NAMES
 from crescando.errors import PredicateError
+from crescando.expressions.expression import Call, Expr, Operand, call, connect, lit
 
 
 def __getattr__(name: str) -> Callable[..., Expr]:

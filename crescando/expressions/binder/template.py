@@ -15,22 +15,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from crescando.client.binder.bind import Binder
-from crescando.client.binder.fast_bind import FastFill, fast_fill, signature_of
-from crescando.client.binder.generated import generated_error, generated_from, with_generated_assignments
-from crescando.client.binder.key_ranges import RangeResolver
-from crescando.client.binder.sizes import are_all_short, are_short, checked_size
-from crescando.client.expressions.expression import ColumnName, Expr
-from crescando.client.expressions.parameters import (
-    NOW,
-    Rebind,
-    Slot,
-    Value,
-    bindings,
-    fill,
-    placeholders,
-)
-from crescando.client.futures.slices import yielding_slices
+from crescando._slices import yielding_slices
 from crescando.engine.statement.functions import aggregate_type
 from crescando.engine.statement.partition import carries_positions
 from crescando.engine.statement.shape import (
@@ -45,6 +30,21 @@ from crescando.engine.statement.shape import (
 )
 from crescando.engine.validate import validate_shape, with_name_check
 from crescando.errors import StatementError, TypeMismatchError
+from crescando.expressions.binder.bind import Binder
+from crescando.expressions.binder.fast_bind import FastFill, fast_fill, signature_of
+from crescando.expressions.binder.generated import generated_error, generated_from, with_generated_assignments
+from crescando.expressions.binder.key_ranges import RangeResolver
+from crescando.expressions.binder.sizes import are_all_short, are_short, checked_size
+from crescando.expressions.expression import ColumnName, Expr
+from crescando.expressions.parameters import (
+    NOW,
+    Rebind,
+    Slot,
+    Value,
+    bindings,
+    fill,
+    placeholders,
+)
 from crescando.protocol.requests import REQUEST_BYTES_MAX, Isolation, Request, RequestBatch
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.clock import current_time

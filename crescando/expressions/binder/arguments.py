@@ -14,9 +14,11 @@ from typing import Any
 
 import numpy as np
 
-from crescando.client.binder.bind import comparison_key
-from crescando.client.binder.template import AggregateCall, Params, ReturnedColumn, Template
-from crescando.client.expressions.expression import (
+from crescando.engine.statement.shape import Kind
+from crescando.errors import PredicateError
+from crescando.expressions.binder.bind import comparison_key
+from crescando.expressions.binder.template import AggregateCall, Params, ReturnedColumn, Template
+from crescando.expressions.expression import (
     Aliased,
     ColumnName,
     Expr,
@@ -26,9 +28,7 @@ from crescando.client.expressions.expression import (
     lit,
     resolve,
 )
-from crescando.client.expressions.parameters import placeholders
-from crescando.engine.statement.shape import Kind
-from crescando.errors import PredicateError
+from crescando.expressions.parameters import placeholders
 from crescando.schema import TableSchema
 from crescando.sql.constant import INT64_MAX
 
@@ -71,7 +71,7 @@ def expr(text: str, params: Params = ()) -> Expr:
     PredicateError
         If the syntax is invalid or the values do not match the parameters.
     """
-    from crescando.client.expressions.parser import parse_expression
+    from crescando.expressions.parser import parse_expression
 
     return parse_expression(text, params)
 
@@ -86,7 +86,7 @@ def expression_of(value: ExpressionLike, first_positional: int = 0, names: Names
         return ColumnName(value)
     if value.isidentifier():
         return Identifier(value)
-    from crescando.client.expressions.parser import parse_where
+    from crescando.expressions.parser import parse_where
 
     try:
         return parse_where(value, first_positional)
@@ -130,7 +130,7 @@ def update_template(
 ) -> Template:
     """Return the template of an UPDATE."""
     if isinstance(assignments, str):
-        from crescando.client.expressions.parser import parse_assignments
+        from crescando.expressions.parser import parse_assignments
 
         try:
             listed = parse_assignments(assignments, names)
@@ -277,7 +277,7 @@ def _with_quoting_hint(error: PredicateError, names: Names) -> PredicateError:
 
 
 def _needs_quotes(name: str) -> bool:
-    from crescando.client.expressions.parser import parse_where
+    from crescando.expressions.parser import parse_where
 
     try:
         parse_where(name)
@@ -341,7 +341,7 @@ def _ordering(item: ExpressionLike | Ordering | int, outputs: Names, names: Name
 
 def _output(column: ExpressionLike, first_positional: int, names: Names) -> tuple[str, Expr]:
     if isinstance(column, str) and not column.isidentifier():
-        from crescando.client.expressions.parser import parse_output
+        from crescando.expressions.parser import parse_output
 
         try:
             name, term = parse_output(column, first_positional)

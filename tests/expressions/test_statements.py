@@ -10,8 +10,8 @@ import pytest
 
 import crescando
 from crescando import agg, col, lit
-from crescando.client.binder import bind, fast_bind, template
 from crescando.errors import PredicateError, StatementError, TypeMismatchError, UnknownColumnError
+from crescando.expressions.binder import bind, fast_bind, template
 from crescando.sql.constant import AssumedUtc
 
 LOCAL = [dt.datetime.fromisoformat(each) for each in ("2024-01-31 10:00", "2024-06-02")]

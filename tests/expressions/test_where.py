@@ -9,16 +9,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crescando.client.expressions import functions as f
-from crescando.client.expressions.expression import Expr, col, lit, param
-from crescando.client.expressions.parser import (
+from crescando.errors import CrescandoError, PredicateError
+from crescando.expressions import functions as f
+from crescando.expressions.expression import Expr, col, lit, param
+from crescando.expressions.parser import (
     LENGTH_MAX,
     parse_assignments,
     parse_expression,
     parse_output,
     parse_where,
 )
-from crescando.errors import CrescandoError, PredicateError
 from crescando.sql.dialects import EXPRESSION
 
 a, b, c = col("a"), col("b"), col("c")

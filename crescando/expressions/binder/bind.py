@@ -24,51 +24,6 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
-from crescando.client.binder import wide
-from crescando.client.binder.bounds import folded, is_constant
-from crescando.client.binder.intervals import (
-    INTERVAL_TYPE,
-    SHIFTED,
-    TIME_TYPE,
-    interval_arithmetic,
-    interval_of,
-)
-from crescando.client.binder.spelled import all_spellings, only_spelling, returns_form
-from crescando.client.binder.time_ranges import as_range
-from crescando.client.data.coercion import coerced
-from crescando.client.data.fitting import fitted_value
-from crescando.client.data.spellings import canonical_constant, canonical_term
-from crescando.client.expressions.draws import DRAWS, new_seed
-from crescando.client.expressions.exact import SCALE_MAX, cast_operand, compared, operand, ratio_part
-from crescando.client.expressions.expression import (
-    CLOCKS,
-    INTERVAL,
-    Aliased,
-    Call,
-    ColumnName,
-    Expr,
-    Identifier,
-    InList,
-    Literal,
-    Placeholder,
-    resolve,
-)
-from crescando.client.expressions.interval import DAY_US, UNITS, parts_of, steps_of
-from crescando.client.expressions.parameters import (
-    NOW,
-    UNBOUND,
-    Convert,
-    Rebind,
-    Slot,
-    Unbound,
-    Value,
-    exact_float,
-    fit_column,
-    list_values,
-    literal_type,
-    type_constant,
-    type_list,
-)
 from crescando.datatypes.precisions import ROUNDING
 from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.engine.columns.scaled import UNITS_MAX
@@ -83,6 +38,51 @@ from crescando.engine.statement.functions import (
 )
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.errors import PredicateError, StatementError, TypeMismatchError, UnknownColumnError
+from crescando.expressions.binder import wide
+from crescando.expressions.binder.bounds import folded, is_constant
+from crescando.expressions.binder.intervals import (
+    INTERVAL_TYPE,
+    SHIFTED,
+    TIME_TYPE,
+    interval_arithmetic,
+    interval_of,
+)
+from crescando.expressions.binder.spelled import all_spellings, only_spelling, returns_form
+from crescando.expressions.binder.time_ranges import as_range
+from crescando.expressions.draws import DRAWS, new_seed
+from crescando.expressions.exact import SCALE_MAX, cast_operand, compared, operand, ratio_part
+from crescando.expressions.expression import (
+    CLOCKS,
+    INTERVAL,
+    Aliased,
+    Call,
+    ColumnName,
+    Expr,
+    Identifier,
+    InList,
+    Literal,
+    Placeholder,
+    resolve,
+)
+from crescando.expressions.interval import DAY_US, UNITS, parts_of, steps_of
+from crescando.expressions.parameters import (
+    NOW,
+    UNBOUND,
+    Convert,
+    Rebind,
+    Slot,
+    Unbound,
+    Value,
+    exact_float,
+    fit_column,
+    list_values,
+    literal_type,
+    type_constant,
+    type_list,
+)
+from crescando.expressions.values.coercion import coerced
+from crescando.expressions.values.fitting import fitted_value
+from crescando.expressions.values.spellings import canonical_constant, canonical_term
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, TableSchema
 from crescando.sql.clock import current_time
 from crescando.sql.column_input import ColumnInput, input_of, precision_of

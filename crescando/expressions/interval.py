@@ -7,8 +7,8 @@ import re
 from decimal import Decimal
 from fractions import Fraction
 
-from crescando.client.expressions.expression import INTERVAL, Call, Expr, call
 from crescando.errors import PredicateError, TypeMismatchError
+from crescando.expressions.expression import INTERVAL, Call, Expr, call
 from crescando.sql.constant import Constant, as_written
 
 DAY_US = 86_400_000_000

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from crescando.client.expressions.draws import DRAWS
-from crescando.client.expressions.parameters import Rebind
 from crescando.engine.functions import FUNCTIONS
+from crescando.expressions.draws import DRAWS
+from crescando.expressions.parameters import Rebind
 from crescando.sql.column_input import UUID, ColumnInput, StringForm
 from crescando.sql.constant import Constant
 

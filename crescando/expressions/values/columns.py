@@ -20,7 +20,6 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.client.data.decimals import rescaled
 from crescando.datatypes.datetimes import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.engine import kernels
 from crescando.engine.columns.dictionary import Dictionary
@@ -29,6 +28,7 @@ from crescando.engine.columns.string_heap import StringArray
 from crescando.engine.kernels.grouping import factorize_codes
 from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError
+from crescando.expressions.values.decimals import rescaled
 from crescando.schema import ColumnDef, DataType
 from crescando.sql.column_input import input_of, is_json
 from crescando.sql.constant import INTEGER_RANGE, normalise, to_stored

@@ -8,10 +8,6 @@ import random
 
 import pytest
 
-from crescando.client.binder.sizes import are_all_short, are_short
-from crescando.client.binder.template import AggregateCall, Prepared, Template
-from crescando.client.expressions import functions as f
-from crescando.client.expressions.expression import Expr, col, lit, param
 from crescando.engine.statement.ranges import key_ranges
 from crescando.engine.statement.shape import Apply, ColumnRef, Kind, Parameter
 from crescando.errors import (
@@ -20,6 +16,10 @@ from crescando.errors import (
     TypeMismatchError,
     UnknownColumnError,
 )
+from crescando.expressions import functions as f
+from crescando.expressions.binder.sizes import are_all_short, are_short
+from crescando.expressions.binder.template import AggregateCall, Prepared, Template
+from crescando.expressions.expression import Expr, col, lit, param
 from crescando.protocol.requests import Request, RequestBatch
 from crescando.schema import DataType
 from tests.client.tables import BOUND

@@ -4,9 +4,9 @@ import datetime as dt
 
 import pytest
 
-from crescando.client.binder.arguments import read_template
-from crescando.client.binder.template import Prepared
 from crescando.engine.statement.shape import ColumnRef, Parameter
+from crescando.expressions.binder.arguments import read_template
+from crescando.expressions.binder.template import Prepared
 from crescando.schema import ColumnDef, DataType, TableSchema
 
 COLUMNS = {"id": DataType.INT64, "at": DataType.TIMESTAMP, "day": DataType.DATE, "tag": DataType.STRING}

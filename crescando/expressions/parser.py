@@ -13,15 +13,15 @@ import re
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
 
-from crescando.client.expressions.expression import (
+from crescando.errors import PredicateError, SqlError
+from crescando.expressions.expression import (
     ColumnName,
     Expr,
     Identifier,
     resolve,
 )
-from crescando.client.expressions.parameters import bindings, placeholders, with_values
-from crescando.client.expressions.translate import Translator
-from crescando.errors import PredicateError, SqlError
+from crescando.expressions.parameters import bindings, placeholders, with_values
+from crescando.expressions.translate import Translator
 from crescando.sql.dialects import EXPRESSION
 from crescando.sql.lexer import Scanner
 from crescando.sql.lexicon import NUMBER, QUOTED, STRING

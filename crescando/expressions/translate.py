@@ -11,10 +11,13 @@ from functools import partial
 from typing import Any
 
 from crescando.catalog import sequences
-from crescando.client.expressions import functions as f
-from crescando.client.expressions.draws import DRAWS
-from crescando.client.expressions.exact import fold
-from crescando.client.expressions.expression import (
+from crescando.engine.functions import NAMES
+from crescando.engine.statement.functions import OPERATORS
+from crescando.errors import PredicateError
+from crescando.expressions import functions as f
+from crescando.expressions.draws import DRAWS
+from crescando.expressions.exact import fold
+from crescando.expressions.expression import (
     Call,
     ColumnName,
     Expr,
@@ -25,10 +28,7 @@ from crescando.client.expressions.expression import (
     call,
     connect,
 )
-from crescando.client.expressions.interval import interval, parse_interval
-from crescando.engine.functions import NAMES
-from crescando.engine.statement.functions import OPERATORS
-from crescando.errors import PredicateError
+from crescando.expressions.interval import interval, parse_interval
 from crescando.schema import DataType
 from crescando.sql.aggregates import AGGREGATES
 from crescando.sql.tree import BINARY, COMPARISONS, WRITES, Node, Parsed

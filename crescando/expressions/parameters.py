@@ -21,10 +21,10 @@ from typing import Any
 
 from msgspec import Struct
 
-from crescando.client.expressions.exact import compared
-from crescando.client.expressions.expression import Expr, InList, Literal, Placeholder, with_children
 from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.errors import PredicateError, TypeMismatchError, counted
+from crescando.expressions.exact import compared
+from crescando.expressions.expression import Expr, InList, Literal, Placeholder, with_children
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType
 from crescando.sql.column_input import input_of
 from crescando.sql.constant import (

@@ -1,6 +1,6 @@
 """Fast conversion of a call's values to the parameters of a plan that `template.Prepared` has cached.
 
-The result always equals that of `crescando.client.expressions.parameters.fill`. Most values need only a range
+The result always equals that of `crescando.expressions.parameters.fill`. Most values need only a range
 check; values that fail it raise `Rebind` and take the general path, which also reports errors.
 
 Binding two integers and a string takes 1 µs this way and 12 µs on the general path (AMD EPYC, Python 3.11).
@@ -18,12 +18,12 @@ from typing import Any
 
 import numpy as np
 
-from crescando.client.binder.spelled import only_spelling
-from crescando.client.data.fitting import fitted_value
-from crescando.client.expressions.draws import new_seed
-from crescando.client.expressions.parameters import NOW, Rebind, Slot, fill_slot
 from crescando.datatypes import TYPES
 from crescando.datatypes.datetimes import microseconds
+from crescando.expressions.binder.spelled import only_spelling
+from crescando.expressions.draws import new_seed
+from crescando.expressions.parameters import NOW, Rebind, Slot, fill_slot
+from crescando.expressions.values.fitting import fitted_value
 from crescando.schema import DataType
 from crescando.sql.clock import current_time
 from crescando.sql.column_input import form_of

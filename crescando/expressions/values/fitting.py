@@ -10,8 +10,6 @@ from typing import Any
 
 import numpy as np
 
-from crescando.client.data.columns import I64, Mask, column_from_list, string_column
-from crescando.client.data.spellings import canonical_column
 from crescando.datatypes import uuids
 from crescando.datatypes.precisions import ROUNDING
 from crescando.engine.columns.string_heap import StringArray, offsets_of
@@ -22,6 +20,8 @@ from crescando.engine.functions.vectors import on_columns
 from crescando.engine.statement.row_errors import too_long
 from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError, ValueTooLongError
+from crescando.expressions.values.columns import I64, Mask, column_from_list, string_column
+from crescando.expressions.values.spellings import canonical_column
 from crescando.schema import ColumnDef, DataType
 from crescando.sql.column_input import CHAR, UUID, form_of, input_of, precision_of
 from crescando.sql.constant import Constant, converted

@@ -13,12 +13,12 @@ import re
 from decimal import Decimal
 from typing import Any
 
-from crescando.client.data.columns import check_nullable, column_from_array, column_from_list
 from crescando.datatypes.registry import PRECISION_MAX
 from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.functions import TEMPORAL
 from crescando.engine.statement.shape import Column
 from crescando.errors import StatementError
+from crescando.expressions.values.columns import check_nullable, column_from_array, column_from_list
 from crescando.schema import ColumnDef, DataType
 from crescando.sql.constant import AssumedUtc, Numeral, as_written, parse_datetime, scale_of, with_elements
 from crescando.sql.postgres.inputs import BOOLEANS

@@ -1,0 +1,4 @@
+"""Converts Python values to the columns and constants of a declared type.
+
+Reading order: columns, fitting, coercion, spellings, decimals.
+"""
