@@ -17,7 +17,7 @@ from crescando.engine.expressions import case
 from crescando.engine.statement.functions import EXTRACT_FIELDS, TRUNC_UNITS
 from crescando.engine.validate import NODES_MAX
 from crescando.errors import PredicateError, TypeMismatchError
-from crescando.schema import DataType
+from crescando.schema import ColumnDef, DataType
 from crescando.sql.constant import Constant, Numeral, UuidString, normalise
 
 DEPTH_MAX = 150
@@ -307,6 +307,16 @@ class Identifier(ColumnName):
     """An unquoted name, which matches a column in any case."""
 
     __slots__ = ()
+
+
+class ResolvedColumn(ColumnName):
+    """A column that a planner has found already, so that the binder needs no schema for it."""
+
+    __slots__ = ("definition",)
+
+    def __init__(self, definition: ColumnDef) -> None:
+        self.name, self.is_quoted, self.definition = definition.name, False, definition
+        self.depth = self.size = 1
 
 
 def resolve(column: ColumnName, names: Sequence[str]) -> str:

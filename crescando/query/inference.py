@@ -15,14 +15,14 @@ from crescando.engine.functions import FUNCTIONS
 from crescando.errors import StatementError
 from crescando.expressions.binder.bind import Binder
 from crescando.expressions.binder.intervals import INTERVAL_TYPE, SHIFTED
-from crescando.expressions.expression import Call, ColumnName, Expr, InList, Literal, Placeholder
+from crescando.expressions.expression import Call, Expr, InList, Literal, Placeholder
 from crescando.expressions.interval import parts_of
 from crescando.query.bind.binder import QueryBinder, WriteSources
 from crescando.query.bind.scope import NameScope, find_field
 from crescando.query.logical import plan
 from crescando.query.typer import TypedColumn, Typing
-from crescando.query.typer.expressions import ExpressionTyper
-from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.query.typer.expressions import ExpressionTyper, InputColumn
+from crescando.schema import DataType
 from crescando.sql.aggregates import aggregate_of
 from crescando.sql.constant import normalise
 from crescando.sql.lexer import Parameter
@@ -72,7 +72,6 @@ class _Inference:
         self.types: dict[int | str, DataType] = {}
         self._lists = list_keys(parsed)
         self.values: dict[int | str, Any] = {key: () if key in self._lists else None for key in parsed.keys}
-        self._leaves: Mapping[str, TypedColumn] = {}
         for key, kind in given.items():
             self.assign(key, kind)
 
@@ -84,9 +83,8 @@ class _Inference:
             if kind is not _STRING and key not in self._lists:
                 self.values[key] = sample(kind)
 
-    def visit(self, expression: Expr, leaves: Mapping[str, TypedColumn], wanted: DataType | None) -> None:
-        """Type the parameters of an expression over `leaves`, whose context expects the type `wanted`."""
-        self._leaves = leaves
+    def visit(self, expression: Expr, wanted: DataType | None) -> None:
+        """Type the parameters of an expression over inputs, whose context expects the type `wanted`."""
         self._type(expression, wanted)
 
     def _type(self, term: Expr, wanted: DataType | None) -> DataType | None:
@@ -94,8 +92,8 @@ class _Inference:
         if isinstance(term, Placeholder):
             self.assign(term.key, wanted)
             return self.types.get(term.key)
-        if isinstance(term, ColumnName):
-            leaf = self._leaves[term.name]
+        if isinstance(term, InputColumn):
+            leaf = term.input.column
             return None if leaf.constant is None else leaf.type
         if isinstance(term, InList):
             items = [term.values] if isinstance(term.values, Placeholder) else term.values
@@ -172,9 +170,8 @@ class _Inference:
     def _bound_type(self, term: Expr) -> DataType | None:
         if isinstance(term, Call) and (term.op in COMPARISON_SYMBOLS or term.op in ("and", "or", "not")):
             return _BOOL
-        columns = tuple(ColumnDef(name, x.type, True, n) for n, (name, x) in enumerate(self._leaves.items()))
         with suppress(StatementError):
-            return Binder(TableSchema("query", columns, ""), self.values).projection(term).type
+            return Binder(None, self.values).projection(term).type
         return None
 
 
@@ -210,7 +207,7 @@ class _InferringTyping(Typing):
 
     def _over_inputs(self, term: Expr, typer: ExpressionTyper, wanted: DataType | None) -> Expr:
         expression = super()._over_inputs(term, typer, wanted)
-        self._inference.visit(expression, {name: each.column for name, each in typer.inputs.items()}, wanted)
+        self._inference.visit(expression, wanted)
         return expression
 
     def _infer(self, term: Expr, wanted: DataType | None) -> None:

@@ -16,7 +16,7 @@ import numpy as np
 
 from crescando.engine.statement.shape import Kind
 from crescando.errors import PredicateError
-from crescando.expressions.binder.bind import comparison_key
+from crescando.expressions.binder.bind import Binder
 from crescando.expressions.binder.template import AggregateCall, Params, ReturnedColumn, Template
 from crescando.expressions.expression import (
     Aliased,
@@ -245,7 +245,7 @@ def with_sort_keys(
         # A name that stands for an output column means that column, as in SQL.
         if isinstance(term, ColumnName):
             term = terms.get(term.name, term)
-        for key, is_descending in ordering.sort_keys(comparison_key(term, schema)):
+        for key, is_descending in ordering.sort_keys(Binder(schema, {}).comparison_key(term)):
             add(f"order by {len(order)}", key, is_descending)
     for name in schema.primary_key:
         add(f"key {name}", ColumnName(name), False)

@@ -62,6 +62,7 @@ from crescando.expressions.expression import (
     InList,
     Literal,
     Placeholder,
+    ResolvedColumn,
     resolve,
 )
 from crescando.expressions.interval import DAY_US, UNITS, parts_of, steps_of
@@ -99,6 +100,7 @@ from crescando.sql.constant import (
 )
 
 _MIRRORED = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
+_NO_TABLE = TableSchema("", (), "")
 _LEAVES = ColumnName, Literal, Placeholder
 _LOGIC = frozenset({"and", "or", "not", "is_true", "is_false", "is_unknown"})
 _SMALLINT_ARRAYS = {DataType("int8[]"), DataType("int16[]")}
@@ -127,7 +129,8 @@ class _Untyped(Struct, frozen=True):
 class Binder:
     """Binds the expressions of one statement, and collects their parameters in `slots`.
 
-    A placeholder that is missing from `values` is `UNBOUND`. Errors are subclasses of `StatementError`.
+    `schema` has the columns that names can refer to; resolved columns need none. A placeholder that is
+    missing from `values` is `UNBOUND`. Errors are subclasses of `StatementError`.
     `row_key` has the columns that distinguish rows for `DRAWS`; a single row needs none.
     """
 
@@ -135,13 +138,14 @@ class Binder:
     """Whether a comparison of a function of a time may become a range of its column, for an index."""
 
     def __init__(
-        self, schema: TableSchema, values: Mapping[int | str, Value], row_key: Sequence[ColumnDef] = ()
+        self, schema: TableSchema | None, values: Mapping[int | str, Value], row_key: Sequence[ColumnDef] = ()
     ) -> None:
-        self._schema = schema
+        self._schema = schema or _NO_TABLE
+        self._columns: dict[int, ColumnDef] = {}
+        """The columns that have been bound, by id."""
         self._row_key = row_key
         self._draws: list[tuple[Call, Term]] = []
         self._values = values
-        self._names = schema.column_names
         self._now: Any = values.get(NOW.key)
         self._scale: int | None = None
         """In a decimal context, the largest scale at which floats are read as decimals."""
@@ -179,8 +183,16 @@ class Binder:
             stored = slot.stored and term.type.descriptor.canonical(slot.stored)
             self.slots[term.index] = replace(slot, stored=stored, convert=convert, peer_type=term.type)
             return term
-        column = self._schema.column_by_id(term.column) if isinstance(term, ColumnRef) else None
-        return term if column and column.is_canonical else canonical_term(term)
+        is_canonical = isinstance(term, ColumnRef) and self._columns[term.column].is_canonical
+        return term if is_canonical else canonical_term(term)
+
+    def comparison_key(self, expression: Expr) -> Expr:
+        """Return an expression, or its canonical form if its type can store equal values differently."""
+        with suppress(StatementError):  # Binding the statement reports it.
+            term = self.projection(expression)
+            if term.type.descriptor.canonical and not wide.has_one_scale(term):
+                return Call("canonical", (expression,))
+        return expression
 
     def limit(self, expression: Expr) -> Parameter:
         """Bind a LIMIT."""
@@ -238,8 +250,7 @@ class Binder:
         if rules is None or (form := rules.form) is None:
             return term
         if isinstance(term, ColumnRef):
-            source = self._schema.column_by_id(term.column)
-            if source and input_of(source) == rules:
+            if input_of(self._columns[term.column]) == rules:
                 return term
         elif isinstance(term, Apply):
             if returns_form(term.op, form) or (term.op == form.operator and len(term.args) == 1):
@@ -254,10 +265,9 @@ class Binder:
 
     def _spelling_rules(self, expression: Expr) -> ColumnInput | None:
         """Return the rules for constants that are compared with a column whose strings have a normal form."""
-        if not isinstance(expression, ColumnName):
+        if not isinstance(expression, ColumnName) or self._names_clock(expression):
             return None
-        name = resolve(expression, self._names)
-        rules = input_of(self._schema.column(name)) if name in self._names else None
+        rules = input_of(self._definition(expression))
         return rules if rules and rules.form else None
 
     def _spelled_comparison(self, op: str, column: Expr, other: Expr, expression: Call) -> Term | None:
@@ -393,14 +403,10 @@ class Binder:
         """Resolve an expression. A constant stays `_Untyped` until its use determines its type."""
         match expression:
             case ColumnName():
-                name = resolve(expression, self._names)
-                if isinstance(expression, Identifier) and name.lower() in CLOCKS and name not in self._names:
-                    return self._clock(name.lower())
-                if expression.is_quoted and name not in self._names:
-                    literal = name.replace("'", "''")
-                    hint = f"if you mean a string, use single quotes: '{literal}'"
-                    raise UnknownColumnError(name, self._schema.name, self._schema.column_names, hint)
-                column = self._schema.column(name)
+                if self._names_clock(expression):
+                    return self._clock(expression.name.lower())
+                column = self._definition(expression)
+                self._columns[column.id] = column
                 return ColumnRef(column.id, column.type)
             case Literal():
                 return _Untyped(expression.value, expression)
@@ -416,6 +422,25 @@ class Binder:
                 except TypeMismatchError as error:
                     raise _with_location(error, expression) from error
         raise PredicateError(f"{expression!r} is not a supported expression")
+
+    def _definition(self, column: ColumnName) -> ColumnDef:
+        """Return the column that a reference means."""
+        if isinstance(column, ResolvedColumn):
+            return column.definition
+        names = self._schema.column_names
+        name = resolve(column, names)
+        if column.is_quoted and name not in names:
+            literal = name.replace("'", "''")
+            hint = f"if you mean a string, use single quotes: '{literal}'"
+            raise UnknownColumnError(name, self._schema.name, names, hint)
+        return self._schema.column(name)
+
+    def _names_clock(self, column: ColumnName) -> bool:
+        """Return whether a name means one of `CLOCKS`, because no column has it."""
+        if not isinstance(column, Identifier) or column.name.lower() not in CLOCKS:
+            return False
+        names = self._schema.column_names
+        return resolve(column, names) not in names
 
     def _draw(self, expression: Call) -> Term:
         """Bind a random value. The subject of CASE occurs in every condition, but is drawn once."""
@@ -569,7 +594,7 @@ class Binder:
             right = right.converted(wide.exact_constant)
             keys = {self._schema.partition_key, *self._schema.primary_key}
             is_stored = isinstance(left, ColumnRef) and (
-                is_equality or any(x.id == left.column and x.name in keys for x in self._schema.columns)
+                is_equality or self._columns[left.column].name in keys
             )
             with suppress(Rebind):
                 if is_stored or isinstance(right.value, str):
@@ -872,15 +897,6 @@ class Binder:
     def _compare_with_bound(self, op: str, term: Term, kind: DataType, stored: int | float) -> Term:
         limit = self._parameter(kind, Literal(stored), stored, peer_type=term.type)
         return Apply(op, (term, limit), DataType.BOOL)
-
-
-def comparison_key(expression: Expr, schema: TableSchema) -> Expr:
-    """Return an expression, or its canonical form if equal values of its type can be stored differently."""
-    with suppress(StatementError):  # Binding the statement reports it.
-        term = Binder(schema, {}).projection(expression)
-        if term.type.descriptor.canonical and not wide.has_one_scale(term):
-            return Call("canonical", (expression,))
-    return expression
 
 
 def _apply(op: str, *args: Term) -> Term:

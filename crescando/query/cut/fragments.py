@@ -13,7 +13,8 @@ from crescando.engine.expressions.values import to_column
 from crescando.engine.statement.shape import Apply, Column, ColumnRef
 from crescando.errors import StatementError
 from crescando.query.execute.joins.binding import ASSUMED_ROWS, JoinTemplate
-from crescando.query.execute.joins.query import JoinQuery, UnshareableError, tables_of
+from crescando.query.execute.joins.columns import tables_of
+from crescando.query.execute.joins.query import JoinQuery, UnshareableError
 from crescando.query.execute.merging import Select, UnmergeableError
 from crescando.query.execute.plans import ParamValues, PlanContext
 from crescando.query.execute.select import TableQuery

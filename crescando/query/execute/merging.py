@@ -14,6 +14,7 @@ from typing import Self
 from crescando.engine.expressions.aggregate import is_holistic
 from crescando.engine.statement.functions import Percentile
 from crescando.errors import StatementError
+from crescando.expressions.binder.bind import Binder
 from crescando.expressions.draws import DRAWS
 from crescando.expressions.expression import (
     CLOCKS,
@@ -23,6 +24,7 @@ from crescando.expressions.expression import (
     InList,
     Literal,
     Ordering,
+    ResolvedColumn,
     call,
     conjuncts,
     connect,
@@ -218,9 +220,13 @@ class Select:
             else:
                 self.having = _both(self.having, each)
 
-    def primary_key(self, column: str) -> Sequence[str]:
+    def primary_key(self, column: ColumnName) -> Sequence[Expr]:
         """Return the primary key of a column's table."""
-        return self.schema.primary_key
+        return [ResolvedColumn(self.schema.column(name)) for name in self.schema.primary_key]
+
+    def comparison_key(self, term: Expr) -> Expr:
+        """See `Binder.comparison_key`."""
+        return Binder(None, {}).comparison_key(term)
 
     def term(self, term: Expr) -> Expr:
         """Return an expression of the plan as one over the columns of tables."""
@@ -234,7 +240,7 @@ class Select:
     def _operand(self, reference: plan.Reference) -> Expr:
         match target := reference.target:
             case plan.Field():
-                return ColumnName(target.name)
+                return ResolvedColumn(self.schema.column(target.name))
             case plan.Aggregation(window=None, order=[], ignores_nulls=False) if target.name in _AGGREGATES:
                 return self._aggregate(target, reference.location)
             case plan.Invocation(name) if name in CLOCKS:

@@ -28,7 +28,6 @@ from crescando.engine.statement.functions import aggregate_type
 from crescando.engine.statement.shape import Column, ColumnRef, Kind, Projection, Shape
 from crescando.errors import PredicateError, TableChangedError
 from crescando.expressions.binder.arguments import with_sort_keys
-from crescando.expressions.binder.bind import comparison_key
 from crescando.expressions.binder.template import AggregateCall, Params, Template
 from crescando.expressions.draws import DRAWS
 from crescando.expressions.expression import (
@@ -73,7 +72,7 @@ from crescando.query.logical.copying import copied
 from crescando.query.logical.plan import Query
 from crescando.query.rewrite.normalize import normalize
 from crescando.query.rewrite.single_evaluation import evaluate_once
-from crescando.schema import DataType, TableSchema
+from crescando.schema import DataType
 from crescando.sql.constant import INT64_MAX
 from crescando.sql.information_schema import is_system_table
 from crescando.types import Position
@@ -154,8 +153,7 @@ def row_bounds(terms: tuple[Expr, Expr], values: ParamValues) -> tuple[int, int 
 class GroupClauses:
     """The keys and aggregates that a grouped or DISTINCT query reads, and the client's clauses."""
 
-    def __init__(self, select: Select, schema: TableSchema | None = None) -> None:
-        self._schema = schema or select.schema
+    def __init__(self, select: Select) -> None:
         self.names = tuple(name for name, _ in select.items)
         outputs = [term for _, term in select.items]
         self.keys = {identity_of(key): key for key in (select.group_by if select.is_grouped else outputs)}
@@ -207,12 +205,12 @@ class GroupClauses:
         if name in self.keys or repr(term) in self._spellings:
             # ``x * 1.50`` may be selected with the key ``x * 1.5``, but has a value and type of its own.
             self.keys.setdefault(name, term)
-            if comparison_key(term, self._schema) is not term:  # The key loses the spelling of its rows.
+            if select.comparison_key(term) is not term:  # The key loses the spelling of its rows.
                 return self._over_groups(aggregate("min", term), select)
             return ColumnName(name)
         if isinstance(term, ColumnName):
-            key = select.primary_key(term.name)
-            if not key or any(identity_of(ColumnName(each)) not in self.keys for each in key):
+            key = select.primary_key(term)
+            if not key or any(identity_of(each) not in self.keys for each in key):
                 shown = repr(term.name) + (f" below view {select.table_name!r}" if select.view else "")
                 problem = f"column {shown} must appear in GROUP BY or be used in an aggregate"
                 raise select.ungrouped_use(term.name).error(problem, "42803")
@@ -438,8 +436,9 @@ class _SystemQuery(SqlPlan):
     def run(self, run: StatementRun, params: Params) -> Answer:
         select, values = self._select, self.values(params)
         offset, limit = row_bounds(select.bounds, values)
-        inputs = system_columns(select.schema, select.names, run.catalog())
-        rows = RowEvaluator(select.names, inputs, "SELECT", values).where(select.where)
+        names = select.schema.column_names  # All of them, so that their positions are their ids.
+        inputs = system_columns(select.schema, names, run.catalog())
+        rows = RowEvaluator(names, inputs, "SELECT", values).where(select.where)
         if self._groups is None:
             order = [key for each in select.order_by for key in each.sort_keys(each.term)]
             keys = [(rows.compute(term), is_descending) for term, is_descending in order]

@@ -1,6 +1,6 @@
 """Types one scalar expression, given the types of its operands.
 
-Each operand becomes a column of a temporary schema. The expression binder handles the rest, so functions,
+Each operand becomes a resolved column. The expression binder handles the rest, so functions,
 types and errors are the same as in a single-table statement.
 """
 
@@ -21,21 +21,34 @@ from crescando.expressions.expression import (
     Expr,
     Literal,
     Placeholder,
+    ResolvedColumn,
     references,
     with_children,
+    with_columns,
 )
 from crescando.expressions.parameters import UNBOUND, Slot, Value
 from crescando.query.logical import plan
 from crescando.query.typer.columns import TypedColumn, are_decimals, literal_scale
-from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.schema import ColumnDef, DataType
 from crescando.sql.constant import Constant
 
 
 class Input(NamedTuple):
-    """A column of the temporary schema. If its type differs from that of its source, that is a cast."""
+    """An operand with its type. If its type differs from that of its source, that is a cast."""
 
     source: plan.Operand | TypedExpression
     column: TypedColumn
+
+
+class InputColumn(ResolvedColumn):
+    """The column that stands for an `Input`."""
+
+    __slots__ = ("input",)
+
+    def __init__(self, name: str, number: int, given: Input) -> None:
+        kind, declared, is_normalised = given.column.type, given.column.declared, given.column.is_normalised
+        super().__init__(ColumnDef(name, kind, True, number, declared=declared, is_normalised=is_normalised))
+        self.input = given
 
 
 class TypedExpression(Struct, eq=False):
@@ -66,20 +79,21 @@ class ExpressionTyper:
 
     def __init__(self, values: Mapping[int | str, Value]) -> None:
         self._values = values
-        self._names: dict[tuple[object, DataType], ColumnName] = {}
+        self._names: dict[tuple[object, DataType], InputColumn] = {}
         self.inputs: dict[str, Input] = {}
 
     def input(self, source: plan.Operand | TypedExpression, column: TypedColumn) -> Expr:
-        """Return the uniquely named temporary column that stands for a value."""
+        """Return the uniquely named column that stands for a value."""
         if (key := (source, column.type)) not in self._names:
             name = column.name
             while name in self.inputs:
                 name += f"#{len(self.inputs)}"
-            self._names[key], self.inputs[name] = ColumnName(name), Input(source, column)
+            self.inputs[name] = given = Input(source, column)
+            self._names[key] = InputColumn(name, len(self._names), given)
         return self._names[key]
 
     def typed(self, expression: Expr, *, is_predicate: bool = False) -> TypedExpression:
-        """Type an expression over temporary columns, or raise `StatementError`."""
+        """Type an expression over the columns of `input`, or raise `StatementError`."""
         inputs = self._inputs_of(expression)
         if isinstance(expression, ColumnName) and not is_predicate:
             column = inputs[expression.name].column
@@ -87,11 +101,10 @@ class ExpressionTyper:
         if adapts := any(each.column.adapts for each in inputs.values()):
             expression = self._adapted(expression)
             inputs = self._inputs_of(expression)
-        columns = tuple(
-            ColumnDef(name, each.type, True, n, declared=each.declared, is_normalised=each.is_normalised)
-            for n, (name, (_, each)) in enumerate(inputs.items())
-        )
-        binder = Binder(TableSchema("query", columns, ""), self._values)
+        if list(inputs) != list(self.inputs):  # The term numbers only the inputs that it uses.
+            used = {name: InputColumn(name, n, each) for n, (name, each) in enumerate(inputs.items())}
+            expression = with_columns(expression, lambda each: used[each.name])
+        binder = Binder(None, self._values)
         binder.derives_ranges = False  # Above GROUP BY, the function can be a key whose column is gone.
         term = binder.predicate(expression) if is_predicate else binder.projection(expression)
         constant = constant_of(expression, self._values)
@@ -111,8 +124,8 @@ class ExpressionTyper:
 
     def _adapted(self, expression: Expr, *, is_exact: bool = False) -> Expr:
         """Let columns of NULLs or of decimal literals take their type from the other operands."""
-        if isinstance(expression, ColumnName):
-            source, column = self.inputs[expression.name]
+        if isinstance(expression, InputColumn):
+            source, column = expression.input
             if column.adapts and column.constant is not UNBOUND:
                 return Literal(cast(Constant, column.constant))
             return self.input(source, column.exact()) if is_exact else expression

@@ -104,3 +104,27 @@ def test_a_recursive_step_is_typed_with_the_widened_columns(store):
     rows = store.sql(f"WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL {step}) SELECT n FROM r ORDER BY n").rows()
 
     assert rows == [(1,), (2.25,), (4.75,)]
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT name, sum(price) FROM t WHERE day > '2020-01-01' GROUP BY name",
+        "SELECT a.name FROM t a JOIN t b ON a.id = b.id + 1 WHERE b.price > 1",
+        "SELECT id FROM t JOIN (SELECT name, max(price) m FROM t GROUP BY name) s USING (name) WHERE m > 2",
+    ],
+)
+def test_the_names_of_a_request_are_not_resolved_again(store, query):
+    with patch("crescando.expressions.binder.bind.resolve", side_effect=AssertionError):
+        assert len(in_storage(store, query)) > 0
+
+
+def test_a_join_sorts_the_columns_of_a_grouped_subquery_by_value():
+    with crescando.open(dialect="postgres") as store:
+        store.sql("CREATE TABLE bids (id int PRIMARY KEY, price numeric)")
+        store.sql("INSERT INTO bids VALUES (1, 20.00), (2, 20), (3, 20.0)")
+        query = (
+            "SELECT b.id FROM bids b JOIN (SELECT id, max(price) AS top FROM bids GROUP BY id) s USING (id) "
+            "ORDER BY top, b.id DESC"
+        )
+        assert in_storage(store, query).rows() == [(3,), (2,), (1,)]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterator, Mapping, Sequence
+from collections.abc import Hashable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property, partial
@@ -13,7 +13,6 @@ from msgspec.structs import replace
 from crescando.client.data.answer import Answer
 from crescando.client.execution.merge import Finish, rows_answer
 from crescando.engine.join_plan import JoinPlan
-from crescando.engine.statement.functions import aggregate_type
 from crescando.engine.statement.relations import (
     FirstRows,
     Grouped,
@@ -21,19 +20,18 @@ from crescando.engine.statement.relations import (
     Relation,
     Stored,
     can_be_keys,
-    column_id,
 )
-from crescando.engine.statement.shape import Aggregate, Apply, JoinShape, Kind, Projection, Sort, Term
+from crescando.engine.statement.shape import Apply, JoinShape, Kind, Projection, Sort, Term
 from crescando.errors import TypeMismatchError
-from crescando.expressions.binder.bind import Binder, comparison_key
-from crescando.expressions.binder.template import PLANS_MAX, AggregateCall
+from crescando.expressions.binder.template import PLANS_MAX
 from crescando.expressions.expression import Call, Expr, Placeholder, connect, identity_of
 from crescando.expressions.parameters import Rebind, Slot, fill
-from crescando.query.execute.joins.query import SCALAR, Body, JoinQuery, UnshareableError, tables_of
+from crescando.query.execute.joins.columns import JoinBinder, tables_of
+from crescando.query.execute.joins.query import JoinQuery, UnshareableError
 from crescando.query.execute.joins.tree import Branch, Key, Link, TreeBuilder
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.select import GroupClauses, row_bounds, rows_needed
-from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.schema import TableSchema
 
 _LIMIT = Placeholder("\0limit")
 
@@ -44,45 +42,22 @@ ASSUMED_ROWS = 1 << 20
 """The size of every table, for decisions that precede the statistics."""
 
 
-class _JoinBinder(Binder):
-    """Binds the value of a scalar subquery as if it were a column."""
+class _TreeBinder(JoinBinder):
+    """Binds the tree of a join."""
 
-    def __init__(self, schema: TableSchema, values: Mapping[int | str, Any]) -> None:
-        super().__init__(schema, values)
+    def __init__(self, values: Mapping[int | str, Any]) -> None:
+        super().__init__(values)
         self._sides: dict[Key, tuple[Term, ...]] = {}
         """Those of the keys without constants, which are the same at each use."""
-
-    def _call(self, expression: Call) -> Any:
-        if expression.op != SCALAR:
-            return super()._call(expression)
-        outer, self._scale = self._scale, None
-        try:
-            return self.projection(expression.args[0])
-        finally:
-            self._scale = outer
-
-    def _operand_types(self, expression: Expr) -> Iterator[DataType]:
-        if isinstance(expression, Call) and expression.op == SCALAR:
-            return iter([_JoinBinder(self._schema, self._values).projection(expression).type])
-        return super()._operand_types(expression)
-
-    def aggregate(self, name: str, call: AggregateCall) -> Aggregate:
-        bind = self.key if call.function == "count_distinct" else self.projection
-        return Aggregate(call.function, None if call.term is None else bind(call.term), name)
 
     def conjunction(self, conditions: Sequence[Expr]) -> Term | None:
         return self.predicate(connect("and", *conditions)) if conditions else None
 
-    def sides(self, key: Key) -> tuple[Term, ...]:
-        """Return the operands of an equality, as the comparison converts them."""
-        bound = self.predicate(Call("=", key))
-        return bound.args if isinstance(bound, Apply) and bound.op == "=" else ()
-
     def is_lookup(self, key: Key) -> bool:
         """Return whether an equality can be the key of a join. It adds no slots."""
         if (sides := self._sides.get(key)) is None:
-            trial = _JoinBinder(self._schema, self._values)
-            sides = trial.sides(key)
+            trial = self.trial()
+            sides = _sides(trial, key)
             if not trial.slots:
                 self._sides[key] = sides
         return bool(sides) and can_be_keys(*(each.type for each in sides))
@@ -105,9 +80,15 @@ class _JoinBinder(Binder):
         )
 
     def _join(self, link: Link) -> Join:
-        pairs = [self._sides.get(key) or self.sides(key) for key in link.keys]
+        pairs = [self._sides.get(key) or _sides(self, key) for key in link.keys]
         probes, keys = (tuple(pair[side] for pair in pairs) for side in (0, 1))
         return Join(link.kind, self.relation(link.branch), probes, keys, self.conjunction(link.conditions))
+
+
+def _sides(binder: JoinBinder, key: Key) -> tuple[Term, ...]:
+    """Return the operands of an equality, as the comparison converts them."""
+    bound = binder.predicate(Call("=", key))
+    return bound.args if isinstance(bound, Apply) and bound.op == "=" else ()
 
 
 @dataclass(frozen=True, eq=False)
@@ -154,10 +135,7 @@ class JoinTemplate:
         self.query = query
         self.schemas = {x.source.id: x.source for x in query.all_tables if isinstance(x.source, TableSchema)}
         self._bound: dict[Hashable, BoundJoin] = {}
-        self._schema = self._columns(None)
-        self._groups = groups = (
-            GroupClauses(query, self._schema) if query.is_grouped or query.is_distinct else None
-        )
+        self._groups = groups = GroupClauses(query) if query.is_grouped or query.is_distinct else None
         self._outputs = [term for _, term in query.items]
         self._order: list[tuple[int, bool]] = []
         if groups is None:
@@ -196,7 +174,7 @@ class JoinTemplate:
     def _add_sort_keys(self) -> None:
         known = list(map(identity_of, self._outputs))
         for each in self.query.order_by:
-            for term, is_descending in each.sort_keys(comparison_key(each.term, self._schema)):
+            for term, is_descending in each.sort_keys(self.query.comparison_key(each.term)):
                 if identity_of(term) not in known:
                     known.append(identity_of(term))
                     self._outputs.append(term)
@@ -218,8 +196,7 @@ class JoinTemplate:
         if (bound := self._bound.get(key)) is not None:
             with suppress(Rebind, TypeMismatchError):
                 return bound, fill(bound.slots, values), finish
-        has_subqueries = any(isinstance(each.source, Body) for each in self.query.all_tables)
-        binder = _JoinBinder(self._columns(values) if has_subqueries else self._schema, values)
+        binder = _TreeBinder(values)
         tree = TreeBuilder(magnitudes, binder.is_lookup).branch(self.query.tables, self.query.conditions)
         bound = BoundJoin(tree, self._shape(binder, tree), self.schemas, binder.slots)
         if len(bound.shape.encode()) > _UNCHECKED_BYTES_MAX:
@@ -228,35 +205,7 @@ class JoinTemplate:
             self._bound = {**self._bound, key: bound} if len(self._bound) < PLANS_MAX else {}
         return bound, tuple(slot.stored for slot in binder.slots), finish
 
-    def _columns(self, values: ParamValues | None) -> TableSchema:
-        """Return the columns of all tables and, given `values`, of grouped subqueries as one schema."""
-        columns: list[ColumnDef] = []
-        for table in self.query.all_tables:
-            number, source = table.number, table.source
-            if not isinstance(source, Body):
-                columns += (
-                    ColumnDef(
-                        f"{number}.{x.name}",
-                        x.type,
-                        True,
-                        column_id(number, x.id),
-                        declared=x.declared,
-                        is_normalised=x.is_normalised,
-                    )
-                    for x in source.columns
-                )
-            elif source.is_grouped and values is not None:
-                binder = _JoinBinder(TableSchema("join", tuple(columns), ""), values)
-                types = {name: binder.projection(term).type for name, term in source.keys.items()}
-                for name, call in source.aggregates.items():
-                    argument = binder.aggregate(name, call).term
-                    types[name] = aggregate_type(call.function, None if argument is None else argument.type)
-                columns += (
-                    ColumnDef(*each, True, column_id(number, n)) for n, each in enumerate(types.items())
-                )
-        return TableSchema("join", tuple(columns), "")
-
-    def _shape(self, binder: _JoinBinder, tree: Branch) -> JoinShape:
+    def _shape(self, binder: _TreeBinder, tree: Branch) -> JoinShape:
         root, groups = binder.relation(tree), self._groups
         clauses: dict[str, Any] = {}
         if groups is not None:

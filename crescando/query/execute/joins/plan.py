@@ -22,8 +22,9 @@ from crescando.expressions.parameters import NOW
 from crescando.protocol.requests import SchemaChanged
 from crescando.query.bind.binder import bind
 from crescando.query.execute.joins.binding import JoinTemplate
+from crescando.query.execute.joins.columns import JoinColumn
 from crescando.query.execute.joins.local import run_locally
-from crescando.query.execute.joins.query import Body, JoinQuery, UnshareableError, split_name
+from crescando.query.execute.joins.query import Body, JoinQuery, UnshareableError
 from crescando.query.execute.joins.reader import Reader
 from crescando.query.execute.joins.rounds import Statistics
 from crescando.query.execute.joins.tree import Branch
@@ -114,8 +115,8 @@ def _describe(query: JoinQuery, verb: str, branch: Branch, on: list[Expr]) -> It
 
 def _shown(query: JoinQuery, conditions: list[Expr]) -> str:
     def named(column: ColumnName) -> Expr:
-        number, name = split_name(column.name)
-        source = query.all_tables[number].source
-        return ColumnName(f"{'subquery' if isinstance(source, Body) else source.name}.{name}")
+        assert isinstance(column, JoinColumn)
+        source = query.all_tables[column.table].source
+        return ColumnName(f"{'subquery' if isinstance(source, Body) else source.name}.{column.name}")
 
     return repr(with_columns(connect("and", *conditions), named))

@@ -1,9 +1,8 @@
 """Matches a logical plan that has joins or subqueries with tables, conditions and clauses, for `tree`.
 
 It accepts inner and left joins, [NOT] EXISTS and [NOT] IN as conjuncts of WHERE, and scalar subqueries that
-aggregate or name a key; other queries run in DuckDB. Column ``c`` of table number ``n`` is named ``n.c``.
-A merged view adds its tables and conditions to those of the query, and any other subquery becomes a table
-with a `Body`.
+aggregate or name a key; other queries run in DuckDB. A merged view adds its tables and conditions to those
+of the query, and any other subquery becomes a table with a `Body`.
 """
 
 from __future__ import annotations
@@ -21,10 +20,10 @@ from crescando.expressions.expression import (
     Ordering,
     call,
     conjuncts,
-    references,
     with_children,
     with_columns,
 )
+from crescando.query.execute.joins.columns import SCALAR, JoinBinder, JoinColumn, tables_of
 from crescando.query.execute.merging import Select, UnmergeableError, aggregate, has_aggregate, is_aggregate
 from crescando.query.execute.select import GroupClauses
 from crescando.query.logical import plan, walk
@@ -33,9 +32,6 @@ from crescando.query.typer import Typing
 from crescando.schema import TableSchema
 from crescando.sql.information_schema import is_system_table
 
-SCALAR = "scalar"
-"""The call around the value of a scalar subquery, whose constants must not adapt to their surroundings."""
-
 
 class UnshareableError(Exception):  # A signal, not an error.
     """The statement must run in DuckDB."""
@@ -43,13 +39,13 @@ class UnshareableError(Exception):  # A signal, not an error.
 
 @dataclass(eq=False)
 class Body:
-    """The tables and conditions of a subquery and, if it is grouped, its columns by name."""
+    """The tables and conditions of a subquery and, if it is grouped, its keys and aggregates."""
 
     tables: list[JoinTable]
     conditions: list[Expr]
-    keys: dict[str, Expr] = field(default_factory=dict)
-    aggregates: dict[str, AggregateCall] = field(default_factory=dict)
-    correlated: list[str] = field(default_factory=list)
+    keys: dict[JoinColumn, Expr] = field(default_factory=dict)
+    aggregates: dict[JoinColumn, AggregateCall] = field(default_factory=dict)
+    correlated: list[JoinColumn] = field(default_factory=list)
     """The keys that stand for its equalities with the outer query."""
 
     @property
@@ -146,7 +142,9 @@ class JoinQuery(Select):
             self._view(item, self._inner(item), kind)
         elif not is_system_table(item.schema):
             number = self._add(item.schema, kind).number
-            self._terms.update((each, ColumnName(f"{number}.{each.name}")) for each in item.fields)
+            stored = {each.name: each for each in item.schema.columns}
+            for each, name in zip(item.fields, item.names, strict=True):
+                self._terms[each] = JoinColumn(number, stored[name].id, name, stored[name])
         else:
             raise UnshareableError
 
@@ -161,7 +159,7 @@ class JoinQuery(Select):
         if query.order_by or (kind == "inner" and not query.is_grouped):
             raise UnshareableError
         terms = self._define(item, self._subquery(query, kind)[1])
-        if kind == "left" and any(type(x) is not ColumnName for x in terms):
+        if kind == "left" and not all(isinstance(each, JoinColumn) for each in terms):
             raise UnshareableError  # An expression would not be NULL in a row without a match.
 
     def _subquery(self, query: JoinQuery, kind: JoinKind) -> tuple[JoinTable, list[Expr]]:
@@ -186,21 +184,27 @@ class JoinQuery(Select):
             raise UnshareableError
         if outer and not groups.keys and kind != "left":
             raise UnshareableError  # It has a row even for an outer row that matches none.
-        names = {name: f"{table.number}.c{n}" for n, name in enumerate([*groups.keys, *groups.aggregates])}
-        body.keys = {names[name]: term for name, term in groups.keys.items()}
-        body.aggregates = {names[name]: each for name, each in groups.aggregates.items()}
-        for n, each in enumerate(outer):
+
+        def add_key(term: Expr) -> JoinColumn:
+            column = JoinColumn(table.number, len(body.keys), f"key{len(body.keys)}", term)
+            body.keys[column] = term
+            return column
+
+        columns = {name: add_key(term) for name, term in groups.keys.items()}
+        for each in outer:
             sides = sorted(each.children(), key=lambda side: bool(tables_of(side) & own))
             if not (isinstance(each, Call) and each.op == "=") or tables_of(sides[0]) & own:
                 raise UnshareableError
             if not set() < tables_of(sides[1]) <= own:
                 raise UnshareableError
-            body.keys[name := f"{table.number}.k{n}"] = sides[1]
-            body.correlated.append(name)
-            table.conditions.append(call("=", sides[0], ColumnName(name)))
+            body.correlated.append(add_key(sides[1]))
+            table.conditions.append(call("=", sides[0], body.correlated[-1]))
+        for n, (name, total) in enumerate(groups.aggregates.items()):
+            columns[name] = JoinColumn(table.number, len(body.keys) + n, f"aggregate{n}", total)
+            body.aggregates[columns[name]] = total
 
         def renamed(term: Expr) -> Expr:
-            return with_columns(term, lambda column: ColumnName(names[column.name]))
+            return with_columns(term, lambda column: columns[column.name])
 
         if groups.having is not None:
             (self.conditions if kind == "inner" else table.conditions).extend(
@@ -264,11 +268,11 @@ class JoinQuery(Select):
         table, (value,) = self._subquery(query, "left")
         table.is_single, body = True, table.source
         assert isinstance(body, Body)
-        if not body.is_grouped and not (type(value) is ColumnName and tables_of(value) <= table.numbers):
+        if not body.is_grouped and not (isinstance(value, JoinColumn) and value.table in table.numbers):
             raise UnshareableError
 
         def without_match(column: ColumnName) -> Expr:
-            found = body.aggregates.get(column.name)
+            found = body.aggregates.get(column) if isinstance(column, JoinColumn) else None
             return call("coalesce", column, 0) if found and found.function.startswith("count") else column
 
         value = Call(SCALAR, (with_columns(value, without_match),))
@@ -286,19 +290,13 @@ class JoinQuery(Select):
             raise UnshareableError  # The name would come from the subquery.
         return term
 
-    def primary_key(self, column: str) -> Sequence[str]:
+    def primary_key(self, column: ColumnName) -> Sequence[Expr]:
         """See `Select.primary_key`."""
-        table = self.all_tables[split_name(column)[0]]
-        names = table.source.primary_key if isinstance(table.source, TableSchema) else ()
-        return [f"{table.number}.{name}" for name in names]
+        assert isinstance(column, JoinColumn)
+        source = self.all_tables[column.table].source
+        stored = map(source.column, source.primary_key) if isinstance(source, TableSchema) else ()
+        return [JoinColumn(column.table, each.id, each.name, each) for each in stored]
 
-
-def split_name(column: str) -> tuple[int, str]:
-    """Return the table number and the plain name of a column."""
-    number, _, name = column.partition(".")
-    return int(number), name
-
-
-def tables_of(term: Expr) -> set[int]:
-    """Return the numbers of the tables that an expression reads."""
-    return {split_name(each.name)[0] for each in references(term)}
+    def comparison_key(self, term: Expr) -> Expr:
+        """See `Select.comparison_key`."""
+        return JoinBinder({}).comparison_key(term)

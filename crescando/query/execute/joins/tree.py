@@ -11,11 +11,11 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cache
 from itertools import chain
+from typing import cast
 
 from crescando.engine.statement.relations import JoinKind
 from crescando.expressions.expression import (
     Call,
-    ColumnName,
     Expr,
     InList,
     conjuncts,
@@ -24,7 +24,8 @@ from crescando.expressions.expression import (
     with_columns,
 )
 from crescando.expressions.parameters import placeholders
-from crescando.query.execute.joins.query import Body, JoinTable, UnshareableError, tables_of
+from crescando.query.execute.joins.columns import JoinColumn, tables_of
+from crescando.query.execute.joins.query import Body, JoinTable, UnshareableError
 from crescando.schema import TableSchema
 from crescando.sql.tree import COMPARISON_SYMBOLS
 
@@ -191,13 +192,13 @@ def _compares_key(condition: Expr, groups: Body) -> bool:
     ):
         return False
     match [each for each in condition.children() if tables_of(each)]:
-        case [ColumnName(name=name)]:
-            return isinstance(groups.keys.get(name), ColumnName)
+        case [JoinColumn() as column]:
+            return isinstance(groups.keys.get(column), JoinColumn)
     return False
 
 
 def _on_rows(condition: Expr, groups: Body) -> Expr:
-    return with_columns(condition, lambda column: groups.keys[column.name])
+    return with_columns(condition, lambda column: groups.keys[cast(JoinColumn, column)])
 
 
 def _correlates_groups(table: JoinTable, conditions: Sequence[Expr]) -> bool:
@@ -206,16 +207,17 @@ def _correlates_groups(table: JoinTable, conditions: Sequence[Expr]) -> bool:
     Its equality may differ from that of the groups, as between an integer and a float.
     """
     sides = (side for each in conditions for side in each.children())
-    names = table.source.correlated if isinstance(table.source, Body) else ()
-    return any(isinstance(each, ColumnName) and each.name in names for each in sides)
+    correlated = table.source.correlated if isinstance(table.source, Body) else ()
+    return any(side is each for side in sides for each in correlated)
 
 
 def _is_unique(table: JoinTable, keys: Sequence[Key]) -> bool:
     """Return whether some keys are known to find at most one row."""
-    names, source = {key.name for _, key in keys if isinstance(key, ColumnName)}, table.source
+    source = table.source
+    names = {key.name for _, key in keys if isinstance(key, JoinColumn) and key.table == table.number}
     if isinstance(source, Body):
-        return source.is_grouped and names >= source.keys.keys()
-    return bool(source.primary_key) and names >= {f"{table.number}.{each}" for each in source.primary_key}
+        return source.is_grouped and names >= {each.name for each in source.keys}
+    return bool(source.primary_key) and names.issuperset(source.primary_key)
 
 
 def _factored(condition: Expr, inner: set[int]) -> list[Expr]:
