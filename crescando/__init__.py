@@ -11,43 +11,50 @@
 
 from __future__ import annotations
 
+from importlib import import_module
+from importlib.machinery import PathFinder
 from typing import TYPE_CHECKING, Any
 
 from crescando import errors
 from crescando._moved import old_names
-from crescando.catalog.constraints import Check, ForeignKey, Identity, Unique
-from crescando.client import agg
-from crescando.client.bulk.load import Load, StagedPart
-from crescando.client.bulk.tickets import LoadOutcome, LoadTicket, PartReceipt
-from crescando.client.data.answer import Answer
-from crescando.client.data.inference import schema_from
-from crescando.client.execution.dispatcher import LockSettings
-from crescando.client.execution.handles import ReadHandle, TransactionHandle, WriteBatchHandle, WriteHandle
-from crescando.client.execution.outcome import WriteResult
-from crescando.client.execution.sql_types import SqlHandle, SqlResult
-from crescando.client.feeds.feed import Feed
-from crescando.client.feeds.subscription import ChangeBatch
-from crescando.client.table import Table
-from crescando.client.write_batch import Transaction, WriteBatch
-from crescando.datatypes.intervals import Interval
-from crescando.expressions import functions
-from crescando.expressions.binder.arguments import expr
-from crescando.expressions.expression import Expr, col, lit, param
-from crescando.protocol.pins import PinnedPart, PinTicket
-from crescando.query.description import Description
-from crescando.registry import plugin
-from crescando.runtime.interpreter import tune_interpreter
-from crescando.schema import ColumnDef, DataType, HashPartition, RangePartition, TableSchema
-from crescando.session.interactive import SerializableTransaction
-from crescando.session.pinned_snapshot import Pinned
-from crescando.session.store import Session, Store
-from crescando.transactions.advisory import AdvisoryLocks
 
 if TYPE_CHECKING:
+    from crescando.catalog.constraints import Check, ForeignKey, Identity, Unique
+    from crescando.client import agg
+    from crescando.client.bulk.load import Load, StagedPart
+    from crescando.client.bulk.tickets import LoadOutcome, LoadTicket, PartReceipt
+    from crescando.client.data.answer import Answer
+    from crescando.client.data.inference import schema_from
+    from crescando.client.execution.dispatcher import LockSettings
+    from crescando.client.execution.handles import (
+        ReadHandle,
+        TransactionHandle,
+        WriteBatchHandle,
+        WriteHandle,
+    )
+    from crescando.client.execution.outcome import WriteResult
+    from crescando.client.execution.sql_types import SqlHandle, SqlResult
+    from crescando.client.feeds.feed import Feed
+    from crescando.client.feeds.subscription import ChangeBatch
+    from crescando.client.table import Table
+    from crescando.client.write_batch import Transaction, WriteBatch
     from crescando.cluster.embedded import open
     from crescando.cluster.remote import connect, connect_async
+    from crescando.datatypes.intervals import Interval
     from crescando.durability.backup import backup, restore
+    from crescando.expressions import functions
+    from crescando.expressions.binder.arguments import expr
+    from crescando.expressions.expression import Expr, col, lit, param
     from crescando.files import export_file, load_file
+    from crescando.protocol.pins import PinnedPart, PinTicket
+    from crescando.query.description import Description
+    from crescando.registry import plugin
+    from crescando.runtime.interpreter import tune_interpreter
+    from crescando.schema import ColumnDef, DataType, HashPartition, RangePartition, TableSchema
+    from crescando.session.interactive import SerializableTransaction
+    from crescando.session.pinned_snapshot import Pinned
+    from crescando.session.store import Session, Store
+    from crescando.transactions.advisory import AdvisoryLocks
 
 __version__ = "0.4.0"
 
@@ -109,23 +116,55 @@ __all__ = [
     "tune_interpreter",
 ]
 
+_EXPORTS = {
+    "catalog.constraints": "Check ForeignKey Identity Unique",
+    "client.bulk.load": "Load StagedPart",
+    "client.bulk.tickets": "LoadOutcome LoadTicket PartReceipt",
+    "client.data.answer": "Answer",
+    "client.data.inference": "schema_from",
+    "client.execution.dispatcher": "LockSettings",
+    "client.execution.handles": "ReadHandle TransactionHandle WriteBatchHandle WriteHandle",
+    "client.execution.outcome": "WriteResult",
+    "client.execution.sql_types": "SqlHandle SqlResult",
+    "client.feeds.feed": "Feed",
+    "client.feeds.subscription": "ChangeBatch",
+    "client.table": "Table",
+    "client.write_batch": "Transaction WriteBatch",
+    "cluster.embedded": "open",
+    "cluster.remote": "connect connect_async",
+    "datatypes.intervals": "Interval",
+    "durability.backup": "backup restore",
+    "expressions.binder.arguments": "expr",
+    "expressions.expression": "Expr col lit param",
+    "files": "export_file load_file",
+    "protocol.pins": "PinnedPart PinTicket",
+    "query.description": "Description",
+    "registry": "plugin",
+    "runtime.interpreter": "tune_interpreter",
+    "schema": "ColumnDef DataType HashPartition RangePartition TableSchema",
+    "session.interactive": "SerializableTransaction",
+    "session.pinned_snapshot": "Pinned",
+    "session.store": "Session Store",
+    "transactions.advisory": "AdvisoryLocks",
+}
+"""The public names by module. They load on first use, because every pytest run imports this package."""
+
+_HOMES = {name: module for module, names in _EXPORTS.items() for name in names.split()}
+_MODULES = {"agg": "client.agg", "functions": "expressions.functions"}
+
 
 def __getattr__(name: str) -> Any:
-    # Imported lazily: these load every layer, which code that only builds statements does not need.
-    if name == "open":
-        from crescando.cluster.embedded import open as open_store
+    if name in _HOMES:
+        found = getattr(import_module(f"{__name__}.{_HOMES[name]}"), name)
+    elif name in _MODULES:
+        found = import_module(f"{__name__}.{_MODULES[name]}")
+    elif name.isidentifier() and not name.startswith("_") and PathFinder.find_spec(name, __path__):
+        found = import_module(f"{__name__}.{name}")
+    else:
+        return old_names(__name__)(name)
+    globals()[name] = found
+    return found
 
-        return open_store
-    if name in ("connect", "connect_async"):
-        from crescando.cluster import remote
 
-        return getattr(remote, name)
-    if name in ("backup", "restore"):
-        from crescando.durability import backup as backups
-
-        return getattr(backups, name)
-    if name in ("load_file", "export_file"):
-        from crescando import files
-
-        return getattr(files, name)
-    return old_names(__name__)(name)
+def __dir__() -> list[str]:
+    return sorted({*globals(), *__all__})

@@ -9,20 +9,17 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from crescando.testing.harness.attempt import attempt
-from crescando.testing.harness.scenario import Scenario
-from crescando.testing.harness.shrink import shrink
-from crescando.testing.harness.transcript import describe_verdict
-from crescando.testing.ordering.run import draw_order_faults, run_order_seed
+if TYPE_CHECKING:
+    from crescando.testing.harness.scenario import Scenario
 
 SEEDS = 50
 """Number of seeds for a test without the marker."""
 
-SimulateOrder = Callable[[Scenario], int]
+SimulateOrder = Callable[["Scenario"], int]
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -51,6 +48,12 @@ def simulate_order(request: pytest.FixtureRequest) -> Iterator[SimulateOrder]:
 
 def simulate(seeds: range, scenario: Scenario) -> int:
     """Run the seeds and return the number of messages ordered; fail the test at the first violation."""
+    # pytest loads this module in every run, also of projects that do not use it.
+    from crescando.testing.harness.attempt import attempt
+    from crescando.testing.harness.shrink import shrink
+    from crescando.testing.harness.transcript import describe_verdict
+    from crescando.testing.ordering.run import draw_order_faults, run_order_seed
+
     run = partial(attempt, partial(run_order_seed, scenario=scenario), draw_order_faults)
     n_messages = 0
     for seed in seeds:

@@ -56,3 +56,19 @@ def test_the_former_names_of_write_batches_are_aliases() -> None:
     assert crescando.TransactionHandle is crescando.WriteBatchHandle
     assert crescando.Store.transaction is crescando.Store.write_batch
     assert crescando.Store.transact is crescando.Store.submit_write_batch
+
+
+def test_the_package_and_its_pytest_plugin_load_no_layer() -> None:
+    program = (
+        "import sys, crescando.testing.plugin\n"
+        "print(sum(name.startswith('crescando.') for name in sys.modules))\n"
+        "print(set(crescando.__all__) <= set(dir(crescando)))\n"
+        "print(crescando.schema.DataType is crescando.DataType)"
+    )
+    done = subprocess.run(
+        [sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=True
+    )
+    n_modules, *checks = done.stdout.split()
+
+    assert int(n_modules) < 10
+    assert checks == ["True", "True"]
