@@ -47,7 +47,7 @@ from crescando.query.dialects import checked_dialect
 from crescando.registry import Choice
 from crescando.routing.ecast.router import Router
 from crescando.routing.store import StoreConfig
-from crescando.runtime.loop import LoopThread
+from crescando.runtime.loop import LoopThread, require_native_threads
 from crescando.runtime.scan_threads import HelperPool, ScanThreads
 from crescando.session.store import Store, checked_atomic
 from crescando.spec import COMPONENTS, ClusterSpec
@@ -91,6 +91,7 @@ class Cluster(Administration):
         self._statuses: dict[str, tuple[ProcessStatus, ...]] = {}
         self._leader: ProcessId | None = None
         self.on_shutdown: Callable[[], object] | None = None
+        require_native_threads()
         if components.uses_kernels:
             warm_kernels()
         # Any plug-in may raise; that must leave no thread, socket or lock behind.

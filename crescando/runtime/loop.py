@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import sys
 import threading
 import time
 from collections import deque
@@ -15,7 +16,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TypeVar
 
-from crescando.errors import ClosedError, DeadlineError
+from crescando.errors import ClosedError, DeadlineError, SpecError
 from crescando.process import Handle
 
 T = TypeVar("T")
@@ -33,6 +34,21 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
         return asyncio.new_event_loop()
     loop: asyncio.AbstractEventLoop = uvloop.new_event_loop()
     return loop
+
+
+def require_native_threads() -> None:
+    """Raise `SpecError` if threads are greenlets, since the event loop would then block all its callers."""
+    gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
+    if gevent is not None and gevent.is_module_patched("threading"):
+        library = "gevent"
+    elif eventlet is not None and eventlet.is_monkey_patched("thread"):
+        library = "eventlet"
+    else:
+        return
+    raise SpecError(
+        f"crescando needs native threads, which {library} has replaced in this process; use thread or "
+        "process workers, or connect to `crescando-postgres` with a PostgreSQL driver"
+    )
 
 
 TURNS_S = 0.005
@@ -112,6 +128,7 @@ class LoopThread:
     """
 
     def __init__(self, name: str, loop: asyncio.AbstractEventLoop | None = None) -> None:
+        require_native_threads()
         self.loop = loop or new_event_loop()
         self.scheduler = LoopScheduler(self.loop)
         self.lock = threading.Lock()
