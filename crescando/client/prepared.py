@@ -13,17 +13,16 @@ from functools import partial
 from typing import Any, Generic, TypeVar
 
 import msgspec
-import numpy as np
 
 from crescando._arguments import former_arguments
 from crescando._slices import yielding_slices
+from crescando.client.data.parameter_sets import parameter_sets
 from crescando.client.execution.backend import OperationFuture
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ControlHandle, ReadHandle, WriteHandle
 from crescando.client.execution.merge import Finish
 from crescando.errors import (
     KeyUpdateError,
-    PredicateError,
     StatementError,
     TableChangedError,
     TypeMismatchError,
@@ -172,7 +171,7 @@ class PreparedStatement(Generic[H]):
         Parameters
         ----------
         params_list : sequence
-            Tuples for ``?``, mappings for ``:name``, or a NumPy array with one row per operation.
+            Tuples for ``?``, mappings for ``:name``, or an array or frame with one row per operation.
 
         Returns
         -------
@@ -187,7 +186,7 @@ class PreparedStatement(Generic[H]):
             If the session is closed. If it closes during the call, the handles of the unsent operations
             raise this error instead.
         """
-        params_list = _rows(params_list)
+        params_list = [] if params_list is None else parameter_sets(params_list, self._is_named)
         if not params_list:
             return []
         plan = self._current()
@@ -219,6 +218,10 @@ class PreparedStatement(Generic[H]):
         )
         return handle.result(timeout_s)
 
+    def _is_named(self) -> bool:
+        keys = self._plan.prepared.template.keys()
+        return any(isinstance(key, str) for key in keys)
+
     def _current(self) -> _CurrentPlan[H]:
         """Return the plan for the cached catalog, preparing it again if the table's schema changed."""
         plan = self._plan
@@ -244,21 +247,6 @@ class PreparedStatement(Generic[H]):
 
     def __repr__(self) -> str:
         return f"<prepared {self._plan.prepared.template.kind.value} on {self._table!r}>"
-
-
-def _rows(params_list: Any) -> list[Params]:
-    if hasattr(params_list, "columns"):
-        # Iterating a frame yields its columns, which could pass for rows.
-        raise PredicateError("many() takes rows, not a frame; pass a list of tuples or a NumPy array")
-    if not isinstance(params_list, np.ndarray):
-        return [] if params_list is None else list(params_list)
-    array = params_list.copy()
-    if array.ndim < 2 and array.dtype.kind == "O":
-        return [each if isinstance(each, (tuple, list, dict)) else (each,) for each in array.flat]
-    if array.ndim < 2 and not array.dtype.names:
-        array = array.reshape(-1, 1)
-    # tolist() is faster, but would turn nanosecond times into integers.
-    return list(map(tuple, array.tolist() if array.dtype.kind in "biufSU" else array))
 
 
 class _CachedPlan(msgspec.Struct, frozen=True):

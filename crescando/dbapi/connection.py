@@ -9,6 +9,7 @@ from itertools import chain, islice
 from typing import Any, NamedTuple, Self
 
 from crescando.client.data.answer import Answer
+from crescando.client.data.parameter_sets import statement_sets
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.dbapi import errors, stores
 from crescando.dbapi.errors import InterfaceError, ProgrammingError, translated
@@ -351,12 +352,8 @@ class Cursor:
         error leaves the earlier sets in the open transaction. With autocommit, all sets commit or none.
         """
         self._start(operation)
-        if not isinstance(seq_of_parameters, Iterable):
-            raise ProgrammingError(
-                f"expected an iterable of parameter sets, not {type(seq_of_parameters).__name__}"
-            )
         with translated():
-            result = self.connection._run_many(operation, list(seq_of_parameters))
+            result = self.connection._run_many(operation, statement_sets(operation, seq_of_parameters))
         if isinstance(result, int):
             self.rowcount = result
         else:

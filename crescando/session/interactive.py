@@ -10,6 +10,7 @@ from crescando._arguments import former_arguments
 from crescando.catalog.names import resolve_name
 from crescando.client.alteration.copies import begin_insertion
 from crescando.client.bulk.load import Load, StagedPart
+from crescando.client.data.parameter_sets import statement_sets
 from crescando.client.execution.sql_types import SqlHandle, SqlResult
 from crescando.client.table import Table
 from crescando.errors import StatementError
@@ -55,7 +56,8 @@ class SerializableTransaction:
 
     def sql_many(self, text: str, params_list: Iterable[Params], *, timeout_s: float | None = None) -> int:
         """Execute a write once per set of parameters, as one statement; return the rows affected."""
-        return self._executors.of(self._dialect).run_many(text, params_list, timeout_s)
+        sets = statement_sets(text, params_list)
+        return self._executors.of(self._dialect).run_many(text, sets, timeout_s)
 
     def stage(
         self, table: str, columns: Sequence[str] | None = None, *, check: Callable[[], None] = lambda: None

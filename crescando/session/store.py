@@ -36,6 +36,7 @@ from crescando.client.bulk.tickets import (
 )
 from crescando.client.data.answer import Answer
 from crescando.client.data.inference import schema_from
+from crescando.client.data.parameter_sets import statement_sets
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.dispatcher import Catalog, Dispatcher, LockSettings, Party, ViewPlanner
 from crescando.client.execution.handles import ControlHandle, WriteBatchHandle, WriteHandle
@@ -290,8 +291,13 @@ class Session:
         return self._executors.native
 
     def sql_many(self, text: str, params_list: Iterable[Params], *, timeout_s: float | None = None) -> int:
-        """Execute a write once per set of parameters, all or nothing; return the number of rows affected."""
-        return self._executors.of(self._dialect).run_many(text, params_list, timeout_s)
+        """Execute a write once per set of parameters, all or nothing; return the number of rows affected.
+
+        `params_list` can also be a frame or an array with one set per row. Its columns supply ``?`` and
+        ``$1`` by position, and ``:name`` by name.
+        """
+        sets = statement_sets(text, params_list)
+        return self._executors.of(self._dialect).run_many(text, sets, timeout_s)
 
     def describe(
         self,

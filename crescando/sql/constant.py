@@ -155,6 +155,22 @@ def is_list(value: object) -> bool:
     return isinstance(value, (list, tuple)) or (isinstance(value, np.ndarray) and value.ndim > 0)
 
 
+def series_values(value: Any) -> list[Any] | None:
+    """Return the values of a pandas or Polars series or an Arrow array; None for any other object."""
+    kind = type(value)
+    if hasattr(kind, "columns") or not hasattr(kind, "__len__"):
+        return None
+    if hasattr(kind, "to_pylist"):
+        return list(value.to_pylist())
+    if hasattr(kind, "isna"):
+        # pandas marks a missing value of any type with NaN, which is a value only among floats.
+        values = value.tolist()
+        if value.dtype.kind == "f":
+            return list(values)
+        return [None if is_missing else each for each, is_missing in zip(values, value.isna(), strict=True)]
+    return list(value.to_list()) if hasattr(kind, "to_list") else None
+
+
 def as_written(value: float) -> decimal.Decimal:
     """Return a float as the shortest decimal that round-trips: 9.99, not its binary expansion."""
     return value.exact if isinstance(value, Numeral) else decimal.Decimal(repr(value)).normalize(_WIDE)
@@ -219,6 +235,8 @@ def normalise(value: object) -> Constant:
         return normalise(value[()])
     if isinstance(value, Mapping):
         return _document(value)
+    if (values := series_values(value)) is not None:
+        return _array(values)
     for kind, fix in _TYPE_HINTS:
         if isinstance(value, kind):
             raise TypeMismatchError(f"values of type {type(value).__name__} are not supported; {fix}")

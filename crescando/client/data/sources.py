@@ -72,17 +72,10 @@ def split_columns(
             "rows cannot be a Series of values; use .to_dict() with nan_is_null=True for one row, "
             "or .to_frame() for one column"
         )
-    if _is_from(rows, "polars", "DataFrame"):
-        return {series.name: series for series in rows.get_columns()}
     if isinstance(rows, Answer):
         return _split_answer(rows, schema)
-    if _exports_arrow(rows):
-        import pyarrow as pa
-
-        with _conversion_errors(f"the {type(rows).__name__}", "pass a table or a stream of record batches"):
-            # pa.table() would re-export a table, which crashes pyarrow 18 on some string views.
-            table = rows if isinstance(rows, (pa.Table, pa.RecordBatch)) else pa.table(rows)
-        return _unique(zip(table.column_names, table.columns, strict=True))
+    if (columns := frame_columns(rows)) is not None:
+        return _unique(columns)
     if isinstance(rows, (str, bytes)) or not isinstance(rows, Iterable):
         raise TypeMismatchError(
             f"rows cannot be of type {type(rows).__name__}; "
@@ -112,6 +105,31 @@ def sample_columns(rows: Any) -> Mapping[str, Any]:
             "collect it with list(rows) first, or pass a sample row"
         )
     return split_columns(rows)
+
+
+def is_series(value: object) -> bool:
+    """Return whether a value is one column of pandas, Polars or Arrow."""
+    return (
+        _is_from(value, "pandas", "Series", "Index", "ExtensionArray")
+        or _is_from(value, "polars", "Series")
+        or _is_from(value, "pyarrow", "Array", "ChunkedArray")
+    )
+
+
+def frame_columns(frame: Any) -> list[tuple[str, Any]] | None:
+    """Return the names and columns of a frame or Arrow stream in order, without an index; otherwise None."""
+    if _is_from(frame, "pandas", "DataFrame"):
+        return [(str(name), series) for name, series in frame.items()]
+    if _is_from(frame, "polars", "DataFrame"):
+        return [(series.name, series) for series in frame.get_columns()]
+    if isinstance(frame, Answer) or not _exports_arrow(frame):
+        return None
+    import pyarrow as pa
+
+    with _conversion_errors(f"the {type(frame).__name__}", "pass a table or a stream of record batches"):
+        # pa.table() would re-export a table, which crashes pyarrow 18 on some string views.
+        table = frame if isinstance(frame, (pa.Table, pa.RecordBatch)) else pa.table(frame)
+    return list(zip(table.column_names, table.columns, strict=True))
 
 
 def normalise_column(name: str, values: Any, *, keeps_nan: bool = False) -> Any:

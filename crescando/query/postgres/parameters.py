@@ -14,7 +14,7 @@ from crescando.datatypes.elements import to_string
 from crescando.errors import PostgresError
 from crescando.expressions.binder.template import Params
 from crescando.expressions.parameters import by_key
-from crescando.sql.constant import AssumedUtc, UuidString, is_list, normalise, physical
+from crescando.sql.constant import AssumedUtc, UuidString, is_list, normalise, physical, series_values
 from crescando.sql.postgres import inputs, oids
 from crescando.sql.postgres.fields import oid_of
 
@@ -55,6 +55,8 @@ def _typed(value: Any) -> tuple[int, Any]:
     if is_list(value) or isinstance(value, set | frozenset | range):
         oid, elements = _array([_scalar(each) for each in value])
         return oid, starting_at(lower_bound(value), elements)
+    if type(value) not in (int, str) and (values := series_values(value)) is not None:
+        return _typed(values)
     return _scalar(value)
 
 
@@ -81,6 +83,8 @@ def _scalar(value: Any) -> tuple[int, Any]:
         return oids.TIMESTAMP if value.tzinfo is None else oids.TIMESTAMPTZ, value
     if kind := BY_CLASS.get(type(value)):
         return oid_of(kind), to_string(kind, physical(value)) if kind.is_packed else value
+    if isinstance(value, tuple):  # A series within a list.
+        raise multidimensional()
     if value is not None and "\0" in value:
         raise PostgresError("22021", 'invalid byte sequence for encoding "UTF8": 0x00')
     return (oids.UUID, str(value)) if isinstance(value, UuidString) else (0, value)

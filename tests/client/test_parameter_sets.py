@@ -1,0 +1,95 @@
+"""Frames as sets of parameters, and series as arrays."""
+
+import datetime as dt
+
+import numpy as np
+import pandas as pd
+import polars as pl
+import pyarrow as pa
+import pytest
+
+import crescando
+from crescando import dbapi
+from crescando.errors import StatementError
+
+SQUARE = {"id": [1, 2], "n": [10, 20]}
+ROWS = [(1, 10), (2, 20)]
+
+FRAMES = {
+    "polars": pl.DataFrame,
+    "pandas": lambda columns: pd.DataFrame(columns, index=pd.Index([7, 8], name="label")),
+    "table": pa.table,
+    "batch": pa.record_batch,
+    "stream": lambda columns: pa.table(columns).to_reader(),
+    "records": lambda columns: pd.DataFrame(columns).to_records(index=False),
+}
+SERIES = [pd.Series, pd.Index, pd.array, pl.Series, pa.array, lambda x: pa.chunked_array([x])]
+
+
+@pytest.fixture(scope="module")
+def opened():
+    with crescando.open() as store:
+        store.sql("CREATE TABLE t (id INTEGER PRIMARY KEY, n INTEGER, s TEXT, at TIMESTAMPTZ)")
+        yield store
+
+
+@pytest.fixture
+def store(opened):
+    opened.sql("DELETE FROM t")
+    return opened
+
+
+def taken(store):
+    return sorted(store.sql("DELETE FROM t RETURNING id, n").returned.rows())
+
+
+@pytest.mark.parametrize("make", FRAMES.values(), ids=FRAMES)
+def test_a_square_frame_supplies_one_set_per_row(store, make):
+    insert = "INSERT INTO t (id, n) VALUES ($1, $2)"
+    with store.subsession(dialect="postgres") as postgres:
+        for session in (store, postgres):
+            assert session.sql_many(insert, make(SQUARE)) == 2
+            assert taken(store) == ROWS
+    store.run_transaction(lambda tx: tx.sql_many(insert, make(SQUARE)))
+    assert taken(store) == ROWS
+    connection = dbapi.connect(store, autocommit=True)
+    connection.executemany(insert, make(SQUARE))
+    connection.close()
+    count = store.table("t").prepare_select(["id"], "id = ? AND n = ?")
+    assert [each.result().rows() for each in count.many(make(SQUARE))] == [[(1,)], [(2,)]]
+
+
+@pytest.mark.parametrize("make", FRAMES.values(), ids=FRAMES)
+def test_named_parameters_match_columns_by_name(store, make):
+    backwards = dict(reversed(SQUARE.items()))
+    store.sql_many("INSERT INTO t (id, n) VALUES (:id, :n)", make(backwards))
+    select = store.table("t").prepare_select(["id"], "id = :id AND n = :n")
+    assert [each.result().rows() for each in select.many(make(backwards))] == [[(1,)], [(2,)]]
+
+
+@pytest.mark.parametrize("make", [pd.DataFrame, pl.DataFrame, pa.table])
+@pytest.mark.parametrize("dialect", ["crescando", "postgres"])
+def test_columns_keep_their_types_and_missing_values(store, make, dialect):
+    at = dt.datetime(2031, 1, 2, 3, tzinfo=dt.UTC)
+    frame = make({"id": [1, 2], "n": [5, None], "s": [None, "x"], "at": [at, None]})
+    with store.subsession(dialect=dialect) as session:
+        session.sql_many("INSERT INTO t VALUES ($1, $2, $3, $4)", frame)
+    assert store.sql("SELECT * FROM t ORDER BY id").rows() == [(1, 5, None, at), (2, None, "x", None)]
+
+
+@pytest.mark.parametrize("make", [*SERIES, np.array])
+def test_a_series_is_a_column_of_sets_or_one_array(store, make):
+    store.sql_many("INSERT INTO t (id, s) VALUES (?, 'a')", make([1, 2, 3]))
+    assert store.sql("SELECT count(*) FROM t WHERE id IN ?", (make([2, 3, 9]),)).rows() == [(2,)]
+    with store.subsession(dialect="postgres") as postgres:
+        assert postgres.sql("SELECT count(*) FROM t WHERE id = ANY($1)", (make([2, 9]),)).rows() == [(1,)]
+        assert postgres.sql("SELECT $1::text[]", (make(["a", None]),)).rows() == [(["a", None],)]
+
+
+def test_what_has_no_rows_is_refused(store):
+    insert = "INSERT INTO t (id, n) VALUES (:id, :n)"
+    with pytest.raises(StatementError, match="LazyFrame"):
+        store.sql_many(insert, pl.LazyFrame(SQUARE))
+    with pytest.raises(StatementError, match="two columns 'id'"):
+        store.sql_many(insert, pd.DataFrame([[1, 2, 3]], columns=["id", "n", "id"]))
+    assert taken(store) == []
