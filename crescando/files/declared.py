@@ -62,7 +62,8 @@ class DeclaredStrings:
             if (local := parse_datetime(element.strip())).tzinfo:
                 return element
             if timezone is None:
-                self._warn(row, "has no UTC offset and was read as UTC; see --timezone")
+                problem = "has no UTC offset; specify --timezone, such as UTC or Europe/Paris"
+                raise self._message(row, problem)
             try:
                 instant = dates.localize(np.array([microseconds(local)]), timezone)
                 return elements.to_string(DataType.TIMESTAMP, int(instant[0]))

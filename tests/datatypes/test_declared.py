@@ -214,7 +214,14 @@ def test_an_ambiguous_local_element_is_reported(store, load):
     values = [[], ["2031-03-30 02:30"]]
     with pytest.raises(FileError, match=r"line 2, column 'v': .* is not one instant in Europe/Rome"):
         load("jsonl", values, timezone="Europe/Rome")
-    assert "read as UTC" in load("jsonl", values)[0]
+
+
+@pytest.mark.parametrize("format_", ["csv", "jsonl", "parquet"])
+@pytest.mark.parametrize("element", ["2031-03-29 02:30", "2031-03-29"])
+def test_an_element_without_an_offset_needs_a_time_zone(store, load, format_, element):
+    create(store, "timestamptz[]")
+    with pytest.raises(FileError, match=r"column 'v': .* has no UTC offset; specify --timezone"):
+        load(format_, [f'{{"2031-03-29 02:30Z",NULL,"{element}"}}'])
 
 
 class Signs:
