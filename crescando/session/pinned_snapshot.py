@@ -13,7 +13,10 @@ from crescando.errors import PluginError
 from crescando.expressions.binder.template import Params
 from crescando.protocol.pins import PinReplicas
 from crescando.query.dialects import NATIVE
+from crescando.schema import TableSchema
 from crescando.session.executors import Executors
+
+_NAMING = ("database", "schema", "tombstone", "type")
 
 
 class Pinned(pin.Pinned):
@@ -28,11 +31,14 @@ class Pinned(pin.Pinned):
     """
 
     _dialect = NATIVE
+    _entries: tuple[TableSchema, ...] = ()
+    """The databases, schemas and types that existed when it was taken; SQL needs them to resolve names."""
 
     @classmethod
     def _of(cls, pinned: pin.Pinned, dialect: str) -> Pinned:
         made = cls(pinned._dispatcher, pinned.ticket, pinned._ranges, pinned._holdings)
         made._dialect = dialect
+        made._entries = tuple(each for each in pinned._dispatcher.catalog().values() if each.kind in _NAMING)
         return made
 
     def table(self, name: str) -> Table:
@@ -74,4 +80,4 @@ class Pinned(pin.Pinned):
         replicas = PinReplicas(self.ticket.pin, self.ticket.lease_s)
         for process, holding in self._holdings.items():
             replicas.add(process, holding)
-        return PinnedDispatcher(self._dispatcher, Snapshot(self._dispatcher, replicas))
+        return PinnedDispatcher(self._dispatcher, Snapshot(self._dispatcher, replicas), self._entries)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from typing import Any, NoReturn, cast
 
@@ -21,10 +21,11 @@ _SHARED = frozenset(
 
 
 class PinnedDispatcher(Dispatcher):
-    """Runs queries on a snapshot, whose schemas are its catalog, and refuses everything else."""
+    """Runs queries on a snapshot, whose catalog `entries` extends, and refuses everything else."""
 
-    def __init__(self, home: Dispatcher, snapshot: Snapshot) -> None:
-        super().__init__(cast("Backend", _PinnedBackend(home.backend, snapshot)), home.timeout_s)
+    def __init__(self, home: Dispatcher, snapshot: Snapshot, entries: Iterable[TableSchema] = ()) -> None:
+        catalog = {**{each.name: each for each in entries}, **snapshot.schemas}
+        super().__init__(cast("Backend", _PinnedBackend(home.backend, snapshot, catalog)), home.timeout_s)
         self._home, self.snapshot = home, snapshot
 
     @property
@@ -46,14 +47,14 @@ class PinnedDispatcher(Dispatcher):
 
 
 class _PinnedBackend:
-    def __init__(self, backend: Backend, snapshot: Snapshot) -> None:
-        self._backend, self._snapshot = backend, snapshot
+    def __init__(self, backend: Backend, snapshot: Snapshot, catalog: Mapping[str, TableSchema]) -> None:
+        self._backend, self._snapshot, self._catalog = backend, snapshot, catalog
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._backend, name) if name in _SHARED else _refuse
 
     def catalog(self) -> Mapping[str, TableSchema]:
-        return self._snapshot.schemas
+        return self._catalog
 
     def refresh_catalog(self) -> Future[Mapping[str, TableSchema]]:
         done: Future[Mapping[str, TableSchema]] = Future()
