@@ -218,6 +218,10 @@ class ClientDriver:
     def _request(self, batch: TokenBatch) -> None:
         self.core.request_batch(batch)
 
+    def _sessions_of(self, token: int) -> tuple[int, ...]:
+        pending = self._operations.get(token)
+        return () if pending is None else pending.senders()
+
     def _cancel(self, tokens: Sequence[int]) -> None:
         self.core.cancel(tokens)
         self._pump.schedule_turn()
@@ -257,6 +261,7 @@ class ClientDriver:
     # Results, in the loop's thread.
 
     def _pump_for(self, core: Client) -> Pump:
+        core.writes.sessions_of = self._sessions_of
         after_turn = partial(self._after_turn, core)
         return Pump(
             core, self._transport, self._loop.scheduler, after_turn=after_turn, stopped=self._on_stopped

@@ -22,6 +22,9 @@ from crescando.types import ProcessId
 RETRY_S = 0.05
 """Pause before asking again for the holders of ranges that none has confirmed."""
 
+ROUTED_S = 2.0
+"""How long a complete pin waits for the holders to which a routing plug-in sends reads."""
+
 _Waiter = Promise[PinReplicas | None]
 
 
@@ -110,6 +113,7 @@ class _Confirmation:
         self._pin.renewed_s = self._agenda.now_s()
         self._deadline_s = self._agenda.now_s() + backend.core.limits.give_up_s
         self._is_refused = False
+        self._may_wait = True
 
     def ask(self) -> None:
         """Ask the connected processes that have not replied."""
@@ -138,8 +142,10 @@ class _Confirmation:
         pin = self._pin
         if self._done.done():
             return
-        if pin.is_complete:
+        if pin.is_routed or (pin.is_complete and not (pin.unconfirmed and self._may_wait)):
             self._done.set_result(pin)
+        elif pin.is_complete:
+            self._agenda.call_at(self._agenda.now_s() + ROUTED_S, self._stop_waiting)
         elif pin.unconfirmed:
             return
         elif self._is_refused or self._agenda.now_s() >= self._deadline_s:
@@ -149,6 +155,10 @@ class _Confirmation:
             self._backend.core.query_config(self._backend._register(lambda _: None))
             self._backend._pump.schedule_turn()
             self._agenda.call_at(self._agenda.now_s() + RETRY_S, self.ask)
+
+    def _stop_waiting(self) -> None:
+        self._may_wait = False
+        self._conclude()
 
     def _abandon(self, error: Exception | None) -> None:
         if not self._done.done():

@@ -164,6 +164,8 @@ class PinHolding(msgspec.Struct, frozen=True, array_like=True):
         The ids of the pinned tables that the routing Config stores elsewhere.
     is_readable : bool
         Whether the process accepts `ReadPinned`. Nodes of version 0.1.0 omit this field.
+    avoided : tuple of int
+        The ids of the pinned tables that it stores, but whose reads the routing Config sends elsewhere.
     """
 
     position: int
@@ -173,6 +175,7 @@ class PinHolding(msgspec.Struct, frozen=True, array_like=True):
     sizes: tuple[tuple[int, ...], ...]
     absent: tuple[int, ...] = ()
     is_readable: bool = False
+    avoided: tuple[int, ...] = ()
 
 
 class PinReplicas:
@@ -218,12 +221,21 @@ class PinReplicas:
     @property
     def is_complete(self) -> bool:
         """Whether every range of every table has a holder."""
+        return self._is_covered([(each.ranges, each.absent) for each in self.holdings.values()])
+
+    @property
+    def is_routed(self) -> bool:
+        """Whether every range of every table has a holder to which the routing Config sends its reads."""
         holdings = self.holdings.values()
-        tables = {table for each in holdings for table in each.absent}
+        return self._is_covered([(each.ranges, each.absent + each.avoided) for each in holdings])
+
+    def _is_covered(self, holders: Sequence[tuple[Scope, tuple[int, ...]]]) -> bool:
+        """Return whether holders, each given as its ranges and its excluded tables, cover all tables."""
+        tables = {table for _, excluded in holders for table in excluded}
         if len(tables) < len(self.tables) or not tables:
-            tables.add(-1)  # Stands for the tables that all holders store.
+            tables.add(-1)  # Stands for the tables that no holder excludes.
         return all(
-            covers(merged(x for each in holdings if table not in each.absent for x in each.ranges), _RING)
+            covers(merged(x for ranges, excluded in holders if table not in excluded for x in ranges), _RING)
             for table in tables
         )
 

@@ -266,6 +266,13 @@ class TableConfig:
     def stores(self, process: ProcessId, table: int) -> bool:
         return process in self.replicas(table)
 
+    def avoided(self, process: ProcessId, tables: Iterable[int]) -> tuple[int, ...]:
+        """Return those of the tables that a process holds, but whose reads go to other holders."""
+        held = {table: self._tables[table].read for table in tables if self.stores(process, table)}
+        return tuple(
+            x for x, readers in held.items() if not isinstance(readers, str) and process not in readers
+        )
+
     def replica_sets(self) -> tuple[ReplicaSet, ...]:
         return tuple(
             ReplicaSet(FULL_RING, self.replicas(each.id), len(self._tables[each.id].holders), each.name)

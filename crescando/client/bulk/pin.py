@@ -15,6 +15,8 @@ from types import TracebackType
 from typing import Any, Self, TypeVar
 
 import numpy as np
+from msgspec import msgpack
+from msgspec.structs import replace
 
 from crescando._arguments import former_arguments
 from crescando.catalog.names import resolve_name
@@ -25,7 +27,7 @@ from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.expressions.aggregate import column_bytes
 from crescando.engine.statement.ranges import intersect
 from crescando.engine.statement.row_errors import read_failed
-from crescando.engine.statement.shape import Column, Shape, encode_parameters
+from crescando.engine.statement.shape import Column, Shape, decode_parameters, encode_parameters
 from crescando.errors import (
     ClosedError,
     CrescandoError,
@@ -58,6 +60,7 @@ from crescando.protocol.pins import (
     RenewPin,
     parts_of,
 )
+from crescando.protocol.requests import Request
 from crescando.schema import TableSchema
 from crescando.scopes import covers, merged
 from crescando.types import FULL_RING, KeyRange, ProcessId
@@ -131,7 +134,13 @@ class Pinned:
             raise StatementError(
                 f"{table!r} is a view and stores no rows; query it with SQL", sqlstate="42809"
             )
-        return parts_of(self.ticket, self._ranges[self.ticket.schema(table).id], table, n)
+        table_id = self.ticket.schema(table).id
+        avoided = {process for process, holding in self._holdings.items() if table_id in holding.avoided}
+        # The replicas to which a routing plug-in sends no reads are the last resort.
+        return tuple(
+            replace(part, owners=tuple(sorted(part.owners, key=avoided.__contains__)))
+            for part in parts_of(self.ticket, self._ranges[table_id], table, n)
+        )
 
     def sizes(self) -> dict[str, tuple[int, int]]:
         """Return the number of rows of each table, and the approximate bytes of one replica, by name."""
@@ -361,14 +370,38 @@ def read_pinned(
             "pass the ticket of a pinned snapshot and one of its parts, from pinned.ticket and "
             "pinned.parts(table); decode bytes with PinTicket.decode and PinnedPart.decode"
         )
-    schema = ticket.schema(part.table)
-    prepared = Prepared(
-        read_template(columns, where, schema.column_names), schema, dispatcher.backend.request_bytes_max
-    )
-    request = prepared.request(params)
+    request = bind_read(dispatcher, ticket.schema(part.table), columns, where, params)
+    return read_part(dispatcher, ticket, part, request, seconds)
+
+
+def bind_read(
+    dispatcher: Dispatcher, schema: TableSchema, columns: Columns, where: Where, params: Params = ()
+) -> Request:
+    """Bind a read of a pinned table, which fixes the current time and the seeds of random values."""
+    template = read_template(columns, where, schema.column_names)
+    return Prepared(template, schema, dispatcher.backend.request_bytes_max).request(params)
+
+
+def encode_read(request: Request) -> bytes:
+    """Serialise the result of `bind_read`, so that other processes can read the same rows."""
+    shape = request.shape
+    return msgpack.encode((shape.encode(), encode_parameters(shape, request.parameters), request.ranges))
+
+
+def decode_read(data: bytes) -> Request:
+    """Decode the output of `encode_read`."""
+    encoded, parameters, ranges = msgpack.decode(data, type=tuple[bytes, bytes, tuple[KeyRange, ...]])
+    shape = Shape.decode(encoded)
+    return Request(shape, decode_parameters(shape, parameters), ranges)
+
+
+def read_part(
+    dispatcher: Dispatcher, ticket: PinTicket, part: PinnedPart, request: Request, timeout_s: float
+) -> Iterator[Answer]:
+    """Read a part page by page with the result of `bind_read`."""
     if not intersect(request.ranges, (part.key_range,)):
         return iter((_empty_answer(ticket, request.shape),))
-    return _PartReader(dispatcher, ticket, part, request.shape, request.parameters, seconds).pages()
+    return _PartReader(dispatcher, ticket, part, request.shape, request.parameters, timeout_s).pages()
 
 
 class _PartReader:

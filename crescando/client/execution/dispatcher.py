@@ -243,6 +243,11 @@ class Dispatcher:
         return self if self.home is self else self.home.root
 
     @cached_property
+    def sessions(self) -> tuple[int, ...]:
+        """The id of the session, for `Pending.sessions`. Reuse of an id can only prevent a retry."""
+        return (id(self),) if self.home is self else self.home.sessions
+
+    @cached_property
     def current_values(self) -> CurrentValues:
         """On `home`, the session's latest values of sequences."""
         return CurrentValues()
@@ -419,7 +424,7 @@ class Dispatcher:
     def send_together(self, requests: Sequence[Request]) -> Any:
         """Return a `ConsistentReads` for reads that must see one state; see `handles.read_together`."""
         self.check_usable()
-        return ConsistentReads(self.backend, requests)
+        return ConsistentReads(self.backend, requests, self.sessions)
 
     def track(self, handle: V) -> V:
         """Return a new handle unchanged; write batches and transactions also record it."""
@@ -463,7 +468,7 @@ class _Unordered(Dispatcher):
         super().__init__(session.backend, session.timeout_s)
         self._session, self.statements, self.lock = session, session.statements, session.lock
         self.unread, self.renewals, self.locking = session.unread, session.renewals, session.locking
-        self.party = session.party
+        self.party, self.sessions = session.party, session.sessions
 
     @property
     def root(self) -> Dispatcher:
@@ -537,6 +542,9 @@ class SentOperation(Pending, gc=False, eq=False):
 
     def peek(self) -> Any:
         return self._value
+
+    def senders(self) -> tuple[int, ...]:
+        return self._dispatcher.sessions
 
     def on_failure(self) -> None:
         if _is_refused(self):

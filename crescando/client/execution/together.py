@@ -38,8 +38,8 @@ def are_consecutive(positions: Sequence[int]) -> bool:
 class ConsistentReads:
     """Several reads for consecutive log positions. Nothing is sent before `outcome_steps` runs."""
 
-    def __init__(self, backend: Backend, requests: Sequence[Request]) -> None:
-        self._backend, self._requests = backend, requests
+    def __init__(self, backend: Backend, requests: Sequence[Request], sessions: tuple[int, ...] = ()) -> None:
+        self._backend, self._requests, self._sessions = backend, requests, sessions
         self._sent: tuple[Pending, ...] = ()
         self._is_cancelled = False
 
@@ -55,7 +55,7 @@ class ConsistentReads:
         Return their outcomes, or raise `ConflictError` after `ATTEMPTS` attempts.
         """
         for _ in range(ATTEMPTS):
-            sent = tuple(Pending() for _ in self._requests)
+            sent = tuple(Pending(sessions=self._sessions) for _ in self._requests)
             self._backend.submit_batch(self._requests, sent)
             self._sent = sent
             if self._is_cancelled:

@@ -18,11 +18,14 @@ class Pending(Promise[Any], gc=False, eq=False, kw_only=True):
         The sequence number in its session; 0 until it is submitted.
     source, inputs : object
         What is needed to resend it; released when it succeeds.
+    sessions : tuple of int
+        The `Dispatcher.sessions` on whose behalf it is sent; empty if they are unknown.
     """
 
     number: int = 0
     source: Any = None
     inputs: Any = None
+    sessions: tuple[int, ...] = ()
     _is_stable: bool = False
     _stable: Promise[None] | None = None
 
@@ -65,6 +68,10 @@ class Pending(Promise[Any], gc=False, eq=False, kw_only=True):
                 pending._is_stable = True
                 if pending._stable is not None:
                     pending._notify_stable(pending._stable)
+
+    def senders(self) -> tuple[int, ...]:
+        """Return `sessions`; a subclass may look them up instead."""
+        return self.sessions
 
     def on_failure(self) -> None:
         """Hook called after a failure, before waiters are notified; possibly more than once."""

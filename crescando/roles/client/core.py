@@ -11,8 +11,8 @@ Invariants:
 - Results come directly from the storage processes. An operation is complete when their scopes cover its key
   ranges; a result that covers nothing new is a duplicate.
 - If a stable operation lacks a result, the client asks all replicas (`outcomes`). They report the outcome of
-  a write. A read that none holds is resubmitted whole, unless the session has written since
-  (`ReadLostError`).
+  a write. A read that none holds is resubmitted whole, unless its session has written since
+  (`session_writes`).
 - Operations that stay unstable while a storage process is not responding time out (`liveness`).
 - Without a router quorum, only basic reads and reads of pins are accepted, and unstable operations fail.
 """
@@ -55,16 +55,18 @@ from crescando.protocol.messages import (
     Pong,
     is_long,
 )
-from crescando.protocol.requests import Request, SchemaChanged
+from crescando.protocol.requests import Request, RequestBatch, SchemaChanged
 from crescando.roles.client.chunk_upload import ChunkUploader
+from crescando.roles.client.commit_routing import routed_by_write
 from crescando.roles.client.config_requests import PendingConfigs
 from crescando.roles.client.liveness import QuorumWatch, Reconnector, StorageWatch
 from crescando.roles.client.outcomes import Acknowledger, Inquiries, LostOutcome
 from crescando.roles.client.queue import RequestQueue
 from crescando.roles.client.reads.direct import DirectReads
 from crescando.roles.client.reads.replica import DIRECT_REPLIES, not_connected
+from crescando.roles.client.session_writes import SessionWrites
 from crescando.roles.client.tracking.in_flight import InFlight
-from crescando.roles.client.tracking.in_flight_batches import InFlightTable
+from crescando.roles.client.tracking.in_flight_batches import READ, WRITE, InFlightTable
 from crescando.roles.client.tracking.payload import ReplicaOffsets
 from crescando.roles.client.tracking.reassembly import PageAssembler, ReadReply, replies_of
 from crescando.roles.client.tracking.records import (
@@ -85,6 +87,7 @@ from crescando.routing.ecast.messages import (
     RouterWelcome,
 )
 from crescando.routing.ecast.messages import Stable as StableMessage
+from crescando.routing.tables import BaseConfig, TableConfig
 from crescando.types import MessageKind, ProcessId, Verdict
 
 CANCELLED_UNSENT = "the operation was cancelled before it was sent"
@@ -127,6 +130,10 @@ class Client:
         self.resubmitted = 0
         self.changed: list[int] = []
         """The followed tables that have signalled changes; the driver takes them."""
+        self.writes = SessionWrites()
+        self._routes_tables = isinstance(config_type, type) and issubclass(
+            config_type, (BaseConfig, TableConfig)
+        )
         self._storages = dict.fromkeys(storages)
         self.reachable: dict[ProcessId, None] = {}
         self.supers: set[ProcessId] = set()
@@ -184,6 +191,8 @@ class Client:
     def request_batch(self, batch: TokenBatch) -> None:
         """Queue data operations behind all earlier ones; `flush` sends them."""
         refusal = self._refusal if self._closed or self._quorum.is_lost else None
+        if self._routes_tables and type(batch.requests) is not RequestBatch:
+            batch = TokenBatch(batch.tokens, list(map(routed_by_write, batch.requests)))
         for route, part in batch.split_by_route():
             # Storage processes keep serving basic reads for a while after the routers lose their quorum.
             if refusal is not None and (self._closed or route not in ("basic", "pin")):
@@ -431,6 +440,9 @@ class Client:
             self._submitted_s = now_s if now_s is not None else self._submitted_s
             first, limits = self.multicast.next_number, self.limits
             packing, run = self._requests.pack(first, limits.batch_operations, limits.batch_bytes)
+            # A write matters only to the reads before it.
+            if (self._operations.n or READ in run.states) and WRITE in run.states:
+                self.writes.record(run, self._operations.lowest(first))
             self._operations.add(run)
             sent = packing.submission(self.me, first, self.multicast.acknowledged, self._offsets)
             self.multicast.submit(sent)
@@ -668,7 +680,7 @@ class Client:
         """Queue a lost read for a new log position, unless it would then see a later write of the session."""
         attempt = self._resubmissions.get(operation.token, 0) + 1
         obstacle = self._closed
-        if self._requests.last_write > operation.number:
+        if self.writes.has_later(operation.token, operation.number):
             obstacle = "the session has since submitted a write"
         elif attempt > self.limits.resubmissions:
             obstacle = f"{attempt - 1} further attempts also failed"

@@ -264,6 +264,19 @@ def is_commit(certificate: CommitCertificate, shapes: Sequence[Shape]) -> bool:
     return has_write
 
 
+def transaction_refusal(config: StoreConfig, shapes: Sequence[Shape]) -> str:
+    """Return why the Config rules out the steps of a write batch or commit, or an empty string.
+
+    A table that is only checked need not be writable, but must be stored with the written ones.
+    """
+    tables = [each.table for each in shapes]
+    if not (refusal := config.transaction_refusal(tables)):
+        return ""
+    if any(len({config.stores(process, table) for table in tables}) > 1 for process in config.storages):
+        return refusal
+    return config.transaction_refusal([each.table for each in shapes if each.kind is not Kind.READ])
+
+
 def _refusal(
     steps: Sequence[Operation], config: StoreConfig, accepted: dict[int, Shape], is_mirror: bool
 ) -> Failed | None:

@@ -62,7 +62,7 @@ from crescando.roles.storage.bulk.pin_reads import PinReads
 from crescando.roles.storage.bulk.pin_worker import TakePin
 from crescando.roles.storage.bulk.pins import PinManager
 from crescando.roles.storage.bulk.staging import LoadStaging, work_of
-from crescando.roles.storage.certification import Certifier
+from crescando.roles.storage.certification import Certifier, transaction_refusal
 from crescando.roles.storage.cycles import CycleResult, Execution, ExplainJob, SizeJob, TransferWork
 from crescando.roles.storage.deliveries import MALFORMED, DeliveryDecoder
 from crescando.roles.storage.feeds import Feeds, Gap, StartFollowing
@@ -145,7 +145,7 @@ class Storage:
             apply=self._apply_config,
             fail=self.reporter.fail,
             stage=self._stage,
-            transaction_refusal=lambda tables: self.config.transaction_refusal(tables),
+            transaction_refusal=lambda shapes: transaction_refusal(self.config, shapes),
             certify=lambda certificate, steps, n: self.certifier.take(certificate, steps, self.config, n),
         )
         self.waiting = self.arrivals.waiting

@@ -88,7 +88,7 @@ class DeliveryDecoder:
     stage : callable
         Takes the log entry of a load chunk, with its sender, number, position and scope.
     transaction_refusal : callable, optional
-        Returns why a write batch or transaction on the given tables cannot run, or an empty string.
+        Returns why a write batch or transaction with the given steps cannot run, or an empty string.
     certify : callable, optional
         Takes the certificate, steps and size of a transaction's commit.
     """
@@ -101,7 +101,7 @@ class DeliveryDecoder:
         apply: Callable[[Delivery, int], None],
         fail: Callable[[ProcessId, Failed], None],
         stage: StageChunk,
-        transaction_refusal: Callable[[list[int]], str] = lambda _: "",
+        transaction_refusal: Callable[[list[Shape]], str] = lambda _: "",
         certify: Callable[[CommitCertificate, list[Operation], int], None] | None = None,
     ) -> None:
         self.waiting: Admission[Barrier | TakePin | JournalStep | FeedStep] = Admission(
@@ -283,7 +283,7 @@ class DeliveryDecoder:
         if certificate and not (self._certify and is_commit(certificate, [each.shape for each in steps])):
             return MALFORMED
         if (certificate or len(steps) > 1) and (
-            refusal := self._transaction_refusal([each.shape.table for each in steps])
+            refusal := self._transaction_refusal([each.shape for each in steps])
         ):
             return refusal
         for each_step in () if certificate else steps:

@@ -2,6 +2,7 @@
 
 Invariants:
 
+- A holder that a routing plug-in avoided at the pin's position is read only if no other is connected.
 - An attempt fails if a replica refuses it, disconnects or stops responding. A slow scan is not repeated.
 - While a pin has unfinished reads, its lease is renewed on all holders. The replies show that a holder is
   alive, or that it has lost the pin.
@@ -236,6 +237,8 @@ def _route(
     """Assign each key range that a read touches to its most preferred holder."""
     route: dict[ProcessId, Scope] = {}
     missing: Sequence[KeyRange] = ranges
+    if any(table in each.avoided for each in pin.holdings.values()):
+        holders = sorted(holders, key=lambda x: (rank(x) == DISCONNECTED, table in pin.holdings[x].avoided))
     for process in holders:
         holding = pin.holdings[process]
         scope = () if table in holding.absent else tuple(x for x in holding.ranges if common((x,), missing))

@@ -46,6 +46,7 @@ from crescando.roles.storage.scheduler.decoding import DecodedShape
 from crescando.routing.batch import Delivery, Message
 from crescando.routing.control import Pin, decode_control
 from crescando.routing.store import StoreConfig
+from crescando.routing.tables import TableConfig
 from crescando.scopes import covers, merged
 from crescando.types import ProcessId
 
@@ -77,6 +78,8 @@ class _Pin:
         The length of its latest lease, which ends at `until_s`.
     absent : tuple of int
         The pinned tables that this process does not store.
+    avoided : tuple of int
+        The tables whose reads a routing plug-in sends to other processes.
     holding
         None until the scan thread has taken the pin.
     waiting : list
@@ -86,6 +89,7 @@ class _Pin:
     until_s: float
     lease_s: float
     absent: tuple[int, ...]
+    avoided: tuple[int, ...]
     is_transactional: bool
     holding: PinHolding | None = None
     waiting: list[tuple[ProcessId, int, PinCommand]] = field(default_factory=list)
@@ -156,7 +160,8 @@ class PinManager:
             return
         tables = body.tables or tuple(table.id for table in config.tables)
         absent = tuple(table for table in tables if not config.stores(self.me, table))
-        self._pins[pin] = _Pin(now_s + body.lease_s, body.lease_s, absent, body.is_transactional)
+        avoided = config.avoided(self.me, tables) if isinstance(config, TableConfig) else ()
+        self._pins[pin] = _Pin(now_s + body.lease_s, body.lease_s, absent, avoided, body.is_transactional)
         self._n_transactional += body.is_transactional
         self._expire_at_s = min(self._expire_at_s, now_s + body.lease_s)
         owned = config.owned_arcs(self.me)
@@ -362,7 +367,7 @@ class PinManager:
         if isinstance(taken, PinFault):
             self._end(pin, taken.text)
             return
-        state.holding = msgspec.structs.replace(taken, absent=state.absent)
+        state.holding = msgspec.structs.replace(taken, absent=state.absent, avoided=state.avoided)
         waiting, state.waiting = state.waiting, []
         for peer, request, body in waiting:
             self.on_message(peer, PinRequest(request, body), now_s)

@@ -1,0 +1,29 @@
+"""A read whose replica fails is retried unless its own session has written since."""
+
+import crescando
+from crescando.errors import ReadLostError
+
+
+def outcome(read):
+    try:
+        return read.result()
+    except ReadLostError:
+        return "lost"
+
+
+def test_only_the_write_of_its_own_session_fails_a_read():
+    with crescando.open(storages=2, replication=2, timeout_s=120) as store:
+        store.sql("CREATE TABLE t (id INTEGER PRIMARY KEY)")
+        store.sql("CREATE TABLE log (id INTEGER PRIMARY KEY)")
+        store.sql("INSERT INTO t VALUES (1), (2)")
+        reader, writer = store.subsession(), store.subsession()
+        store.cluster.kill("storage/s1")
+        others, own = (
+            [session.table("t").count_nowait("id > ? AND id < ?", (-n, high)) for n in range(24)]
+            for session, high in ((reader, 3), (writer, 9))
+        )
+        writes = [writer.table("t").insert({"id": [3]}), store.table("log").insert({"id": [1]})]
+
+        assert list(map(outcome, others)) == [2] * 24
+        assert set(map(outcome, own)) == {2, "lost"}
+        assert [each.result().affected for each in writes] == [1, 1]
