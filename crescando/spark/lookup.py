@@ -25,6 +25,7 @@ from crescando.spark.types import (
     data_type,
     fits,
     is_checked_by_value,
+    is_untyped,
     numbered,
     resolve,
     spark_schema,
@@ -54,7 +55,8 @@ def lookup(
 ) -> DataFrame:
     """Add columns of a table to a DataFrame, matching rows by the table's primary key.
 
-    Row order within partitions is preserved. A missing or NULL key yields NULLs, as in a left join.
+    Row order within partitions is preserved. A key that is missing, NULL or invalid for the key
+    column's type yields NULLs, as in a left join.
 
     Parameters
     ----------
@@ -102,25 +104,28 @@ def lookup(
     keys = _keys(df.schema, schema, on)
     names = _names(df.schema, schema, columns)
     found = spark_schema(schema, names)
-    added = [StructField(names[field.name], field.dataType, True) for field in found.fields]
+    added = [StructField(f"added{index}", each.dataType, True) for index, each in enumerate(found.fields)]
     task = partial(
         _lookup_task,
         options.target,
         table,
-        df.columns,
         keys,
         tuple(names),
         StructType(added),
         isolation,
         options.timeout_s,
     )
-    return numbered(df).mapInArrow(task, StructType([*df.schema.fields, *added]))
+    # Columns are identified by position, since those of a join can share a name.
+    source = numbered(df)
+    return source.mapInArrow(task, StructType([*source.schema.fields, *added])).toDF(
+        *df.columns, *names.values()
+    )
 
 
 def _keys(
     frame: StructType, table: TableSchema, on: str | Iterable[str] | Mapping[str, str]
-) -> tuple[tuple[str, str], ...]:
-    """Validate `on` and return ``(DataFrame column, key column)`` pairs in primary key order."""
+) -> tuple[tuple[int, str], ...]:
+    """Validate `on` and return ``(DataFrame position, key column)`` pairs in primary key order."""
     if isinstance(on, str):
         pairs = {on: on}
     elif isinstance(on, Mapping):
@@ -140,7 +145,14 @@ def _keys(
         )
     df_names = {column: df_name for df_name, column in pairs.items()}
     for column in table.primary_key:
-        kind = data_type(frame[df_names[column]].dataType, df_names[column])
+        if names.count(df_names[column]) > 1:
+            raise TypeMismatchError(
+                f"the DataFrame has two columns {df_names[column]!r}; rename the one that is not the key"
+            )
+        spark_kind = frame[df_names[column]].dataType
+        if is_untyped(spark_kind):
+            continue
+        kind = data_type(spark_kind, df_names[column])
         wanted_kind = table.column(column).type
         if not (
             fits(kind, wanted_kind)
@@ -152,7 +164,7 @@ def _keys(
                 f"DataFrame column {df_names[column]!r} is {kind.value}, but key column {column!r} of "
                 f"table {table.name!r} is {wanted_kind.value}: cast it"
             )
-    return tuple((df_names[column], column) for column in table.primary_key)
+    return tuple((names.index(df_names[column]), column) for column in table.primary_key)
 
 
 def _names(
@@ -184,8 +196,7 @@ def _names(
 def _lookup_task(
     target: ConnectionInfo,
     table: str,
-    names: list[str],
-    keys: tuple[tuple[str, str], ...],
+    keys: tuple[tuple[int, str], ...],
     columns: tuple[str, ...],
     added: StructType,
     isolation: Isolation,
@@ -201,8 +212,8 @@ def _lookup_task(
         where = reduce(lambda left, right: left & right, tests)
         source = store.table_nowait(table).result(timeout_s)
         statement = source.prepare_select([col(name) for name in columns], where, isolation=isolation)
-        for batch in (each.rename_columns(names) for each in batches):
-            wanted = list(zip(*(_values(pa, batch.column(df_name)) for df_name, _ in keys), strict=True))
+        for batch in batches:
+            wanted = list(zip(*(_values(pa, batch.column(index)) for index, _ in keys), strict=True))
             rows = _rows(statement, wanted, timeout_s)
             appended = [pa.nulls(len(wanted), field.type) for field in types]
             if rows:
@@ -229,7 +240,21 @@ def _rows(statement: Any, wanted: list[Key], timeout_s: float | None) -> dict[Ke
     found: dict[Key, tuple[Any, ...]] = {}
     for start in range(0, len(distinct), WINDOW):
         window = distinct[start : start + WINDOW]
-        for key, handle in zip(window, statement.many(window), strict=True):
+        try:
+            handles = statement.many(window)
+        except TypeMismatchError:
+            window = [key for key in window if _is_valid(statement, key)]
+            handles = statement.many(window)
+        for key, handle in zip(window, handles, strict=True):
             for row in handle.result(timeout_s):
                 found[key] = row
     return found
+
+
+def _is_valid(statement: Any, key: Key) -> bool:
+    """Return whether a key is a value of the key columns' types; no row can have any other."""
+    try:
+        statement.bind(key)
+    except TypeMismatchError:
+        return False
+    return True

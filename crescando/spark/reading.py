@@ -7,11 +7,14 @@ Tasks return Arrow record batches in exactly the types that Spark expects.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from contextlib import ExitStack
 from dataclasses import dataclass
 from inspect import signature
 from typing import TYPE_CHECKING, Any
 
+from crescando.client.bulk.pin import bind_read, decode_read, encode_read, read_part
 from crescando.client.data.arrow_results import result_array
+from crescando.client.futures.waiting import checked_timeout
 from crescando.errors import SnapshotExpiredError, TypeMismatchError
 from crescando.expressions.binder.arguments import expr
 from crescando.expressions.expression import Expr, col
@@ -28,26 +31,22 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class ReadPartition:
-    """One task's read, picklable. `ticket` and `part` are an encoded `PinTicket` and `PinnedPart`."""
+    """One task's read, picklable. It holds an encoded `PinTicket`, `PinnedPart` and bound `Request`."""
 
     target: ConnectionInfo
     ticket: bytes
     part: bytes
-    columns: tuple[str, ...]
-    where: Expr | None
+    read: bytes
     timeout_s: float | None
 
     def batches(self, schema: Any) -> Iterator[Any]:
         """Read the part and yield record batches cast to the pyarrow `schema`."""
+        ticket, part = PinTicket.decode(self.ticket), PinnedPart.decode(self.part)
         try:
             with connected(self.target, self.timeout_s) as store:
-                for answer in store.read_pinned(
-                    PinTicket.decode(self.ticket),
-                    PinnedPart.decode(self.part),
-                    columns=[col(name) for name in self.columns],
-                    where=self.where,
-                    timeout_s=self.timeout_s,
-                ):
+                dispatcher = store._dispatcher
+                timeout_s = checked_timeout(self.timeout_s, dispatcher.timeout_s)
+                for answer in read_part(dispatcher, ticket, part, decode_read(self.read), timeout_s):
                     if len(answer):
                         yield from arrow_rows(answer._columns, schema).to_batches()
         except SnapshotExpiredError as error:
@@ -72,31 +71,32 @@ def pin(
     options: ReadOptions, columns: Iterable[str], where: Expr | None, n_parts: int | None = None
 ) -> tuple[ReadPartition, ...]:
     """Pin the table and return one `ReadPartition` per task. By default, their number depends on its size."""
-    names = tuple(columns)
-    with connected(options.target, options.timeout_s) as store:
-        # Validate the query once here, rather than in every task.
-        table = store.table_nowait(options.table).result(options.timeout_s)
-        table.prepare_select([col(name) for name in names], where)
+    with connected(options.target, options.timeout_s) as store, ExitStack() as undo:
         # Spark does not report the end of a read, so the pin expires with its lease, which tasks renew.
         pinned = store.pin(options.table, lease_s=options.lease_s, timeout_s=options.timeout_s)
-        ticket = pinned.ticket.encode()
-        return tuple(
-            ReadPartition(options.target, ticket, part.encode(), names, where, options.timeout_s)
-            for part in pinned.parts(options.table, n_parts)
-        )
+        undo.enter_context(pinned)
+        parts, ticket = pinned.parts(options.table, n_parts), pinned.ticket
+        # Bound once, so that every task of every action has the same now() and random().
+        request = bind_read(store._dispatcher, ticket.schema(options.table), list(map(col, columns)), where)
+        encoded, read = ticket.encode(), encode_read(request)
+        undo.pop_all()
+    return tuple(
+        ReadPartition(options.target, encoded, part.encode(), read, options.timeout_s) for part in parts
+    )
 
 
 def pin_frame(options: ReadOptions, schema: StructType, frame_id: str) -> tuple[ReadPartition, ...]:
     """Pin the table when a frame is first planned, and return the same partitions for every later plan."""
-    where = parse_where(options.where)
 
-    def first_plan() -> list[list[Any]]:
+    def first_plan() -> list[list[bytes]]:
         columns = check_read(schema, fetch_schema(options))
-        return [[partition.ticket, partition.part, columns] for partition in pin(options, columns, where)]
+        return [
+            [each.ticket, each.part, each.read] for each in pin(options, columns, parse_where(options.where))
+        ]
 
     return tuple(
-        ReadPartition(options.target, ticket, part, tuple(columns), where, options.timeout_s)
-        for ticket, part, columns in once(f"frame-{frame_id}", first_plan)
+        ReadPartition(options.target, ticket, part, read, options.timeout_s)
+        for ticket, part, read in once(f"frame-{frame_id}", first_plan)
     )
 
 

@@ -121,6 +121,11 @@ def spark_schema(table: TableSchema, columns: Iterable[str] | None = None) -> sp
     )
 
 
+def is_untyped(kind: object) -> bool:
+    """Return whether a Spark type is that of ``NULL``."""
+    return type(kind).__name__ == "NullType"
+
+
 def data_type(kind: spark.DataType, column: str) -> DataType:
     """Return the column type for a Spark type.
 
@@ -133,6 +138,11 @@ def data_type(kind: spark.DataType, column: str) -> DataType:
             precision, scale = precision - scale, 0
         return DataType.decimal(min(precision, PRECISION_MAX), scale)
     element = getattr(kind, "elementType", None)
+    if is_untyped(element):
+        raise TypeMismatchError(
+            f"column {column!r} is an array without an element type: cast it, as in "
+            "array().cast('array<string>')"
+        )
     if element is not None and _UNSUPPORTED_HINTS.get(type(element).__name__) != _NESTED:
         return array_type(data_type(element, column))
     if name in ("CharType", "VarcharType"):
@@ -339,8 +349,10 @@ def check_write(
         )
     for field in frame.fields:
         definition = column_of(table, field.name)
-        if type(field.dataType).__name__ == "NullType" and (definition.nullable or definition.identity):
+        if is_untyped(field.dataType) and (definition.nullable or definition.identity):
             continue
+        if definition.type.descriptor.element and is_untyped(getattr(field.dataType, "elementType", None)):
+            continue  # array() or array(NULL).
         if type(field.dataType).__name__ in _DOCUMENTS and definition.string_type.name in ("json", "jsonb"):
             continue
         kind = data_type(field.dataType, field.name)
