@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -14,9 +14,10 @@ from crescando.errors import PostgresError
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.lexer import number
 from crescando.sql.lexicon import POSTGRES_ROW, STRING
-from crescando.sql.postgres import literals
+from crescando.sql.postgres import literals, xmax
 from crescando.sql.postgres.expressions import subscripted
 from crescando.sql.postgres.literals import unsupported
+from crescando.sql.postgres.operators import predicate
 from crescando.sql.postgres.presence import with_presence
 from crescando.sql.postgres.queries import Queries
 from crescando.sql.postgres.reader import Reader
@@ -27,8 +28,8 @@ from crescando.sql.postgres.scope import (
     select_list,
 )
 from crescando.sql.postgres.sources import set_calls
-from crescando.sql.postgres.types import UNKNOWN, type_of
-from crescando.sql.postgres.values import Value, assigned, resolved, scalar
+from crescando.sql.postgres.types import INT8, TEXT, UNKNOWN, type_of
+from crescando.sql.postgres.values import Value, assigned, required, resolved, scalar
 from crescando.sql.printer import printed
 from crescando.sql.tree import Node, identifier
 
@@ -38,8 +39,19 @@ _FURTHER_ROW = re.compile(rf"\s*+,\s*+(?P<row>{POSTGRES_ROW})", re.ASCII)
 _WORDS = {"null": None, "true": True, "false": False}
 
 
+class _Inserted(NamedTuple):
+    """An INSERT whose RETURNING list is being bound, in `scope`."""
+
+    node: Node
+    schema: TableSchema
+    alias: str
+    scope: Scope
+
+
 class Binder(Queries):
     """Binds the tree of one statement. In the tree that it returns, literals are slots; see `Literal`."""
+
+    _inserted: _Inserted | None = None
 
     def write(self, node: Node) -> tuple[Node, list[Value]]:
         """Bind a write, and return its tree and the returned columns."""
@@ -51,6 +63,8 @@ class Binder(Queries):
         tree = Node(node.key, node.start, this=target, **clauses, with_=ctes)
         outputs: list[Value] = []
         if "returning" in node.args:
+            if node.key == "insert" and xmax.XMAX not in schema.column_names:
+                self._inserted = _Inserted(node, schema, alias, self.scope)
             outputs, stars = self.outputs(node.args["returning"].expressions)
             outputs = list(map(scalar, outputs))
             items = select_list(outputs, () if self.scope.marked else stars)
@@ -58,6 +72,28 @@ class Binder(Queries):
         if self.scope.marked:
             tree.args["sources"] = with_presence(clauses["sources"], self.scope)
         return tree, outputs
+
+    def _bound(self, node: Node) -> Value:
+        insert = self._inserted
+        if insert and insert.scope is self.scope and (test := xmax.xmax_test(node)):
+            return self._xmax_test(insert, test)
+        try:
+            return super()._bound(node)
+        except PostgresError as error:
+            is_xmax = error.sqlstate == "42703" and node.key == "column" and node.name == xmax.XMAX
+            raise (xmax.refusal(position_of(node)) if is_xmax else error) from None
+
+    def _xmax_test(self, insert: _Inserted, test: xmax.XmaxTest) -> Value:
+        position, zero = position_of(test.column), self.expression(test.zero)
+        self.scope.owner(self.scope.qualifier(test.column) or insert.alias, position)
+        if zero.parameter:
+            if zero.type == UNKNOWN:
+                required(zero, TEXT if test.is_string else INT8, "=")
+            self.inputs.checks.append(partial(_check_zero, zero.parameter[1], position))
+        elif zero.literal is None or zero.literal.pinned() != "0":
+            raise xmax.refusal(position)
+        condition = xmax.is_inserted(insert.node, insert.schema, insert.alias, position)
+        return predicate(condition, is_negated=not test.is_for_inserted)
 
     def _change(self, node: Node, schema: TableSchema, alias: str) -> dict[str, Any]:
         self.scope = Scope(self.scope, relations=self.scope.relations)
@@ -147,11 +183,11 @@ class Binder(Queries):
     ) -> Node:
         keys = node.args.get("keys", ())
         clause, key = Node("conflict", node.start, **node.args), list[str]()
-        if predicate := node.args.get("predicate"):
-            clause.args["predicate"] = self._as_in_index(predicate)
+        if condition := node.args.get("predicate"):
+            clause.args["predicate"] = self._as_in_index(condition)
         if any(each.key != "column" or each.table for each in keys):
             clause.args["keys"] = list(map(self._as_in_index, keys))
-        elif not predicate:
+        elif not condition:
             key = [_column(schema, each.name).name for each in keys]
         if name := node.text("constraint"):
             unique = (x for x in schema.constraints if isinstance(x, Unique) and x.name == name)
@@ -265,6 +301,11 @@ def _null_error(schema: TableSchema, column: ColumnDef) -> PostgresError:
 def _check_not_null(schema: TableSchema, column: ColumnDef, index: int, parameters: list[Any]) -> None:
     if parameters[index] is None:
         raise _null_error(schema, column)
+
+
+def _check_zero(index: int, position: int, parameters: list[Any]) -> None:
+    if parameters[index] not in (0, "0"):
+        raise xmax.refusal(position)
 
 
 def _check_distinct(sources: Sequence[Sequence[int | str]], parameters: list[Any]) -> None:
