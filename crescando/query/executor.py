@@ -64,7 +64,6 @@ from crescando.query.literals import lift
 from crescando.query.locks.query import LockingQuery
 from crescando.query.set_constraints import set_constraints
 from crescando.query.writes import JoinedWrite, RandomChange, WritePlan, plan_write
-from crescando.query.writes.one_position import at_one_position
 from crescando.schema import TableSchema
 from crescando.sql.bound import Bound, Source, parsed_from
 from crescando.sql.clock import carried
@@ -664,7 +663,7 @@ class Executor:
                 return plan.run(run, params)
         _take_snapshot(run)
         with _validating(plan, run.dispatcher):
-            return at_one_position(plan.subplans(), run, params, plan.run)
+            return plan.run(run, params)
 
     def _query(
         self,

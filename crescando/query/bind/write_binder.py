@@ -18,12 +18,21 @@ from crescando.query.bind.conflict_targets import ConflictTargets
 from crescando.query.bind.expressions import ExpressionBinder, is_copy
 from crescando.query.bind.scope import Names, NameScope, find_field
 from crescando.query.bind.translate import StatementTranslator, named_table
-from crescando.query.logical import plan
+from crescando.query.logical import plan, walk
 from crescando.query.logical.building import selecting
-from crescando.query.logical.writes import DEFAULT, Assignment, Change, Conflict, Insert, Returning, Write
+from crescando.query.logical.writes import (
+    DEFAULT,
+    Assignment,
+    Change,
+    Conflict,
+    Insert,
+    Returning,
+    Write,
+    is_only_for_queries,
+)
 from crescando.query.sequence_functions import has_sequence_call, is_sequence_call
 from crescando.schema import ColumnDef, TableSchema
-from crescando.sql.aggregates import AGGREGATES, ARRAY_OF_ROWS, SIGNATURES
+from crescando.sql.aggregates import AGGREGATES, SIGNATURES
 from crescando.sql.dialects import EXPRESSION
 from crescando.sql.information_schema import is_system_table
 from crescando.sql.lexer import Parameter
@@ -62,9 +71,16 @@ class _StorageTerms(_RowTerms):
     """Also refuses the calls that only a query can evaluate."""
 
     def _call(self, node: Node) -> Expr:
-        if is_sequence_call(node) or node.this == ARRAY_OF_ROWS or node.this in _FUNCTIONS_OF_ROWS:
+        if is_sequence_call(node) or node.this in _FUNCTIONS_OF_ROWS:
             return StatementTranslator.expression(self, node)
         return super()._call(node)
+
+    def _subquery(self, form: str, node: Node, tested: Node | None = None) -> Expr:
+        term = super()._subquery(form, node, tested)
+        match term:
+            case plan.Reference(target=plan.Subquery() as subquery) if is_only_for_queries(subquery):
+                return term if walk.fields([term]) else _as_subquery(term, term.location)
+        return term
 
 
 class _ReturnedTerms(_StorageTerms):
@@ -280,14 +296,12 @@ class _WriteBinder(QueryBinder):
         return rows, computed
 
     def _cell(self, node: Node, terms: _RowTerms) -> object:
-        """Bind an item of VALUES. One that uses a sequence becomes a subquery, since it may block."""
+        """Bind an item of VALUES. One that uses a sequence, and so may block, becomes a subquery."""
         if node.key == "default":
             return DEFAULT
         if not (node.args and has_sequence_call(node)):
             return terms.expression(node)
-        value = self._terms(_RowTerms, terms.scope).expression(node)
-        query = selecting(plan.OneRow(()), [value], self.at(node))
-        return plan.Reference(plan.Subquery("VALUE", query), query.location)
+        return _as_subquery(self._terms(_RowTerms, terms.scope).expression(node), self.at(node))
 
     def _conflict(self) -> Conflict | None:
         parsed, clause = self._parsed, self._node.args.get("conflict")
@@ -317,6 +331,11 @@ class _WriteBinder(QueryBinder):
                     "a correlated subquery is not supported in ON CONFLICT"
                 )
         return Conflict("DO UPDATE", keys, assignments, condition, excluded.tables[0][1])
+
+
+def _as_subquery(value: Expr, location: plan.Location) -> Expr:
+    """Return ``(SELECT value)``, for an expression without columns that only a query can evaluate."""
+    return plan.Reference(plan.Subquery("VALUE", selecting(plan.OneRow(()), [value], location)), location)
 
 
 def _listed_items(source: plan.Operator) -> list[plan.Operator]:

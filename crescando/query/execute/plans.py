@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence, Sized
+from collections.abc import Sequence, Sized
 from dataclasses import dataclass
 from typing import Any, Self
 
@@ -93,10 +93,6 @@ class SqlPlan:
         """Execute the statement and return its result."""
         run.check(is_change=self.is_write)
         return run.track(self.submit(run.dispatcher, params)).result(run.left_s)
-
-    def subplans(self) -> Collection[SqlPlan]:
-        """Return the plans of a write's subqueries."""
-        return ()
 
     def guard_names(self) -> Self:
         """Make requests stale when a new column could take over one of the statement's names."""

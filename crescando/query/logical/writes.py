@@ -76,7 +76,7 @@ class Change(Write, frozen=True):
 
 
 class Insert(Write, frozen=True):
-    """Inserts `rows`, or else those of `query`."""
+    """Inserts `rows`, or else those of `query`. It numbers and returns them in that order."""
 
     targets: Sequence[ColumnDef]
     """The column of each value of a row."""
@@ -89,9 +89,20 @@ class Insert(Write, frozen=True):
     overriding: str = ""
     conflict: Conflict | None = None
 
+    @property
+    def is_ordered(self) -> bool:
+        """Whether it can return several rows, whose order its executor must then preserve."""
+        return bool(self.returning.outputs) and (self.query is not None or len(self.rows) > 1)
+
     def terms(self) -> Sequence[Expr]:
         found = _terms(self.conflict.assignments, self.conflict.condition) if self.conflict else []
         return found + [cell for at in self.computed for cell in self.rows[at] if cell is not DEFAULT]
+
+
+def is_only_for_queries(subquery: plan.Subquery) -> bool:
+    """Return whether a request has no constant or list that could replace a subquery."""
+    compares_rows = len(subquery.tested) > 1 and subquery.form not in ("IN", "= ANY", "<> ALL")
+    return compares_rows or subquery.form == "ARRAY"
 
 
 def _terms(assignments: Sequence[Assignment], condition: Expr | None) -> list[Expr]:

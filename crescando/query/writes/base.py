@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Self
 
 import msgspec
@@ -30,11 +30,12 @@ from crescando.query.execute.plans import (
     ParamValues,
     PlanContext,
     RequestPlan,
-    SqlPlan,
 )
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical.writes import Insert, Write
+from crescando.query.writes.failures import reporting
 from crescando.query.writes.handles import AtomicHandle, ComputedHandle, SkippingFlight, with_computed
+from crescando.query.writes.input_order import PROPOSED, InputOrder
 from crescando.query.writes.subqueries import Subqueries
 from crescando.query.writes.terms import RequestTerms, ReturnedTerms
 from crescando.schema import DataType, TableSchema
@@ -55,6 +56,8 @@ class WritePlan(RequestPlan):
     subqueries: Subqueries | None = None
     """Those that have yet to run."""
     _unspecialized: tuple[PlanContext, Write] | None = None
+    order: InputOrder | None = None
+    """What sorts the returned rows. `request` must then add `PROPOSED` to its `ParamValues`."""
 
     def __init__(self, context: PlanContext, write: Write, results: ParamValues | None = None) -> None:
         super().__init__(context)
@@ -62,7 +65,8 @@ class WritePlan(RequestPlan):
         self.returning: tuple[ReturnedColumn, ...] = ()
         self._computed: list[tuple[str, Expr]] = []
         self._stored: dict[str, tuple[int | str, DataType]] = {}
-        self.prepare(context, write, RequestTerms(write, results, is_postgres=context.is_postgres))
+        self.prepare(context, write, terms := RequestTerms(write, results))
+        self._failure = terms.failure
 
     def prepare(self, context: PlanContext, write: Write, terms: RequestTerms) -> None:
         """Plan the operator."""
@@ -113,10 +117,6 @@ class WritePlan(RequestPlan):
         values.update({key: coerced(values[given], kind) for key, (given, kind) in self._stored.items()})
         return values
 
-    def subplans(self) -> Collection[SqlPlan]:
-        """See `SqlPlan.subplans`."""
-        return self.subqueries.plans if self.subqueries else ()
-
     def replanned(self, catalog: Catalog) -> Self:
         """Return the plan for another catalog, with the same results of its subqueries."""
         context = self.context_for(catalog)
@@ -129,7 +129,15 @@ class WritePlan(RequestPlan):
         values = self.values(params)
         values.update(self.subqueries.results(run, params))
         plan = type(self)(*self._unspecialized, values) if self._unspecialized else self
-        return plan.send(run, values)
+        if plan._failure is None:
+            return plan.send(run, values)
+        was_atomic = run.is_atomic
+        run.is_atomic = was_atomic or run.dispatcher.home is run.dispatcher
+        try:
+            with reporting(plan._failure):
+                return plan.send(run, values)
+        finally:
+            run.is_atomic = was_atomic
 
     def send(self, run: StatementRun, params: Any) -> Any:
         """Write, and wait for the result. `params` includes the results of any subqueries."""
@@ -138,13 +146,12 @@ class WritePlan(RequestPlan):
 
     def submit(self, dispatcher: Dispatcher, params: Any) -> WriteHandle:
         """Send the write."""
-        request = self.request(params)
-        compute = self._computation(params) if self._computed else None
+        params, request, compute = self._execution(params)
         return self._handle(dispatcher, request, dispatcher.send_one(request, self, params), compute)
 
     def run_or_submit(self, dispatcher: Dispatcher, params: Any) -> Any:
         """See `SqlPlan.run_or_submit`. A write in a transaction usually completes at once."""
-        if dispatcher.atomic_statements or self._computed or not self.is_immediate:
+        if dispatcher.atomic_statements or self._computed or self.order or not self.is_immediate:
             return super().run_or_submit(dispatcher, params)
         request = self.request(params)
         flight = dispatcher.send_one(request, self, params)
@@ -172,8 +179,8 @@ class WritePlan(RequestPlan):
         """See `SqlPlan.submit_atomic`."""
         if self._computed and self._has_fallible_outputs(params):
             return None
-        request = msgspec.structs.replace(self.request(params), is_atomic=True)
-        compute = self._computation(params) if self._computed else None
+        params, request, compute = self._execution(params)
+        request = msgspec.structs.replace(request, is_atomic=True)
         flight = dispatcher.send_one(request, _AtomicSource(self), params)
         if self.skips_duplicates or compute:
             flight = SkippingFlight(flight, self.skips_duplicates)
@@ -188,8 +195,7 @@ class WritePlan(RequestPlan):
 
     def run_in_transaction(self, run: StatementRun, params: Any) -> WriteResult:
         """Write in a transaction of its own, which a failure of the RETURNING list rolls back."""
-        request = self.request(params)
-        compute = self._computation(params) if self._computed else None
+        params, request, compute = self._execution(params)
 
         def attempt(dispatcher: Dispatcher) -> WriteResult:
             run.check()
@@ -207,7 +213,20 @@ class WritePlan(RequestPlan):
         terms, _ = bind_outputs(inputs, [term for _, term in self._computed], self.values(params))
         return not all(map(is_total, terms))
 
-    def _computation(self, params: Params) -> Callable[[Answer], Answer]:
+    def _execution(self, params: Any) -> tuple[Any, Request, Callable[[Answer], Answer] | None]:
+        """Return the inputs of `rebind`, the request, and what turns its returned rows into the result."""
+        if (order := self.order) is None:
+            return params, self.request(params), self._computation(params) if self._computed else None
+        values = ParamValues(self.values(params))
+        request, compute = self.request(values), self._computation(values) if self._computed else None
+
+        def finish(returned: Answer) -> Answer:
+            ordered = order.restored(returned, values[PROPOSED])  # `rebind` may have drawn other defaults.
+            return compute(ordered) if compute else ordered
+
+        return values, request, finish
+
+    def _computation(self, params: Params | ParamValues) -> Callable[[Answer], Answer]:
         values, names = self.values(params), [each.name for each in self.returning]
         labels, terms = zip(*self._computed, strict=True)
 
@@ -230,7 +249,8 @@ class WritePlan(RequestPlan):
         return new.request(inputs), None
 
     def _result_form(self) -> object:
-        return self.skips_duplicates, [(x, self.schema.column(x.column).type) for x in self.returning]
+        returned = self.order.of_inserted if self.order else self.returning
+        return self.skips_duplicates, [(x, self.schema.column(x.column).type) for x in returned]
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the subqueries."""

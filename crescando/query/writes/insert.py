@@ -61,6 +61,7 @@ from crescando.query.logical.writes import DEFAULT, Conflict, Write
 from crescando.query.sequence_functions import SequenceFunctions
 from crescando.query.writes.base import WritePlan
 from crescando.query.writes.conflict import ConflictUpdate, Excluded
+from crescando.query.writes.input_order import PROPOSED, InputOrder
 from crescando.query.writes.insert_row import SingleRow, cell_value
 from crescando.query.writes.subqueries import ROWS
 from crescando.query.writes.terms import RequestTerms
@@ -92,6 +93,7 @@ class InsertPlan(WritePlan):
         indexes = {column.name: index for index, column in enumerate(write.targets)}
         self._columns = tuple(x for x in self.schema.columns if x.name in indexes or is_generated(x))
         self._update: ConflictUpdate | None = None
+        self.order = InputOrder(write, self._columns, self.returning) if write.is_ordered else None
         if write.conflict:
             self._conflict(write.conflict, terms)
         self._indexes = [indexes.get(column.name) for column in self._columns]
@@ -109,7 +111,8 @@ class InsertPlan(WritePlan):
         self.is_immediate &= len(self._rows) <= BATCH_ROWS_MAX and not (self._numbered or self._has_query)
         self._bytes_max = context.dispatcher.backend.request_bytes_max
         self._borders = context.dispatcher.root.backend.borders
-        shape = insert_shape(self._kind, self.schema, self._columns, self.returning)
+        returning = self.order.of_inserted if self.order else self.returning
+        shape = insert_shape(self._kind, self.schema, self._columns, returning)
         # Any schema change alters a statement that refers to columns without naming them.
         names_all = write.are_targets_named and len(write.targets) == len(self._columns)
         names_all &= write.conflict is None or write.conflict.action not in ("IGNORE", "REPLACE")
@@ -176,8 +179,9 @@ class InsertPlan(WritePlan):
             return
         spare = next((name for name in names if name not in primary), names[0])
         unchanged = ((spare, ColumnName(spare)),)
+        returning = self.order.of_updated if self.order else self.returning
         template = Template(
-            Kind.UPDATE, where, assignments=self.coercing(assignments) or unchanged, returning=self.returning
+            Kind.UPDATE, where, assignments=self.coercing(assignments) or unchanged, returning=returning
         )
         self._update = ConflictUpdate(self._home, self.schema, template, key)
 
@@ -201,7 +205,7 @@ class InsertPlan(WritePlan):
                 [request] if self._update is None else self._update.around_row(request, self._columns, values)
             )
         else:
-            intake = self._intake(values)
+            intake = values[PROPOSED] = self._intake(values)
             parts = load_requests(
                 self._kind, self.schema, intake, (), self._bytes_max, by_position=True, borders=self._borders
             )
@@ -383,4 +387,6 @@ class InsertPlan(WritePlan):
         """Describe the write."""
         what = "Update or insert" if self._update else self._kind.value.capitalize()
         rows = "the rows of a query" if self._has_query else counted(len(self._rows), "row")
-        return [f"{what} {rows} into {self.schema.name} at one log position", *super().explain(run, params)]
+        order = ", returning them in that order" if self.order else ""
+        heading = f"{what} {rows} into {self.schema.name} at one log position{order}"
+        return [heading, *super().explain(run, params)]

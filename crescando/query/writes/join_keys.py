@@ -16,8 +16,8 @@ from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import evaluated_queries, selecting, with_limit
 from crescando.query.logical.volatility import is_repeatable, is_volatile
-from crescando.query.subplans import plan_unlocked
-from crescando.query.writes.one_position import at_one_position
+from crescando.query.writes.one_position import Plans, on_one_state
+from crescando.query.writes.row_source import plan_without_locks
 from crescando.schema import DataType
 from crescando.sql.constant import normalise
 from crescando.transactions.dispatcher import TransactionDispatcher
@@ -37,7 +37,7 @@ class NarrowedQuery:
 
     def __init__(self, context: PlanContext, query: plan.Query, target: plan.Scan) -> None:
         self._context, self._query = context, query
-        self.whole, self.is_repeatable = plan_unlocked(context, query), is_repeatable(query)
+        self.whole, self.is_repeatable = plan_without_locks(context, query), is_repeatable(query)
         self._keys = _join_keys(context, query, target)
 
     def run(self, run: StatementRun, params: Params) -> Answer:
@@ -51,13 +51,14 @@ class NarrowedQuery:
         if len(found) > KEYS_MAX or not (own is other or (own.is_integer and other.is_integer)):
             return None
         test = InList(keys.column, tuple(normalise(key) for (key,) in found.rows()) or (None,))
-        narrowed = plan_unlocked(
+        narrowed = plan_without_locks(
             self._context, self._query.with_root(walk.with_row_filter(self._query, [test]))
         )
 
-        def if_complete(run: StatementRun, params: Params) -> Answer | None:
-            current = keys.query.run(run, params)._columns[0].to_list()
-            return narrowed.run(run, params) if set(current) <= set(found._columns[0].to_list()) else None
+        def if_complete(plans: Plans) -> Answer | None:
+            of_keys, of_rows = plans
+            current = of_keys.run(run, params)._columns[0].to_list()
+            return of_rows.run(run, params) if set(current) <= set(found._columns[0].to_list()) else None
 
         # READ COMMITTED may not validate the keys, so they are read again in the state that the query sees.
         dispatcher = run.dispatcher
@@ -66,7 +67,7 @@ class NarrowedQuery:
             and isinstance(dispatcher, TransactionDispatcher)
             and dispatcher.mode.is_read_committed
         ):
-            return at_one_position([keys.query, narrowed], run, params, if_complete)
+            return on_one_state([keys.query, narrowed], run, params, if_complete, only_read=False)
         answer: Answer = narrowed.run(run, params)
         return answer
 
@@ -91,6 +92,6 @@ def _join_keys(context: PlanContext, query: plan.Query, target: plan.Scan) -> _J
         leaves = (leaf for each in evaluated_queries(keys) for leaf in walk.leaves(each.pipeline.source))
         can_change = any(isinstance(each, plan.Scan) and not each.rows for each in leaves)
         return _JoinKeys(
-            column, target.schema.column(field.name).type, plan_unlocked(context, keys), can_change
+            column, target.schema.column(field.name).type, plan_without_locks(context, keys), can_change
         )
     return None

@@ -44,14 +44,16 @@ from crescando.query.execute.running import StatementRun
 from crescando.query.execute.sequence_outputs import SequenceCalls, can_postpone
 from crescando.query.locks.query import LockingClauses
 from crescando.query.locks.rows import rows_to_write
-from crescando.query.logical.plan import Invocation, Subquery, operands
-from crescando.query.logical.volatility import uses_sequence
-from crescando.query.logical.writes import Change, Write
+from crescando.query.logical.plan import Invocation, Query, Subquery, operands
+from crescando.query.logical.volatility import has_effect, uses_sequence
+from crescando.query.logical.writes import Change, Write, is_only_for_queries
 from crescando.query.writes.base import WritePlan
 from crescando.query.writes.equal_rows import drawn_separately
+from crescando.query.writes.failures import Failure, depends_on_rows, reporting, without_failed
 from crescando.query.writes.handles import failed_after_write
 from crescando.query.writes.join_keys import NarrowedQuery
 from crescando.query.writes.joined_input import JoinedInput
+from crescando.query.writes.subqueries import Subqueries, subquery_keys
 from crescando.query.writes.terms import RequestTerms, ReturnedTerms
 from crescando.schema import DataType
 from crescando.sql.tree import LockStrength
@@ -69,7 +71,7 @@ def needs_query(change: Change) -> bool:
         return True
     for each in operands(change.terms()):
         if isinstance(each, Subquery):
-            if each.query.outer or each.form == "ARRAY" or any(map(uses_sequence, each.query.operands)):
+            if each.query.outer or is_only_for_queries(each) or any(map(uses_sequence, each.query.operands)):
                 return True
         elif uses_sequence(each):
             return True
@@ -89,7 +91,7 @@ class JoinedWrite(WritePlan):
     def prepare(self, context: PlanContext, write: Write, terms: RequestTerms) -> None:
         """See `WritePlan.prepare`."""
         assert isinstance(write, Change)
-        self._context, self._kind, self._target = context, write.kind, write.target
+        self._context, self._change, self._kind, self._target = context, write, write.kind, write.target
         constants = terms.assignments([each for each in write.assignments if _is_constant(each.value)])
         selected = [each for each in write.assignments if not _is_constant(each.value)]
         self._returned_terms = returned = ReturnedTerms(write.returning)
@@ -155,9 +157,25 @@ class JoinedWrite(WritePlan):
                 )
         return self._query.run(run, params)  # The commit validates it.
 
+    def _failed_subqueries(self, run: StatementRun, params: Params) -> dict[Query, Failure]:
+        """Find the uncorrelated subqueries that fail, which the query may have run without need."""
+        subqueries = Subqueries(self._context, self._change)
+        if not subqueries.only_read or has_effect(self._input.query):
+            return {}
+        results, keys = subqueries.results(run, params), subquery_keys(self._change)
+        return {query: x for query, key in keys.items() if isinstance(x := results[key], Failure)}
+
     def _execute(self, run: StatementRun, params: Params, *, has_own_transaction: bool) -> WriteResult:
         dispatcher: Dispatcher = run.dispatcher
-        values, answer = self.with_coerced(params), self._select(run, params)
+        values = self.with_coerced(params)
+        try:
+            answer = self._select(run, params)
+        except ReadFailedError as error:
+            if not (depends_on_rows(error) and (failures := self._failed_subqueries(run, params))):
+                raise
+            plan = JoinedWrite(self._context, without_failed(self._change, failures))
+            with reporting(next(iter(failures.values()))):
+                return plan._execute(run, params, has_own_transaction=has_own_transaction)
         if dispatcher.catalog().get(self.schema.name) != self.schema:
             self.rebind(params, dispatcher.catalog())
         if len(answer) > CHANGED_MAX:

@@ -1,46 +1,77 @@
-"""Make the subqueries of a write see one database state, by reading at consecutive log positions.
+"""Make the subqueries of a write see one database state. The write has a later log position.
 
 Subqueries do not depend on each other. Each is first started only to collect its reads, which are then sent
-together. When the write runs its subqueries, they receive these outcomes instead of reading again. If the
-joint read fails, they read separately and may see different states. The write has a later log position.
+together, and get consecutive log positions. When the subqueries run, they receive these outcomes instead of
+reading again. If the joint read fails, they read separately and may see different states.
+
+A shared join or a cut needs several rounds of reads, so the subqueries then read a snapshot. In a
+transaction, or if there is no snapshot, DuckDB runs it on copies of its tables.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Collection, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from typing import Any, TypeVar
 
+from crescando.client.bulk.queries import PinnedDispatcher
+from crescando.client.bulk.snapshot import take_snapshot
 from crescando.client.execution.dispatcher import Dispatcher, Rebindable, SentOperation
 from crescando.client.execution.handles import read_together
+from crescando.client.futures.waiting import wait
 from crescando.errors import ReadFailedError, ReadLostError, TableChangedError
 from crescando.expressions.binder.template import Params
 from crescando.protocol.requests import ReadOutcome, Request
+from crescando.query.execute.joins.plan import FALLBACK_ERRORS
+from crescando.query.execute.joins.query import UnshareableError
 from crescando.query.execute.plans import SqlPlan
 from crescando.query.execute.running import StatementRun
 from crescando.query.locks.query import LockingQuery
+from crescando.query.writes.row_source import StagedQuery
 
 T = TypeVar("T")
+Plans = Sequence[SqlPlan]
 
 
-def at_one_position(
-    subqueries: Collection[SqlPlan],
-    run: StatementRun,
-    params: Params,
-    action: Callable[[StatementRun, Params], T],
+def on_one_state(
+    subqueries: Plans, run: StatementRun, params: Params, action: Callable[[Plans], T], *, only_read: bool
 ) -> T:
-    """Call `action`, which runs the subqueries in order, after reading them together.
+    """Call `action` with plans of the subqueries, which it must run in order.
 
-    If that read fails or is lost, the subqueries run separately and may see different states.
+    If they `only_read`, neither taking locks nor having effects, `action` may be called twice.
     """
     if len(subqueries) < 2 or any(isinstance(each, LockingQuery) for each in subqueries):
-        return action(run, params)
+        return action(subqueries)
+    is_staged = any(isinstance(each, StagedQuery) for each in subqueries)
+    if is_staged and only_read and run.dispatcher.home is run.dispatcher:
+        with suppress(*FALLBACK_ERRORS), _on_snapshot(run):
+            return action(subqueries)
+    plans = [each.fallback if isinstance(each, StagedQuery) else each for each in subqueries]
+    with _read_together(plans, run, params):
+        return action(plans)
+
+
+@contextmanager
+def _on_snapshot(run: StatementRun) -> Iterator[None]:
+    dispatcher = run.dispatcher
+    if (snapshot := wait(take_snapshot(dispatcher), run.left_s, what="the statement")) is None:
+        raise UnshareableError
+    try:
+        run.dispatcher = PinnedDispatcher(dispatcher, snapshot)
+        yield
+    finally:
+        run.dispatcher = dispatcher
+        snapshot.release()
+
+
+@contextmanager
+def _read_together(subqueries: Plans, run: StatementRun, params: Params) -> Iterator[None]:
     dispatcher = run.dispatcher
     try:
         run.dispatcher = collector = _ReadCollector(dispatcher)
         for each in subqueries:
-            with suppress(_Collected):
+            with suppress(_Collected, ReadFailedError):  # A query without tables fails again when it runs.
                 each.run(run, params)
         run.dispatcher, requests = dispatcher, collector.requests
         if len(requests) > 1:
@@ -48,7 +79,7 @@ def at_one_position(
             with suppress(ReadFailedError, ReadLostError):
                 outcomes = run.track(read_together(dispatcher, requests)).result(run.left_s)
                 run.dispatcher = _Replayer(run, requests, outcomes)
-        return action(run, params)
+        yield
     finally:
         run.dispatcher = dispatcher
 

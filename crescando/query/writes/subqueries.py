@@ -3,49 +3,59 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Mapping
-from functools import cached_property, partial
+from functools import cached_property
 
 from crescando.client.data.answer import Answer
+from crescando.errors import ReadFailedError
 from crescando.expressions.binder.template import Params
 from crescando.query.execute.plans import PlanContext, SqlPlan, indented
 from crescando.query.execute.running import StatementRun
 from crescando.query.extras import has_duckdb
-from crescando.query.locks.query import plan_locking
 from crescando.query.logical import plan
-from crescando.query.logical.building import evaluated_queries, used_tables
+from crescando.query.logical.building import evaluated_queries, standalone, used_tables
 from crescando.query.logical.locks import locking_queries
-from crescando.query.logical.volatility import is_volatile
+from crescando.query.logical.volatility import has_effect, is_volatile
 from crescando.query.logical.writes import Insert, Write
 from crescando.query.subplans import first_row_of, materialized
-from crescando.query.writes.one_position import at_one_position
+from crescando.query.typer import Typing
+from crescando.query.writes.failures import Failure, depends_on_rows
+from crescando.query.writes.one_position import Plans, on_one_state
 from crescando.query.writes.row_source import plan_row_source
 
 ROWS = "\0rows"
 """The parameter that holds the result of the query of an INSERT."""
 
 
+def _uses(write: Write) -> list[plan.Subquery]:
+    return [x for x in plan.operands(write.terms()) if isinstance(x, plan.Subquery) and not x.query.outer]
+
+
 def subquery_keys(write: Write) -> dict[plan.Query, str]:
-    """Return the parameter that holds the result of each subquery in a write's expressions."""
-    queries = dict.fromkeys(x.query for x in plan.operands(write.terms()) if isinstance(x, plan.Subquery))
+    """Return the parameter that holds the result of each uncorrelated subquery in a write's expressions."""
+    queries = dict.fromkeys(each.query for each in _uses(write))
     return {query: f"\0subquery {number}" for number, query in enumerate(queries)}
 
 
 class Subqueries:
-    """The plans of a write's subqueries, and of the query of an INSERT."""
+    """The plans of a write's subqueries, and of the query of an INSERT.
+
+    Attributes
+    ----------
+    only_read : bool
+        Whether they neither take locks nor have effects, and so can run again.
+    """
 
     def __init__(self, context: PlanContext, write: Write) -> None:
-        uses = [each for each in plan.operands(write.terms()) if isinstance(each, plan.Subquery)]
+        uses, keys = _uses(write), subquery_keys(write)
         complete = {each.query for each in uses if each.form != "EXISTS"}
-        self._context = context
+        self._context, self._scalars = context, {keys[x.query] for x in uses if x.form == "VALUE"}
         self._queries = {
-            key: query if query in complete else first_row_of(query)
-            for query, key in subquery_keys(write).items()
+            key: query if query in complete else first_row_of(query) for query, key in keys.items()
         }
         if isinstance(write, Insert) and write.query:
             self._queries[ROWS] = write.query
-        planner = plan_locking if uses else plan_row_source
-        self._plans = {key: planner(context, query) for key, query in self._queries.items()}
+        self._plans = [plan_row_source(context, query) for query in self._queries.values()]
+        self.only_read = not any(has_effect(x) or locking_queries(x) for x in self._queries.values())
 
     @cached_property
     def _shared(self) -> list[plan.Query]:
@@ -57,26 +67,34 @@ class Subqueries:
         shared = [each for each in readers if each in common and readers[each] > 1 and not each.outer]
         return [each for each in shared if is_volatile(each) or locking_queries(each)]
 
-    @property
-    def plans(self) -> Collection[SqlPlan]:
-        """See `SqlPlan.subplans`. Those that read the rows of a WITH query are planned by `results`."""
-        return () if self._shared else self._plans.values()
-
-    def results(self, run: StatementRun, params: Params) -> dict[int | str, Answer]:
+    def results(self, run: StatementRun, params: Params) -> dict[int | str, Answer | Failure]:
         """Run the subqueries, and return their results by parameter."""
-        if not self._shared:
-            return _results(self._plans, run, params)
-        copier = materialized(self._shared, lambda query: plan_locking(self._context, query).run(run, params))
-        plans = {key: plan_locking(self._context, copier.query(x)) for key, x in self._queries.items()}
-        return at_one_position(plans.values(), run, params, partial(_results, plans))
+        plans, context = self._plans, self._context
+        if self._shared:
+            copier = materialized(self._shared, lambda x: plan_row_source(context, x).run(run, params))
+            plans = [plan_row_source(context, copier.query(each)) for each in self._queries.values()]
+
+        def results(plans: Plans) -> dict[int | str, Answer | Failure]:
+            return {x: self._result(x, y, run, params) for x, y in zip(self._queries, plans, strict=True)}
+
+        return on_one_state(plans, run, params, results, only_read=self.only_read)
+
+    def _result(self, key: str, subquery: SqlPlan, run: StatementRun, params: Params) -> Answer | Failure:
+        try:
+            answer: Answer = subquery.run(run, params)
+        except ReadFailedError as error:
+            if key == ROWS or not depends_on_rows(error):
+                raise
+            columns = Typing(subquery.values(params)).statement(standalone(self._queries[key]))
+            return Failure(error, [each.type for each in columns])
+        if len(answer) > 1 and key in self._scalars:
+            problem = f"a subquery used as a value returned {len(answer)} rows; use IN or LIMIT 1"
+            return Failure(ReadFailedError(problem, sqlstate="21000"), answer.types)
+        return answer
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the subqueries."""
         lines = []
-        for each in self._plans.values():
+        for each in self._plans:
             lines += ["Subquery, run first", *indented(each.explain(run, params))]
         return indented(lines)
-
-
-def _results(plans: Mapping[str, SqlPlan], run: StatementRun, params: Params) -> dict[int | str, Answer]:
-    return {key: each.run(run, params) for key, each in plans.items()}

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 from crescando.client.data.answer import Answer
 from crescando.client.execution.defaults import default_expression
-from crescando.errors import ReadFailedError
+from crescando.errors import TypeMismatchError
 from crescando.expressions.binder.bind import Binder
 from crescando.expressions.binder.template import ReturnedColumn
 from crescando.expressions.expression import (
@@ -23,11 +24,14 @@ from crescando.expressions.expression import (
 from crescando.expressions.values.coercion import coerced
 from crescando.query.execute.plans import ParamValues
 from crescando.query.logical import plan
-from crescando.query.logical.writes import Assignment, Insert, Returning, Write
+from crescando.query.logical.building import standalone
+from crescando.query.logical.writes import Assignment, Insert, Returning, Write, is_only_for_queries
+from crescando.query.typer.operators import GenericTyping
 from crescando.query.writes.conflict import Excluded
+from crescando.query.writes.failures import Failure, with_lazy_coalesce
 from crescando.query.writes.quantified import LeftOperand, quantified
 from crescando.query.writes.subqueries import subquery_keys
-from crescando.schema import DataType
+from crescando.schema import ColumnDef, DataType
 from crescando.sql.column_input import input_of
 from crescando.sql.tree import COMPARISON_SYMBOLS
 
@@ -83,56 +87,75 @@ class _Place(NamedTuple):
 
     is_filter: bool = False
     """Whether NULL has the same effect as FALSE."""
-    is_in_predicate: bool = False
     is_compared: bool = False
-    is_argument: bool = False
-    """Whether it is the direct operand of anything but a comparison."""
+    is_stored: bool = False
+    """Whether it is a whole value to store, which is converted to the type of its column."""
 
 
 class RequestTerms(_Terms):
     """Converts the other expressions. Without the `results` of the subqueries, parameters stand for those."""
 
-    def __init__(self, write: Write, results: ParamValues | None, *, is_postgres: bool) -> None:
+    def __init__(self, write: Write, results: ParamValues | None) -> None:
         super().__init__()
-        self._schema, self._results, self._is_postgres = write.target.schema, results, is_postgres
+        self._schema, self._results = write.target.schema, results
         self._excluded = write.conflict.excluded if isinstance(write, Insert) and write.conflict else ()
         self.keys: Mapping[plan.Query, str] = subquery_keys(write)
+        self.failure = next((x for x in (results or {}).values() if isinstance(x, Failure)), None)
         self._places: dict[plan.Operand, _Place] = {}
+        self._are_results_typed = results is not None
 
     def value(self, term: Expr) -> Expr:
-        """Convert a value to store."""
-        return self._converted(term, _Place())
+        """Convert a cell of VALUES."""
+        return self._clause(term, _Place(is_stored=True), Binder.projection)
 
     def condition(self, term: Expr | None) -> Expr | None:
         """Convert a WHERE clause, if there is one."""
-        return None if term is None else self._converted(term, _Place(is_filter=True, is_in_predicate=True))
+        return None if term is None else self._clause(term, _Place(is_filter=True), Binder.predicate)
 
     def assignments(self, assignments: Sequence[Assignment]) -> dict[str, Expr]:
         """Convert the assignments of single columns."""
-        found: dict[str, Expr] = {}
-        for (column,), value in assignments:
-            if value is None:
-                term = ColumnName(column.name) if column.generated else default_expression(column)
-            elif isinstance(term := self.value(value), Literal):
-                term = Literal(coerced(term.value, column.type))
-            found[column.name] = term
-        return found
+        return {column.name: self._assigned(column, value) for (column,), value in assignments}
+
+    def _assigned(self, column: ColumnDef, value: Expr | None) -> Expr:
+        if value is None:
+            return ColumnName(column.name) if column.generated else default_expression(column)
+        term = self._clause(value, _Place(is_stored=True), lambda binder, x: binder.assignment(column, x))
+        return Literal(coerced(term.value, column.type)) if isinstance(term, Literal) else term
+
+    def _clause(self, term: Expr, place: _Place, bind: Callable[[Binder, Expr], object]) -> Expr:
+        """Convert an expression, in which the result of a subquery has the type that it has in a query.
+
+        Where those types do not fit, the results adapt as literals do: a float, for one, can be added to a
+        decimal column. PostgreSQL's dialect has already stated every conversion. The parameters that stand
+        for results adapt first, because the types of a subquery can depend on its own parameters.
+        """
+        converted = self._converted(term, place)
+        subqueries = [each for each in plan.operands([term]) if isinstance(each, plan.Subquery)]
+        if not subqueries or isinstance(converted, Literal | Placeholder):
+            return converted
+        with suppress(TypeMismatchError):
+            bind(Binder(self._schema, self._results or {}), converted)
+            return converted
+        for each in subqueries:
+            self._known.pop(each, None)
+        self._are_results_typed = not self._are_results_typed
+        converted = self._converted(term, place)
+        self._are_results_typed = not self._are_results_typed
+        return converted
 
     def _converted(self, term: Expr, place: _Place) -> Expr:
         if self._results is not None:
             self._find_places(term, place)
-        return plan.substituted(term, self._replacement)
+        converted = plan.substituted(term, self._replacement)
+        return with_lazy_coalesce(converted) if self.failure else converted
 
     def _find_places(self, term: Expr, place: _Place) -> None:
         if isinstance(term, plan.Reference):
             self._places.setdefault(term.target, place)
         op = term.op if isinstance(term, Call) else ""
-        is_comparison = isinstance(term, InList) or op in COMPARISON_SYMBOLS
         inner = _Place(
             is_filter=place.is_filter and op in ("and", "or"),
-            is_in_predicate=place.is_in_predicate or is_comparison,
-            is_compared=is_comparison,
-            is_argument=not is_comparison,
+            is_compared=isinstance(term, InList) or op in COMPARISON_SYMBOLS,
         )
         for child in term.children():
             self._find_places(child, inner)
@@ -143,50 +166,49 @@ class RequestTerms(_Terms):
             return Excluded(target.name) if target in self._excluded else ColumnName(target.name)
         if not isinstance(target, plan.Subquery):
             return super()._operand(reference)
-        if target.tested:
-            return self._quantified(target, reference.location)
+        if is_only_for_queries(target):
+            problem = "this comparison of a row with a subquery is not supported; use IN"
+            raise reference.location.unsupported(problem)
+        tested = [self._converted(each, _Place(is_compared=True)) for each in target.tested]
         if self._results is None:
-            return Placeholder(self.keys[target.query])
-        answer = self._results[self.keys[target.query]]
-        return (
-            Literal(len(answer) > 0)
-            if target.form == "EXISTS"
-            else self._scalar(answer, self._places[target])
-        )
+            return connect("and", *(each.is_null() for each in tested)) if tested else self._stand_in(target)
+        result: Answer | Failure = self._results[self.keys[target.query]]
+        if isinstance(result, Failure):
+            return result.replacement(target)
+        if tested:
+            return self._quantified(target, tested, result, Binder(self._schema, self._results))
+        if target.form == "EXISTS":
+            return Literal(len(result) > 0)
+        return self._scalar(result, self._places[target])
+
+    def _stand_in(self, subquery: plan.Subquery) -> Expr:
+        parameter = Placeholder(self.keys[subquery.query])
+        if subquery.form != "VALUE" or not self._are_results_typed:
+            return parameter
+        return parameter.cast(GenericTyping().statement(standalone(subquery.query))[0].type)
 
     def _scalar(self, answer: Answer, place: _Place) -> Expr:
-        if len(answer) > 1:
-            raise ReadFailedError(
-                f"a subquery used as a value returned {len(answer)} rows; use IN or LIMIT 1", sqlstate="21000"
-            )
-        value, kind = Literal(answer.rows()[0][0] if len(answer) else None), answer.types[0]
-        is_null_argument = value.value is None and place.is_argument and self._is_postgres
-        if is_null_argument or (kind.is_packed and not kind.is_number):
-            # The Python value does not determine the type.
+        kind = answer.types[0]
+        value = Literal(answer.rows()[0][0] if len(answer) else None)
+        if kind.is_packed and not kind.is_number:  # No literal has such a type.
             return value.cast(kind)
-        # A predicate must see the type that it has in a query, whereas a stored value adapts to its column.
-        # An exact number that is only compared needs no cast, which would prevent a lookup by key.
-        if kind.is_number and place.is_in_predicate and value.value is not None:
-            return value.cast(kind) if kind.is_float or not place.is_compared else value
         if kind is DataType.STRING and place.is_compared:
             # A query compares this value exactly, whereas a constant would match its normal form too.
             rules = filter(None, map(input_of, self._schema.columns))
             if any(each.form and len(each.spellings(value.value)) > 1 for each in rules):
                 return call("concat", value, "")
-        return value
+        # Only a float compares differently without its type, and a cast would prevent a lookup by key.
+        needs_no_type = place.is_stored or (place.is_compared and not kind.is_float)
+        return value.cast(kind) if self._are_results_typed and not needs_no_type else value
 
-    def _quantified(self, subquery: plan.Subquery, location: plan.Location) -> Expr:
-        form = "= ANY" if subquery.form == "IN" else subquery.form
-        if len(subquery.tested) > 1 and form not in ("= ANY", "<> ALL"):
-            raise location.unsupported("this comparison of a row with a subquery is not supported; use IN")
-        terms = [self._converted(x, _Place(is_in_predicate=True, is_compared=True)) for x in subquery.tested]
-        if self._results is None:
-            return connect("and", *(term.is_null() for term in terms))
-        binder, typed = Binder(self._schema, self._results), []
-        for term in terms:
+    def _quantified(
+        self, subquery: plan.Subquery, tested: Sequence[Expr], answer: Answer, binder: Binder
+    ) -> Expr:
+        typed = []
+        for term in tested:
             kind = binder.projection(term).type
             # The cast keeps the subquery's strings from being normalised as constants are.
             is_string_column = kind is DataType.STRING and isinstance(term, ColumnName)
             typed.append(LeftOperand(term.cast(kind) if is_string_column else term, kind))
-        (op, quantifier), answer = form.split(), self._results[self.keys[subquery.query]]
+        op, quantifier = ("= ANY" if subquery.form == "IN" else subquery.form).split()
         return quantified(typed, op, quantifier == "ALL", answer, is_filter=self._places[subquery].is_filter)
