@@ -328,7 +328,9 @@ def _bound_value(value: object) -> Value:
     if type(value) is int and INT64_MIN <= value <= INT64_MAX:
         return value
     if isinstance(value, (list, tuple, set, frozenset, range)) or (
-        not isinstance(value, memoryview) and getattr(value, "shape", None)
+        # A frame would yield its columns or their names.
+        getattr(value, "shape", None)
+        and not (isinstance(value, memoryview) or hasattr(type(value), "columns"))
     ):
         return with_elements(value, map(normalise, value))  # type: ignore[call-overload]
     return value if isinstance(value, SystemSession) else normalise(value)  # type: ignore[return-value]
