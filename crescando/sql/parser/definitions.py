@@ -183,7 +183,7 @@ class Parser(Alterations):
 
     def _create_index(self, node: Node) -> None:
         args, is_unique = node.args, node.args["modifier"] == "unique"
-        self.accept("concurrently")
+        args["is_concurrent"] = bool(self.accept("concurrently"))
         args["may_exist"] = bool(self.accept("if not exists"))
         if self.key() != "on":
             args["name"] = self.plain_name() if self.is_postgres else self.relation()
@@ -246,7 +246,7 @@ class Parser(Alterations):
             args["restarts"] = self.accept("restart identity", "continue identity") == "restart identity"
         else:
             if is_index := node.key == "drop index":
-                self.accept("concurrently")
+                args["is_concurrent"] = bool(self.accept("concurrently"))
             args["may_be_missing"] = bool(self.accept("if exists"))
             args["expressions"] = self.listed(self.relation)
             args["table"] = self.relation() if is_index and self.tolerate("on") else None
