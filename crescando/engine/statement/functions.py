@@ -69,6 +69,9 @@ class Cause(IntEnum):
     NEGATIVE_OFFSET = 42
     INVALID_BITS = 43
     NO_COLLATION = 44
+    NEGATIVE_LIMIT = 45
+    NEGATIVE_SKIP = 46
+    INVALID_FRACTION = 47
 
     @property
     def message(self) -> str:
@@ -137,6 +140,9 @@ _CAUSES = {
     Cause.NEGATIVE_OFFSET: ("22013", "invalid preceding or following size in window function"),
     Cause.INVALID_BITS: ("22P02", "a bit string must have binary digits, or x and hexadecimal digits"),
     Cause.NO_COLLATION: ("42704", "a host lacks the library or the locale of a collation; install it there"),
+    Cause.NEGATIVE_LIMIT: ("2201W", "LIMIT must not be negative"),
+    Cause.NEGATIVE_SKIP: ("2201X", "OFFSET must not be negative"),
+    Cause.INVALID_FRACTION: ("22003", "percentile value is not between 0 and 1"),
 }
 _BY_SQLSTATE = {cause.sqlstate: cause for cause in reversed(Cause) if cause is not Cause.NAN_KEY}
 BY_MESSAGE = {cause.message: cause for cause in Cause}

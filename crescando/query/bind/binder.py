@@ -11,8 +11,10 @@ from crescando.catalog.sources import require_current
 from crescando.client.execution.dispatcher import Catalog
 from crescando.errors import UnknownColumnError, counted
 from crescando.expressions.expression import Literal, Ordering
+from crescando.query.bind.correlation import filtered_item, needs_inner_filter, rank_correlated_limit
 from crescando.query.bind.expansion import ViewCatalog, opened, visible_names
 from crescando.query.bind.expressions import ExpressionBinder, NodeLocation, Use, session_key
+from crescando.query.bind.grouping import determined_fields
 from crescando.query.bind.scope import Names, NameScope, find_field
 from crescando.query.bind.translate import check_args, label_of, name_of, named_table
 from crescando.query.extras import has_duckdb
@@ -26,6 +28,7 @@ from crescando.query.logical.plan import (
     Distinct,
     Field,
     Filter,
+    GroupingSet,
     Join,
     Limit,
     Merged,
@@ -163,6 +166,7 @@ class QueryBinder:
             self._outer_uses[query], query.outer = uses, [each.reference for each in uses]
         if isinstance(node.value, RowLock):
             self.has_locks, query.lock = True, node.value
+        rank_correlated_limit(query)
         if self.has_locks:
             place_clauses(query)
         if query.lock:  # A translation repeats some operands, which must lock their rows once.
@@ -251,7 +255,7 @@ class QueryBinder:
         if args.get("from_"):
             root, names = self._joins(self._item(args["from_"].this, outer), args.get("joins"), outer)
         scope = NameScope(self._parsed, outer, names, windows=args.get("windows") or ())
-        terms, outputs = self.expressions(scope), scope.outputs
+        terms, outputs, n_uses = self.expressions(scope), scope.outputs, len(self.uses)
         for item in node.expressions:
             if not item.is_star:
                 outputs += terms.outputs(item)
@@ -270,6 +274,10 @@ class QueryBinder:
         order = terms.order(args.get("order"), terms.sort_key)
         aggregates = [each for each in terms.calls if not each.window]
         windows = [each for each in terms.calls if each.window]
+
+        if any(isinstance(each, GroupingSet) for each in keys):
+            used = {each.target for each in self.uses[n_uses:]}
+            keys += [Reference(each, self.at(group)) for each in determined_fields(root, keys, used)]
 
         if where is not None:
             root = Filter(root, where, self.at(args["where"]))
@@ -399,7 +407,11 @@ class QueryBinder:
             raise self._parsed.error(node, "the join needs exactly one of ON, USING and NATURAL")
         both = left.joined(right)
         if on:
-            return Join(source, item, side, self.expressions(outer.over(both)).expression(on)), both
+            condition = self.expressions(outer.over(both)).expression(on)
+            if not needs_inner_filter(item, side, condition):
+                return Join(source, item, side, condition), both
+            item, right = filtered_item(item, right, condition, self.at(on))
+            return Join(source, item, side, Literal(True)), left.joined(right)
         using = [
             (a, b, Field(a.name, None, b.item) if side == "FULL" else b if side == "RIGHT" else a)
             for a, b in self._equated(node, left, right)

@@ -59,8 +59,40 @@ class Queries(Calls):
             what = "a write in WITH" if self.is_postgres else f"{self.key().upper()} inside another statement"
             raise self.unsupported(what)
         query = self.enclosed(self.query)
-        self.refuse("search", "cycle")
-        return Node("cte", this=query, alias=alias, materialized=hint)
+        node = Node("cte", this=query, alias=alias, materialized=hint)
+        if self.is_postgres and self.key() == "search":
+            node.args["search"] = self._search()
+        if self.is_postgres and self.key() == "cycle":
+            node.args["cycle"] = self._cycle()
+        if not self.is_postgres:
+            self.refuse("search", "cycle", hint="use PostgreSQL's dialect")
+        return node
+
+    def _search(self) -> Node:
+        start, order = self.take().start, self.expect("depth", "breadth")
+        self.expect("first by")
+        columns = self.listed(self.identifier)
+        self.expect("set")
+        return Node("search", start, order, expressions=columns, this=self.identifier())
+
+    def _cycle(self) -> Node:
+        node = Node("cycle", self.take().start, expressions=self.listed(self.identifier))
+        self.expect("set")
+        node.args["this"] = self.identifier()
+        if self.accept("to"):
+            marked = self._mark()
+            self.expect("default")
+            node.args["marks"] = [marked, self._mark()]
+        self.expect("using")
+        node.args["path"] = self.identifier()
+        return node
+
+    def _mark(self) -> Node:
+        start, node = self.peek().start, self.expression()
+        constant = node.this if node.key == "cast" else node
+        if constant.key not in ("string", "number", "literal", "null"):
+            raise self.failure("the mark of CYCLE must be a constant", start)
+        return node
 
     def _set_operations(self, left: Node, keywords: tuple[str, ...]) -> Node:
         while (key := self.key()) in keywords:

@@ -31,9 +31,11 @@ from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.sets import as_value, unnested
 from crescando.sql.postgres.system import Function, needs_server
 from crescando.sql.postgres.types import (
+    BOOL,
     FLOAT8,
     INT8,
     INTERVAL,
+    NUMERIC,
     RECORD,
     TEXT,
     UNKNOWN,
@@ -174,16 +176,15 @@ class Calls(Expressions, ABC):
         def call(stored: str, converted: Sequence[Value]) -> Node:
             nonlocal is_built
             is_built = True
+            # Without sort keys, the store puts distinct strings in the order of their code points.
             is_sorted = stored == "array_agg" or (
                 stored == "string_agg" and self.collation and not _has_subquery(converted[0])
             )
             if is_sorted and "distinct" in clauses and not order:
                 # PostgreSQL finds duplicates by sorting.
-                value = (
-                    Value(converted[0].node, TEXT) if arguments[0].type == RECORD else scalar(arguments[0])
-                )
-                key = self.sort_key(value, Node("ordered", desc=False, nulls_first=False))
-                clauses["order"] = Node("order", expressions=[key])
+                ascending = Node("ordered", desc=False, nulls_first=False)
+                values = _sorted_fields(arguments if stored == "array_agg" else arguments[:1])
+                clauses["order"] = Node("order", expressions=[self.sort_key(x, ascending) for x in values])
             return Node(
                 "function", node.start, this=stored, expressions=[x.node for x in converted], **clauses
             )
@@ -284,11 +285,19 @@ class Calls(Expressions, ABC):
             )
         return Node("window", node.start, **args)
 
+    def _window_order(self, window: Node) -> Node | None:
+        """Return the ORDER BY of a window, which it can have from the named one that it extends."""
+        for each in reversed(self.scope.windows):
+            if not window.args["order"] and each.name == window.alias:
+                window = each
+        order: Node | None = window.args["order"]
+        return order
+
     def _frame_bound(self, node: Node, window: Node) -> Node:
         if node.this is None:
             return node
         n_references = self.scope.n_references
-        offset, order = self.expression(node.this), window.args["order"]
+        offset, order = self.expression(node.this), self._window_order(window)
         has_columns = self.scope.n_references > n_references
         if window.args["frame"].value == "range" and order:
             key = self.expression(order.expressions[0].this)
@@ -299,8 +308,25 @@ class Calls(Expressions, ABC):
             rule = "later frame bound" if is_later else "earlier frame bound"
             if is_temporal and (found := overloads.bound(rule, [key, offset])):
                 return Node("bound", -1, node.value, this=found.node)
+            if key.type.is_float and offset.type.name in ("unknown", "numeric"):
+                offset = converted(offset, FLOAT8)
+            elif key.type.name == "numeric" and offset.type == UNKNOWN:
+                offset = converted(offset, NUMERIC)
         offset = converted(offset, INT8) if offset.type == UNKNOWN else scalar(offset)
         return Node("bound", -1, node.value, this=offset.bare or offset.node)
+
+
+def _sorted_fields(arguments: Sequence[Value]) -> list[Value]:
+    """Return the values by which the arguments of an aggregate sort. A row sorts by its fields."""
+    keys: list[Value] = []
+    for each in arguments:
+        if each.type != RECORD:
+            keys.append(scalar(each))
+            continue
+        if each.absence and each.absence.key != "literal":
+            keys.append(Value(each.absence, BOOL))
+        keys += _sorted_fields(each.items)
+    return keys
 
 
 def _has_subquery(value: Value) -> bool:

@@ -11,13 +11,14 @@ from msgspec.structs import replace
 from crescando.datatypes.collations import ASCII
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
+from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.postgres import arrays, locales, meanings, operators, overloads, rules, values
 from crescando.sql.postgres.bound_values import Meaning, Strength, is_draw
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.operators import predicate
 from crescando.sql.postgres.quantifiers import quantified
 from crescando.sql.postgres.resolver import Resolver
-from crescando.sql.postgres.scope import FIELD, Query, Scope, position_of
+from crescando.sql.postgres.scope import FIELD, Query, Scope, position_of, selected_from
 from crescando.sql.postgres.system import SystemCatalog
 from crescando.sql.postgres.types import BOOL, BPCHAR, BY_OID, INT8, NUMERIC, RECORD, TEXT, UNKNOWN
 from crescando.sql.postgres.user_types import cast_to_defined, declared_parameters
@@ -239,6 +240,9 @@ class Expressions(ABC):
             return quantified(
                 left, symbol, array, partial(self._operation, symbol), is_all=other.key == "all"
             )
+        is_row = node.this.unnest().key == "tuple"
+        if is_row and symbol in COMPARISON_SYMBOLS and other.unnest().key == "subquery":
+            return self._with_only_row(left, symbol, other.unnest())
         if symbol in _LIKES and other.key == "function" and (other.this, len(other.expressions)) == _ESCAPED:
             return self._operation(
                 symbol, left, *self.listed(list(map(without_text_cast, other.expressions)))
@@ -300,6 +304,16 @@ class Expressions(ABC):
             "subquery", this=tree
         )
 
+    def _with_only_row(self, row: Value, symbol: str, node: Node) -> Value:
+        """Compare a row with that of a subquery. The result is NULL without one, and several are an error."""
+        tested, query = self._with_query(row, node, symbol)
+        if any(map(_has_effect, query.parts())):
+            raise unsupported("a row comparison with a subquery that has side effects", "Move it to FROM.")
+        # All fields come from one evaluation, which matters if the subquery can choose among rows.
+        test = binary(tested, symbol, Node("any", this=query))
+        has_row = Node("subquery", this=selected_from(query.this, [], [Value(literal(True), BOOL, "found")]))
+        return predicate(Node("case", ifs=[Node("if", this=has_row, true=test)]))
+
     def _scalar_query(self, node: Node) -> Value:
         query = self.query(node.this)
         tree, outputs = query.finished()
@@ -316,6 +330,8 @@ class Expressions(ABC):
         target = node.args["to"]
         if target.args.get("is_defined"):
             value = self.expression(node.this)
+            if target.this == "tid" and target.db in ("", *SYSTEM_SCHEMAS):
+                raise unsupported('the type "tid"', position=position_of(target))
             if self.collation and self._is_source_type(target):
                 formats = locales.source_formats(self.schemas)
                 result = locales.cast_to_source_type(value, target.this, self.collation, formats)
@@ -376,6 +392,12 @@ class Expressions(ABC):
         is_weak = other.is_name_weak or not other.name
         value = operators.chosen([other, *results], "CASE", build)
         return replace(value, name="case" if is_weak else other.name, is_name_weak=is_weak)
+
+
+def _has_effect(node: Node) -> bool:
+    if node.key == "routine":
+        return bool(node.value.is_volatile)
+    return node.key == "function" and node.this in ("nextval", "setval")
 
 
 def subscripted(form: str, operands: Sequence[Value]) -> Value:

@@ -26,6 +26,9 @@ FOREIGN_MONEY = "money in this locale"
 UNTYPED = "unknown"
 """The `Meaning.source_type` of a constant, which takes the type of the other operands."""
 
+RECORD, UNORDERED = "record of ", "?"
+"""The source type of a row is `RECORD` and, per field, a letter of `functions.records` or `UNORDERED`."""
+
 EXTREMES = ("min", "max", "least", "greatest")
 CASE_CHANGES = ("lower", "upper", "initcap")
 
@@ -121,6 +124,7 @@ def rules_of(meaning: Meaning | None) -> Collation:
 
 def refusal(kind: str, operation: str) -> PostgresError:
     """Return the error for an operation that would treat a value of the source as a mere string."""
+    kind = "record" if kind.startswith(RECORD) else kind
     return PostgresError(
         "0A000",
         f"{operation} is not supported for type {kind}, which is stored as text",
@@ -160,6 +164,8 @@ def key(value: Value, meaning: Meaning, *, is_ordered: bool) -> Value:
     node, rules, name = value.node, rules_of(meaning), literal(meaning.collation)
     if meaning.source_type == MONEY:
         return Value(function("money_cents", node), INT8)
+    if meaning.source_type.startswith(RECORD):
+        return _record_key(value, meaning.source_type.removeprefix(RECORD))
     if meaning.source_type == CITEXT:
         node = case_changed("lower", node, meaning)
     elif meaning.source_type not in ("", UNTYPED):
@@ -171,6 +177,15 @@ def key(value: Value, meaning: Meaning, *, is_ordered: bool) -> Value:
     if rules.key is None or not is_ordered:
         return Value(node, TEXT)
     return Value(function("collation_key", node, name), BYTEA.array if value.type.is_array else BYTEA)
+
+
+def _record_key(value: Value, kinds: str) -> Value:
+    if UNORDERED in kinds:
+        message = "a column of SEARCH or CYCLE cannot be sorted, because of the type or collation of a field"
+        raise PostgresError("0A000", message, hint="List only numbers, times and strings of collation C.")
+    if value.type.is_array:
+        return Value(function("record_keys", value.node, literal(kinds)), BYTEA.array)
+    return Value(function("record_key", value.node, literal(kinds)), BYTEA)
 
 
 def reversible_key(value: Value, meaning: Meaning) -> Value:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from msgspec import field
 from msgspec.structs import replace
 
 from crescando.errors import PostgresError
-from crescando.sql.postgres import meanings, rules, sequences
+from crescando.sql.postgres import meanings, row_addresses, rules, sequences
 from crescando.sql.postgres.bound_values import Meaning, is_draw, is_same
 from crescando.sql.postgres.functions import duration
 from crescando.sql.postgres.json_groups import equality_key, is_document, regrouped, set_operation
@@ -35,6 +35,7 @@ from crescando.sql.postgres.stages import (
     with_late_sets,
     with_matching_keys,
 )
+from crescando.sql.postgres.traversal import Traversal
 from crescando.sql.postgres.types import INT8, RECORD, UNKNOWN, Type
 from crescando.sql.postgres.values import (
     Value,
@@ -46,7 +47,7 @@ from crescando.sql.postgres.values import (
     unified,
     widened,
 )
-from crescando.sql.tree import GROUPINGS, SET_OPERATIONS, Node, RowLock, identifier, literal
+from crescando.sql.tree import GROUPINGS, SET_OPERATIONS, Node, RowLock, connected, identifier, literal
 
 UNNAMED = "?column?"
 
@@ -60,11 +61,18 @@ class _Select(Query):
     """The expression of each item of GROUP BY that `_is_computed_anew`."""
 
 
+class _Recursion(NamedTuple):
+    """A recursive WITH query whose first term is yet to define its columns."""
+
+    cte: Node
+    union: Node
+    scope: Scope
+
+
 class Queries(Sources):
     """The part of the binder for queries."""
 
-    _recursion: tuple[Node, Scope, str, list[str]] | None = None
-    """The UNION of a recursive WITH query whose first term is yet to define its columns."""
+    _recursion: _Recursion | None = None
 
     def query(self, node: Node) -> Query:
         """See `Expressions.query`."""
@@ -107,12 +115,14 @@ class Queries(Sources):
             raise PostgresError("42712", f'WITH query name "{twice}" specified more than once')
         self.scope.declared = names if is_recursive else ()
         for cte in in_dependency_order(ctes) if is_recursive else ctes:
-            columns, outer = [each.name for each in cte.args["alias"].columns], self._recursion
+            outer = self._recursion
             if is_recursive and (union := recursive_union(cte)):
-                self._recursion = union, self.scope, cte.alias, columns
+                self._recursion = _Recursion(cte, union, self.scope)
+            elif extra := cte.args.get("search") or cte.args.get("cycle"):
+                raise PostgresError("42601", "WITH query is not recursive", position=position_of(extra))
             tree, outputs = self.query(cte.this).finished()
-            self.scope.queries[cte.alias], self._recursion = renamed(outputs, columns), outer
-            self.scope.recursive = ""
+            self.scope.queries[cte.alias], self._recursion = _with_aliases(outputs, cte), outer
+            self.scope.recursive, self.scope.n_added = "", 0
             # NOT MATERIALIZED only permits inlining, as the default does. DuckDB would inline volatile calls.
             hint = cte.args["materialized"] or None
             parts.append(Node("cte", this=tree, alias=cte.args["alias"], materialized=hint))
@@ -132,12 +142,24 @@ class Queries(Sources):
                 not each.args["distinct"]
                 or any(x.key == "union" and x.args["distinct"] for x in operations[-1:])
             )
-            if self._recursion and self._recursion[0] is each:
-                _, scope, name, columns = self._recursion
-                scope.recursive, is_plain = name, True
-                scope.queries[name] = renamed(list(map(scalar, body.outputs)), columns)
-            body = _combined(body, each, self._set_operand(each.expression), is_plain=is_plain)
+            if self._recursion and self._recursion.union is each:
+                body = self._recursive(body, self._recursion)
+            else:
+                body = _combined(body, each, self._set_operand(each.expression), is_plain=is_plain)
         return body
+
+    def _recursive(self, start: Query, recursion: _Recursion) -> Query:
+        """Bind the recursive term of a WITH query, and combine it with the other."""
+        cte, union, scope = recursion
+        traversal, cycle = None, cte.args.get("cycle")
+        if cycle or "search" in cte.args:
+            marks = self.listed(cycle.args.get("marks") or [literal(True), literal(False)]) if cycle else []
+            traversal = Traversal(cte, _with_aliases(list(map(scalar, start.outputs)), cte), marks)
+            start, scope.n_added = traversal.start(start), len(traversal.names)
+        scope.recursive = cte.alias
+        scope.queries[cte.alias] = _with_aliases(list(map(scalar, start.outputs)), cte)
+        step = self._set_operand(union.expression)
+        return _combined(start, union, traversal.step(step) if traversal else step, is_plain=True)
 
     def _set_operand(self, node: Node) -> Query:
         return self.query(node) if node.key == "select" else self._operand(node)
@@ -177,10 +199,13 @@ class Queries(Sources):
                 *(Node("join", this=x) for x in sets if x is not first),
             ]
         scope = self.scope
+        scope.windows = args.get("windows") or ()
         if "group" in args:
             scope.keys = self._written_keys(args["group"].expressions, node)
         outputs, stars = self.outputs(node.expressions)
-        if any(star.table and star.table not in scope.labels.values() for _, star, _ in stars):
+        if scope.carried:
+            stars = ()
+        elif any(star.table and star.table not in scope.labels.values() for _, star, _ in stars):
             stars = ()  # The enclosing query may move its items into a stage.
 
         def build(final: Sequence[Value]) -> Node:
@@ -211,7 +236,7 @@ class Queries(Sources):
                 keys = [equality_key(x) if is_document(x) else literal(n) for n, x in enumerate(outputs, 1)]
                 bound["distinct"] = Node("distinct", on=Node("tuple", expressions=keys))
         if "where" in args:
-            bound["where"] = self.clause(args["where"])
+            bound["where"] = self._row_filter(args["where"])
         if "group" in args:
             query.is_grouped = True
             bound["group"] = Node(
@@ -227,6 +252,26 @@ class Queries(Sources):
             message = "aggregate functions are not allowed in a recursive query's recursive term"
             raise PostgresError("42P19", message, position=position_of(node))
         return query
+
+    def _row_filter(self, node: Node) -> Node | None:
+        """Bind the WHERE clause of a query, whose conjuncts can include ranges of row addresses."""
+        conjuncts = node.this.conjuncts()
+        ranges = [each for each in conjuncts if self._is_address_range(each)]
+        if not ranges:
+            return self.clause(node)
+        tests = [self.condition(each, "WHERE") for each in conjuncts if each not in ranges]
+        tests += [literal(False) for each in ranges if not row_addresses.has_all_rows(each, self.inputs)]
+        return Node("where", this=connected("and", tests)) if tests else None
+
+    def _is_address_range(self, condition: Node) -> bool:
+        if not row_addresses.is_range(condition):
+            return False
+        scope, qualifier = self.scope, self.scope.qualifier(condition.this)
+        if any(each.name == row_addresses.NAME for each in scope.columns):
+            return False
+        aliases = scope.stored_aliases(qualifier)
+        # A view would keep only the result of the condition.
+        return len(aliases) == 1 and aliases[0] not in scope.optional and not self.inputs.is_stored
 
     def clause(self, node: Node | None) -> Node | None:
         """Bind a WHERE or HAVING clause."""
@@ -248,6 +293,8 @@ class Queries(Sources):
             alias, position = self.scope.qualifier(node), position_of(node)
             owner = self.scope.owner(alias, position) if alias else self.scope
             columns = owner.tables[alias] if alias else owner.columns
+            if carried := {(each.node.table, each.node.name) for each in owner.carried}:
+                columns = [each for each in columns if (each.node.table, each.node.name) not in carried]
             if not columns:
                 raise PostgresError(
                     "42601", "SELECT * with no tables specified is not valid", position=position
@@ -373,6 +420,11 @@ class Queries(Sources):
         ):
             return None
         return Node(node.key, expression=value.node)
+
+
+def _with_aliases(outputs: Sequence[Value], cte: Node) -> list[Value]:
+    """Return the columns of a WITH query, with the names of its column list."""
+    return renamed(outputs, [each.name for each in cte.args["alias"].columns])
 
 
 def _is_select(node: Node) -> bool:

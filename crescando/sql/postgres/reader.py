@@ -65,7 +65,8 @@ class Reader(LockParser, CommentParser, SchemaParser, SequenceParser, TypeParser
             return node
         name = word if node.quoted and word == "char" else SPELLINGS.get(word)
         if name is None or (node.quoted and name != word) or schema not in ("", SCHEMA, *SYSTEM_SCHEMAS):
-            if word in _UNSUPPORTED and schema in ("", *SYSTEM_SCHEMAS):
+            is_address = word == "tid" and is_cast  # The binder accepts it in a range of ctid.
+            if word in _UNSUPPORTED and schema in ("", *SYSTEM_SCHEMAS) and not is_address:
                 raise unsupported(f'the type "{word}"', position=node.start + 1)
             node.args.update(is_defined=True, db=schema, catalog=database)  # Only the binder has the catalog.
             return node

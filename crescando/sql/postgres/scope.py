@@ -17,7 +17,7 @@ from crescando.catalog.names import SCHEMA
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
 from crescando.sql.dialects import SYSTEM_SCHEMAS
-from crescando.sql.postgres import meanings
+from crescando.sql.postgres import meanings, row_addresses
 from crescando.sql.postgres.fields import table_oid
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.resolver import Resolver
@@ -83,7 +83,15 @@ class Scope:
     """How often its columns have been resolved."""
     recursive: str = ""
     """The WITH query whose recursive term is being bound."""
+    n_added: int = 0
+    """The number of columns that SEARCH and CYCLE have added to that query."""
     is_recursive_term: bool = False
+    carried: Sequence[Value] = ()
+    """In a recursive term, those columns of the previous row. They can be named, but ``*`` omits them."""
+    windows: Sequence[Node] = ()
+    """The definitions of WINDOW, as they are written."""
+    stored: set[str] = field(default_factory=set)
+    """In a query, the aliases of the items that are tables, which have system columns."""
     has_draws: bool = False
     has_aggregate: bool = False
     has_outer_aggregate: bool = False
@@ -169,8 +177,15 @@ class Scope:
                 return _column(node, value)
         if not alias and any(name in scope.tables for scope in self.levels()):
             return self.row(self._alias(name, position), position)
+        if name == row_addresses.NAME and any(x.stored_aliases(alias) for x in self.levels()):
+            raise row_addresses.refusal(position)
         shown = f"{alias}.{name}" if alias else f'"{name}"'
         raise PostgresError("42703", f"column {shown.replace(FIELD, '.')} does not exist", position=position)
+
+    def stored_aliases(self, qualifier: str) -> list[str]:
+        """Return the tables of this level to which a system column with an optional qualifier can belong."""
+        aliases = self.stored if self.is_query else self.tables
+        return [each for each in aliases if qualifier in ("", each)]
 
     def _table_oid(self, alias: str) -> Value:
         # The first column of a catalog is NULL only where an outer join has found no match.

@@ -182,6 +182,9 @@ class Sources(Calls, ABC):
         names = [each.name for each in node.args["alias"].columns] if node.alias else []
         added = self.scope.add(alias, renamed(columns, names) if names else columns)
         label = self.scope.labels[alias]
+        for level in self.scope.levels():
+            if level.n_added and columns is level.queries.get(level.recursive):
+                self.scope.carried = added[-level.n_added :]
         if (names or type(columns) is not tuple) and len({each.name for each in added}) < len(added):
             names = _distinguish(label, added)
         if type(columns) is tuple and columns and (key := self.primary_key(columns[0])):
@@ -189,6 +192,9 @@ class Sources(Calls, ABC):
             self.scope.primary_keys[label] = [aliases.get(each, each) for each in key]
             if item.key == "table" and self.schemas[item.name].view:
                 self.scope.keyed_views[label] = added
+        table = self.used.get(item.name) if type(columns) is tuple and item.key == "table" else None
+        if table and not table.view:
+            self.scope.stored.add(alias)
         if item.this.key == "relation":
             self.scope.catalogs[alias] = -item.this.value.id
         self.size += len(columns)

@@ -6,8 +6,6 @@ import crescando
 from crescando.errors import PostgresError
 
 REFUSED = {
-    "SEARCH": "WITH RECURSIVE r (n) AS (SELECT 1 UNION TABLE r) SEARCH DEPTH FIRST BY n SET o TABLE r",
-    "CYCLE": "WITH RECURSIVE r (n) AS (SELECT 1 UNION TABLE r) CYCLE n SET c USING p TABLE r",
     "an alias after USING": "SELECT j.a FROM t JOIN t u USING (a) AS j",
     "ROWS FROM": "SELECT * FROM ROWS FROM (generate_series(1, 2))",
     "MERGE": "MERGE INTO t USING t u ON true WHEN MATCHED THEN DELETE",

@@ -56,6 +56,17 @@ def corrected(name: str, args: Sequence[str], kind: DataType, is_native: bool, c
     return call(name, *args)
 
 
+def percentile_of(is_continuous: bool, values: str, fraction: str) -> str:
+    """Return a percentile of a sorted list without NULLs. DuckDB's own need a constant fraction."""
+    if not is_continuous:
+        position = f"CAST(ceil({fraction} * len({values})) AS BIGINT)"
+        return f"({values})[{position} + CAST({position} = 0 AS BIGINT)]"
+    position = f"({fraction} * (len({values}) - 1))"
+    low, high = (f"({values})[CAST({each}({position}) AS BIGINT) + 1]" for each in ("floor", "ceil"))
+    share = f"({position} - floor({position}))"
+    return f"CASE WHEN {share} = 0 THEN {low} ELSE {low} + {share} * ({high} - {low}) END"
+
+
 def checked_sum(total: str, x: str, call: Aggregate) -> str:
     """Make a sum or mean of floats report an overflow."""
     is_lost = f"NOT isfinite({total}) AND {call('bool_and', f'isfinite({x})')}"

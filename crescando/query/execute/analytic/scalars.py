@@ -22,12 +22,13 @@ from crescando.expressions.expression import (
 from crescando.expressions.interval import UNITS, parts_of, steps_of
 from crescando.expressions.parameters import UNBOUND
 from crescando.query.execute.analytic import lists
-from crescando.query.execute.analytic.aggregates import checked_sum, corrected, wide_sum
+from crescando.query.execute.analytic.aggregates import checked_sum, corrected, percentile_of, wide_sum
 from crescando.query.execute.analytic.draws import Draws, is_random
 from crescando.query.execute.analytic.fields import CompiledField, Query, SortKey, order_by
 from crescando.query.execute.analytic.guards import subquery_guards
 from crescando.query.execute.analytic.pushdown import Pushdown, TableScan
 from crescando.query.execute.analytic.row_order import Need
+from crescando.query.execute.analytic.row_tests import row_test
 from crescando.query.execute.analytic.terms import Bindings, Callback, TermWriter, bounded, can_fail, sql_type
 from crescando.query.logical import plan, walk
 from crescando.query.sequence_functions import (
@@ -49,6 +50,12 @@ _RENAMED = {"every": "bool_and"}
 
 FUNCTIONS = frozenset({*SIGNATURES, "generate_series", "unnest"}) - AGGREGATES
 """The functions that need DuckDB."""
+
+_PERCENTILES = ("percentile_cont", "percentile_disc")
+_WITH_FRACTION = (*_PERCENTILES, "value_below", "value_above")
+
+_RANGE_TYPE = DataType.decimal(38, DIGITS_MAX)
+"""The type of the keys and offsets of a RANGE frame over exact numbers."""
 
 _INTERVALS = {"add_months": "to_months", "date_add": "to_days", "add_micros": "to_microseconds"}
 
@@ -102,15 +109,6 @@ class CompileContext:
         return f"(SELECT {items} FROM ({query.sql}))"
 
 
-def _row_comparison(op: str, left: Sequence[str], right: Sequence[str]) -> str:
-    *pairs, last = zip(left, right, strict=True)
-    sql = f" {op} ".join(last)
-    for a, b in reversed(pairs):
-        decided = "FALSE" if op == "=" else f"{a} {op.removesuffix('=')} {b}"
-        sql = f"({decided} OR {sql})" if op == "<>" else f"({decided} OR ({a} = {b} AND {sql}))"
-    return sql
-
-
 def _widened(value: CompiledField) -> str:
     """Return an exact number in a type in which the sum of any two is exact."""
     return f"CAST({value.sql} AS DECIMAL(38,{DIGITS_MAX}))"
@@ -130,6 +128,8 @@ class ScalarCompiler:
         """Whether the caller computes the `unnested` lists in a FROM clause."""
         self.has_checked_window_key = False
         """Whether a key of a window checks for floating-point overflow."""
+        self._conjuncts: set[plan.Operand] = set()
+        """The operands that are whole conjuncts of a condition."""
 
     def select(
         self, outputs: Sequence[plan.Output], constant_keys: Container[plan.Output] = ()
@@ -161,6 +161,7 @@ class ScalarCompiler:
 
     def condition(self, term: Expr, scans: Sequence[TableScan] = ()) -> str:
         """Compile a predicate that the rows of `scans` must satisfy, and offer it for pushdown."""
+        self._conjuncts = {x.target for x in walk.conditions(term) if isinstance(x, plan.Reference)}
         parts, operands = [], self._operands(term)
         for typed in self._typing.conditions(term):
             origins = {name: each.origin for name, each in self._inputs(typed, operands).items()}
@@ -228,8 +229,9 @@ class ScalarCompiler:
             case plan.Field() | plan.Output():
                 value = context.fields[target].use()
             case plan.Aggregation():
+                fraction = self._group_fraction(target)
                 with context.bindings.grouping(context.bindings.grouped if target.window else {}):
-                    value = self._call(target)
+                    value = self._call(target, fraction)
             case plan.Subquery():
                 value = self._quantified(target) if target.tested else self._subquery(target)
                 if is_random(value.sql):
@@ -311,16 +313,28 @@ class ScalarCompiler:
             left.append(self._context.bindings.key(self._context.coerced(value, own), own))
             kinds.append(other)
         rows = self._context.canonical(self._context.projected(query, kinds), query.fields, kinds)
-        sql = f"(({', '.join(left)}) {operator} {rows})"
-        if len(left) > 1 and operator not in ("IN", "= ANY", "<> ALL"):
-            # DuckDB would compare the rows as structs, in which NULL is an ordinary value.
-            op, quantifier = operator.split()
-            test = _row_comparison(op, left, [each.sql for each in query.fields])
-            sql = f"(TRUE = {quantifier} (SELECT {test} FROM {rows}))"
-        return CompiledField(operator, sql, _BOOL)
+        if len(left) == 1:
+            return CompiledField(operator, f"(({left[0]}) {operator} {rows})", _BOOL)
+        sql = row_test(
+            operator,
+            left,
+            rows,
+            [each.sql for each in query.fields],
+            is_correlated=any(each.outer for each in walk.queries(subquery.query)),
+            stays_outside=not all(map(walk.is_scalar, operands)),
+            is_conjunct=subquery in self._conjuncts,
+        )
+        return CompiledField(operator, bounded(sql), _BOOL)
 
-    def _call(self, aggregate: plan.Aggregation) -> CompiledField:
-        """Compile an aggregate or window function with its clauses."""
+    def _group_fraction(self, aggregate: plan.Aggregation) -> str:
+        """Compile the fraction of a percentile, unless it is constant. It is evaluated once per group."""
+        if aggregate.name not in _WITH_FRACTION or not plan.operands(aggregate.arguments[1:]):
+            return ""
+        fraction = self._context.coerced(self.value(aggregate.arguments[1]), _FLOAT)
+        return self._context.bindings.call(Callback("percentile_fraction", (_FLOAT,), _FLOAT), [fraction])
+
+    def _call(self, aggregate: plan.Aggregation, fraction: str) -> CompiledField:
+        """Compile an aggregate or window function with its clauses. For `fraction`, see `_group_fraction`."""
         name, is_distinct, within, guard = aggregate.name, aggregate.is_distinct, aggregate.within, ""
         if aggregate.filter is not None:
             typed = self._typing.expression(aggregate.filter, _BOOL)
@@ -328,6 +342,14 @@ class ScalarCompiler:
         _, kinds, result = self._typing.call(aggregate)
         args = self._arguments(aggregate, guard)
         canonical = self._context.bindings.key
+        if fraction and name in _PERCENTILES:
+            order = self.order(within, lambda _: canonical(args[0], result))
+            is_counted = " AND ".join(filter(None, (guard, f"{args[0]} IS NOT NULL")))
+            listed = f"list({args[0]}{order}) FILTER (WHERE {is_counted})"
+            sql = percentile_of(name == "percentile_cont", listed, fraction)
+            return CompiledField(f"{name}()", bounded(sql), result)
+        if fraction:
+            args[1] = fraction
         is_wide_sum = name in ("sum", "avg") and kinds[0].is_wide_decimal
         if name == "grouping" or (is_distinct and name == "count"):
             args = list(map(canonical, args, kinds))
@@ -352,6 +374,11 @@ class ScalarCompiler:
             keys = [sort_key(each.term) for each in aggregate.order] or args
             listed = f"list({'DISTINCT ' * (is_distinct and keys == args)}{args[0]}{tail}"
             return self._array(lists.FROM_DISTINCT if is_distinct else lists.FROM_LIST, listed, kinds[0])
+        if name in ("string_agg", "group_concat") and is_distinct and not aggregate.order:
+            # DuckDB would take a sort key with a subquery or a random value for another expression.
+            strings = f"list_sort(list(DISTINCT {args[0]}{tail})"
+            sql = f"list_aggregate({', '.join([strings, repr('string_agg'), *args[1:]])})"
+            return CompiledField(f"{name}()", bounded(sql), result)
         if name == "first_mode":  # Unlike mode(), list_mode() always returns the first of tied values.
             values, compared = (f"list({x}{tail}" for x in (args[0], canonical(args[0], result)))
             sql = f"({values})[list_position({compared}, list_mode({compared}))]"
@@ -393,6 +420,8 @@ class ScalarCompiler:
             is_constant = values and SIGNATURES[aggregate.name].has_constant
             operands = self._operands(term, aggregate.filter)
             values.append(self._guarded(typed, operands, "" if is_constant else guard))
+        if aggregate.name == "grouping":  # A column must match its key, even if its value is known.
+            return [each.sql for each in values]
         return list(map(self._context.coerced, values, call.kinds))
 
     def _window(self, window: plan.Over, implied_order: str) -> str:
@@ -410,8 +439,8 @@ class ScalarCompiler:
             return None
         key = self.value(order[0].term).cast(self._typing.column(order[0].term).exact().type)
         if key.type.is_wide_decimal:
-            kind = DataType.decimal(38, DIGITS_MAX)
-            return key._replace(sql=self._context.bindings.converted(key.sql, key.type, kind), type=kind)
+            sql = self._context.bindings.converted(key.sql, key.type, _RANGE_TYPE)
+            return key._replace(sql=sql, type=_RANGE_TYPE)
         return key if key.type.is_exact else None
 
     def _frame(self, frame: plan.Frame, is_decimal: bool) -> str:
@@ -424,7 +453,11 @@ class ScalarCompiler:
             if isinstance(constant, float):
                 expression = Literal(compared(DataType.decimal(DIGITS_MAX), constant))
             offset = self.value(expression)
-            return _widened(offset) if offset.type.is_exact else f"({offset.sql})"
+            if offset.type.is_wide_decimal:
+                sql = self._context.bindings.converted(offset.sql, offset.type, _RANGE_TYPE)
+            else:
+                sql = _widened(offset) if offset.type.is_exact else offset.sql
+            return self._checked_offset(expression, sql)
         parts = []
         for unit, amount in parts_of(expression):
             op, factor = UNITS[unit]
@@ -433,4 +466,18 @@ class ScalarCompiler:
                 continue
             steps = steps_of(factor, unit, cast(Constant, constant_of(amount, self._typing.values)))
             parts.append(f"{_INTERVALS[op]}({self._context.bindings.constant(_INT, steps)})")
-        return f"({' + '.join(parts) or self.value(expression).sql})"
+        if parts:
+            return f"({' + '.join(parts)})"
+        return self._checked_offset(expression, self.value(expression).sql)
+
+    def _checked_offset(self, offset: Expr, sql: str) -> str:
+        """Make a number that all rows share fail if it is NULL, which DuckDB would take for zero."""
+        column = self._typing.column(offset)
+        is_valid = isinstance(column.constant, int | float) and column.constant >= 0
+        is_number = column.type.is_number or column.type.is_wide_decimal
+        if is_valid or not is_number or walk.fields([offset]):
+            return f"({sql})"
+        check = self._context.bindings.call(
+            Callback("is_frame_size", (_FLOAT,), _BOOL), [f"CAST({sql} AS DOUBLE)"]
+        )
+        return f"(CASE WHEN {check} THEN {sql} END)"

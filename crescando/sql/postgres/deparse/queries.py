@@ -14,6 +14,7 @@ from crescando.sql.postgres.deparse.expressions import Expressions, Sql
 from crescando.sql.postgres.queries import UNNAMED
 from crescando.sql.postgres.types import type_of
 from crescando.sql.postgres.user_types import column_of
+from crescando.sql.printer import quoted
 from crescando.sql.tree import GROUPINGS, SET_OPERATIONS, Node, RowLock
 
 _INDENT = " " * 8
@@ -61,8 +62,31 @@ class Deparser(Expressions):
             columns = _name_list([x.name for x in each.args["alias"].columns])
             hint = {None: "", True: "MATERIALIZED ", False: "NOT MATERIALIZED "}[each.args["materialized"]]
             query = self.subquery(each.this)[1:-1]
-            parts.append(f"{Mention('with', each.alias)}{columns} AS {hint}({line}{query}{line})")
+            definition = f"{Mention('with', each.alias)}{columns} AS {hint}({line}{query}{line})"
+            parts.append(definition + self._traversal(each))
         return f" WITH {'RECURSIVE ' * node.args['recursive']}{', '.join(parts)}"
+
+    def _traversal(self, cte: Node) -> str:
+        """Print the clauses SEARCH and CYCLE."""
+        sql = ""
+        if search := cte.args.get("search"):
+            columns = ", ".join(quote_ident(each.name) for each in search.expressions)
+            sql += f" SEARCH {search.value.upper()} FIRST BY {columns} SET {quote_ident(search.name)}"
+        if cycle := cte.args.get("cycle"):
+            columns = ", ".join(quote_ident(each.name) for each in cycle.expressions)
+            sql += f" CYCLE {columns} SET {quote_ident(cycle.name)}"
+            if marks := cycle.args.get("marks"):
+                sql += f" TO {self._mark(marks[0])} DEFAULT {self._mark(marks[1])}"
+            sql += f" USING {quote_ident(cycle.text('path'))}"
+        return sql
+
+    def _mark(self, node: Node) -> str:
+        """Print a constant of CYCLE, where PostgreSQL's grammar has no ``::``."""
+        if node.key == "cast":
+            return f"{type_name(self._type(node))} {quoted(str(node.this.value))}"
+        if node.key == "string":
+            return quoted(node.value)
+        return str(node.value) if node.key == "number" else self.expression(node)
 
     def _body(self, node: Node, is_view: bool) -> str:
         parts: list[str] = []

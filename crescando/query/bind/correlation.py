@@ -1,0 +1,108 @@
+"""Expresses the correlated clauses that no executor implements by operators that all do."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from msgspec.structs import replace
+
+from crescando.expressions.expression import Expr, Ordering, call, references
+from crescando.query.bind.scope import Names
+from crescando.query.logical import plan, walk
+from crescando.query.logical.building import outputs_of, with_outputs
+from crescando.query.logical.volatility import has_effect
+
+
+def rank_correlated_limit(query: plan.Query) -> None:
+    """Replace a LIMIT or OFFSET that reads an enclosing query with a filter on ``row_number()``."""
+    limit, location = query.pipeline.limit, query.location
+    if limit is None or not (fields := walk.fields(limit.terms())):
+        return
+    place = limit.offset_location if limit.count is None else limit.count_location
+    if not fields <= walk.fields(query.outer):
+        raise place.error("LIMIT and OFFSET cannot use the columns of their own query", "42P10")
+    if any(each.lock for each in walk.queries(query)) or has_effect(query):
+        raise place.unsupported(
+            "a LIMIT or OFFSET that uses an outer column is not supported with a locking clause or a call "
+            "that has side effects; lock or call in the enclosing query"
+        )
+    rows, keys = _with_sort_keys(query, limit)
+    scan = plan.SubqueryScan.of(rows)
+    order = walk.with_keys(keys, lambda key: plan.Reference(scan.fields[_position(key, rows)], location))
+    rank = plan.Aggregation("row_number", [], False, None, [], [], plan.Over([], order, None), False)
+    root: plan.Operator = plan.Window(scan, [rank])
+    root = plan.Filter(root, _is_within(plan.Reference(rank, location), limit), location)
+    root = plan.Project(root, outputs_of(scan.fields[: len(query.names)], location))
+    if order:
+        root = plan.Sort(root, order, location)
+    query.rewrite(walk.replaced(query.root, limit, root))
+
+
+def _with_sort_keys(query: plan.Query, limit: plan.Limit) -> tuple[plan.Query, list[Ordering]]:
+    """Return the rows below a limit, and their sort keys, each of which has become an output."""
+    pipeline, location = query.pipeline, query.location
+    outputs = list(pipeline.outputs or outputs_of(pipeline.source.columns(), location))
+
+    def exported(key: Expr) -> Expr:
+        if isinstance(key, plan.Reference) and key.target in outputs:
+            return key
+        outputs.append(plan.Output("key", key, location))
+        return plan.Reference(outputs[-1], location)
+
+    root, keys = limit.input, []
+    if sort := pipeline.sort:
+        keys = walk.with_keys(sort.keys, exported)
+        chooses_rows = pipeline.distinct and pipeline.distinct.keys
+        root = replace(sort, keys=keys) if chooses_rows else sort.input
+    rows = with_outputs(query.with_root(root), outputs)
+    in_limit = set(map(id, _uses(limit.terms())))
+    rows.outer = [each for each in query.outer if id(each) not in in_limit]
+    return rows, keys
+
+
+def _position(key: Expr, query: plan.Query) -> int:
+    assert isinstance(key, plan.Reference)
+    return query.pipeline.outputs.index(key.target)
+
+
+def _is_within(position: Expr, limit: plan.Limit) -> Expr:
+    """Return whether a limit keeps the row at a position, from 1. NULL stands for an omitted clause."""
+    tests = []
+    if limit.offset is not None:
+        position = position - call("coalesce", call("offset_count", limit.offset), 0)
+        tests.append(position > 0)
+    if limit.count is not None:
+        tests.append(call("coalesce", position <= call("limit_count", limit.count), True))
+    return tests[0] & tests[1] if tests[1:] else tests[0]
+
+
+def needs_inner_filter(item: plan.Operator, side: str, condition: Expr) -> bool:
+    """Return whether a join is lateral, and has a subquery in its condition."""
+    is_lateral = isinstance(item, plan.Leaf) and walk.is_dependent(item)
+    return is_lateral and side in ("INNER", "LEFT") and bool(walk.queries_in([condition]))
+
+
+def filtered_item(
+    item: plan.Operator, names: Names, condition: Expr, location: plan.Location
+) -> tuple[plan.SubqueryScan, Names]:
+    """Return a lateral subquery of the rows of an item that satisfy a join's condition, and its names."""
+    root = plan.Project(plan.Filter(item, condition, location), outputs_of(names.fields, location))
+    inner = item.query.outer if isinstance(item, plan.SubqueryScan) else item.terms()
+    outer = [
+        each
+        for each in _uses([*inner, condition])
+        if isinstance(each.target, plan.Field) and each.target not in names.fields
+    ]
+    fields = tuple(replace(x, definition=y) for x, y in zip(names.fields, root.outputs, strict=True))
+    query = plan.Query(root, location, outer, is_nested=True)
+    scan = plan.SubqueryScan(fields, query, range(len(fields)), is_lateral=True)
+    return scan, Names(fields, ((names.tables[0][0], fields),))
+
+
+def _uses(terms: Sequence[Expr]) -> Iterator[plan.Reference]:
+    """Yield the references of expressions, with those in the arguments of their operands."""
+    for term in terms:
+        for each in references(term):
+            assert isinstance(each, plan.Reference)
+            yield each
+            yield from _uses(plan.arguments(each.target))

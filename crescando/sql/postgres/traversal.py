@@ -1,0 +1,185 @@
+"""Binds SEARCH and CYCLE, which add columns to both terms of a recursive query.
+
+The store has no row values. A row is its text form, whose `Meaning` makes it sort by its fields.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from crescando.datatypes.collations import UNICODE
+from crescando.engine.functions import records
+from crescando.errors import PostgresError
+from crescando.sql.postgres import arrays, meanings, operators
+from crescando.sql.postgres.bound_values import Meaning, Strength
+from crescando.sql.postgres.literals import unsupported
+from crescando.sql.postgres.scope import Query, numbered, position_of, selected_from
+from crescando.sql.postgres.types import BOOL, BYTEA, INT8, TEXT, UNKNOWN
+from crescando.sql.postgres.values import Value, cast, converted, invoked, padded, scalar, unified, widened
+from crescando.sql.tree import Node, binary, function, literal
+
+_SORTED_AS_TEXT = ("bool", "bytea", "uuid", "date", "time", "timestamp")
+"""The types, other than strings, whose text forms sort as their values do."""
+
+
+class Traversal:
+    """The clauses of one WITH query, whose `columns` are those of its non-recursive term.
+
+    `marks` are the values of TO and DEFAULT, if it has a CYCLE clause.
+    """
+
+    def __init__(self, cte: Node, columns: Sequence[Value], marks: Sequence[Value]) -> None:
+        self._search, self._cycle = cte.args.get("search"), cte.args.get("cycle")
+        self._columns = columns
+        self._marks, self._mark_type = unified(marks, "CYCLE")
+        self._searched = self._positions(self._search)
+        self._tracked = self._positions(self._cycle)
+        self.names = self._added_names()
+        for position in self._tracked:
+            _require_equality(columns[position])
+
+    def _positions(self, clause: Node | None) -> list[int]:
+        """Return the indexes of the columns that a clause lists."""
+        if clause is None:
+            return []
+        names, positions = [each.name for each in self._columns], list[int]()
+        for each in clause.expressions:
+            subject, at = f'{clause.key} column "{each.name}"', position_of(each)
+            if each.name not in names:
+                raise PostgresError("42601", f"{subject} not in WITH query column list", position=at)
+            if names.index(each.name) in positions:
+                raise PostgresError("42701", f"{subject} specified more than once", position=at)
+            positions.append(names.index(each.name))
+        return positions
+
+    def _added_names(self) -> list[str]:
+        nodes = [self._search.this] if self._search else []
+        if self._cycle:
+            nodes += self._cycle.this, self._cycle.args["path"]
+        taken = {each.name for each in self._columns}
+        for each in nodes:
+            if each.name in taken:
+                message = f'column name "{each.name}" already used in WITH query column list'
+                raise PostgresError("42601", message, position=position_of(each))
+            taken.add(each.name)
+        return [each.name for each in nodes]
+
+    def start(self, term: Query) -> Query:
+        """Return the non-recursive term with the added columns."""
+        tree, outputs = term.finished()
+        own, added = numbered(outputs), list[Value]()
+        if self._search:
+            fields = [own[n] for n in self._searched]
+            if self._search.value == "depth":
+                added.append(_path(None, _row(fields)))
+            else:
+                added.append(_row([Value(literal(0), INT8), *fields]))
+        if self._cycle:
+            added += self._marks[1], _path(None, _row([own[n] for n in self._tracked]))
+        return self._selecting(tree, own, added)
+
+    def step(self, term: Query) -> Query:
+        """Return the recursive term with the added columns. It does not continue from a row with a cycle."""
+        if term.scope is None or not (carried := term.scope.carried):
+            raise PostgresError(
+                "0A000",
+                "with a SEARCH or CYCLE clause, the recursive reference must be at the top level "
+                "of the right-hand SELECT",
+            )
+        if len(term.outputs) != (width := len(self._columns)):
+            raise PostgresError("42601", "each UNION query must have the same number of columns")
+
+        def typed(index: int, value: Value) -> Value:
+            return widened(value, self._columns[index].type) if value.type == UNKNOWN else scalar(value)
+
+        tree, outputs = replace(term, outputs=[*term.outputs, *carried]).converted(typed)
+        columns, added, where = numbered(outputs), list[Value](), None
+        if self._search:
+            before, fields = columns[width], [columns[n] for n in self._searched]
+            if self._search.value == "depth":
+                added.append(replace(_path(before, _row(fields)), meaning=before.meaning))
+            else:
+                added.append(replace(_row([_next_depth(before), *fields]), meaning=before.meaning))
+        if self._cycle:
+            mark, path = columns[-2:]
+            fields = [columns[n] for n in self._tracked]
+            branch = Node("if", this=_is_visited(fields, path), true=self._marks[0].node)
+            added.append(Value(Node("case", ifs=[branch], default=self._marks[1].node), self._mark_type))
+            added.append(replace(_path(path, _row(fields)), meaning=path.meaning))
+            where = Node("where", this=operators.compared(mark, "<>", self._marks[0]).node)
+        return self._selecting(tree, columns, added, where)
+
+    def _selecting(
+        self, tree: Node, columns: list[Value], added: Sequence[Value], where: Node | None = None
+    ) -> Query:
+        def build(outputs: Sequence[Value]) -> Node:
+            select = selected_from(tree, columns, outputs)
+            if where:
+                select.args["where"] = where
+            return select
+
+        named = [replace(each, name=name) for each, name in zip(added, self.names, strict=True)]
+        return Query([*columns[: len(self._columns)], *named], build)
+
+
+def _kind(field: Value) -> str:
+    """Return how a field is compared."""
+    kind = field.type
+    if kind.is_array or kind.enum or meanings.has_key(field.meaning, is_ordered=True):
+        return meanings.UNORDERED
+    if kind.category == "number" and not kind.is_alias:
+        return records.NUMBER
+    if kind.category == "string" or kind.name in _SORTED_AS_TEXT:
+        return records.PADDED if kind.name == "bpchar" else records.STRING
+    return records.INSTANT if kind.name == "timestamptz" else meanings.UNORDERED
+
+
+def _is_spelled_freely(field: Value) -> bool:
+    """Return whether equal values can have different text forms."""
+    kind = field.type.element
+    return kind.name in ("numeric", "float4", "float8", "interval", "json", "jsonb", "bpchar")
+
+
+def _require_equality(field: Value) -> None:
+    if meanings.is_loose(field.meaning) or (_is_spelled_freely(field) and _kind(field) == meanings.UNORDERED):
+        raise unsupported(f'CYCLE on the column "{field.name}" of type {field.type}', "Cast it to text.")
+
+
+def _text(field: Value) -> Value:
+    """Return the text form of a field, which a cast does not for all types."""
+    if field.type == BOOL:
+        return Value(function("left", converted(field, TEXT).node, literal(1)), TEXT)
+    if field.type == BYTEA:
+        return Value(binary(literal("\\x"), "||", function("encode", field.node, literal("hex"))), TEXT)
+    return converted(padded(field), TEXT)
+
+
+def _row(fields: Sequence[Value]) -> Value:
+    row = invoked("record_of", arrays.of_items(list(map(_text, fields)), TEXT.array), result=TEXT)
+    source_type = meanings.RECORD + "".join(map(_kind, fields))
+    return replace(row, meaning=Meaning(UNICODE, Strength.COLUMN, source_type))
+
+
+def _path(before: Value | None, row: Value) -> Value:
+    """Append a row to a path, or begin one."""
+    path = scalar(arrays.of_items([row], TEXT.array))
+    if before:
+        path = invoked("array_cat", before, path, result=TEXT.array)
+    return replace(path, meaning=row.meaning)
+
+
+def _next_depth(row: Value) -> Value:
+    digits = function("split_part", function("substr", row.node, literal(2)), literal(","), literal(1))
+    return Value(binary(cast(digits, INT8).node, "+", literal(1)), INT8)
+
+
+def _is_visited(fields: Sequence[Value], path: Value) -> Node:
+    row = _row(fields)
+    if not any(map(_is_spelled_freely, fields)):
+        return function("array_has", path.node, row.node)
+    kinds = literal("".join(map(_kind, fields)).replace(meanings.UNORDERED, records.STRING))
+    return function(
+        "array_has", function("record_keys", path.node, kinds), function("record_key", row.node, kinds)
+    )
