@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import queue
 import sys
 import threading
 import time
@@ -39,15 +40,17 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
 def require_native_threads() -> None:
     """Raise `SpecError` if threads are greenlets, since the event loop would then block all its callers."""
     gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
-    if gevent is not None and gevent.is_module_patched("threading"):
+    # gevent's queues cannot pass work between native threads either.
+    has_green_queues = queue.SimpleQueue.__module__.startswith("gevent")
+    if has_green_queues or (gevent is not None and gevent.is_module_patched("threading")):
         library = "gevent"
     elif eventlet is not None and eventlet.is_monkey_patched("thread"):
         library = "eventlet"
     else:
         return
     raise SpecError(
-        f"crescando needs native threads, which {library} has replaced in this process; use thread or "
-        "process workers, or connect to `crescando-postgres` with a PostgreSQL driver"
+        f"crescando needs native threads and queues, which {library} has replaced in this process; "
+        "use thread or process workers, or connect to `crescando-postgres` with a PostgreSQL driver"
     )
 
 

@@ -36,6 +36,7 @@ from crescando.datatypes.array_literals import (
 from crescando.datatypes.arrays import LAYOUTS, array_type
 from crescando.datatypes.datetimes import DATE_MAX, DATE_MIN, EPOCH, TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.datatypes.documents import Document, to_json
+from crescando.datatypes.intervals import Interval
 from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.scaled import UNITS_MAX
@@ -161,14 +162,24 @@ def series_values(value: Any) -> list[Any] | None:
     if hasattr(kind, "columns") or not hasattr(kind, "__len__"):
         return None
     if hasattr(kind, "to_pylist"):
-        return list(value.to_pylist())
+        return list(map(_arrow_value, value.to_pylist()))
     if hasattr(kind, "isna"):
+        values = list(value.tolist())
         # pandas marks a missing value of any type with NaN, which is a value only among floats.
-        values = value.tolist()
         if value.dtype.kind == "f":
-            return list(values)
-        return [None if is_missing else each for each, is_missing in zip(values, value.isna(), strict=True)]
+            return values
+        return [None if isinstance(each, float) and math.isnan(each) else each for each in values]
     return list(value.to_list()) if hasattr(kind, "to_list") else None
+
+
+def _arrow_value(value: Any) -> Any:
+    """Replace pyarrow's interval, which is a tuple and would pass for an array."""
+    if type(value).__name__ != "MonthDayNano":
+        return value
+    microseconds, finer = divmod(value.nanoseconds, 1_000)
+    if finer:
+        raise TypeMismatchError(f"{value} is finer than a microsecond; round it")
+    return Interval.of(value.months, value.days, microseconds)
 
 
 def as_written(value: float) -> decimal.Decimal:
@@ -237,6 +248,8 @@ def normalise(value: object) -> Constant:
         return _document(value)
     if (values := series_values(value)) is not None:
         return _array(values)
+    if hasattr(type(value), "as_py"):  # An element of an Arrow array.
+        return normalise(_arrow_value(value.as_py()))  # type: ignore[attr-defined]
     for kind, fix in _TYPE_HINTS:
         if isinstance(value, kind):
             raise TypeMismatchError(f"values of type {type(value).__name__} are not supported; {fix}")

@@ -92,4 +92,16 @@ def test_what_has_no_rows_is_refused(store):
         store.sql_many(insert, pl.LazyFrame(SQUARE))
     with pytest.raises(StatementError, match="two columns 'id'"):
         store.sql_many(insert, pd.DataFrame([[1, 2, 3]], columns=["id", "n", "id"]))
+    with pytest.raises(StatementError, match="cannot be a frame"):
+        store.sql_many("INSERT INTO t (id, n) VALUES (?, ?)", pl.DataFrame(SQUARE).iter_slices(2))
     assert taken(store) == []
+
+
+def test_arrow_intervals_and_scalars_are_values(store):
+    spans = pa.array([pa.MonthDayNano([1, 2, 3000])])
+    with store.subsession(dialect="postgres") as postgres:
+        postgres.sql_many("INSERT INTO t (id, s) VALUES ($1, $2::text)", pa.table({"id": [1], "s": spans}))
+        assert postgres.sql("SELECT s FROM t WHERE s::interval = ANY($1)", (spans,)).rows() == [
+            ("1 mon 2 days 00:00:00.000003",)
+        ]
+    assert store.table("t").count(crescando.col("id").isin(pa.array([1, 5]))) == 1

@@ -1,5 +1,6 @@
 """Green threads are refused."""
 
+import queue
 import sys
 from types import SimpleNamespace
 
@@ -28,3 +29,11 @@ def test_green_threads_are_refused_before_anything_is_created(
         with pytest.raises(SpecError, match=module.partition(".")[0]):
             start()
     assert not (tmp_path / "db").exists()
+
+
+def test_green_queues_are_refused(monkeypatch):
+    monkeypatch.setattr(
+        queue, "SimpleQueue", type("SimpleQueue", (), {"__module__": "gevent._gevent_cqueue"})
+    )
+    with pytest.raises(SpecError, match="gevent"):
+        LoopThread("patched")

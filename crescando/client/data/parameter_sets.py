@@ -11,6 +11,7 @@ import numpy as np
 from crescando.client.data.sources import frame_columns, is_series, normalise_column
 from crescando.errors import PredicateError
 from crescando.expressions.binder.template import Params
+from crescando.sql.constant import series_values
 from crescando.sql.dialects import CRESCANDO
 from crescando.sql.lexer import scan
 
@@ -21,7 +22,7 @@ def parameter_sets(given: Any, is_named: Callable[[], bool]) -> list[Params]:
     Columns supply parameters by name if the statement `is_named`, and otherwise by position.
     """
     if type(given) in (list, tuple):
-        return list(given)
+        return _listed(given)
     if isinstance(given, np.ndarray):
         names = given.dtype.names
         rows = _array_rows(given.copy())
@@ -37,7 +38,7 @@ def parameter_sets(given: Any, is_named: Callable[[], bool]) -> list[Params]:
             f"sets of parameters cannot be of type {type(given).__name__}; "
             "pass a list of tuples or dicts, an array or a collected frame"
         )
-    return list(given)
+    return _listed(given)
 
 
 def statement_sets(text: str, given: Any) -> list[Params]:
@@ -51,6 +52,13 @@ def _has_names(text: str) -> bool:
     return {each.text[0] for each in tokens if each.kind == "parameter"} == {":"}
 
 
+def _listed(given: Iterable[Params]) -> list[Params]:
+    sets = list(given)
+    if any(hasattr(kind, "columns") for kind in set(map(type, sets))):
+        raise PredicateError("a set of parameters cannot be a frame; concatenate the frames into one")
+    return sets
+
+
 def _by_name(names: Sequence[str], rows: Iterable[Any]) -> list[Params]:
     for name in names:
         if names.count(name) > 1:
@@ -60,7 +68,7 @@ def _by_name(names: Sequence[str], rows: Iterable[Any]) -> list[Params]:
 
 def _values(name: str, column: Any) -> list[Any]:
     values = normalise_column(name, column)
-    return values if isinstance(values, list) else list(values.to_pylist())
+    return values if isinstance(values, list) else series_values(values) or []
 
 
 def _as_set(value: Any) -> Any:
