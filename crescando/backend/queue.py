@@ -12,6 +12,8 @@ A thread that is about to block on a queued operation calls `flush`, which relea
 Invariants:
 
 - Batches leave in submission order and are never split.
+- A thread records that a drain is scheduled only afterwards, so `KeyboardInterrupt` can cause a redundant
+  drain, but never prevent one.
 - The loop takes a bounded number of operations per iteration, so that no client starves its other work.
 """
 
@@ -62,8 +64,11 @@ class SubmissionQueue:
         self._backlog_max = backlog_max
         self._batches: deque[TokenBatch] = deque()
         self._n_added = self._n_taken = 0  # Operations queued and dequeued so far.
-        # Whether a drain is scheduled, the `DEFER_MAX_S` timer is set, and a burst is being held.
-        self._is_scheduled = self._has_timer = self._is_lingering = False
+        self._n_drains = 0
+        self._scheduled_at = -1
+        """The value of `_n_drains` before a drain was last scheduled. While the two are equal, it is due."""
+        # Whether the `DEFER_MAX_S` timer is set, and a burst is being held.
+        self._has_timer = self._is_lingering = False
         self._linger: TimerHandle | None = None
         self._caller_loop: AbstractEventLoop | None = None
         """The application's event loop whose current iteration ends with a call of `flush`."""
@@ -72,11 +77,17 @@ class SubmissionQueue:
         """Queue a batch, under the lock; return whether to call `schedule` after releasing it."""
         self._batches.append(batch)
         self._n_added += len(batch.tokens)
-        if self._is_scheduled or (caller_loop is not None and caller_loop is self._caller_loop):
+        if self._scheduled_at == self._n_drains or (
+            caller_loop is not None and caller_loop is self._caller_loop
+        ):
             return False
         # Of two event loops, the one whose iteration ends first releases the batches of both.
-        self._is_scheduled, self._caller_loop = caller_loop is None, caller_loop
+        self._caller_loop = caller_loop
         return True
+
+    def ends_with(self, first_token: int) -> bool:
+        """Return, under the lock, whether the latest queued batch is the one that begins with a token."""
+        return bool(self._batches) and self._batches[-1].tokens[0] == first_token
 
     def schedule(self, caller_loop: AbstractEventLoop | None) -> None:
         """Drain the queue now, or when `caller_loop` ends its iteration.
@@ -84,12 +95,17 @@ class SubmissionQueue:
         Raises `ClosedError` if the store's loop has stopped.
         """
         if caller_loop is None:
-            self._loop.call_threadsafe(self._drain)
+            self._schedule_drain()
         else:
             caller_loop.call_soon(self.flush)
             if not self._has_timer:
                 self._has_timer = True
                 self._call_soon(self._start_timer)
+
+    def _schedule_drain(self) -> None:
+        n_drains = self._n_drains
+        self._loop.call_threadsafe(self._drain)
+        self._scheduled_at = n_drains
 
     def _start_timer(self) -> None:
         self._loop.loop.call_later(DEFER_MAX_S, self._on_timer)
@@ -102,7 +118,7 @@ class SubmissionQueue:
         """Like `add`, expecting more batches; return whether to call `linger`."""
         self._batches.append(batch)
         self._n_added += len(batch.tokens)
-        return not (self._is_lingering or self._is_scheduled)
+        return not (self._is_lingering or self._scheduled_at == self._n_drains)
 
     def linger(self) -> None:
         """Drain the queue when the burst of held operations ends."""
@@ -129,14 +145,14 @@ class SubmissionQueue:
 
     def flush(self) -> None:
         """Drain the queue without further delay."""
-        if self._caller_loop is None and (self._is_scheduled or not self._batches):
+        if self._caller_loop is None and (self._scheduled_at == self._n_drains or not self._batches):
             return
         with self._loop.lock:
             self._caller_loop = None
-            if self._is_scheduled or not self._batches:
+            if self._scheduled_at == self._n_drains or not self._batches:
                 return
-            self._is_scheduled = True
-        self._call_soon(self._drain)
+        with suppress(ClosedError):
+            self._schedule_drain()
 
     def throttle(self) -> None:
         """If the backlog is large, block until the loop has taken it. Must not be called in an event loop.
@@ -179,7 +195,9 @@ class SubmissionQueue:
         """Consume one iteration's share of the queue, and schedule the rest."""
         with self._loop.lock:
             batches = self._pop_batches()
-            self._is_scheduled = has_more = bool(self._batches)
+            self._n_drains += 1
+            if has_more := bool(self._batches):
+                self._scheduled_at = self._n_drains
             self._is_lingering = False
         if self._linger is not None:
             self._linger.cancel()

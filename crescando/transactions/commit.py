@@ -96,7 +96,7 @@ def commit(
     writes = writes or [overlays[0].layout.noop_write()]
     locks = overlays[0].locker.listed() if overlays[0].locker else ()
     request = commit_request(reads, writes, locks, sender.home.backend.request_bytes_max)
-    (pending,) = sender.send([request])
+    pending = sender.send_commit(request)
     on_sent()
     yield pending
     if overlays[0].locker and _is_outdated(pending):
@@ -127,7 +127,7 @@ def _resend(sender: Sender, request: Request, pending: Pending) -> Steps[Pending
         if any(each.locked_by for each in tables):
             yield next(waits)
         else:
-            (pending,) = sender.send([for_versions(request, tables)])
+            pending = sender.send_commit(for_versions(request, tables))
             yield pending
     return pending
 

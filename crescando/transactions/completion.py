@@ -20,6 +20,8 @@ def complete(work: Workspace, *, has_writes: bool) -> Steps[int | None]:
     overlays = list(work.overlays.values())
     ending = work.ending = Ending(work.sender, overlays, work.blind)
     locker, is_read_committed = work.locker, work.mode.is_read_committed
+    if has_writes and locker is not None:
+        yield from locker.begin_commit()
     if has_writes and locker is not None and work.rounds.trails.active:
         for overlay in overlays:
             work.rounds.trails.report(overlay.layout.schema.id, overlay.moves)

@@ -110,6 +110,8 @@ def _without_conflicts(overlay: Overlay, writes: Sequence[Request], keys: _Keys)
     for at, values in enumerate(wanted):
         if at not in probes and has_update(writes):
             yield from overlay.lock_rows(values, LockStrength.NO_KEY_UPDATE)
+        if at not in probes:
+            yield from overlay.claim(values) if has_update(writes) else overlay.claim_absent(values)
         found = yield from probes[at].counts(values) if at in probes else _existing(overlay, values)
         taken.update((at, each) for each in found)
     remaining = []
@@ -124,9 +126,9 @@ def _without_conflicts(overlay: Overlay, writes: Sequence[Request], keys: _Keys)
 
 
 def _existing(overlay: Overlay, keys: Sequence[Values]) -> Steps[dict[Values, Values]]:
+    """Return the rows of claimed keys."""
     rows = {}
     if isinstance(overlay, KeyedOverlay):
-        yield from overlay.claim(keys)
         for key in keys:
             if (row := (yield from overlay.current(key))) is not None:
                 rows[key] = row
@@ -162,6 +164,7 @@ def _with_defaults(overlay: Overlay, backend: Backend, write: Request) -> Steps[
         return write
     rows = layout.inserted_rows(write)
     keys: list[Values] = [layout.key_of(row) or (number,) for number, row in enumerate(rows)]
+    yield from overlay.claim(keys)
     existing = yield from _existing(overlay, keys)
     new, now = list(dict.fromkeys(key for key in keys if key not in existing)), current_time()
     ids, columns = write.shape.columns, list(write.parameters)

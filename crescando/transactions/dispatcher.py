@@ -44,8 +44,10 @@ from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength, RowLock
 from crescando.transactions.commit import leave_snapshot
 from crescando.transactions.completion import complete
+from crescando.transactions.ending import Ending
 from crescando.transactions.enforcement import Enforcement
 from crescando.transactions.flights import QueuedStatement, StatementFlight
+from crescando.transactions.interrupts import Finalizer
 from crescando.transactions.layout import Values, layout_of
 from crescando.transactions.locking_reads import StoredRow as StoredRow
 from crescando.transactions.locking_reads import lock_rows
@@ -104,17 +106,7 @@ class TransactionDispatcher(Dispatcher):
         self._failed: list[QueuedStatement] = []
         self._worker_handles: list[Any] = []
         self._is_ended = self._has_begun = self.has_written = False
-
-    def __del__(self) -> None:
-        try:
-            table_locks = self._work.used_table_locks
-        except AttributeError:  # The constructor was interrupted.
-            return
-        if self._locker is not None and not self._home.is_forked:
-            self._locker.abandon()
-        if table_locks is not None and not (self._is_ended or self._home.is_forked):
-            with suppress(ClosedError):
-                self.backend.call_later(0.0, partial(_release_tables, self.draft, table_locks))
+        self._finalizer = Finalizer(partial(_abandon, work))
 
     @property
     def home(self) -> Dispatcher:
@@ -611,20 +603,17 @@ class TransactionDispatcher(Dispatcher):
     def _release_locks(self) -> None:
         """Release the locks, after withdrawing a commit that would otherwise be sent without them."""
         if self._locker is not None:
-            if self._work.ending is not None:
-                self._work.ending.withdraw()
-            self._locker.close()
+            _release_rows(self._locker, self._work.ending)
         if self._work.used_table_locks is not None:
             self.released = self.released or _release_tables(self.draft, self._work.used_table_locks)
 
     # Commit and rollback.
 
     def cancel(self) -> None:
-        """Make a commit in progress fail unless it has been sent; any thread may call this."""
+        """Make a commit fail unless it has been sent or has lent rows; any thread may call this."""
         # Unlike `rollback`, this keeps the snapshot, from which the commit may still compute its checks.
-        self._sender.stop()
-        if self._work.ending is not None:
-            self._work.ending.withdraw()
+        if self._work.ending is None or self._work.ending.withdraw():
+            self._sender.stop()
 
     def _drain(self) -> Steps[None]:
         while (awaited := self.advance()) is not None:
@@ -691,16 +680,29 @@ class TransactionDispatcher(Dispatcher):
             self._sender.close()
             if self._work.ending is not None:
                 self._work.ending.abandon()
-            if self._locker is not None:
-                self._locker.close()
-            if self._work.used_table_locks is not None:
-                self._release_locks()
+            self._release_locks()
             self._work.read_point.close()
             for handle in self._worker_handles:
                 handle.cancel()
             # It is still unsettled if the caller has stopped waiting.
             if self._runner.generation is not None:
                 self._runner.generation.settle()
+        self._finalizer.disarm()
+
+
+def _abandon(work: Workspace) -> None:
+    """Release the locks of a transaction that was not ended. A finalizer must not take the mutex itself."""
+    if work.home.is_forked:
+        return
+    with suppress(ClosedError):
+        if (locker := work.locker) is not None and (locker.held or locker.tables):
+            work.backend.call_later(0.0, partial(_release_rows, locker, work.ending))
+        if work.used_table_locks is not None:
+            work.backend.call_later(0.0, partial(_release_tables, work.draft, work.used_table_locks))
+
+
+def _release_rows(locker: Locker, ending: Ending | None) -> None:
+    locker.close() if ending is None else ending.release(locker)
 
 
 def _release_tables(draft: Draft | None, locks: TableLocks) -> Future[Any] | None:

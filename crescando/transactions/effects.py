@@ -24,6 +24,9 @@ class Effects:
     """Those into tables without a primary key."""
     done: Pending = field(default_factory=Pending)
     """The position of the shared commit, or None if that has had no effect."""
+    is_sent: bool = False
+    """Whether a round has taken it."""
+    is_withdrawn: bool = False
 
     @property
     def is_empty(self) -> bool:

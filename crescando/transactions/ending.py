@@ -1,4 +1,10 @@
-"""Send the commit of one transaction: as part of a round if possible, and otherwise on its own."""
+"""Send the commit of one transaction: as part of a round if possible, and otherwise on its own.
+
+Invariants:
+
+- A commit keeps its locks until its outcome is known, even if its caller has stopped waiting.
+- A commit that has lent a row is never withdrawn, since the borrower would fail with it.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +35,7 @@ class Ending:
     """
 
     is_sent = _is_abandoned = False
-    _shared: tuple[Rounds, Effects] | None = None
+    _shared: tuple[Rounds, Locker, Effects] | None = None
     _claims: Claims | None = None
 
     def __init__(self, sender: Sender, overlays: list[Overlay], blind: BlindUpdates | None = None) -> None:
@@ -45,7 +51,7 @@ class Ending:
 
     def _share(self, rounds: Rounds, locker: Locker, effects: Effects) -> Steps[int]:
         self._sender.check_running()
-        self._shared, self.is_sent = (rounds, effects), True
+        self._shared, self.is_sent = (rounds, locker, effects), True
         rounds.commit(effects)
         locker.offer()
         yield effects.done
@@ -93,10 +99,30 @@ class Ending:
         claims.settle(is_stored=True)
         return position
 
-    def withdraw(self) -> None:
-        """Take the commit out of its round, unless that has been sent; any thread may call this."""
-        if (shared := self._shared) is not None and not shared[1].done.done():
-            shared[0].withdraw(shared[1])
+    def withdraw(self) -> bool:
+        """Take the commit out of its round, unless that has been sent; any thread may call this.
+
+        Return False if it must complete, because another transaction depends on it.
+        """
+        if self._shared is None:
+            return True
+        rounds, locker, effects = self._shared
+        if locker.withdraw_offer():
+            return False
+        if not effects.done.done():
+            rounds.withdraw(effects)
+        return True
+
+    def release(self, locker: Locker) -> None:
+        """Withdraw the commit, and release the locks at once or when the store has decided it."""
+        self.withdraw()
+        sent = self._sender.commit
+        if sent is not None and sent.number and not sent.done():
+            sent.add_done_callback(lambda _: locker.close())
+        elif self._shared is not None and not self._shared[2].done.done():
+            self._shared[2].done.add_done_callback(lambda _: locker.close())
+        else:
+            locker.close()
 
     def abandon(self) -> None:
         """End the commit, whose caller may have stopped waiting."""

@@ -247,11 +247,11 @@ class Enforcement:
             for each in schema.enforced:
                 if isinstance(each, Unique):
                     new_values = _new_values(overlay, each.key, changes)
-                    if overlay.locker is not None:
-                        yield from overlay.lock(
-                            each.key, _moved(overlay, each.key, changes), LockStrength.UPDATE
-                        )
-                    if self.deferred.applies_to(schema.name, each) and not _is_referenced(schema, each):
+                    is_deferred = self.deferred.applies_to(schema.name, each) and not _is_referenced(
+                        schema, each
+                    )
+                    yield from _lock_vacated(overlay, each, changes, waits=not is_deferred)
+                    if is_deferred:
                         self.deferred.add(schema.name, each, dict.fromkeys(new_values, True))
                     else:
                         unique.append((overlay, each, new_values))
@@ -308,6 +308,18 @@ def _referenced(child: Overlay, key: ForeignKey, values: Sequence[Values]) -> St
     if child.locker is not None and child.locker.count_others(child.layout.schema.id):
         yield from child.lock_rows_with(key.columns, values, LockStrength.KEY_SHARE, is_unique=False)
     return (yield from probe_of(child, key.columns).counts(values))
+
+
+def _lock_vacated(overlay: Overlay, unique: Unique, changes: list[_NetChange], *, waits: bool) -> Steps[None]:
+    """Lock the values that rows have lost, so that a transaction that inserts one waits for the outcome.
+
+    Under a deferred constraint, a row can lose a duplicate of a value that another transaction has inserted
+    and locked. Removing that duplicate needs no wait.
+    """
+    if (locker := overlay.locker) is not None:
+        for name in overlay.layout.lock_names(unique.key, _moved(overlay, unique.key, changes)):
+            if not locker.try_acquire(name, LockStrength.UPDATE) and waits:
+                yield from locker.acquire(name, LockStrength.UPDATE)
 
 
 def _verify_unique(overlay: Overlay, unique: Unique, values: Sequence[Values]) -> Steps[None]:

@@ -372,23 +372,20 @@ class LockingOverlay(KeyedOverlay):
 
     def _insert(self, request: Request, skips_duplicates: bool) -> Steps[Count]:
         keys = [key for key, _ in self._insert_rows[id(request)]]
-        if request.shape.kind is Kind.INSERT:
-            keys = [
-                key
-                for key, name in zip(keys, self._names(keys), strict=True)
-                if not self._is_taken(key, name)
-            ]
-        yield from self.claim(keys)
+        yield from self.claim_absent(keys) if request.shape.kind is Kind.INSERT else self.claim(keys)
         return (yield from super()._insert(request, skips_duplicates))
 
-    def _is_taken(self, key: Values, name: Name) -> bool:
-        """Return whether another transaction has only locked the row, so that an insert need not wait."""
-        is_contended = self.locker.is_contended(name) and not self.has_read(key)
-        known = self.locker.seen_row(name, is_committed=True) if is_contended else None
-        if not known or known.layout is not self.layout or known.found is None or key in known.written:
-            return False
-        self._base[key] = known.found
-        return True
+    def claim_absent(self, keys: Sequence[Values]) -> Steps[None]:
+        """See `Overlay.claim_absent`. It does not wait for a row that others have locked but not written."""
+        locker, locked = self.locker, list[Values]()
+        for key, name in zip(keys, self._names(keys), strict=True):
+            if locker.is_contended(name) and locker.is_only_locked(name, key):
+                locked.append(key)
+        if unknown := [key for key in dict.fromkeys(locked) if not self.has_read(key)]:
+            found = yield from self.look_up(self._by_key, unknown)
+            self._base.update((key, found[key][0] if key in found else None) for key in unknown)
+        existing = {key for key, row in self._current(locked) if row is not None}
+        yield from self.claim(key for key in keys if key not in existing)
 
     def _replace_rows(self, request: Request, changes: list[RowChange]) -> Steps[list[RowChange]]:
         moved = [(key, new) for key, _, after in changes if (new := self.layout.key_of(after)) != key]

@@ -12,7 +12,11 @@ Invariants:
 - While a commit is in a round, its holder *lends* each row to one blind update, which shares the lock. The
   borrower waits for the outcome before it learns more, and its own commit follows the lender's.
 - A deadlock is a cycle of waits for holders, so it is complete when its last member begins to wait.
-- A request for a table also stays behind earlier conflicting requests, except those that wait for it.
+- A request for a table or an advisory key also stays behind earlier conflicting requests, except those that
+  wait for it. As in PostgreSQL, one for a row waits only for its holders.
+- While a bulk load commits, no other transaction locks a row of its tables or begins a commit that uses them.
+- `KeyboardInterrupt` can end a method anywhere. A locker records a lock before the table does and forgets it
+  last, so repeating `close` releases everything, and the next tick completes an interrupted grant.
 - Promises are completed outside the mutex, because their callbacks may take locks.
 """
 
@@ -24,7 +28,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from itertools import chain, takewhile
+from itertools import chain, islice, takewhile
 from typing import Any
 
 from msgspec import Struct
@@ -42,12 +46,13 @@ from crescando.errors import (
 )
 from crescando.protocol.commits import HeldLock, lock_stamp
 from crescando.sql.tree import LockStrength
+from crescando.transactions.interrupts import run_uninterrupted
 from crescando.transactions.layout import Name, TableLayout, Values
 from crescando.transactions.lock_modes import LockMode
 from crescando.types import NO_POSITION
 
 LOCKS_MAX = 100_000
-"""Locks of one transaction. It waits for further ones without taking them, and relies on validation."""
+"""The locks that a commit lists for other clients. Against those, it relies on validation for the rest."""
 
 TICK_S = 0.05
 """How often waits are checked for a timeout or an idle holder."""
@@ -101,6 +106,34 @@ class TableWait(_Request):
     locker: Locker
     table: int
     mode: LockMode
+    courtesy: Courtesy | None = None
+
+    @property
+    def stops_others(self) -> bool:
+        """Whether later conflicting requests stay behind it."""
+        return self.courtesy is None or not self.courtesy.outlasting
+
+
+@dataclass(slots=True)
+class Courtesy:
+    """The state of a request that lets later ones pass, as that of CREATE INDEX CONCURRENTLY must.
+
+    It first waits for the `outlasting` holders, and then joins the queue for a short time. If holders remain
+    after that, it waits for those, and doubles the time, so that writers cannot starve it.
+    """
+
+    outlasting: set[Locker]
+    queued_s: float = TICK_S
+    until_s: float = 0.0
+
+    def update(self, holders: list[Locker], now_s: float) -> None:
+        """Join or leave the queue if that is due."""
+        if self.outlasting:
+            self.outlasting.intersection_update(holders)
+            self.until_s = now_s + self.queued_s
+        elif now_s >= self.until_s:
+            self.outlasting.update(holders)
+            self.queued_s *= 2
 
 
 Wait = NameWait | TableWait
@@ -119,11 +152,6 @@ def _reached(wait: Wait, party: Party, edges: Callable[[Wait], list[Locker]]) ->
     return found
 
 
-def _wake(granted: Iterable[Wait]) -> None:
-    for each in granted:
-        each.granted.set_result(each.row)
-
-
 class LockTable:
     """The locks of the sessions that share a backend. It is thread-safe."""
 
@@ -132,14 +160,20 @@ class LockTable:
         self.holders: dict[Name, dict[Locker, LockStrength]] = {}
         self.waits: dict[Name, list[NameWait]] = {}
         self.counts = defaultdict[int, int](int)
-        """The number of locked names in each table."""
-        self.backend = session.backend
+        """The number of locked names in each table. An interrupt can leave it too high."""
+        self._session, self.backend = session, session.backend
         self.writers: dict[Locker, None] = {}
         """The transactions that hold locks and have not begun to commit."""
         self.unlocked_writes: dict[int, int] = {}
         """By table, the number of the last operation that `unless_locked` has sent."""
         self.table_holders: dict[int, dict[LockMode, dict[Locker, None]]] = {}
         self.table_waits: list[TableWait] = []
+        self.advisory_waits: list[NameWait] = []
+        """Those of `waits` that queue like the requests for tables."""
+        self.loads: dict[int, Locker] = {}
+        """By table, the bulk load that is being committed."""
+        self._granted: dict[Wait, None] = {}
+        """The requests that have their locks, but have not been woken."""
         self._is_ticking = False
 
     @staticmethod
@@ -155,6 +189,8 @@ class LockTable:
         """Call `send` if no lock could stop a write to the tables. A later lock reads after that write."""
         with self.mutex:
             is_free = not any(map(self.counts.get, tables))
+            if is_free and self.loads:
+                is_free = self.loads.keys().isdisjoint(tables)
             if is_free and self.table_holders:
                 is_free = not any(self.may_block(each, LockMode.ROW_EXCLUSIVE) for each in tables)
             if is_free:
@@ -174,7 +210,10 @@ class LockTable:
     def blockers(self, locker: Locker, name: Name, strength: LockStrength) -> list[Locker]:
         """Return the other holders of a name whose locks conflict with a request."""
         holders, weakest = self.holders.get(name, {}).items(), LockStrength.UPDATE - strength
-        return [other for other, held in holders if held >= weakest and other is not locker]
+        found = [other for other, held in holders if held >= weakest and other is not locker]
+        if self.loads and (load := self.loads.get(name[0], locker)) is not locker:
+            found.append(load)
+        return found
 
     def may_block(self, table: int, mode: LockMode) -> bool:
         """Return whether any lock on a table, or any request for it, conflicts with a mode."""
@@ -197,14 +236,17 @@ class LockTable:
         """Return the `holders_for` a request, and the owners of the conflicting requests ahead of it."""
         return self.holders_for(wait) + [each.locker for each in self._ahead_of(wait)]
 
-    def _ahead_of(self, wait: Wait) -> list[TableWait]:
-        if isinstance(wait, NameWait):
+    def _ahead_of(self, wait: Wait) -> list[Wait]:
+        if isinstance(wait, TableWait):
+            earlier, conflicts = takewhile(lambda x: x is not wait, self.table_waits), wait.mode.conflicts
+            return [x for x in earlier if x.table == wait.table and x.mode in conflicts and x.stops_others]
+        if not wait.locker.is_lasting:
             return []
-        earlier = takewhile(lambda each: each is not wait, self.table_waits)
-        return [each for each in earlier if each.table == wait.table and each.mode in wait.mode.conflicts]
+        queued = takewhile(lambda x: x is not wait, self.waits.get(wait.name, ()))
+        return [each for each in queued if each.strength >= LockStrength.UPDATE - wait.strength]
 
-    def can_grant(self, wait: TableWait) -> bool:
-        """Return whether a request for a table need not wait, or no longer."""
+    def can_grant(self, wait: Wait) -> bool:
+        """Return whether a request for a table or an advisory key need not wait, or no longer."""
         if self.holders_for(wait):
             return False
         return all(_reached(each, wait.locker.party, self.awaited_by) for each in self._ahead_of(wait))
@@ -212,44 +254,81 @@ class LockTable:
     def release_tables(self, locker: Locker, locks: Iterable[tuple[int, LockMode]]) -> None:
         """Remove a holder of some table locks."""
         for table, mode in locks:
-            modes = self.table_holders[table]
-            del locker.tables[table, mode], modes[mode][locker]
-            if not modes[mode]:
-                del modes[mode]
+            modes = self.table_holders.get(table, {})
+            (holders := modes.get(mode, {})).pop(locker, None)
+            if not holders:
+                modes.pop(mode, None)
             if not modes:
-                del self.table_holders[table]
+                self.table_holders.pop(table, None)
+            del locker.tables[table, mode]
 
     def release(self, locker: Locker, names: Iterable[Name]) -> None:
         """Remove a holder of some names."""
         for name in names:
-            del (holders := self.holders[name])[locker]
-            if not holders:
-                del self.holders[name]
-                self.counts[name[0]] -= 1
+            if (holders := self.holders.get(name)) is not None:
+                holders.pop(locker, None)
+                if not holders:
+                    del self.holders[name]
+                    self.counts[name[0]] -= 1
+            del locker.held[name]
 
-    def grant(self, names: Iterable[Name] = ()) -> list[Wait]:
-        """Pass these names, and all tables, to the waiters that can now have them, in order of arrival."""
-        granted: list[Wait] = []
+    def grant(self, names: Iterable[Name] = (), commit: tuple[Locker, int] | None = None) -> None:
+        """Pass these rows, and all other locks, to the waiters that can now have them, in order of arrival.
+
+        `commit` is the previous holder and its log position, if it has validated the rows. The caller holds
+        the mutex, and calls `wake` after releasing it.
+        """
         for request in self.table_waits[:]:
             if self.can_grant(request):
-                self.dequeue(request)
                 request.locker.take_table(request.table, request.mode)
-                granted.append(request)
+                self._admit(request)
+        for wait in self.advisory_waits[:]:
+            if self.can_grant(wait):
+                wait.locker.take(wait.name, wait.strength)
+                self._admit(wait)
         for name in names if self.waits else ():
             blocked = None  # The strength of the first waiter that remains.
             for wait in self.waits[name][:] if name in self.waits else ():
-                if wait.strength is blocked and name not in wait.locker.held:
+                if wait.locker.is_lasting or (wait.strength is blocked and name not in wait.locker.held):
                     continue
                 blockers = self.blockers(wait.locker, name, wait.strength)
-                if blockers and wait.borrows and blocked is None:
+                if blockers and wait.borrows and blocked is None and wait.row is None:
                     wait.row = wait.locker.borrow(name, blockers)
                 if wait.row is not None or not blockers:
-                    self.dequeue(wait)
                     wait.locker.take(name, wait.strength)
-                    granted.append(wait)
+                    self._admit(wait)
+                    if wait.row is None and commit is not None:
+                        wait.row = commit[0].row_after_commit(name, commit[1])
                 elif blocked is None:
                     blocked = wait.strength
-        return granted
+
+    def _admit(self, wait: Wait) -> None:
+        self._granted[wait] = None
+        self.dequeue(wait)
+
+    def wake(self) -> None:
+        """Resume the waiters that `grant` has admitted."""
+        if self._granted:
+            run_uninterrupted(self._session, self._wake)
+
+    def _wake(self) -> None:
+        with self.mutex:
+            granted, self._granted = self._granted, {}
+            for each in granted:
+                if each.locker.wait is each:  # The grant was interrupted.
+                    self.dequeue(each)
+        for each in granted:
+            if not each.granted.done():
+                each.granted.set_result(each.row)
+
+    def resolve(self, outcome: Promise[bool], is_committed: bool) -> None:
+        """Report the end of a commit to the transactions that wait for it."""
+
+        def report() -> None:
+            if not outcome.done():
+                outcome.set_result(is_committed)
+
+        run_uninterrupted(self._session, report)
 
     def enqueue(self, wait: Wait, timeout_s: float) -> None:
         """Begin a wait, or raise `DeadlockError` if it could never end."""
@@ -260,29 +339,33 @@ class LockTable:
             self.backend.call_later(TICK_S, self._tick)
             self._is_ticking = True
         wait.end_s = time.monotonic() + timeout_s if timeout_s else None
-        if isinstance(wait, NameWait):
-            self.waits.setdefault(wait.name, []).append(wait)
-        else:
-            self.table_waits.append(wait)
         wait.locker.wait = wait.locker.party.wait = wait
+        if isinstance(wait, TableWait):
+            self.table_waits.append(wait)
+            return
+        self.waits.setdefault(wait.name, []).append(wait)
+        if wait.locker.is_lasting:
+            self.advisory_waits.append(wait)
 
     def dequeue(self, wait: Wait) -> None:
         """End a wait."""
-        wait.locker.wait = wait.locker.party.wait = None
-        wait.locker.active_s = time.monotonic()
         if isinstance(wait, TableWait):
-            self.table_waits.remove(wait)
-            return
-        (queue := self.waits[wait.name]).remove(wait)
-        if not queue:
-            del self.waits[wait.name]
+            _discard(self.table_waits, wait)
+        else:
+            if wait.locker.is_lasting:
+                _discard(self.advisory_waits, wait)
+            _discard(queue := self.waits.get(wait.name, []), wait)
+            if not queue:
+                self.waits.pop(wait.name, None)
+        wait.locker.active_s = time.monotonic()
+        wait.locker.party.wait = wait.locker.wait = None
 
-    def reconsider_tables(self) -> None:
-        """Grant the requests for tables that a new or an abandoned wait has let pass the queue."""
-        if self.table_waits:
+    def reconsider_queues(self) -> None:
+        """Grant the requests that a new or an abandoned wait has let pass their queue."""
+        if self.table_waits or self.advisory_waits:
             with self.mutex:
-                granted = self.grant()
-            _wake(granted)
+                self.grant()
+            self.wake()
 
     def all_waits(self) -> list[Wait]:
         """Return the waits of every kind."""
@@ -291,11 +374,16 @@ class LockTable:
 
     def _tick(self) -> None:
         now_s = time.monotonic()
+        self._wake()
         with self.mutex:
             expired = [each for each in self.all_waits() if each.end_s is not None and each.end_s <= now_s]
             for each in expired:
                 self.dequeue(each)
-            granted, waits = self.grant(), self.all_waits()
+            for each in self.table_waits:
+                if each.courtesy is not None:
+                    each.courtesy.update(self.holders_for(each), now_s)
+            self.grant(list(self.waits))
+            waits = self.all_waits()
             blockers = dict.fromkeys(chain.from_iterable(map(self.holders_for, waits)))
             idle = [each for each in blockers if each.expire(now_s)]
             self._is_ticking = bool(waits)
@@ -304,9 +392,14 @@ class LockTable:
                     self.backend.call_later(TICK_S, self._tick)
         for each in expired:
             each.granted.set_exception(lock_timeout())
-        _wake(granted)
+        self._wake()
         for holder in idle:
             holder.close()
+
+
+def _discard(queue: list[Any], wait: Wait) -> None:
+    if wait in queue:
+        queue.remove(wait)
 
 
 class Locker:
@@ -316,6 +409,8 @@ class Locker:
     ----------
     rows : dict
         The `LockedRow` of some locks.
+    written : dict
+        By table, a live view of the primary keys that the transaction has written.
     lenders : list of Locker
         Those from which it has borrowed rows since it last waited for their outcomes.
     error : ConflictError or None
@@ -325,7 +420,7 @@ class Locker:
     is_lasting = False
     """Whether its locks belong to the session, and so outlast a transaction."""
 
-    _is_lending = False
+    _is_lending = _is_offer_withdrawn = _is_committing = False
     _lent: frozenset[Name] = frozenset()
     _outcome: Promise[bool] | None = None
     """Whether its commit has left the rows as it offered them."""
@@ -336,6 +431,7 @@ class Locker:
         self.held: dict[Name, LockStrength] = {}
         self.tables: dict[tuple[int, LockMode], None] = {}
         self.rows: dict[Name, LockedRow] = {}
+        self.written: dict[int, Collection[Values]] = {}
         self.lenders: list[Locker] = []
         self.wait: Wait | None = None
         self.error: ConflictError | None = None
@@ -376,7 +472,7 @@ class Locker:
         rows = self.rows
         return [
             (lock_stamp(name, strength), rows[name].position if name in rows else NO_POSITION)
-            for name, strength in self.held.copy().items()
+            for name, strength in islice(self.held.copy().items(), LOCKS_MAX)
         ]
 
     def read_after(self, table: int) -> int | None:
@@ -391,6 +487,12 @@ class Locker:
         """Return whether another transaction may hold a lock on the name."""
         return len(self._table.holders.get(name, ())) > (name in self.held)
 
+    def is_only_locked(self, name: Name, key: Values) -> bool:
+        """Return whether other transactions have locked a primary key, but none has written it."""
+        with self._table.mutex:
+            others = [each for each in self._table.holders.get(name, ()) if each is not self]
+        return bool(others) and not any(key in each.written.get(name[0], ()) for each in others)
+
     def seen_row(self, name: Name, *, is_committed: bool = False) -> LockedRow | None:
         """Return the row that a holder of the name has found. Unless `is_committed`, it can be borrowed."""
         with self._table.mutex:
@@ -401,14 +503,14 @@ class Locker:
 
     def take(self, name: Name, strength: LockStrength) -> None:
         """Record a lock that no other conflicts with. The caller holds the mutex."""
-        if len(self.held) < LOCKS_MAX or name in self.held:
-            self._undo.append((self.held, name, self.held.get(name)))
-            table = self._table
-            table.writers[self] = None
-            if name not in table.holders:
-                table.holders[name] = {}
-                table.counts[name[0]] += 1
-            table.holders[name][self] = self.held[name] = strength
+        table = self._table
+        self._undo.append((self.held, name, self.held.get(name)))
+        self.held[name] = strength
+        table.writers[self] = None
+        if name not in table.holders:
+            table.counts[name[0]] += 1
+            table.holders[name] = {}
+        table.holders[name][self] = strength
 
     def try_acquire(self, name: Name, strength: LockStrength) -> bool:
         """Take a lock if that needs no wait."""
@@ -418,7 +520,9 @@ class Locker:
         with table.mutex:
             if self._is_closed:
                 raise ReadCancelledError("the transaction was rolled back")
-            if name in table.holders and table.blockers(self, name, strength):
+            if (name in table.holders or table.loads) and table.blockers(self, name, strength):
+                return False
+            if self.is_lasting and not table.can_grant(NameWait(self, name, strength, False)):
                 return False
             self.take(name, strength)
             return True
@@ -457,39 +561,102 @@ class Locker:
             self.take_table(table, mode)
             return True
 
-    def lock_table(self, table: int, mode: LockMode) -> Steps[bool]:
-        """Lock a table, and return whether that needed a wait."""
+    def lock_table(self, table: int, mode: LockMode, *, is_courteous: bool = False) -> Steps[bool]:
+        """Lock a table, and return whether that needed a wait. See `Courtesy` for the option."""
         with self._table.mutex:
             if self.try_lock_table(table, mode):
                 return False
-            self._table.enqueue(wait := TableWait(self, table, mode), self._settings.timeout_s)
+            wait = TableWait(self, table, mode)
+            if is_courteous:
+                wait.courtesy = Courtesy(set(self._table.holders_for(wait)))
+            self._table.enqueue(wait, self._settings.timeout_s)
         yield from self._await(wait)
         return True
 
     def _await(self, wait: Wait) -> Steps[LockedRow | None]:
         table = self._table
         try:
-            table.reconsider_tables()
+            table.reconsider_queues()
             yield wait.granted
         except BaseException:  # The statement was cancelled.
             with table.mutex:
                 if self.wait is wait:
                     table.dequeue(wait)
-            table.reconsider_tables()
+            table.reconsider_queues()
             raise
         return wait.granted.result()
+
+    def await_load(self, table: int) -> Steps[bool]:
+        """Wait for the commit of a bulk load that involves a table, and return whether there was one."""
+        return self._without_loads((table,), self._settings.timeout_s, lambda: None)
+
+    def begin_commit(self) -> Steps[None]:
+        """Wait until no bulk load would abort the commit, and make later ones wait for its outcome."""
+
+        def begin() -> None:
+            self._is_committing = True
+
+        with self._table.mutex:
+            if not self._table.loads:
+                return begin()
+        yield from self._without_loads([table for table, _ in self.tables], 0.0, begin)
+
+    def begin_load(self, tables: Collection[int]) -> Steps[None]:
+        """Stop the row locks and commits of others in some tables, and wait for the commits in progress."""
+        locks, outcomes = self._table, list[Promise[bool]]()
+
+        def begin() -> None:
+            locks.loads.update(dict.fromkeys(tables, self))
+            for holders in chain.from_iterable(locks.table_holders.get(x, {}).values() for x in tables):
+                for each in holders:
+                    if each._is_committing:
+                        each._outcome = each._outcome or Promise()
+                        outcomes.append(each._outcome)
+
+        yield from self._without_loads(tables, 0.0, begin)
+        yield from outcomes
+
+    def end_load(self) -> None:
+        """Undo `begin_load`."""
+        locks = self._table
+        with locks.mutex:
+            locks.loads = {table: each for table, each in locks.loads.items() if each is not self}
+            locks.grant(list(locks.waits))
+        locks.wake()
+
+    def _without_loads(
+        self, tables: Collection[int], timeout_s: float, then: Callable[[], None]
+    ) -> Steps[bool]:
+        """Call `then` under the mutex, once no load involves the tables; return whether one did."""
+        locks, has_waited = self._table, False
+        while True:
+            with locks.mutex:
+                if self._is_closed:
+                    raise self.error or ReadCancelledError("the transaction was rolled back")
+                table = next((each for each in tables if each in locks.loads), None)
+                if table is None:
+                    then()
+                    return has_waited
+                # No row has this name, so only the load blocks it.
+                wait = NameWait(self, (table, (), ()), LockStrength.KEY_SHARE, False)
+                locks.enqueue(wait, timeout_s)
+            yield from self._await(wait)
+            self.weaken({wait.name: None})
+            has_waited = True
 
     def offer(self) -> None:
         """Begin to lend rows, once the commit has its place in the rounds."""
         table = self._table
         with table.mutex:
-            self._is_lending = True
-            granted = table.grant(self.held)
-        _wake(granted)
+            self._is_lending = not self._is_offer_withdrawn
+            table.grant(self.held)
+        table.wake()
 
-    def withdraw_offer(self) -> None:
-        """Lend no further rows, because the round has failed."""
-        self._is_lending = False
+    def withdraw_offer(self) -> bool:
+        """Lend no further rows, and return whether another transaction has borrowed one."""
+        with self._table.mutex:
+            self._is_lending, self._is_offer_withdrawn = False, True
+            return bool(self._lent)
 
     def borrow(self, name: Name, holders: list[Locker]) -> LockedRow | None:
         """Return the latest row if all its holders are committing. The caller holds the mutex."""
@@ -499,11 +666,11 @@ class Locker:
                 return None
             if name not in each._lent:
                 row = each.rows.get(name)
-        if row is None or len(self.held) >= LOCKS_MAX:
+        if row is None:
             return None
         for each in holders:
-            each._lent |= {name}
             each._outcome = each._outcome or Promise()
+            each._lent |= {name}
         self.lenders += holders
         return row
 
@@ -545,9 +712,8 @@ class Locker:
                     table.holders[name][self] = self.held[name] = strength
                 elif name in self.held:
                     table.release(self, (name,))
-                    del self.held[name]
-            granted = table.grant(strengths)
-        _wake(granted)
+            table.grant(strengths)
+        table.wake()
 
     def settle(self, name: Name, strength: LockStrength | None) -> None:
         """Like `weaken`, for a holder that never calls `revert`."""
@@ -561,34 +727,30 @@ class Locker:
 
         `position` is that of a commit which has validated all `rows`. They then pass to the next holders.
         """
-        table, rows = self._table, {} if position is None else self.rows
+        table = self._table
         with table.mutex:
-            if self._is_closed:
-                return
-            self._is_closed = True
+            self._is_closed, wait, names = True, self.wait, list(self.held)
             table.writers.pop(self, None)
-            if (wait := self.wait) is not None:
+            if not (names or self.tables or wait or self._outcome):
+                return
+            if wait is not None:
                 table.dequeue(wait)
-            table.release(self, names := list(self.held))
-            self.held.clear()
+            table.release(self, names)
             table.release_tables(self, list(self.tables))
             # Otherwise a row that is always borrowed would seem older and older to `lock_history`.
             for name in self._lent if position is not None else ():
                 for other in table.holders.get(name, ()):
                     if (row := other.rows.get(name)) is not None:
                         other.rows[name] = replace(row, position=max(row.position, position or 0))
-            granted, outcome = table.grant(names), self._outcome
+            table.grant(names, None if position is None else (self, position))
             self.lenders = []
         if wait is not None:
             wait.granted.set_exception(ReadCancelledError("the transaction was rolled back"))
-        if outcome is not None:
-            outcome.set_result(position is not None)
-        for each in granted:
-            row = rows.get(each.name) if isinstance(each, NameWait) and each.name not in self._lent else None
-            each.granted.set_result(each.row or (row and replace(row, position=position or 0)))
+        if self._outcome is not None and not self._outcome.done():
+            table.resolve(self._outcome, position is not None)
+        table.wake()
 
-    def abandon(self) -> None:
-        """Like `close`, but safe to call from a finalizer."""
-        if self.held or self.tables:
-            with suppress(ClosedError):
-                self._table.backend.call_later(0.0, self.close)
+    def row_after_commit(self, name: Name, position: int) -> LockedRow | None:
+        """Return a row as the commit has left it, unless a borrower may have changed it."""
+        row = None if name in self._lent else self.rows.get(name)
+        return row and replace(row, position=position)

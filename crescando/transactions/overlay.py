@@ -218,6 +218,10 @@ class Overlay:
         """Prepare for `KeyedOverlay.current` on the keys of an insert."""
         yield from ()
 
+    def claim_absent(self, keys: Sequence[Values]) -> Steps[None]:
+        """Like `claim`, for an insert that leaves the existing rows unchanged."""
+        return self.claim(keys)
+
     def _lock_changes(self, n_undo: int) -> Steps[None]:
         """Lock the rows that a write has changed, as strongly as each change requires."""
         if (locker := self.locker) is None:
@@ -566,6 +570,8 @@ class KeyedOverlay(Overlay):
         """The keys and rows of each queued insert, by the request's identity."""
         self._is_stale = False
         """Whether two reads found different versions of a row; `compact_reads` then raises a conflict."""
+        if locker is not None:
+            locker.written[layout.schema.id] = self._rows
 
     def prefetch(self, requests: Sequence[Request]) -> None:
         """Start looking up the keys that a statement names."""

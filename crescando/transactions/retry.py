@@ -124,7 +124,13 @@ def finish(dispatcher: TransactionDispatcher, steps: Steps[T], timeout_s: float)
     except DeadlineError as error:
         raise dispatcher.timed_out(error) from None
     finally:
-        dispatcher.rollback()
+        try:
+            dispatcher.rollback()
+        except (
+            KeyboardInterrupt
+        ):  # The caller considers the transaction ended, so nothing else releases its locks.
+            dispatcher.rollback()
+            raise
 
 
 async def finish_async(dispatcher: TransactionDispatcher, steps: Steps[T], timeout_s: float) -> T:

@@ -4,6 +4,9 @@ While one round is in the store, the next collects. Its lookups become one read 
 Its commits become one commit, with one check and at most two writes per table: their locks keep them from
 touching the same rows, unless one has borrowed a row from an earlier one. If that commit has no effect, each
 transaction commits on its own.
+
+A caller only adds to the next round. The main thread never sends one, since an interrupt would leave it half
+sent.
 """
 
 from __future__ import annotations
@@ -32,6 +35,7 @@ from crescando.protocol.commits import CONFLICT_MESSAGE
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.transactions.commit import commit_request, position_of
 from crescando.transactions.effects import Effects
+from crescando.transactions.interrupts import run_uninterrupted
 from crescando.transactions.layout import FEW, TableLayout, Values, coalesced
 from crescando.transactions.locks import LockTable
 from crescando.transactions.lookups import Found, Lookup
@@ -60,7 +64,7 @@ class Rounds:
     """The rounds of the sessions that share a backend. It is thread-safe."""
 
     def __init__(self, session: Dispatcher) -> None:
-        self._backend = session.backend
+        self._session, self._backend = session, session.backend
         self.read_now = session.backend.read_now
         self._seed = int.from_bytes(session.nonce()[:8], "little", signed=True)
         self._is_routed = not session.has_replica
@@ -116,16 +120,17 @@ class Rounds:
     def commit(self, effects: Effects) -> None:
         """Add a commit to the next round."""
         with self._mutex:
-            self._commits.append(effects)
+            if not effects.is_withdrawn:
+                self._commits.append(effects)
         self._send_soon()
 
     def withdraw(self, effects: Effects) -> None:
         """Cancel a commit unless it has been sent, or would take others with it."""
         with self._mutex:
-            if is_waiting := effects in self._commits:
+            if effects in self._commits:
                 self._commits.remove(effects)
-            alone = self._alone
-        if is_waiting:
+            effects.is_withdrawn, alone = not effects.is_sent, self._alone
+        if effects.is_withdrawn:
             effects.done.set_exception(ReadCancelledError("the transaction was cancelled and had no effect"))
         elif alone is not None and alone[0] is effects and not alone[1].done():
             self._backend.cancel((alone[1],))
@@ -137,9 +142,11 @@ class Rounds:
     def _send_soon(self) -> None:
         """In the store's own loop, let the other tasks that are ready join the round."""
         loop = _get_running_loop()
+        if self._n_in_flight:  # The end of that round sends the next.
+            return
         if loop is None or loop is not self._backend.event_loop:
-            self._send()
-        elif not (self._n_in_flight or self._is_collecting):
+            run_uninterrupted(self._session, self._send)
+        elif not self._is_collecting:
             self._is_collecting = True
             loop.call_soon(self._collect, loop, time.monotonic() + DELAY_S)
 
@@ -159,6 +166,8 @@ class Rounds:
                 return
             batches, commits, self._batches, self._commits = self._batches, self._commits, {}, []
             self._n_in_flight = len(batches) + bool(commits) + 1
+            for commit in commits:
+                commit.is_sent = True
         # The previous round may have kept the store's replica busy.
         answered = [
             batches.pop(lookup) for lookup, batch in list(batches.items()) if self._read_now(lookup, batch)

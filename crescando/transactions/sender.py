@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from asyncio import _get_running_loop
 from collections.abc import Collection, Sequence
+from functools import partial
 
 from crescando.client.bulk.snapshot import Snapshot, take_snapshot
 from crescando.client.execution.dispatcher import Dispatcher
@@ -14,6 +15,7 @@ from crescando.engine.expressions.row_hash import hash_row
 from crescando.engine.statement.shape import Kind
 from crescando.errors import ReadCancelledError
 from crescando.protocol.requests import MultiPartRead, Request
+from crescando.transactions.interrupts import Finalizer
 
 
 class Sender:
@@ -24,18 +26,28 @@ class Sender:
     read and written in the log.
     """
 
-    __slots__ = ("_is_closed", "_is_stopped", "_seed", "_sent", "home", "private", "snapshot")
+    __slots__ = (
+        "_finalizer",
+        "_is_closed",
+        "_is_stopped",
+        "_seed",
+        "_sent",
+        "commit",
+        "home",
+        "private",
+        "snapshot",
+    )
 
     def __init__(self, home: Dispatcher) -> None:
         self.home = home
         self.snapshot: Snapshot | None = None
         self.private: Collection[int] = ()
+        self.commit: Pending | None = None
+        """The latest result of `send_commit`. It has a number once the store has it."""
+        self._finalizer: Finalizer | None = None
         self._seed = 0
         self._sent: list[Pending] = []
         self._is_closed = self._is_stopped = False
-
-    def __del__(self) -> None:
-        self.release_snapshot()
 
     def seed(self) -> int:
         """Return a new random seed."""
@@ -45,15 +57,19 @@ class Sender:
     def take_snapshot(self) -> Steps[None]:
         """Replace the snapshot by a current one; it stays None if the store cannot serve snapshots."""
         self.release_snapshot()
-        self.snapshot = yield from take_snapshot(self.home)
+        self.snapshot = snapshot = yield from take_snapshot(self.home)
+        if snapshot is not None:
+            self._finalizer = Finalizer(partial(_release, self.home, snapshot))
         if self._is_closed:
             self.release_snapshot()
 
     def release_snapshot(self) -> None:
         """Send later operations to the log."""
         snapshot, self.snapshot = self.snapshot, None
-        if snapshot is not None and not self.home.is_forked:
-            snapshot.release()
+        if snapshot is not None:
+            if self._finalizer is not None:
+                self._finalizer.disarm()
+            _release(self.home, snapshot)
 
     def send(self, requests: Sequence[Request], *, may_defer: bool = False) -> list[Pending]:
         """Submit operations in one batch. With `may_defer`, it may wait to share a message with the next."""
@@ -73,6 +89,16 @@ class Sender:
         if self._is_stopped:  # By another thread, in the meantime.
             self.cancel(pendings)
         return pendings
+
+    def send_commit(self, request: Request) -> Pending:
+        """Like `send`, for a commit. It is recorded first, so that an interrupt cannot hide it."""
+        self.check_running()
+        pending = self.commit = Pending()
+        self.home.backend.submit_batch((request,), (pending,), may_defer=_get_running_loop() is not None)
+        self._sent.append(pending)
+        if self._is_stopped:  # By another thread, in the meantime.
+            self.cancel((pending,))
+        return pending
 
     def _send_with(self, snapshot: Snapshot, requests: Sequence[Request]) -> list[Pending]:
         pinned = [x for x in requests if x.shape.table not in self.private and _has_table(snapshot, x)]
@@ -106,6 +132,11 @@ class Sender:
         self._is_closed = True
         self.cancel()
         self.release_snapshot()
+
+
+def _release(home: Dispatcher, snapshot: Snapshot) -> None:
+    if not home.is_forked:
+        snapshot.release()
 
 
 def _has_table(snapshot: Snapshot, request: Request) -> bool:

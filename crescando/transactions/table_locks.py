@@ -35,11 +35,13 @@ class TableLocks:
         self._locker.begin()  # An idle holder keeps these locks.
         self.mark, self.revert = self._locker.mark, self._locker.revert
 
-    def acquire(self, table: TableSchema, mode: LockMode, *, waits: bool = True) -> Steps[bool]:
-        """Take a lock, and return whether that needed a wait."""
+    def acquire(
+        self, table: TableSchema, mode: LockMode, *, waits: bool = True, is_courteous: bool = False
+    ) -> Steps[bool]:
+        """Take a lock, and return whether that needed a wait. Later requests pass one that `is_courteous`."""
         if not (waits or self._locker.try_lock_table(table.id, mode)):
             raise unavailable(table)
-        return (yield from self._locker.lock_table(table.id, mode))
+        return (yield from self._locker.lock_table(table.id, mode, is_courteous=is_courteous))
 
     def reserve(self, name: str) -> Steps[bool]:
         """Lock the name of a new object, and return whether that needed a wait."""

@@ -142,6 +142,8 @@ class Workspace:
         if schema is None or self.locker is None:
             return
         has_waited = yield from self.locker.lock_table(schema.id, mode)
+        if self.rounds.locks.loads:
+            has_waited |= yield from self.locker.await_load(schema.id)
         if schema.locked_by:
             yield from self.table_locks.await_writable(schema)
         if (has_waited or schema.locked_by) and self.catalog().get(schema.name) != schema:

@@ -213,7 +213,7 @@ def test_a_large_write_and_a_truncation_are_validated_as_statements(store, monke
     with store.begin(locks=True) as tx:
         tx.sql("UPDATE accounts SET euro = 1 WHERE id = 7")
         tx.sql("UPDATE accounts SET euro = euro + 1")
-        assert len(locks.LockTable.of(store._dispatcher).holders) == 5
+        assert len(locks.LockTable.of(store._dispatcher).holders) == 8
     assert balances(store) == [101] * 7 + [2]
     for statement in ("UPDATE accounts SET euro = 0", "TRUNCATE accounts, cards"):
         tx = store.begin(locks=True)

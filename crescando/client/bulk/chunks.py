@@ -9,7 +9,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import pairwise
 
@@ -58,6 +58,8 @@ class ChunkBuffer:
         self._shape = Shape(Kind.INSERT, schema.id, schema.version)
         self._buffered: list[tuple[Column, ...]] = []
         self._n_rows = self._n_bytes = 0
+        self.on_rows: Callable[[tuple[Column, ...]], None] | None = None
+        """Receives the columns of all rows as they are buffered."""
 
     def add(
         self, rows: object, boundaries: tuple[int, ...], nan_is_null: bool | None = None
@@ -72,6 +74,8 @@ class ChunkBuffer:
 
     def append(self, columns: tuple[Column, ...], boundaries: tuple[int, ...]) -> Iterator[LoadChunk]:
         """Like `add`, for the result of `arrange`."""
+        if self.on_rows is not None:
+            self.on_rows(columns)
         self._buffered.append(columns)
         self._n_rows += len(columns[0])
         self._n_bytes += sum(column.values.nbytes + column.strings.n_bytes for column in columns)

@@ -335,7 +335,8 @@ class Load:
         """Lock the tables, validate, commit and unlock; start over if the lock is lost."""
         # Follow the session's earlier writes, but overtake later ones, which may be waiting for this lock.
         dispatcher, names = self._dispatcher.unordered, sorted({self.ticket.table, *self._plan.rules.related})
-        yield dispatcher.order.barrier()
+        if self._dispatcher is not dispatcher:
+            yield dispatcher.order.barrier()
         while True:
             # The result is ignored: the commit reports a load that has ended.
             dispatcher.backend.renew_load(self.ticket.load)

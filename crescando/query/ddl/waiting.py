@@ -37,8 +37,9 @@ def running_ddl(run: StatementRun, parsed: Parsed) -> Iterator[None]:
 def _outside_transaction(run: StatementRun, parsed: Parsed, locks: TableLocks) -> Iterator[None]:
     """Take the table locks that a transaction's draft would."""
     # DDL waits for its session's pending writes, so a session with concurrent ones must not block them.
-    lock = locks.acquire if run.dispatcher.home.party is not None else locks.await_free
     node = parsed.tree
+    acquire = partial(locks.acquire, is_courteous=node.args.get("is_concurrent", False))
+    lock = acquire if run.dispatcher.home.party is not None else locks.await_free
     before_change = None if node.key in _HARMLESS else partial(lock, mode=LockMode.SHARE_ROW_EXCLUSIVE)
     with ddl_waits(run.check, locks.await_writable, before_change):
         if node.key in _EXCLUSIVE:

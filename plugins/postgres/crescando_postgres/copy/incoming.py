@@ -24,6 +24,7 @@ from crescando import (
 from crescando.schema import DIGITS_MAX
 from crescando.sql.clock import ACTUAL, Clock
 from crescando.sql.parser.copy import Copy
+from crescando.transactions.load_locks import LoadLocks
 from crescando_postgres.copy.conversion import Converter
 from crescando_postgres.copy.splitting import ROW_BYTES_MAX, splitter
 from crescando_postgres.copy.tables import LEASE_S, find_table, quoted_names
@@ -66,7 +67,8 @@ class CopyIn:
         self._receipt: PartReceipt | None = None
         self._transaction: SerializableTransaction | None = None
         self._implicit: SerializableTransaction | None = None
-        """Holds the locks of a COPY outside a transaction."""
+        """Holds the locks of a small COPY outside a transaction, and `_locks` those of a large one."""
+        self._locks = LoadLocks(session._dispatcher, self._check_running)
         self._insertion: WriteHandle | None = None
         self._is_over = False
         self._is_private = False
@@ -197,27 +199,29 @@ class CopyIn:
             if self._load is not None:
                 self._load.abort()
             self._insert(self._transaction)
+            self._locks.close()
         else:
             self._prepare_alone()
 
     def _prepare_alone(self) -> None:
         """Wait for locks, and for the end of an outage, while the COPY can still be cancelled."""
         self._session.schemas_nowait().result()
-        self._implicit = self._session.begin()
         if self._part is None:
+            self._implicit = self._session.begin()
             try:
                 self._insert(self._implicit)
             except (errors.ConflictError, errors.TableChangedError):
                 self._release_locks()  # `_commit` repeats it.
             return
         self._receipt = self._part.finish()
-        # A load bypasses the lock table, so a write without effect takes its lock.
-        self._complete(self._implicit.table(self._table.name).delete(where="false"))
+        self._locks.lock_rows()
 
     def _commit(self) -> None:
         if self._load is not None and self._receipt is not None:
-            self._load.commit([self._receipt], LEASE_S)
-            self._release_locks()
+            try:
+                self._load.commit([self._receipt], LEASE_S)
+            finally:
+                self._release_locks()
             return
         if self._implicit is not None:
             with suppress(errors.ConflictError):
@@ -227,6 +231,7 @@ class CopyIn:
             self._session.run_transaction(self._insert)
 
     def _release_locks(self) -> None:
+        self._locks.close()
         implicit, self._implicit = self._implicit, None
         if implicit is not None:
             implicit.rollback()
@@ -274,12 +279,14 @@ class CopyIn:
                 return
             (self._load, self._part), self._is_private, self._may_join = staged, True, False
         if self._load is None or self._part is None:
+            self._locks.lock_table(self._table.name)
             job = f"~copy-{uuid.uuid4()}"  # With this prefix, the store frees its keys if the server dies.
             self._load = self._session.begin_load(
                 self._table.name, job=job, columns=self._names, lease_s=LEASE_S
             )
             self._require_same_columns(self._load.ticket.schema)
             self._part = self._session.stage(self._load.ticket, 0, 0)
+            self._locks.watch(self._part)
         for rows in self._held[self._n_staged :]:
             self._part.write(rows, nan_is_null=False)
         if not self.can_join:

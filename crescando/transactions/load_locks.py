@@ -1,0 +1,185 @@
+"""The locks of a SQL write that runs as a bulk load outside a transaction.
+
+A load has too many rows to lock each. It keeps their keys instead, and compares them with the locks of other
+transactions just before its commit. It waits for those that a small write would wait for. From the last
+comparison until the end of the commit, no other transaction can lock a row of its tables.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from itertools import repeat
+from typing import NamedTuple, TypeVar
+
+from crescando.catalog.constraints import Key
+from crescando.client.bulk.load import StagedPart
+from crescando.client.bulk.validation import LoadPlan
+from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.locks import interruptibly
+from crescando.client.futures.waiting import Steps
+from crescando.client.futures.workers import outside_pool
+from crescando.engine.statement.shape import Column
+from crescando.schema import TableSchema
+from crescando.sql.tree import LockStrength
+from crescando.transactions.layout import Name, Values, inputs_of, layout_of, projector
+from crescando.transactions.locks import Locker, LockTable
+from crescando.transactions.lookups import Lookup
+from crescando.transactions.rounds import Rounds
+from crescando.transactions.table_locks import LockMode, TableLocks
+
+T = TypeVar("T")
+
+
+class _Claim(NamedTuple):
+    """For each row, the lock on its values of `key`, taken as values of `target` in `table`."""
+
+    key: Key
+    table: TableSchema
+    target: Key
+    strength: LockStrength
+
+
+class LoadLocks:
+    """The locks of one load. Call `lock_table`, `watch` its part, call `lock_rows`, commit it, and `close`.
+
+    The methods block; `check` raises to end a wait. They do nothing in a session that does not observe
+    locks, or for a transaction's private table.
+
+    Attributes
+    ----------
+    dispatcher : Dispatcher
+        The one for the load. The session's later writes must not delay it, since they can wait for its locks.
+    """
+
+    _plan: LoadPlan
+
+    def __init__(self, session: Dispatcher, check: Callable[[], None]) -> None:
+        self._session, self._check = session, check
+        self._is_active = session.draft is None and session.home.locking.is_default
+        self.dispatcher = session.unordered if self._is_active else session
+        self._parts: list[dict[str, Column]] = []
+        """The columns of the staged rows that the locks depend on."""
+        if self._is_active:
+            self._table = LockTable.of(session)
+            self._locker = Locker(self._table, session.locking, session.party)
+            self._locker.begin()  # It is not idle while it stages rows.
+            self._tables = TableLocks(session, self._locker)
+
+    def lock_table(self, name: str) -> None:
+        """Take the table lock of a write. The caller looks up the table's definition afterwards."""
+        if self._is_active:
+            self._wait(self._after_earlier_writes())
+            self._wait(self._lock_table(name, LockMode.ROW_EXCLUSIVE))
+
+    def watch(self, part: StagedPart) -> None:
+        """Keep the keys of the rows that a part stages from now on."""
+        if not self._is_active:
+            return
+        self._plan = plan = part._plan
+        keys = (plan.table.primary_key, *(each.columns for each in (*plan.uniques, *plan.foreign_keys)))
+        # An expression can be constant, but some column must supply the number of rows.
+        kept = {name for key in keys for name in key}.intersection(plan.staged) or plan.staged[:1]
+        parts = self._parts
+
+        def keep(columns: tuple[Column, ...]) -> None:
+            parts.append({name: x for name, x in zip(plan.staged, columns, strict=True) if name in kept})
+
+        if plan.table.primary_key or plan.uniques or plan.foreign_keys:
+            part._buffer.on_rows = keep
+
+    def lock_rows(self) -> None:
+        """Wait for the transactions whose locks conflict with the rows, and exclude others until `close`."""
+        if self._is_active:
+            self._wait(self._lock_rows())
+
+    def close(self) -> None:
+        """Release the locks."""
+        if self._is_active:
+            self._parts.clear()
+            self._locker.end_load()
+            self._locker.close()
+            self._tables.close()
+
+    def _wait(self, steps: Steps[T]) -> T:
+        with outside_pool():
+            return interruptibly(steps, self._check, self._session.backend.flush)
+
+    def _after_earlier_writes(self) -> Steps[None]:
+        yield self._session.order.barrier()
+
+    def _lock_table(self, name: str, mode: LockMode) -> Steps[TableSchema | None]:
+        """Lock the table that has a name, also if DDL replaces it meanwhile, and return it."""
+        locked, catalog = None, self.dispatcher.catalog
+        while (table := catalog().get(name)) is not None and table != locked:
+            yield from self._tables.acquire(table, mode)
+            # Another load ends by itself, and this one can stage its rows meanwhile.
+            if table.locked_by and table.id not in self._table.loads:
+                yield from self._tables.await_writable(table)
+            locked = table
+        return table
+
+    def _lock_rows(self) -> Steps[None]:
+        plan, locker = self._plan, self._locker
+        tables = {plan.table.name: plan.table}
+        for name in sorted(plan.rules.related - tables.keys()):
+            if (related := (yield from self._lock_table(name, LockMode.LOCKED_ROWS))) is not None:
+                tables[name] = related
+        claims = list(self._claims(tables))
+        while True:
+            yield from locker.begin_load([each.id for each in tables.values()])
+            busy = []
+            for claim in claims:
+                busy += [(name, claim.strength) for name in (yield from self._conflicts(claim))]
+            if not busy:
+                return
+            locker.end_load()
+            # Keeping these locks ensures progress.
+            for name, strength in busy:
+                yield from locker.acquire(name, strength)
+
+    def _claims(self, tables: Mapping[str, TableSchema]) -> Iterator[_Claim]:
+        plan, table = self._plan, self._plan.table
+        if table.primary_key:
+            # An upsert that can change a referenced value must also wait for FOR KEY SHARE.
+            strength = LockStrength.UPDATE if plan.rules.references else LockStrength.NO_KEY_UPDATE
+            yield _Claim(table.primary_key, table, table.primary_key, strength)
+        for unique in plan.uniques:
+            yield _Claim(unique.key, table, unique.key, LockStrength.NO_KEY_UPDATE)
+        for key in plan.foreign_keys:
+            if key.table in tables:
+                yield _Claim(key.columns, tables[key.table], key.references, LockStrength.KEY_SHARE)
+
+    def _conflicts(self, claim: _Claim) -> Steps[list[Name]]:
+        """Return the locks of a claim that conflict with other transactions', in the order of the rows."""
+        layout = layout_of(self.dispatcher, claim.table)
+        if not self._table.counts.get(claim.table.id):
+            return []
+        with self._table.mutex:
+            names = (name for name in self._table.holders if name[0] == claim.table.id)
+            held = {name for name in names if self._table.blockers(self._locker, name, claim.strength)}
+        name_of, busy = layout.lock_namer(claim.target), dict[Name, Values]()
+        for values in self._values(claim.key) if held else ():
+            if (name := name_of(values)) in held:
+                busy[name] = values
+        is_new_key = claim.strength is not LockStrength.KEY_SHARE and claim.key == claim.table.primary_key
+        if not (is_new_key and self._plan.write == "insert"):
+            return list(busy)
+        # An insert does not wait for an existing row that is only locked.
+        if locked := [key for name, key in busy.items() if self._locker.is_only_locked(name, key)]:
+            found, _ = yield from Rounds.of(self._session).look_up(Lookup.by_key(layout), locked, None)
+            for key in found.keys() & locked:
+                del busy[name_of(key)]
+        return list(busy)
+
+    def _values(self, key: Key) -> Iterator[Values]:
+        """Yield the values of a key in each staged row."""
+        layout = layout_of(self.dispatcher, self._plan.table)
+        parts, names = layout.parts_of(key), layout.schema.column_names
+        project, inputs = projector(layout, parts), {names[index] for index in inputs_of(parts)}
+        for part in self._parts:
+            self._check()
+            n_rows = len(next(iter(part.values())))
+            columns = [
+                part[x].to_list() if x in inputs and x in part else repeat(None, n_rows) for x in names
+            ]
+            yield from map(project, zip(*columns, strict=True))
