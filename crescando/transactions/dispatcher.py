@@ -259,6 +259,16 @@ class TransactionDispatcher(Dispatcher):
             self.mode = self._work.mode = mode
             self._work.needs_snapshot = mode.reads_snapshot
 
+    @property
+    def snapshot(self) -> Snapshot | None:
+        """The state that its reads see, if it has taken a snapshot and not left it."""
+        return self._sender.snapshot
+
+    def adopt_snapshot(self, snapshot: Snapshot) -> None:
+        """Read a snapshot, which it then owns, instead of taking one. No statement may have run yet."""
+        self._sender.adopt_snapshot(snapshot)
+        self._work.needs_snapshot, self._has_begun = False, True
+
     def check_writable(self) -> None:
         """See `Dispatcher.check_writable`."""
         if self._home.is_read_only:

@@ -27,6 +27,8 @@ class Effects:
     is_sent: bool = False
     """Whether a round has taken it."""
     is_withdrawn: bool = False
+    sessions: tuple[int, ...] = ()
+    """The transaction's `Dispatcher.sessions`."""
 
     @property
     def is_empty(self) -> bool:

@@ -43,7 +43,7 @@ class Ending:
 
     def in_round(self, rounds: Rounds, locker: Locker) -> Steps[int] | None:
         """Return the steps of the commit, or None if it cannot join a round."""
-        effects = Effects(locker.listed())
+        effects = Effects(locker.listed(), sessions=self._sender.home.sessions)
         for each in self._overlays:
             if not each.share(effects):
                 return None

@@ -49,10 +49,15 @@ DELAY_S, BUSY_S = 0.02, 0.002
 """A commit waits up to `DELAY_S` for others, as long as one has run a statement within `BUSY_S`."""
 
 
+def _read() -> Pending:
+    """Return the promise of a read of the latest rows, which no session's write keeps from a retry."""
+    return Pending(sessions=(0,))
+
+
 @dataclass(slots=True, eq=False)
 class _Batch:
     values: dict[Values, None] = field(default_factory=dict)
-    sent: Pending = field(default_factory=Pending)
+    sent: Pending = field(default_factory=_read)
     done: Promise[None] = field(default_factory=Promise)
     """Separate from `sent`, which a cancelled statement would cancel or notify."""
     found: Found | None = None
@@ -113,7 +118,7 @@ class Rounds:
 
     def read(self, request: Request) -> Steps[list[Values]]:
         """Return the current rows of a read that is not part of a round."""
-        self._backend.submit_batch([request], [sent := Pending()])
+        self._backend.submit_batch([request], [sent := _read()])
         yield sent
         return physical_rows(sent.result())
 
@@ -177,7 +182,8 @@ class Rounds:
         for batch in batches.values():
             batch.sent.add_done_callback(partial(self._on_read, batch))
         if commits:
-            (sent := Pending()).add_done_callback(partial(self._on_commit, commits))
+            sessions = tuple(session for each in commits for session in each.sessions)
+            (sent := Pending(sessions=sessions)).add_done_callback(partial(self._on_commit, commits))
             self._alone = (commits[0], sent) if len(commits) == 1 else None
             try:
                 requests.append(self._combined(commits))

@@ -57,7 +57,12 @@ class Sender:
     def take_snapshot(self) -> Steps[None]:
         """Replace the snapshot by a current one; it stays None if the store cannot serve snapshots."""
         self.release_snapshot()
-        self.snapshot = snapshot = yield from take_snapshot(self.home)
+        self.adopt_snapshot((yield from take_snapshot(self.home)))
+
+    def adopt_snapshot(self, snapshot: Snapshot | None) -> None:
+        """Replace the snapshot by one that it then owns."""
+        self.release_snapshot()
+        self.snapshot = snapshot
         if snapshot is not None:
             self._finalizer = Finalizer(partial(_release, self.home, snapshot))
         if self._is_closed:
@@ -79,7 +84,7 @@ class Sender:
         if (snapshot := self.snapshot) is not None:
             pendings = self._send_with(snapshot, requests)
         else:
-            pendings = [Pending() for _ in requests]
+            pendings = [Pending(sessions=self.home.sessions) for _ in requests]
             # In an event loop, a few operations share a message with those of other tasks.
             may_defer = may_defer or (len(requests) == 1 and _get_running_loop() is not None)
             self.home.backend.submit_batch(requests, pendings, may_defer=may_defer)
@@ -93,7 +98,7 @@ class Sender:
     def send_commit(self, request: Request) -> Pending:
         """Like `send`, for a commit. It is recorded first, so that an interrupt cannot hide it."""
         self.check_running()
-        pending = self.commit = Pending()
+        pending = self.commit = Pending(sessions=self.home.sessions)
         self.home.backend.submit_batch((request,), (pending,), may_defer=_get_running_loop() is not None)
         self._sent.append(pending)
         if self._is_stopped:  # By another thread, in the meantime.
@@ -105,7 +110,7 @@ class Sender:
         known, pendings = iter(snapshot.send(pinned)), []
         for each in requests:
             if each.shape.table in self.private:
-                self.home.backend.submit_batch((each,), (sent := Pending(),))
+                self.home.backend.submit_batch((each,), (sent := Pending(sessions=self.home.sessions),))
                 self._sent.append(sent)
                 pendings.append(_as_of(snapshot, sent) if each.shape.kind is Kind.READ else sent)
             else:

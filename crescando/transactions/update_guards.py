@@ -47,7 +47,7 @@ class UpdateGuard:
             order=tuple(Sort(index, False) for index in layout.key_indices),
             limit=Parameter(len(guard.parameters), DataType.INT64),
         )
-        sent = Pending(), Pending()
+        sent = Pending(sessions=dispatcher.sessions), Pending(sessions=dispatcher.sessions)
         dispatcher.backend.submit_batch([guard.check(), first], sent)
         yield from sent
         counted, found = (each.result() for each in sent)

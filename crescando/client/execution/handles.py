@@ -342,7 +342,30 @@ class _WriteHandleBase(_Handle[T]):
         await Awaited(wait_async(self._raising_to_caller(self._stable_steps()), seconds, what=self._name))
 
 
-class WriteHandle(_WriteHandleBase[WriteResult], msgspec.Struct, gc=False, eq=False):
+class _Read(msgspec.Struct, gc=False, eq=False):
+    """What an `_Unread` becomes when its write's result has been read."""
+
+    dispatcher: Dispatcher
+    key: int
+
+
+class _Unread(_Read, gc=False, eq=False):
+    """Reports a write whose handle is discarded unread.
+
+    The handle has no `__del__` of its own, because Python discards a `KeyboardInterrupt` that arrives in one.
+    """
+
+    def __del__(self) -> None:
+        write = self.dispatcher.unread.held.pop(self.key, None)
+        if write is not None and not self.dispatcher.is_forked:
+            self.dispatcher.unread.discard(write)
+
+
+class _Watched(msgspec.Struct, gc=False, eq=False, kw_only=True):
+    _watcher: Any = None
+
+
+class WriteHandle(_WriteHandleBase[WriteResult], _Watched, gc=False, eq=False):
     """A submitted write. Call `result` or await the handle.
 
     The write proceeds whether or not the caller waits. One handle covers all operations of a large
@@ -356,14 +379,11 @@ class WriteHandle(_WriteHandleBase[WriteResult], msgspec.Struct, gc=False, eq=Fa
 
     def __post_init__(self) -> None:
         self._dispatcher.unread.held[id(self)] = (self._schema.name, self._operations)
-
-    def __del__(self) -> None:
-        write = self._dispatcher.unread.held.pop(id(self), None)
-        if write is not None and not self._dispatcher.is_forked:
-            self._dispatcher.unread.discard(write)
+        self._watcher = _Unread(self._dispatcher, id(self))
 
     def _mark_read(self) -> None:
         self._dispatcher.unread.held.pop(id(self), None)
+        self._watcher.__class__ = _Read
 
     def __repr__(self) -> str:
         # A notebook displays a cell's last handle and keeps it alive.
@@ -442,7 +462,7 @@ class WriteHandle(_WriteHandleBase[WriteResult], msgspec.Struct, gc=False, eq=Fa
         operation, *others = self._operations
         if others or (outcome := operation.peek()) is None:
             return PENDING
-        self._dispatcher.unread.held.pop(id(self), None)
+        self._mark_read()
         return self._returned(self._summary((outcome,)))
 
     def _stable_steps(self) -> Steps[None]:

@@ -190,6 +190,7 @@ class AtomicWrite:
 
     def send(self, request: Request, sent: Pending, *, may_defer: bool = False) -> None:
         """Send an attempt, or fail it so that the next runs as a transaction, which takes locks."""
+        sent.sessions = self._dispatcher.sessions
         submit = partial(self._dispatcher.backend.submit_batch, (request,), (sent,), may_defer=may_defer)
         if not send_unless_locked(self._dispatcher, request, submit):
             sent.fail(_RowsLockedError())
