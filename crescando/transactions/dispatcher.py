@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from crescando.client.bulk.snapshot import Snapshot
 from crescando.client.execution.backend import OperationFuture
-from crescando.client.execution.batches import writes_of
+from crescando.client.execution.batches import rows_of, writes_of
 from crescando.client.execution.dispatcher import Catalog, Dispatcher, Rebindable
 from crescando.client.execution.handles import ReadHandle, WriteHandle
 from crescando.client.execution.locks import ddl_waits
@@ -39,6 +39,7 @@ from crescando.errors import (
     StatementError,
     TableInUseError,
 )
+from crescando.expressions.binder.sizes import bytes_of_all
 from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength, RowLock
@@ -65,6 +66,8 @@ if TYPE_CHECKING:
 
 V = TypeVar("V")
 
+LOCKED_ROWS_MAX = 1 << 18
+"""The written rows of a transaction up to which `can_buffer` is true."""
 
 _TOO_LATE = "a write of the transaction completed while it was being cancelled; roll back and run it again"
 
@@ -194,6 +197,18 @@ class TransactionDispatcher(Dispatcher):
             if self._work.used_enforcement is not None:
                 self._work.used_enforcement.deferred.follow_renames(before, draft.catalog.current())
             draft.end_statement()
+
+    def can_buffer(self, n_rows: int, n_bytes: int) -> bool:
+        """Return whether a large insert should lock its rows, instead of rewriting its table with a load.
+
+        A rewrite stops all other writers. The limits leave most of the commit to later statements.
+        """
+        if self._locker is None or self.has_schema_changes:
+            return False
+        writes = [each for overlay in self._work.overlays.values() for each in overlay.log]
+        n_rows += sum(map(rows_of, writes))
+        n_bytes += sum(bytes_of_all(getattr(x.parameters, "values", x.parameters)) for x in writes)
+        return n_rows <= LOCKED_ROWS_MAX and 4 * n_bytes <= self.backend.request_bytes_max
 
     def can_load(self, table: TableSchema, *, may_copy: bool = False) -> bool:
         """Return whether a bulk load can join the transaction, which `may_copy` tables for it."""
