@@ -10,7 +10,7 @@ from crescando.expressions.expression import Expr, Ordering, call, references
 from crescando.query.bind.scope import Names
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import outputs_of, with_outputs
-from crescando.query.logical.volatility import has_effect
+from crescando.query.logical.volatility import are_volatile, has_effect
 
 
 def rank_correlated_limit(query: plan.Query) -> None:
@@ -26,16 +26,41 @@ def rank_correlated_limit(query: plan.Query) -> None:
             "a LIMIT or OFFSET that uses an outer column is not supported with a locking clause or a call "
             "that has side effects; lock or call in the enclosing query"
         )
+    pipeline = query.pipeline
+    if pipeline.project and not (pipeline.distinct or pipeline.window or _has_unrepeatable_call(query)):
+        # The outputs, which may fail, are computed only for the rows that remain.
+        keys = walk.with_keys(pipeline.sort.keys if pipeline.sort else (), walk.without_aliases)
+        project = replace(pipeline.project, input=_ranked(pipeline.project.input, keys, limit, location))
+        root = walk.replaced(limit.input, pipeline.project, project)
+    else:
+        root = _ranked_outputs(query, limit)
+    query.rewrite(walk.replaced(query.root, limit, root))
+
+
+def _has_unrepeatable_call(query: plan.Query) -> bool:
+    """Return whether a query has set-returning outputs, or keys that could differ when evaluated again."""
+    has_sets = any(isinstance(each, plan.Invocation) and each.name == "unnest" for each in query.operands)
+    return has_sets or are_volatile(query.terms())
+
+
+def _ranked(
+    source: plan.Operator, order: Sequence[Ordering], limit: plan.Limit, location: plan.Location
+) -> plan.Filter:
+    rank = plan.Aggregation("row_number", [], False, None, [], [], plan.Over([], order, None), False)
+    return plan.Filter(
+        plan.Window(source, [rank]), _is_within(plan.Reference(rank, location), limit), location
+    )
+
+
+def _ranked_outputs(query: plan.Query, limit: plan.Limit) -> plan.Operator:
+    """Apply a limit to a subquery that has all other clauses."""
     rows, keys = _with_sort_keys(query, limit)
+    location = query.location
     scan = plan.SubqueryScan.of(rows)
     order = walk.with_keys(keys, lambda key: plan.Reference(scan.fields[_position(key, rows)], location))
-    rank = plan.Aggregation("row_number", [], False, None, [], [], plan.Over([], order, None), False)
-    root: plan.Operator = plan.Window(scan, [rank])
-    root = plan.Filter(root, _is_within(plan.Reference(rank, location), limit), location)
-    root = plan.Project(root, outputs_of(scan.fields[: len(query.names)], location))
-    if order:
-        root = plan.Sort(root, order, location)
-    query.rewrite(walk.replaced(query.root, limit, root))
+    outputs = outputs_of(scan.fields[: len(query.names)], location)
+    project = plan.Project(_ranked(scan, order, limit, location), outputs)
+    return plan.Sort(project, order, location) if order else project
 
 
 def _with_sort_keys(query: plan.Query, limit: plan.Limit) -> tuple[plan.Query, list[Ordering]]:

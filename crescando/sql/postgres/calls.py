@@ -99,6 +99,7 @@ class Calls(Expressions, ABC):
         if name in rules.SETS:
             _check_plain(node)
             arguments = self.listed(node.expressions)
+            meanings.refuse_records(name, arguments)
             columns: list[Value] | None = rules.SETS.apply(name, name, arguments)
             if columns is None:
                 raise functions.missing(name, arguments)
@@ -146,6 +147,7 @@ class Calls(Expressions, ABC):
         is_star = name == "count" and [each.key for each in node.expressions] == ["star"]
         nodes = node.expressions
         arguments = [Value(nodes[0], INT8)] if is_star else self.listed(nodes)
+        meanings.refuse_records(name, arguments)
         clauses: dict[str, Any] = {}
         if "filter" in args:
             clauses["filter"] = Node("where", this=self.condition(args["filter"].this, "FILTER"))
@@ -211,6 +213,7 @@ class Calls(Expressions, ABC):
         if others or "over" in node.args or node.args.get("order") or "distinct" in node.args:
             raise unsupported(f"{name} with several sort keys, OVER, ORDER BY or DISTINCT")
         value = scalar(self.expression(key.this))
+        meanings.refuse_records(name, [value])
         if len(arguments) != (name != "mode"):
             raise functions.missing(name, [*arguments, value])
         if name == "mode":

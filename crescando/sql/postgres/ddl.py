@@ -17,7 +17,7 @@ from crescando.sql.postgres.ddl_names import bind_schema_definition, resolve_nam
 from crescando.sql.postgres.deparse import record_query, recorded
 from crescando.sql.postgres.elements import bind_element, stored
 from crescando.sql.postgres.literals import cast_node, unsupported
-from crescando.sql.postgres.meanings import RECORD, source_type
+from crescando.sql.postgres.meanings import is_record, source_type
 from crescando.sql.postgres.reader import column_type_of, declared_of
 from crescando.sql.postgres.scope import (
     columns_of,
@@ -224,7 +224,7 @@ def _bind_view(node: Node, binder: Binder) -> None:
         binder.used.update({name: schemas.get(name) for name in binder.used})
     columns = []
     for each in renamed(outputs, [each.name for each in node.columns]):
-        if source_type(each).startswith(RECORD):  # Its readers would sort it as a string.
+        if is_record(each):  # Its readers would sort it as a string.
             raise PostgresError("42P16", f'column "{each.name}" has pseudo-type record')
         kind = each.type
         columns.append(identifier(each.name))

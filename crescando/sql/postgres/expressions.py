@@ -24,7 +24,7 @@ from crescando.sql.postgres.types import BOOL, BPCHAR, BY_OID, INT8, NUMERIC, RE
 from crescando.sql.postgres.user_types import cast_to_defined, declared_parameters
 from crescando.sql.postgres.values import NULL, Inputs, Literal, Value, converted, required, scalar
 from crescando.sql.search_path import Name
-from crescando.sql.tree import BINARY, COMPARISON_SYMBOLS, Node, binary, identifier, literal
+from crescando.sql.tree import BINARY, COMPARISON_SYMBOLS, Node, binary, connected, identifier, literal
 
 _LIKES = {"~~": "like", "~~*": "ilike", "!~~": "like", "!~~*": "ilike"}
 _ESCAPED = ("like_escape", 2)
@@ -186,6 +186,8 @@ class Expressions(ABC):
             case "subscript":
                 operands = self.listed((node.this, *node.expressions))
                 value = subscripted("[:]" if operands[2:] else "[]", operands)
+                if meanings.is_record(operands[0]):
+                    value = replace(value, meaning=operands[0].meaning)
                 return replace(value, name=operands[0].name, is_name_weak=operands[0].is_name_weak)
             case "field":
                 return self._field(node.this.unnest(), node.value)
@@ -240,9 +242,8 @@ class Expressions(ABC):
             return quantified(
                 left, symbol, array, partial(self._operation, symbol), is_all=other.key == "all"
             )
-        is_row = node.this.unnest().key == "tuple"
-        if is_row and symbol in COMPARISON_SYMBOLS and other.unnest().key == "subquery":
-            return self._with_only_row(left, symbol, other.unnest())
+        if symbol in COMPARISON_SYMBOLS and node.this.unnest().key == "tuple":
+            return self._row_compared(left, symbol, other)
         if symbol in _LIKES and other.key == "function" and (other.this, len(other.expressions)) == _ESCAPED:
             return self._operation(
                 symbol, left, *self.listed(list(map(without_text_cast, other.expressions)))
@@ -254,6 +255,7 @@ class Expressions(ABC):
             return predicate(operators.like(left, _LIKES[symbol], right, escape), is_negated=symbol[0] == "!")
         if symbol in COMPARISON_SYMBOLS:
             return operators.compared(left, symbol, right)
+        meanings.refuse_records(f"the operator {symbol}", (left, right))
         if found := _operator(symbol, left, right):
             return found
         if symbol not in ("+", "-", "*", "/", "%"):
@@ -275,6 +277,9 @@ class Expressions(ABC):
             # The parameter of "$1 IS NULL OR x = $1" takes its type from the later use.
             tested = left if left.parameter and left.type == UNKNOWN else scalar(left)
             return Node("is", -1, node.value, this=tested.node, expression=node.expression)
+        if node.key == "between" and node.this.unnest().key == "tuple":
+            ends = (">=", args["low"]), ("<=", args["high"])
+            return connected("and", [self._row_compared(left, *each).node for each in ends])
         if node.key == "between":
             low, high = self.listed((args["low"], args["high"]))
             return operators.between(left, low, high)
@@ -304,15 +309,17 @@ class Expressions(ABC):
             "subquery", this=tree
         )
 
-    def _with_only_row(self, row: Value, symbol: str, node: Node) -> Value:
-        """Compare a row with that of a subquery. The result is NULL without one, and several are an error."""
-        tested, query = self._with_query(row, node, symbol)
+    def _row_compared(self, row: Value, symbol: str, other: Node) -> Value:
+        """Compare a row constructor. A subquery without a row gives NULL, and one with several an error."""
+        if other.unnest().key != "subquery":
+            return operators.compared(row, symbol, self.expression(other))
+        tested, query = self._with_query(row, other.unnest(), symbol)
         if any(map(_has_effect, query.parts())):
             raise unsupported("a row comparison with a subquery that has side effects", "Move it to FROM.")
         # All fields come from one evaluation, which matters if the subquery can choose among rows.
         test = binary(tested, symbol, Node("any", this=query))
         has_row = Node("subquery", this=selected_from(query.this, [], [Value(literal(True), BOOL, "found")]))
-        return predicate(Node("case", ifs=[Node("if", this=has_row, true=test)]))
+        return predicate(binary(test, "=", has_row))  # Without a row, `has_row` is NULL.
 
     def _scalar_query(self, node: Node) -> Value:
         query = self.query(node.this)

@@ -39,6 +39,8 @@ _CHOICES = {
 }
 """The functions that return one of their arguments."""
 
+_ON_RECORDS = {"array_length", "array_lower", "array_to_string", "array_upper", "cardinality", "count"}
+
 _ORDERED = {"lt", "lte", "gt", "gte", "between", "ilike"}
 _MATCHES = ("~", "~*", "!~", "!~*")
 _STORE_RULES = Collation(None, {})
@@ -93,7 +95,7 @@ def derived(
         return replace(value, meaning=None) if value.meaning else value
     if not has_strings(value.type):
         return replace(value, meaning=default)
-    has_own_type = source_type(value) == MONEY or (node.key == "cast" and source_type(value))
+    has_own_type = source_type(value) == MONEY or (node.key in ("cast", "subscript") and source_type(value))
     if has_own_type or node.key in ("column", "paren", "subquery", "case", "field"):
         return value if value.meaning else replace(value, meaning=default)
     if value.type == UNKNOWN or node.key == "placeholder":
@@ -177,6 +179,17 @@ def key(value: Value, meaning: Meaning, *, is_ordered: bool) -> Value:
     if rules.key is None or not is_ordered:
         return Value(node, TEXT)
     return Value(function("collation_key", node, name), BYTEA.array if value.type.is_array else BYTEA)
+
+
+def refuse_records(operation: str, operands: Sequence[Value]) -> None:
+    """Refuse an operation that would treat a column of SEARCH or CYCLE as strings."""
+    if operation not in _ON_RECORDS and any(map(is_record, operands)):
+        raise refusal(RECORD, operation)
+
+
+def is_record(value: Value) -> bool:
+    """Return whether a value is a row, or an array of rows, that is stored in its text form."""
+    return source_type(value).startswith(RECORD)
 
 
 def _record_key(value: Value, kinds: str) -> Value:

@@ -43,6 +43,7 @@ SELECT no, count(*) OVER (ORDER BY cents RANGE (SELECT avg(share) FROM shops) PR
 SELECT no, count(*) OVER (w RANGE '0.5' PRECEDING) FROM sales WINDOW w AS (ORDER BY cents) ORDER BY no
 SELECT no, count(*) OVER (ORDER BY weight::real RANGE 1.0 / 3 PRECEDING) FROM sales ORDER BY no
 SELECT no, count(*) OVER (w RANGE '2 days' PRECEDING) FROM sales WINDOW w AS (ORDER BY date '2024-01-01' + no) ORDER BY no
+SELECT no, count(*) OVER (ORDER BY no ROWS 3.0 / 2 PRECEDING) FROM sales ORDER BY no
 SELECT count(*) OVER (ORDER BY cents RANGE -1.0 / 3 PRECEDING) FROM sales
 SELECT count(*) OVER (ORDER BY cents RANGE NULL PRECEDING) FROM sales
 """,
@@ -71,6 +72,8 @@ SELECT no, (shop, day) = (SELECT id, seats FROM shops WHERE id = shop) AS a, (sh
 SELECT no, (shop, day) = (SELECT id, seats FROM shops WHERE id = 1) AS a, (shop, day) = (SELECT id, seats FROM shops WHERE id = 3) AS b FROM sales ORDER BY no
 SELECT (1, 2) < (SELECT id, seats FROM shops WHERE false) AS a, ROW(1) = (SELECT 1) AS b, (1, 'north') = ((SELECT id, name FROM shops ORDER BY id LIMIT 1)) AS c
 SELECT shop FROM sales GROUP BY shop HAVING (count(*), sum(cents)) >= (SELECT count(*), sum(cents) FROM sales WHERE shop = 2) ORDER BY shop
+SELECT no FROM sales WHERE (day, no) BETWEEN (SELECT 1, 2) AND (3, 4) ORDER BY no
+SELECT CASE WHEN id > 100 THEN (1, 2) = (SELECT id, seats FROM shops) END FROM shops
 SELECT (1, 2) = (SELECT id, seats FROM shops)
 SELECT (1, 2) = (SELECT id FROM shops)
 SELECT (1, 2) = (SELECT id, name FROM shops)
@@ -96,6 +99,8 @@ SELECT id, tag FROM shops, LATERAL (SELECT * FROM unnest(tags) tag LIMIT seats) 
 SELECT id, tag FROM shops, LATERAL (SELECT unnest(tags) AS tag LIMIT seats) s ORDER BY 1, 2
 SELECT id, ARRAY(WITH c AS (SELECT * FROM sales) SELECT no FROM c ORDER BY no DESC LIMIT seats) AS a, (SELECT no FROM sales ORDER BY no LIMIT 1 OFFSET id) FROM shops ORDER BY 1
 SELECT id, EXISTS (SELECT 1 FROM links OFFSET id), 2 IN (SELECT no FROM sales ORDER BY no LIMIT seats) AS a FROM shops ORDER BY 1
+SELECT id, s.* FROM shops, LATERAL (SELECT 10 / (3 - n) AS q FROM generate_series(1, 5) n LIMIT least(id, 2)) s ORDER BY 1, 2
+SELECT id, s.* FROM shops, LATERAL (SELECT sum(cents) FROM sales GROUP BY day HAVING day > 1 ORDER BY 1 LIMIT seats) s ORDER BY 1, 2
 SELECT id FROM shops, LATERAL (SELECT no FROM sales LIMIT seats - 1) s
 SELECT id FROM shops, LATERAL (SELECT no FROM sales OFFSET -id) s
 SELECT no FROM sales LIMIT day
@@ -122,6 +127,7 @@ SELECT percentile_disc(weight) WITHIN GROUP (ORDER BY no) FROM sales
 {TREE} SEARCH BREADTH FIRST BY cost, target SET place SELECT target FROM w ORDER BY place DESC LIMIT 4
 WITH RECURSIVE w (n, odd) AS (SELECT 1, true UNION SELECT * FROM w) CYCLE n, odd SET seen USING path SELECT n, seen, path::text FROM w ORDER BY seen
 WITH RECURSIVE w (n) AS (VALUES (1), (2) UNION ALL (SELECT x.m + 1 FROM w x (m) WHERE cardinality(path) < 3)) CYCLE n SET seen USING path SELECT n, path::text AS shown FROM w ORDER BY path
+{TREE} SEARCH DEPTH FIRST BY target SET place SELECT target FROM w ORDER BY place[1], target
 WITH w (n) AS (SELECT 1) CYCLE n SET seen USING path SELECT n FROM w
 {WALK} CYCLE m SET seen USING path SELECT n FROM w
 {WALK} CYCLE n, n SET seen USING path SELECT n FROM w
@@ -207,6 +213,7 @@ def test_parameters_have_postgresqls_results(both, query, arguments):
 @pytest.mark.parametrize(
     "write",
     [
+        "DELETE FROM sales WHERE (day, no) > (SELECT day, no FROM sales WHERE no = 12)",
         "UPDATE sales SET page = 'z' WHERE (shop, day) = (SELECT id, seats FROM shops WHERE id = shop)",
         "DELETE FROM sales p WHERE (shop, day) IN (SELECT shop, day FROM sales q WHERE q.no < p.no)",
         "DELETE FROM sales USING shops WHERE no IN (SELECT no FROM sales WHERE shop = id ORDER BY no LIMIT seats)",
@@ -222,6 +229,15 @@ def test_writes_change_the_same_rows(both, write):
     assert changed(both[0]) == changed(both[1])
 
 
+def test_the_stores_dialect_has_the_same_forms(both, server):
+    rows = server.store.sql(
+        "SELECT group_concat(DISTINCT page), string_agg(DISTINCT page, NULL) FROM sales"
+    ).rows()
+    assert rows == [("a,b,c,d,e,f,g,h", None)]
+    limited = "SELECT id, no FROM shops, LATERAL (SELECT no FROM sales ORDER BY no LIMIT seats) s WHERE id < 3 ORDER BY 1, 2"
+    assert server.store.sql(limited).rows() == both[1].execute(limited).fetchall()
+
+
 def test_the_added_columns_have_postgresqls_text_form(both):
     query = f"{EDGES} SEARCH BREADTH FIRST BY label SET place CYCLE target SET seen USING path SELECT * FROM w ORDER BY path"
     (_, found), (_, expected) = (result(each, query) for each in both)
@@ -234,6 +250,8 @@ def test_the_added_columns_have_postgresqls_text_form(both):
         (f"CREATE VIEW paths AS {WALK} CYCLE n SET seen USING path SELECT * FROM w", "42P16"),
         ("WITH RECURSIVE w (n) AS (SELECT interval '1 day' UNION ALL SELECT n FROM w) CYCLE n SET seen USING path SELECT n FROM w", "0A000"),
         ("WITH RECURSIVE w (n) AS (SELECT inet '::1' UNION ALL SELECT n FROM w) CYCLE n SET seen USING path SELECT n FROM w ORDER BY path", "0A000"),
+        (f"{WALK} CYCLE n SET seen USING path SELECT min(path) FROM w", "0A000"),
+        (f"{WALK} CYCLE n SET seen USING path SELECT to_json(path) FROM w", "0A000"),
         ("SELECT no FROM shops, LATERAL (SELECT no FROM sales LIMIT seats FOR UPDATE) s", "0A000"),
     ],
 )  # fmt: skip

@@ -320,7 +320,7 @@ class ScalarCompiler:
             left,
             rows,
             [each.sql for each in query.fields],
-            is_correlated=any(each.outer for each in walk.queries(subquery.query)),
+            is_correlated=any(x.outer or x in self._context.guards for x in walk.queries(subquery.query)),
             stays_outside=not all(map(walk.is_scalar, operands)),
             is_conjunct=subquery in self._conjuncts,
         )
@@ -329,6 +329,8 @@ class ScalarCompiler:
     def _group_fraction(self, aggregate: plan.Aggregation) -> str:
         """Compile the fraction of a percentile, unless it is constant. It is evaluated once per group."""
         if aggregate.name not in _WITH_FRACTION or not plan.operands(aggregate.arguments[1:]):
+            return ""
+        if aggregate.window or aggregate.is_distinct:  # DuckDB refuses these.
             return ""
         fraction = self._context.coerced(self.value(aggregate.arguments[1]), _FLOAT)
         return self._context.bindings.call(Callback("percentile_fraction", (_FLOAT,), _FLOAT), [fraction])
@@ -378,6 +380,8 @@ class ScalarCompiler:
             # DuckDB would take a sort key with a subquery or a random value for another expression.
             strings = f"list_sort(list(DISTINCT {args[0]}{tail})"
             sql = f"list_aggregate({', '.join([strings, repr('string_agg'), *args[1:]])})"
+            if args[1:]:
+                sql = f"CASE WHEN {args[1]} IS NOT NULL THEN {sql} END"
             return CompiledField(f"{name}()", bounded(sql), result)
         if name == "first_mode":  # Unlike mode(), list_mode() always returns the first of tied values.
             values, compared = (f"list({x}{tail}" for x in (args[0], canonical(args[0], result)))
@@ -452,12 +456,7 @@ class ScalarCompiler:
             constant = constant_of(expression, self._typing.values)
             if isinstance(constant, float):
                 expression = Literal(compared(DataType.decimal(DIGITS_MAX), constant))
-            offset = self.value(expression)
-            if offset.type.is_wide_decimal:
-                sql = self._context.bindings.converted(offset.sql, offset.type, _RANGE_TYPE)
-            else:
-                sql = _widened(offset) if offset.type.is_exact else offset.sql
-            return self._checked_offset(expression, sql)
+            return self._plain_offset(expression, is_decimal)
         parts = []
         for unit, amount in parts_of(expression):
             op, factor = UNITS[unit]
@@ -466,18 +465,21 @@ class ScalarCompiler:
                 continue
             steps = steps_of(factor, unit, cast(Constant, constant_of(amount, self._typing.values)))
             parts.append(f"{_INTERVALS[op]}({self._context.bindings.constant(_INT, steps)})")
-        if parts:
-            return f"({' + '.join(parts)})"
-        return self._checked_offset(expression, self.value(expression).sql)
+        return f"({' + '.join(parts)})" if parts else self._plain_offset(expression, is_decimal)
 
-    def _checked_offset(self, offset: Expr, sql: str) -> str:
-        """Make a number that all rows share fail if it is NULL, which DuckDB would take for zero."""
-        column = self._typing.column(offset)
-        is_valid = isinstance(column.constant, int | float) and column.constant >= 0
-        is_number = column.type.is_number or column.type.is_wide_decimal
-        if is_valid or not is_number or walk.fields([offset]):
+    def _plain_offset(self, expression: Expr, is_decimal: bool) -> str:
+        """Compile an offset. A number that all rows share must not be NULL, which DuckDB takes for zero."""
+        offset, bindings = self.value(expression), self._context.bindings
+        if offset.type.is_wide_decimal:
+            sql = bindings.converted(offset.sql, offset.type, _RANGE_TYPE)
+        else:
+            sql = _widened(offset) if is_decimal and offset.type.is_exact else offset.sql
+        is_valid = isinstance(offset.constant, int | float) and offset.constant >= 0
+        if (
+            is_valid
+            or walk.fields([expression])
+            or not (offset.type.is_number or offset.type.is_wide_decimal)
+        ):
             return f"({sql})"
-        check = self._context.bindings.call(
-            Callback("is_frame_size", (_FLOAT,), _BOOL), [f"CAST({sql} AS DOUBLE)"]
-        )
+        check = bindings.call(Callback("is_frame_size", (_FLOAT,), _BOOL), [f"CAST({sql} AS DOUBLE)"])
         return f"(CASE WHEN {check} THEN {sql} END)"
