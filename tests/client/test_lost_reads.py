@@ -1,5 +1,7 @@
 """A read whose replica fails is retried unless its own session has written since."""
 
+import pytest
+
 import crescando
 from crescando.errors import ReadLostError
 
@@ -27,3 +29,19 @@ def test_only_the_write_of_its_own_session_fails_a_read():
         assert list(map(outcome, others)) == [2] * 24
         assert set(map(outcome, own)) == {2, "lost"}
         assert [each.result().affected for each in writes] == [1, 1]
+
+
+@pytest.mark.parametrize("locks", [False, True])
+def test_the_commit_of_another_session_fails_no_read(locks):
+    with crescando.open(storages=2, replication=2, dialect="postgres", timeout_s=120) as store:
+        store.sql("CREATE TABLE t (id int PRIMARY KEY)")
+        store.sql("CREATE TABLE log (id int PRIMARY KEY REFERENCES t)")
+        store.sql("INSERT INTO t VALUES (1), (2)")
+        transaction = store.subsession().begin(locks=locks)
+        transaction.sql("INSERT INTO log VALUES (1)")
+        table = store.subsession().table("t")
+        store.cluster.kill("storage/s1")
+        reads = [table.count_nowait("id > ?", (-n,)) for n in range(24)]
+        transaction.commit()
+
+        assert list(map(outcome, reads)) == [2] * 24
