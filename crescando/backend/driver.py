@@ -144,11 +144,19 @@ class ClientDriver:
             # A thread that submits without waiting for its results is likely to submit more.
             is_burst = may_defer and caller_loop is None and (self._is_pipelining or bool(operations))
             first = self._last_token + 1
-            for pending in pendings:
-                pending.number = token = self._last_token = self._last_token + 1
-                operations[token] = pending
-            batch = TokenBatch(range(first, self._last_token + 1), requests)
-            must_schedule = queue.hold(batch) if is_burst else queue.add(batch, caller_loop)
+            try:
+                for pending in pendings:
+                    pending.number = token = self._last_token = self._last_token + 1
+                    operations[token] = pending
+                batch = TokenBatch(range(first, self._last_token + 1), requests)
+                must_schedule = queue.hold(batch) if is_burst else queue.add(batch, caller_loop)
+            except KeyboardInterrupt:
+                # An operation that has a number must get an outcome, for which its locks are kept.
+                if not queue.ends_with(first):
+                    for pending in pendings:
+                        operations.pop(pending.number, None)
+                        pending.number = 0
+                raise
         if must_schedule and is_burst:
             queue.linger()
         elif must_schedule:
