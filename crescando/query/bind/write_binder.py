@@ -42,9 +42,9 @@ from crescando.sql.tree import QUERIES, Node, Parsed
 _FUNCTIONS_OF_ROWS = frozenset({*SIGNATURES, "generate_series", "unnest"})
 
 
-def bind_write(parsed: Parsed, catalog: Catalog) -> Write:
-    """Return the plan of a write, or raise `StatementError`."""
-    return _WriteBinder(parsed, catalog).statement()
+def bind_write(parsed: Parsed, catalog: Catalog, *, expands_views: bool = True) -> Write:
+    """Return the plan of a write, or raise `StatementError`; see `QueryBinder`."""
+    return _WriteBinder(parsed, catalog, expands_views=expands_views).statement()
 
 
 def width_mismatch(what: str, n_values: int, schema: TableSchema, targets: Sequence[ColumnDef]) -> str:
@@ -91,8 +91,8 @@ class _ReturnedTerms(_StorageTerms):
 
 
 class _WriteBinder(QueryBinder):
-    def __init__(self, parsed: Parsed, catalog: Catalog) -> None:
-        super().__init__(parsed, catalog)
+    def __init__(self, parsed: Parsed, catalog: Catalog, *, expands_views: bool) -> None:
+        super().__init__(parsed, catalog, expands_views=expands_views)
         self._node = parsed.tree
         self._schema = self._stored_table(self._node.this)
         self._sources = self.write(self._node)
@@ -315,8 +315,9 @@ class _WriteBinder(QueryBinder):
         excluded = self._version("excluded")
         terms = self._terms(_StorageTerms, self._sources.outer.over(excluded).over(self._own.source))
         keys = ConflictTargets(self._schema, terms).arbiters(clause)
+        has_target = bool(clause and (clause.args.get("keys") or clause.args.get("constraint")))
         if clause is None or not clause.expressions:
-            return Conflict(action or "DO NOTHING", keys)
+            return Conflict(action or "DO NOTHING", keys, has_target=has_target)
         if not keys:
             problem = f"ON CONFLICT needs a primary key, and table {self._schema.name!r} has none"
             raise parsed.error(clause, problem, "42P10")
@@ -330,7 +331,7 @@ class _WriteBinder(QueryBinder):
                 raise query.outer[0].location.unsupported(
                     "a correlated subquery is not supported in ON CONFLICT"
                 )
-        return Conflict("DO UPDATE", keys, assignments, condition, excluded.tables[0][1])
+        return Conflict("DO UPDATE", keys, assignments, condition, excluded.tables[0][1], has_target)
 
 
 def _as_subquery(value: Expr, location: plan.Location) -> Expr:

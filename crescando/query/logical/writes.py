@@ -40,6 +40,8 @@ class Conflict(NamedTuple):
     condition: Expr | None = None
     excluded: Sequence[plan.Field] = ()
     """The columns of the proposed row."""
+    has_target: bool = False
+    """Whether the statement has named the `keys`."""
 
 
 class Write(plan.Operator, frozen=True):

@@ -93,6 +93,13 @@ UPDATE t SET (n, a) = (SELECT id, a FROM own) | UPDATE t SET n = 0 | UPDATE t SE
 UPDATE own SET v = t.v FROM t WHERE t.id = own.id | UPDATE own SET v = (SELECT max(v) FROM t)
 DELETE FROM t | DELETE FROM t WHERE j ? 'k' | DELETE FROM t RETURNING * | DELETE FROM own USING t | TRUNCATE t
 TRUNCATE parent CASCADE
+UPDATE t SET n = (SELECT n FROM (SELECT 2 AS n) s) | UPDATE t SET n = (SELECT max(n) FROM own o (n))
+WITH x AS (SELECT 2 AS n) UPDATE t SET n = (SELECT n FROM x) | UPDATE t SET n = 3 FROM own JOIN own o USING (id)
+UPDATE t SET n = 3 WHERE EXISTS (SELECT FROM own, LATERAL (SELECT t.id) s WHERE s.id = own.id)
+INSERT INTO own VALUES (5, ARRAY(SELECT v FROM t ORDER BY 1))
+UPDATE own SET v = 'x' FROM (SELECT id FROM t FOR UPDATE) s WHERE s.id = own.id
+SELECT * FROM (SELECT id FROM t) s FOR UPDATE | SELECT * FROM own, (SELECT id FROM t) s FOR UPDATE OF own
+UPDATE ident SET id = DEFAULT | INSERT INTO counted VALUES (1, 1); UPDATE counted SET id = DEFAULT
 SELECT nextval('q') > 0 | SELECT nextval(lower('Q')) > 0 | SELECT setval('q', 5) | SELECT last_value > 0 FROM q
 SELECT setval(pg_get_serial_sequence('counted', 'id'), 5) | SELECT sequence_last_value('q')
 INSERT INTO own VALUES (nextval(lower('Q')) + 9) | SELECT pg_sequence_last_value('ident_id_seq')

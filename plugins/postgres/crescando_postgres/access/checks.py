@@ -1,17 +1,32 @@
-"""Checks the tree of a bound statement against a role's privileges. An unknown kind of DDL is denied."""
+"""Checks a statement against a role's privileges: a query or write by its operators, and DDL by its tree.
+
+An unknown kind of DDL is denied.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterator
+from contextlib import suppress
+from typing import TypeGuard
 
 from crescando.catalog.names import Namespace, namespace_of
 from crescando.catalog.sequences import Sequence, calls_in, find_sequence, sequence_name
 from crescando.catalog.user_types import TYPE_ENTRY
+from crescando.engine.statement.shape import Kind
+from crescando.errors import StatementError
+from crescando.expressions.expression import Literal
+from crescando.query.bind.binder import bind
+from crescando.query.bind.expansion import opened
+from crescando.query.bind.write_binder import bind_write
+from crescando.query.logical import plan, walk
+from crescando.query.logical.building import selecting
+from crescando.query.logical.writes import DEFAULT, Change, Insert, Write
 from crescando.schema import TableSchema, sources_of
 from crescando.sql.bound import Bound, parsed_from
+from crescando.sql.information_schema import is_system_table
 from crescando.sql.parser.locks import MODES
 from crescando.sql.postgres.statements import Translated
-from crescando.sql.tree import WRITES, Node, RowLock
+from crescando.sql.tree import WRITES, Node, Parsed, RowLock
 from crescando.sql.view_locks import locking_queries
 from crescando_postgres.access.privileges import (
     Rights,
@@ -34,7 +49,10 @@ SEQUENCE_CALLS = {
 }
 """The privileges of which each function needs one. The last two stand for a sequence in FROM."""
 
-_WRITES = {"insert": "a", "update": "w", "delete": "d"}
+COMPUTED_CALLS = ("nextval", "currval", "setval")
+"""The functions that can have a computed name, which `Guard` checks when it is evaluated."""
+
+_WRITES = {Kind.UPDATE: "w", Kind.DELETE: "d"}
 _LOCKS = {"access share": "r", "row exclusive": "awdD"}
 _WITHOUT_EFFECT = ("analyze", "vacuum", "reindex", "comment", "create extension")
 
@@ -55,13 +73,13 @@ class Check:
         for each in used:
             if each.kind not in ("schema", "database"):
                 self._rights.require_schema(each.namespace)
-        tree = tree_of(translated)
+        assert isinstance(translated.source, Bound)
         if translated.kind == "ddl":
-            self._definition(tree, translated.tag)
-        elif tree.key in WRITES:
-            self._write(tree)
+            self._definition(parsed_from(translated.source), translated.tag)
+        elif isinstance(root := self._plan(translated.source), Write):
+            self._write(root)
         else:
-            self._reads(tree.walk())
+            self._query(root)
 
     def _entry(self, name: str) -> TableSchema | None:
         self.consulted.add(name)
@@ -77,9 +95,7 @@ class Check:
         if entry.view and (name, letters) not in self._opened:
             self._opened.add((name, letters))
             owner = Rights(self._catalog, target.owner)
-            locked = {
-                x.name for query in locking_queries(entry.view) for x in _locked(query, query.value.tables)
-            }
+            locked = self._locked_by(entry)
             for source in entry.view_sources:
                 self._relation(source.table, letters, owner)
                 if source.table in locked:
@@ -87,62 +103,70 @@ class Check:
             for function, sequence in calls_in(entry.view):
                 self.call(function, sequence, owner if SEQUENCE_CALLS[function] == "r" else None)
 
+    def _locked_by(self, view: TableSchema) -> set[str]:
+        """Return the relations in which the definition of a view locks rows."""
+        if not locking_queries(view.view):
+            return set()
+        with opened(view, self._catalog) as (parsed, catalog):
+            queries = walk.queries(bind(parsed, catalog, expands_views=False))
+        return {name for each in queries if each.lock for name in _locked(each, each.lock)}
+
     def call(self, function: str, name: str, rights: Rights | None = None) -> None:
         """Check one of the `SEQUENCE_CALLS`."""
         if (sequence := find_sequence(self._catalog, name)) is None:
             raise denied(f"for sequence {name:.200}")
         (rights or self._rights).require(of_sequence(sequence), SEQUENCE_CALLS[function])
 
-    def _is_table(self, node: Node) -> bool:
-        """Return whether a node is a table or view, as opposed to a WITH query or a function."""
-        return node.key == "table" and node.this.key == "identifier" and node.name in self._named
+    def _plan(self, source: Bound) -> plan.Query | Write:
+        """Bind a statement. Like the executor, prefer the form that it shares with other literals."""
+        if source.lifted:
+            with suppress(StatementError):
+                return self._plan(source.lifted[0])
+        parsed = parsed_from(source)
+        if parsed.tree.key in WRITES:
+            return bind_write(parsed, self._catalog, expands_views=False)
+        return bind(parsed, self._catalog, expands_views=False)
 
-    def _reads(self, nodes: Iterable[Node]) -> None:
-        for node in nodes:
-            if self._is_table(node):
-                self._relation(node.name, "r")
-            elif node.key == "function" and node.this in SEQUENCE_CALLS:
-                # `Guard` checks a computed name when it is evaluated.
-                if (name := node.expressions[0]).this != "sequence_named":
-                    self.call(node.this, str(name.value))
-            elif isinstance(node.value, RowLock):
-                for each in filter(self._is_table, _locked(node, node.value.tables)):
-                    self._relation(each.name, "w")
+    def _query(self, root: plan.Query) -> None:
+        for query in walk.queries(root):
+            self._reads(query)
 
-    def _write(self, tree: Node) -> None:
-        name, conflict = tree.this.name, tree.args.get("conflict")
-        self._relation(name, _WRITES[tree.key])
-        if conflict and conflict.expressions:
+    def _reads(self, query: plan.Query, target: plan.Scan | None = None) -> None:
+        """Check the operators of one query, in which a view is a `Scan`."""
+        for scan in walk.leaves(query.root):
+            if _is_stored(scan) and scan is not target:
+                self._relation(scan.schema.name, "r")
+        for name in _locked(query, query.lock) if query.lock else ():
             self._relation(name, "w")
-        if self._reads_target(tree):
-            self._relation(name, "r")
-        self._reads(each for each in tree.walk() if each is not tree.this)
-        self.defaults(table := self._catalog[name], _defaulted(tree, table))
+        # SET column = DEFAULT has become a call, which needs no privilege for an identity.
+        exempt = _identity_sequences(target.schema) if target else ()
+        for each in query.operands:
+            if isinstance(each, plan.Invocation) and each.name in SEQUENCE_CALLS:
+                if not isinstance(sequence := each.arguments[0], Literal):
+                    if each.name not in COMPUTED_CALLS:
+                        raise denied(f"for function {each.name}")
+                elif each.call_site >= 0 or each.name != "nextval" or sequence.value not in exempt:
+                    self.call(each.name, str(sequence.value))
 
-    def _reads_target(self, tree: Node) -> bool:
-        """Return whether a write may depend on the values in its table. In doubt, it does."""
-        args, alias = tree.args, tree.this.alias or tree.this.name
-        if (conflict := args.get("conflict")) and (conflict.args.get("keys") or conflict.text("constraint")):
-            return True
-        if (returning := args.get("returning")) and any(x.key == "star" for x in returning.expressions):
-            return True
-        parts = [args.get("where"), args.get("sources"), returning, *(x.expression for x in tree.expressions)]
-        pending = [(each, set(self._catalog[tree.this.name].column_names)) for each in parts if each]
-        while pending:
-            part, names = pending.pop()
-            for node in part.walk(lambda x, part=part: x.key == "select" and x is not part):
-                if node.key == "column" and (node.table == alias if node.table else node.name in names):
-                    return True
-                if node.key == "select" and node is not part:
-                    pending.append((node, names - self._columns_of(node)))
-        return False
+    def _write(self, write: Write) -> None:
+        table, conflict = write.target.schema, write.conflict if isinstance(write, Insert) else None
+        self._relation(table.name, _WRITES[write.kind] if isinstance(write, Change) else "a")
+        if conflict and conflict.assignments:
+            self._relation(table.name, "w")
+        query = _evaluated_by(write)
+        if self._reads_target(write, query):
+            self._relation(table.name, "r")
+        self._reads(query, write.target)
+        for each in walk.queries(query)[1:]:
+            self._reads(each)
+        self.defaults(table, _defaulted(write))
 
-    def _columns_of(self, select: Node) -> set[str]:
-        """Return the column names that the tables of a subquery hide."""
-        tables = (
-            x for x in _items(select) if self._is_table(x) and not (x.alias and x.args["alias"].columns)
-        )
-        return {name for each in tables for name in self._catalog[each.name].column_names}
+    def _reads_target(self, write: Write, query: plan.Query) -> bool:
+        """Return whether a write depends on the values in its table."""
+        if isinstance(write, Insert) and write.conflict and write.conflict.has_target:
+            return True
+        used = [*query.operands, *(x.target for each in walk.children(query) for x in each.outer)]
+        return not {*write.target.fields, *write.returning.is_before}.isdisjoint(used)
 
     def defaults(self, table: TableSchema, columns: Collection[str]) -> None:
         """Check the sequences that the defaults of some columns use. That of an identity is exempt."""
@@ -154,7 +178,8 @@ class Check:
 
     # DDL
 
-    def _definition(self, tree: Node, tag: str) -> None:
+    def _definition(self, parsed: Parsed, tag: str) -> None:
+        tree = parsed.tree
         rights, (verb, _, kind) = self._rights, tree.key.partition(" ")
         names = [tree.name] if tree.this else [each.name for each in tree.expressions]
         if tree.key == "owner":  # This changes at most the owner.
@@ -184,6 +209,8 @@ class Check:
             self._schemas(verb, tree.value)
         elif kind in ("table", "view", "index", "sequence", "type", "domain"):
             self._object(tree, verb, kind, names)
+            if self._needs_query(tree):
+                self._query(bind(parsed, self._catalog, tree.expression, expands_views=False))
         elif tree.key not in _WITHOUT_EFFECT:
             raise denied(f"for {tag}")
 
@@ -216,13 +243,17 @@ class Check:
             new = (tree.value.domain or tree.value.enum).name
             if namespace_of(new, catalog) != namespace_of(tree.name, catalog):
                 self._creation(new)
-        if tree.key != "create view":  # A view is checked when it is read.
-            self._reads(tree.walk())
+        if tree.key != "create view":
             self._parts(tree)
-        else:
-            named = [catalog[name] for name in self._named - {tree.name}]
-            if any(x.followed for x in (*named, *map(catalog.__getitem__, sources_of(catalog, named)))):
-                self._reads(tree.walk())  # Such a view can stop the follower at a change of schema.
+
+    def _needs_query(self, tree: Node) -> bool:
+        """Return whether DDL needs the privileges of its query. Most views are checked when they are read."""
+        if tree.key != "create view":
+            return tree.key == "create table" and tree.expression is not None
+        named = [self._catalog[name] for name in self._named - {tree.name}]
+        sources = map(self._catalog.__getitem__, sources_of(self._catalog, named))
+        # Such a view can stop the follower at a change of schema.
+        return any(each.followed for each in (*named, *sources))
 
     def _parts(self, tree: Node) -> None:
         for node in tree.walk():
@@ -290,30 +321,43 @@ def _found(catalog: Catalog, kind: str, name: str) -> list[Securable]:
     return [of_entry(catalog[name])] if name in catalog else []
 
 
-def _items(node: Node) -> list[Node]:
-    return [each.this for each in (node.args.get("from_"), *(node.args.get("joins") or ())) if each]
+def _is_stored(leaf: plan.Leaf) -> TypeGuard[plan.Scan]:
+    return isinstance(leaf, plan.Scan) and not (leaf.is_served or is_system_table(leaf.schema))
 
 
-def _locked(node: Node, aliases: Collection[str]) -> Iterator[Node]:
-    """Yield the items of FROM to which a locking clause applies, also those of subqueries there."""
-    is_named = not aliases or (node.alias or (node.key == "table" and node.name)) in aliases
-    if is_named:
-        yield node
-    if node.key in ("subquery", "lateral"):
-        yield from _locked(node.this, () if is_named else aliases)
-    for each in _items(node):
-        yield from _locked(each, aliases)
+def _identity_sequences(table: TableSchema) -> list[str]:
+    return [Sequence(table, each).name for each in table.columns if each.has_sequence and not each.is_serial]
 
 
-def _defaulted(tree: Node, table: TableSchema) -> set[str]:
+def _locked(query: plan.Query, clause: RowLock | None) -> Iterator[str]:
+    """Yield the relations to which a locking clause applies, or else all; also in the subqueries of FROM."""
+    for leaf in walk.leaves(query.root):
+        if clause and leaf.fields and not clause.of(leaf.fields[0].label or ""):
+            continue
+        if isinstance(leaf, plan.SetOperation):
+            yield from (name for each in leaf.operands for name in _locked(each, None))
+        elif isinstance(leaf, plan.SubqueryScan) and not leaf.common:
+            yield from _locked(leaf.query, None)
+        elif _is_stored(leaf):
+            yield leaf.schema.name
+
+
+def _evaluated_by(write: Write) -> plan.Query:
+    """Return a query that has all inputs and expressions of a write."""
+    source: plan.Operator = write.input if isinstance(write, Change) else write.target
+    if isinstance(write, Insert) and write.query:
+        source = plan.SubqueryScan.of(write.query)
+    terms = [*write.terms(), *(each.term for each in write.returning.outputs)]
+    return selecting(source, terms, write.location)
+
+
+def _defaulted(write: Write) -> set[str]:
     """Return the columns to which a write assigns their defaults."""
-    found = {
-        x.columns[0].name for x in tree.walk() if x.key == "assignment" and x.expression.key == "default"
-    }
-    if tree.key == "insert":
-        source = tree.expression
-        given = [each.name for each in tree.columns] if source else []
-        found |= set(table.column_names).difference(given)
-        for row in source.expressions if source and source.key == "values" else ():
-            found.update(name for name, x in zip(given, row.expressions, strict=False) if x.key == "default")
-    return found
+    found, assignments = set[str](), write.assignments if isinstance(write, Change) else ()
+    if isinstance(write, Insert):
+        given = [each.name for each in write.targets]
+        found.update(set(write.target.schema.column_names).difference(given))
+        for at in write.computed:
+            found.update(name for name, cell in zip(given, write.rows[at], strict=True) if cell is DEFAULT)
+        assignments = write.conflict.assignments if write.conflict else ()
+    return found | {each.columns[0].name for each in assignments if each.value is None}

@@ -16,7 +16,7 @@ from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.parser.copy import Copy
 from crescando.sql.postgres.statements import Translated
 from crescando.sql.recent import RecentCache
-from crescando_postgres.access.checks import SEQUENCE_CALLS, Check
+from crescando_postgres.access.checks import COMPUTED_CALLS, SEQUENCE_CALLS, Check
 from crescando_postgres.access.privileges import Rights, denied, of_database, of_entry, of_sequence
 from crescando_postgres.access.roles import MAIN, READ_ONLY, Catalog, roles_of
 from crescando_postgres.auth import READ_ONLY_USER, USER
@@ -133,8 +133,8 @@ class Guard:
         return approved
 
     def _check_call(self, function: str, name: str) -> None:
-        """Check a call in a worker. Only these functions can have a computed name."""
-        is_checked = self._settings.path.role and function in ("nextval", "currval", "setval")
+        """Check a call in a worker."""
+        is_checked = self._settings.path.role and function in COMPUTED_CALLS
         if is_checked and not self._on_sequences().may_call(function, name):
             raise denied(f"for sequence {local_name_of(name, self._store.schemas()):.200}")
 
