@@ -353,6 +353,17 @@ class Executor:
                 )
             self.dispatcher = self._transaction = TransactionDispatcher(home, home.timeout_s, None, mode)
 
+    def export_snapshot(self) -> Any:
+        """See `SqlRunner.export_snapshot`."""
+        return None if self._transaction is None else self._transaction.snapshot
+
+    def import_snapshot(self, exported: Any) -> bool:
+        """See `SqlRunner.import_snapshot`."""
+        transaction = self._transaction_for("set transaction")
+        if (snapshot := exported.shared(self._home)) is not None:
+            transaction.adopt_snapshot(snapshot)
+        return snapshot is not None
+
     def _transaction_for(self, verb: str) -> TransactionDispatcher:
         """Return the transaction that a control statement applies to, and leave it if that is its end."""
         own = self._check_control(verb)
