@@ -13,6 +13,7 @@ from crescando.client.execution.locks import interruptibly
 from crescando.client.execution.sequences import current_sequence, next_values, set_value, state_of
 from crescando.client.futures.waiting import Steps, timeout_error
 from crescando.errors import ReadOnlyError, StatementError
+from crescando.query.statement_snapshot import StatementSnapshot
 from crescando.schema import DataType
 from crescando.sql.clock import CLOCK
 from crescando.sql.routines import Routine
@@ -66,7 +67,9 @@ class SequenceFunctions:
     """The functions for one execution. `check` raises an error once that is cancelled."""
 
     def __init__(self, dispatcher: Dispatcher, timeout_s: float, check: Callable[[], None]) -> None:
-        self._dispatcher, self._end_s, self._check = dispatcher, monotonic() + timeout_s, check
+        if isinstance(dispatcher, StatementSnapshot):
+            dispatcher = dispatcher.outer
+        self._dispatcher, self._end_s, self.check = dispatcher, monotonic() + timeout_s, check
         self._backend, self._current = dispatcher.backend, dispatcher.home.current_values
         self._timeout_s, self._path = timeout_s, CLOCK.get().path
         self._states: dict[str, tuple[int, bool]] = {}
@@ -77,7 +80,7 @@ class SequenceFunctions:
         return interruptibly(steps, self._check_waiting, self._backend.flush)
 
     def _check_waiting(self) -> None:
-        self._check()
+        self.check()
         if monotonic() > self._end_s:
             raise timeout_error("the use of a sequence", self._timeout_s)
 

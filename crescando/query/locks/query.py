@@ -12,17 +12,18 @@ from crescando.client.execution.handles import PENDING, ReadHandle
 from crescando.errors import NotSupportedError
 from crescando.expressions.binder.template import Params
 from crescando.protocol.commits import require_writable
+from crescando.query.execute.effects import EffectSteps
 from crescando.query.execute.plans import PlanContext, SqlPlan
 from crescando.query.execute.running import StatementRun
 from crescando.query.execute.select import TableQuery
-from crescando.query.execute.sequence_outputs import SequenceCalls, can_postpone
 from crescando.query.locks.correlated import CorrelatedLocks, is_correlated
 from crescando.query.locks.rows import LockedRows
 from crescando.query.logical.building import evaluated_queries, used_tables
+from crescando.query.logical.given_rows import materialized
 from crescando.query.logical.locks import Lock, lock_of, locking_queries
 from crescando.query.logical.plan import Query
 from crescando.query.logical.volatility import is_volatile
-from crescando.query.subplans import materialized, plan_unlocked
+from crescando.query.subplans import plan_unlocked
 from crescando.sql.tree import LockStrength
 from crescando.transactions.dispatcher import TransactionDispatcher
 
@@ -88,8 +89,8 @@ class LockingQuery(SqlPlan):
     def __init__(self, context: PlanContext, query: Query) -> None:
         super().__init__(context)
         self._context, self.query = context, plan_unlocked(context, query)
-        # Sequence functions run once, whereas the rest is repeated until its rows are locked.
-        self._calls = SequenceCalls(query) if can_postpone(query) else None
+        # Calls with effects run once, whereas the rest is repeated until its rows are locked.
+        self._calls = EffectSteps.of_outputs(query)
         query = self._calls.input if self._calls else query
         self._clauses = LockingClauses(context, query)
         lock = self._clauses.locks.get(query)

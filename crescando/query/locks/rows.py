@@ -22,9 +22,9 @@ from crescando.engine.statement.shape import Column
 from crescando.errors import ConflictError
 from crescando.expressions.expression import Literal, Placeholder
 from crescando.expressions.values.columns import take
+from crescando.query.execute.bounds import row_bounds
 from crescando.query.execute.plans import ParamValues, PlanContext, SqlPlan
 from crescando.query.execute.running import StatementRun
-from crescando.query.execute.select import row_bounds
 from crescando.query.logical import walk
 from crescando.query.logical.building import selecting, with_limit
 from crescando.query.logical.locks import Lock, LockedTable

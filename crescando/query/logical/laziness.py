@@ -1,11 +1,16 @@
-"""The conditions under which CASE, COALESCE, AND and OR evaluate their arguments."""
+"""What PostgreSQL leaves unevaluated: arguments of CASE, COALESCE, AND and OR, and rows beyond a limit."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-from crescando.expressions.expression import Call, Expr
-from crescando.query.logical import plan
+from crescando.catalog.constraints import Unique
+from crescando.engine.functions import FUNCTIONS
+from crescando.expressions.expression import Call, Expr, references
+from crescando.query.logical import plan, walk
+from crescando.sql.tree import COMPARISON_SYMBOLS
+
+_INFALLIBLE = {*COMPARISON_SYMBOLS, "and", "or", "not", "is_null", "is_true", "is_false", "case", "coalesce"}
 
 
 def has_subquery(term: Expr) -> bool:
@@ -26,6 +31,29 @@ def argument_guards(op: str, args: Sequence[Expr], position: int) -> list[Expr]:
     skipped = [_fails("is_true", each) for each in earlier[:-1:2]]
     is_result = position % 2 == 1
     return [*skipped, earlier[-1]] if is_result else skipped
+
+
+def may_fail(term: Expr) -> bool:
+    """Return whether an expression of unknown types might raise an error that depends on the row."""
+    if isinstance(term, Call) and references(term):
+        function = FUNCTIONS.get(term.op)
+        if term.op not in _INFALLIBLE and (function is None or function.can_fail):
+            return True
+    return any(map(may_fail, term.children()))
+
+
+def is_sorted_by_index(query: plan.Query) -> bool:
+    """Return whether PostgreSQL can read a query's rows in their order, and so stop at its limit."""
+    pipeline, table = query.pipeline, query.pipeline.source
+    if not (pipeline.sort and isinstance(table, plan.Scan)) or pipeline.combines_rows:
+        return False
+    field, schema = walk.as_field(walk.without_aliases(pipeline.sort.keys[0].term)), table.schema
+    if field is None or field not in table.fields:
+        return False
+    keys = [schema.primary_key, *(each.columns for each in schema.constraints if isinstance(each, Unique))]
+    leading = [key[0] for key in keys if key]
+    leading += (each.elements[0].split()[0].strip('"') for each in schema.indexes if not each.method)
+    return table.names[table.fields.index(field)] in leading
 
 
 def _fails(test: str, condition: Expr) -> Expr:

@@ -17,12 +17,37 @@ def uses_sequence(operand: plan.Operand) -> TypeGuard[plan.Invocation]:
 
 def call_identity(call: plan.Invocation) -> object:
     """Return a key that is equal for the copies that a translation has made of one call."""
+    if call.name == "routine":
+        return id(call.routine)  # The translation creates one for each call.
     return (call.name, call.call_site) if call.call_site >= 0 else call
+
+
+def is_effect(operand: plan.Operand) -> TypeGuard[plan.Invocation]:
+    """Return whether an operand can change something, or can observe what an earlier call has changed."""
+    routine = operand.routine if isinstance(operand, plan.Invocation) else None
+    return routine is not None and routine.is_volatile and callable(routine.body)
 
 
 def has_effect(query: plan.Query) -> bool:
     """Return whether running a query can change anything, such as a sequence."""
-    return any(each.routine and each.routine.is_volatile for each in walk.invocations(query))
+    return any(map(is_effect, walk.invocations(query)))
+
+
+def have_effects(terms: Sequence[Expr]) -> bool:
+    """Like `has_effect`, for expressions."""
+    return any(map(is_effect, all_operands(terms)))
+
+
+def subqueries_with_effects(root: plan.Query) -> set[plan.Query]:
+    """Return the queries below `root` that make the calls of their outputs even if nothing reads those.
+
+    EXISTS does not evaluate the select list of a query without aggregates.
+    """
+    if not has_effect(root):
+        return set()
+    queries = walk.queries(root)
+    tested = {each.query for query in queries for each in query.subqueries if each.form == "EXISTS"}
+    return {each for each in queries[1:] if has_effect(each) and (each not in tested or each.pipeline.calls)}
 
 
 def is_volatile(query: plan.Query) -> bool:

@@ -18,7 +18,7 @@ from crescando.query.logical import plan, walk
 from crescando.query.logical.building import outputs_of
 from crescando.query.logical.copying import PlanCopier
 from crescando.query.logical.laziness import argument_guards
-from crescando.query.logical.volatility import call_identity, is_volatile
+from crescando.query.logical.volatility import call_identity, is_effect, is_volatile
 from crescando.schema import TableSchema
 
 _VOLATILE = frozenset({*DRAWS, "nextval"})
@@ -26,7 +26,7 @@ _VOLATILE = frozenset({*DRAWS, "nextval"})
 
 def evaluate_once(root: plan.Query) -> None:
     """Apply the rules to all queries of a plan, in place. Unlike other rewrites, they are not optional."""
-    if not any(each.name in _VOLATILE for each in walk.invocations(root)):
+    if not any(each.name in _VOLATILE or is_effect(each) for each in walk.invocations(root)):
         return
     pending, seen = [root], {root}
     while pending:

@@ -122,6 +122,8 @@ def candidates(
     if groups.evaluated_keys or groups.evaluated_arguments:
         return None
     keys = groups.fields[0, LEAST]
+    if wanted.order.type.is_float:  # An extreme distinguishes -0 from 0, whose keys are adjacent.
+        keys = program.choose(program.within(keys, -1, 0), constant(0), keys)
     if wanted.are_nulls_first and (0, NULLS) in groups.fields:
         keys = program.choose(groups.fields[0, NULLS].times(-1), constant(KEY_MIN), keys)
     pipeline.collect([*(each.numbers for each in groups.words), keys], columns)

@@ -34,6 +34,7 @@ from crescando.query.execute.analytic.scalars import CompileContext, ScalarCompi
 from crescando.query.execute.analytic.terms import Bindings, bounded
 from crescando.query.logical import plan, walk
 from crescando.query.logical.errors import naming_errors, too_deep
+from crescando.query.logical.volatility import have_effects, subqueries_with_effects
 from crescando.query.typer import KeptTypes, TypedColumn, Typing
 from crescando.schema import DataType, TableSchema
 from crescando.sql.information_schema import is_system_table
@@ -101,6 +102,7 @@ class QueryCompiler:
         """The WITH queries; `sql` is their generated name."""
         self._positional: list[tuple[TableScan, Sequence[str]]] = []
         """The columns that aliases name by their position."""
+        self._effect_queries: set[plan.Query] = set()
         self._fragments = {
             query: Query(f"SELECT * FROM t{n}", [CompiledField.of(x, self._column(x.name)) for x in columns])
             for n, (query, columns) in enumerate((fragments or {}).items())
@@ -109,6 +111,7 @@ class QueryCompiler:
     def program(self, query: plan.Query) -> Program:
         """Compile a query, or raise `StatementError`."""
         self._typing.statement(query)
+        self._effect_queries = subqueries_with_effects(query)
         try:
             sql, fields, *_ = self._query(query, Need.SORTED)
         except RecursionError:
@@ -290,9 +293,10 @@ class QueryCompiler:
         sql += hidden + rows + rest
         if scalars.has_checked_window_key:  # In all clauses, so that they still match GROUP BY.
             sql = sql.replace(DUCKDB_FAILURE, _STABLE_FAILURE)
-        if query.is_nested and any(each.is_destructive for each in bindings.routines):
-            # DuckDB omits the calls of unused outputs. This condition uses all, and is always true.
-            used = f"length(CAST(hash({', '.join(each.sql for each in fields)}) AS VARCHAR)) > 0"
+        pairs = zip(fields, pipeline.outputs, strict=True) if query in self._effect_queries else ()
+        if effects := [field.sql for field, output in pairs if have_effects([output.term])]:
+            # DuckDB omits the calls of unused outputs. This condition uses them, and is always true.
+            used = f"length(CAST(hash({', '.join(effects)}) AS VARCHAR)) > 0"
             return Query(f"SELECT * FROM ({sql}) WHERE {used}", fields, order=order)
         return Query(sql, fields, source.scans if is_transparent else (), order)
 

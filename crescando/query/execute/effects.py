@@ -1,0 +1,301 @@
+"""Makes the calls with effects for the rows, and in the order, in which PostgreSQL makes them.
+
+`rewrite.postponement` divides a query into an input and steps, which the client evaluates. A subquery that
+needs this below a join or an aggregate runs first, and its rows replace it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import nullcontext
+from functools import partial
+from itertools import groupby
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from crescando.client.data.answer import Answer
+from crescando.client.execution.clauses import BoundTerms, RowEvaluator
+from crescando.engine.expressions.python_values import python_values
+from crescando.engine.expressions.unpacked import column_of, concatenated, value_of
+from crescando.engine.statement.shape import Column
+from crescando.expressions.binder.template import Params
+from crescando.expressions.expression import Literal
+from crescando.expressions.values.columns import column_from_list, take
+from crescando.query.execute.bounds import row_bounds
+from crescando.query.execute.plans import ParamValues, PlanContext, SqlPlan, indented
+from crescando.query.execute.running import StatementRun
+from crescando.query.logical import plan, walk
+from crescando.query.logical.building import evaluated_queries, standalone, used_tables
+from crescando.query.logical.given_rows import first_row_of, materialized
+from crescando.query.logical.volatility import has_effect, is_effect, is_volatile, uses_sequence
+from crescando.query.rewrite.postponement import (
+    Calls,
+    Compute,
+    EffectCall,
+    Page,
+    Postponed,
+    Test,
+    count_uses,
+    input_label,
+    postponed,
+    postponed_outputs,
+    with_filters_below_effects,
+)
+from crescando.query.sequence_functions import SequenceFunctions
+from crescando.query.statement_snapshot import reading_one_state
+from crescando.schema import ColumnDef, DataType
+from crescando.sql.information_schema import is_system_table
+
+Planner = Callable[[plan.Query], SqlPlan]
+
+
+def plan_effects(context: PlanContext, query: plan.Query, plan_part: Planner) -> SqlPlan | None:
+    """Plan a query whose effects depend on the order of its rows; return None for any other."""
+    if not has_effect(query):
+        return None
+    if divided := postponed(query):
+        return PostponedCalls(context, EffectSteps(divided), plan_part(divided.input))
+    query = with_filters_below_effects(query)
+    early = _early_queries(query)
+    return EarlyQueries(context, query, early, plan_part) if early else None
+
+
+class EffectSteps:
+    """Applies the steps of a query to the result of its `input`."""
+
+    def __init__(self, divided: Postponed) -> None:
+        self.input, self._steps, self._outputs = divided.input, divided.steps, divided.outputs
+        self._bound: BoundTerms = {}
+        # Batches would make the first call of all rows before the second one of any.
+        self._is_row_wise = sum(isinstance(each, Calls) for each in self._steps) > 1
+
+    @classmethod
+    def of_outputs(cls, query: plan.Query) -> EffectSteps | None:
+        """Return the steps of a select list, for a caller that locks the rows of the input first."""
+        divided = postponed_outputs(query) if has_effect(query) else None
+        return divided and cls(divided)
+
+    def completed(self, run: StatementRun, values: ParamValues, answer: Answer) -> Answer:
+        """Return the result of the query, given that of `input`."""
+        run.dispatcher.after_reads()
+        functions = SequenceFunctions(run.dispatcher, run.left_s, partial(run.check, is_change=False))
+        pages = [_Counter(*row_bounds(each, values)) for each in self._steps if isinstance(each, Page)]
+        start, batches = 0, []
+        while True:
+            run.check(is_change=False)
+            # Each row of the input adds at most one to a page, so PostgreSQL would reach all of these.
+            size = min([len(answer) - start, *(each.n_wanted for each in pages if each.n_wanted is not None)])
+            stop = start + (min(size, 1) if self._is_row_wise else size)
+            batch = _Batch([each.slice(start, stop) for each in answer._columns], values, self._bound)
+            batches.append(self._applied(batch, iter(pages), functions))
+            if (start := stop) == len(answer) or any(each.n_wanted == 0 for each in pages):
+                break
+        names = tuple(name for name, _ in self._outputs)
+        return Answer.of(answer.position, names, list(map(_concatenated, zip(*batches, strict=True))))
+
+    def _applied(
+        self, batch: _Batch, pages: Iterator[_Counter], functions: SequenceFunctions
+    ) -> list[Column]:
+        for step in self._steps:
+            match step:
+                case Calls():
+                    _make_calls(step.calls, batch, functions)
+                case Compute():
+                    batch.add(step.label, batch.rows().compute(step.term))
+                case Test():
+                    batch.keep(batch.rows().matching(step.condition))
+                case Page():
+                    batch.keep(next(pages).take(batch.n_rows))
+        rows = batch.rows()
+        return [rows.compute(term) for _, term in self._outputs]
+
+
+class _Counter:
+    """The progress of a `Page`. `n_wanted` includes the rows that it has still to skip."""
+
+    def __init__(self, offset: int, count: int | None) -> None:
+        self._n_skipped = offset
+        self.n_wanted = count and offset + count
+
+    def take(self, n_rows: int) -> np.ndarray:
+        """Return the numbers of those of some further rows that belong to the page."""
+        first = min(self._n_skipped, n_rows)
+        self._n_skipped -= first
+        if self.n_wanted is not None:
+            self.n_wanted -= n_rows
+        return np.arange(first, n_rows)
+
+
+class _Batch:
+    """Consecutive rows of the input, with the columns that the steps have added."""
+
+    def __init__(self, columns: list[Column], values: ParamValues, bound: BoundTerms) -> None:
+        self._names = list(map(input_label, range(len(columns))))
+        self._columns, self.values, self._bound = columns, values, bound
+
+    @property
+    def n_rows(self) -> int:
+        return len(self._columns[0])
+
+    def rows(self, numbers: np.ndarray | None = None) -> RowEvaluator:
+        columns = self._columns if numbers is None else [take(each, numbers) for each in self._columns]
+        return RowEvaluator(self._names, columns, "SELECT", self.values, self._bound)
+
+    def add(self, name: str, column: Column) -> None:
+        self._names.append(name)
+        self._columns.append(column)
+
+    def keep(self, numbers: np.ndarray) -> None:
+        if len(numbers) < self.n_rows:
+            self._columns = [take(each, numbers) for each in self._columns]
+
+
+def _concatenated(columns: Sequence[Column]) -> Column:
+    if len(columns) == 1:
+        return columns[0]
+    return column_of(concatenated(list(map(value_of, columns)), list(map(len, columns))))
+
+
+class _Request(NamedTuple):
+    """One call for one row. Requests sort in the order in which they are made."""
+
+    row: int
+    number: int
+    arguments: tuple[Any, ...]
+
+
+def _requests(number: int, call: EffectCall, batch: _Batch) -> Iterator[_Request]:
+    chosen = None if call.guard is None else batch.rows().matching(call.guard)
+    rows = batch.rows(chosen)
+    arguments = [
+        [each.value] * rows.n_rows if isinstance(each, Literal) else python_values(rows.compute(each))
+        for each in call.arguments
+    ]
+    for row, *own in zip(range(rows.n_rows) if chosen is None else chosen.tolist(), *arguments, strict=True):
+        yield _Request(row, number, tuple(own))
+
+
+def _make_calls(calls: Sequence[EffectCall], batch: _Batch, functions: SequenceFunctions) -> None:
+    """Make calls row by row, and add their results to the batch."""
+    requests = sorted(each for number, call in enumerate(calls) for each in _requests(number, call, batch))
+    invocations, results = [each.invocation for each in calls], list[Any]()
+    are_sequences = list(map(uses_sequence, invocations))
+    # Adjacent sequence calls share their round trips.
+    for is_sequence, group in groupby(requests, lambda each: are_sequences[each.number]):
+        if is_sequence:
+            results += functions.evaluate([(invocations[each.number].name, each.arguments) for each in group])
+            continue
+        for each in group:
+            functions.check()
+            results.append(_routine_result(invocations[each.number], each.arguments, batch.values))
+    columns: list[list[Any]] = [[None] * batch.n_rows for _ in calls]
+    for request, result in zip(requests, results, strict=True):
+        columns[request.number][request.row] = result
+    for call, column in zip(calls, columns, strict=True):
+        assert call.invocation.routine is not None
+        batch.add(call.label, column_from_list(column, ColumnDef(call.label, call.invocation.routine.result)))
+
+
+def _routine_result(call: plan.Invocation, arguments: Sequence[Any], values: ParamValues) -> object:
+    """Call a routine with the strings that DuckDB would pass, and convert its result as DuckDB would."""
+    routine, session = call.routine, None if call.session is None else values[call.session]
+    assert routine is not None
+    assert callable(routine.body)
+    if (result := routine.body(session, list(map(_as_string, arguments)))) is None:
+        return None
+    if routine.result is DataType.STRING:
+        return str(result)
+    return int(result) if routine.result.is_integer else result
+
+
+def _as_string(value: object) -> str | None:
+    if value is None:
+        return None
+    return str(value).lower() if isinstance(value, bool) else str(value)
+
+
+class PostponedCalls(SqlPlan):
+    """Runs `query`, which is the plan of `EffectSteps.input`, and then the steps."""
+
+    def __init__(self, context: PlanContext, steps: EffectSteps, query: SqlPlan) -> None:
+        super().__init__(context)
+        self._steps, self.query = steps, query
+
+    def subplans(self) -> list[SqlPlan]:
+        """See `SqlPlan.subplans`."""
+        return [self.query]
+
+    def run(self, run: StatementRun, params: Params) -> Answer:
+        """See `SqlPlan.run`."""
+        return self._steps.completed(run, self.values(params), self.query.run(run, params))
+
+    def explain(self, run: StatementRun, params: Params) -> list[str]:
+        """See `SqlPlan.explain`."""
+        return [*self.query.explain(run, params), "Make the calls with effects in the client, row by row"]
+
+
+def _tested_queries(queries: Sequence[plan.Query]) -> list[plan.Query]:
+    return [each.query for query in queries for each in query.subqueries if each.form == "EXISTS"]
+
+
+def _early_queries(root: plan.Query) -> list[plan.Query]:
+    """Return the subqueries that must run before the rest of a plan, each after those that it reads."""
+    queries = evaluated_queries(root)[:-1]
+    common, tested = used_tables([root, *queries]), _tested_queries([root, *queries])
+    early, absorbed = set[plan.Query](), set[plan.Query]()
+    for query in reversed(queries):
+        if query in absorbed or not has_effect(query) or not _can_run_alone(query):
+            continue
+        if query not in common and count_uses(query, root) > 1:
+            continue  # Each use of a view makes its own calls.
+        if query in tested and not any(
+            map(is_effect, plan.operands(walk.tests_of(query.pipeline.row_filter)))
+        ):
+            continue  # EXISTS does not evaluate a select list.
+        divided = postponed(first_row_of(query) if query in tested else query)
+        if divided and divided.depends_on_order:
+            early.add(query)
+            absorbed.update(divided.levels)
+    if early:  # All readers of a volatile WITH query must see the same rows.
+        shared = (each for each in common if is_volatile(each) and count_uses(each, root) > 1)
+        early.update(filter(_can_run_alone, shared))
+    return [each for each in queries if each in early]
+
+
+def _can_run_alone(query: plan.Query) -> bool:
+    """Return whether a query reads neither outer rows nor the working table of a recursive query."""
+    tables = used_tables(walk.queries(query)).values()
+    is_in_step = any(each.is_recursive and query in walk.queries(each.query) for each in tables)
+    return not (query.outer or is_in_step or any(each.query.outer for each in tables))
+
+
+class EarlyQueries(SqlPlan):
+    """Runs the `early` subqueries of a query, and then the rest on their rows."""
+
+    needs_duckdb = True
+
+    def __init__(
+        self, context: PlanContext, query: plan.Query, early: Sequence[plan.Query], plan_part: Planner
+    ) -> None:
+        super().__init__(context)
+        self._query, self._early, self._plan_part = query, early, plan_part
+        self._tested = _tested_queries(evaluated_queries(query))
+        stored = (each for each in walk.scans(query) if not (each.is_served or each.rows))
+        self._tables = [each.schema.name for each in stored if not is_system_table(each.schema)]
+
+    def run(self, run: StatementRun, params: Params) -> Answer:
+        """See `SqlPlan.run`."""
+
+        def execute(query: plan.Query) -> Answer:
+            answer: Answer = self._plan_part(standalone(query)).run(run, params)
+            return answer
+
+        with reading_one_state(run, self._tables) if len(self._tables) > 1 else nullcontext():
+            return execute(materialized(self._early, execute, self._tested).query(self._query))
+
+    def explain(self, run: StatementRun, params: Params) -> list[str]:
+        """See `SqlPlan.explain`."""
+        parts = (self._plan_part(standalone(each)).explain(run, params) for each in self._early)
+        heading = "DuckDB over the rows of subqueries with effects, which run first"
+        return [heading, *indented([line for part in parts for line in part])]
