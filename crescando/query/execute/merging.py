@@ -32,6 +32,7 @@ from crescando.expressions.expression import (
 )
 from crescando.query.logical import plan, walk
 from crescando.query.logical.errors import NESTING_MAX, naming_errors
+from crescando.query.logical.laziness import is_sorted_by_index, may_fail
 from crescando.query.typer.operators import GenericTyping, Typing
 from crescando.schema import DataType, TableSchema
 from crescando.sql.aggregates import AGGREGATES
@@ -122,6 +123,23 @@ class Select:
         if self._typing is None:
             self._typing = GenericTyping()
         return self._typing
+
+    @property
+    def has_late_outputs(self) -> bool:
+        """Whether an output that can fail must not be evaluated for the rows beyond the bounds.
+
+        PostgreSQL evaluates a select list before its own sort, unless an index replaces that.
+        """
+        pipeline, view = self.query.pipeline, self.view
+        if self.is_distinct or not any(may_fail(term) for _, term in self.items):
+            return False
+        if pipeline.limit and pipeline.sort:
+            return self.has_limit and is_sorted_by_index(self.query)
+        if pipeline.limit:  # A lookup by key usually has a limit too, and must stay cheap.
+            return self.has_limit and (bool(self.order_by) or self.where is None)
+        if view is None or not (self.has_limit or self.has_offset):
+            return False
+        return view.has_late_outputs or any(may_fail(each.term) for each in pipeline.outputs)
 
     def _sources(self, source: plan.Operator) -> None:
         """Find the table to read, and map the columns of a merged subquery to expressions on it."""

@@ -26,7 +26,7 @@ from crescando.client.futures.waiting import Steps
 from crescando.engine.expressions.values import from_column, sort_keys
 from crescando.engine.statement.functions import aggregate_type
 from crescando.engine.statement.shape import Column, ColumnRef, Kind, Projection, Shape
-from crescando.errors import PredicateError, TableChangedError
+from crescando.errors import TableChangedError
 from crescando.expressions.binder.arguments import with_sort_keys
 from crescando.expressions.binder.template import AggregateCall, Params, Template
 from crescando.expressions.draws import DRAWS
@@ -48,6 +48,9 @@ from crescando.protocol.result_block import TupleBlock
 from crescando.query.bind.binder import bind
 from crescando.query.execute import analytic
 from crescando.query.execute.analytic.extracts import system_columns
+from crescando.query.execute.bounds import row_bounds
+from crescando.query.execute.effects import plan_effects
+from crescando.query.execute.late_outputs import LateOutputs
 from crescando.query.execute.merging import (
     AGGREGATE_PREFIX,
     Select,
@@ -62,13 +65,12 @@ from crescando.query.execute.plans import (
     RequestPlan,
     SqlPlan,
     access_paths,
-    constant,
 )
 from crescando.query.execute.query_handle import QueryHandle
 from crescando.query.execute.running import StatementHandle, StatementRun
-from crescando.query.execute.sequence_outputs import SequenceCalls, SequenceOutputs, can_postpone
 from crescando.query.logical.building import relation_names
 from crescando.query.logical.copying import copied
+from crescando.query.logical.laziness import may_fail
 from crescando.query.logical.plan import Query
 from crescando.query.rewrite.normalize import normalize
 from crescando.query.rewrite.single_evaluation import evaluate_once
@@ -86,9 +88,8 @@ def plan_query(context: PlanContext, query: Query, *, is_statement: bool) -> Sql
     A whole statement is rewritten in place, and bound again after DDL. A part of one is copied, and raises
     `TableChangedError` then.
     """
-    if can_postpone(query):
-        calls = SequenceCalls(query)
-        return SequenceOutputs(context, calls, plan_query(context, calls.input, is_statement=False))
+    if with_effects := plan_effects(context, query, partial(plan_query, context, is_statement=False)):
+        return with_effects
     if not is_statement:
         context, query = replace(context, is_exact=True), copied(query)
     evaluate_once(query)
@@ -138,18 +139,6 @@ class AnalyticPlan(SqlPlan):
         return self._query.explain(run.dispatcher, params)
 
 
-def row_bounds(terms: tuple[Expr, Expr], values: ParamValues) -> tuple[int, int | None]:
-    """Evaluate OFFSET and LIMIT."""
-    offset, limit = (constant(term, values, "LIMIT or OFFSET") for term in terms)
-    for clause, count in (("OFFSET", offset), ("LIMIT", limit)):
-        if count is not None and (type(count) is not int or count < 0):
-            raise PredicateError(
-                f"{clause} must be a non-negative integer or NULL, not {count!r}",
-                sqlstate="2201X" if clause == "OFFSET" else "2201W",
-            )
-    return offset or 0, limit
-
-
 class GroupClauses:
     """The keys and aggregates that a grouped or DISTINCT query reads, and the client's clauses."""
 
@@ -175,6 +164,7 @@ class GroupClauses:
             for key in each.sort_keys(self._as_output(self._over_groups(each.term, select)))
         ]
         self.is_distinct = select.is_distinct and select.is_grouped
+        self._has_late_outputs = select.has_late_outputs and any(map(may_fail, self.outputs))
         if not self.keys and not self.aggregates:
             self.aggregates[""] = AggregateCall("count", None)
         self._selection = self._plain_selection()
@@ -270,13 +260,15 @@ class GroupClauses:
         self, values: ParamValues, offset: int, limit: int | None, columns: Sequence[Column]
     ) -> Sequence[Column]:
         """Return the output columns, given the keys and aggregates."""
-        rows = RowEvaluator(
-            [*self.keys, *self.aggregates], columns, "SELECT, HAVING or ORDER BY", values, self._bound
-        )
-        rows = rows.where(self.having)
+        names, clause = [*self.keys, *self.aggregates], "SELECT, HAVING or ORDER BY"
+        rows = RowEvaluator(names, columns, clause, values, self._bound).where(self.having)
+        ties = rows.columns[: len(self.keys)]
+        if self._has_late_outputs:
+            keys = self._sort_keys(rows, ()) + [(column, False) for column in ties]
+            page = sort_and_slice(rows.columns, keys, limit, offset)
+            return list(map(RowEvaluator(names, page, clause, values, self._bound).compute, self.outputs))
         outputs = list(map(rows.compute, self.outputs))
         keys = self._sort_keys(rows, outputs)
-        ties = rows.columns[: len(self.keys)]
         if self.is_distinct and rows.n_rows > 1:
             compared = map(from_column, map(canonical_column, outputs))
             words = [word for each in compared for word in sort_keys(each, is_descending=False)]
@@ -289,7 +281,7 @@ class GroupClauses:
 
     def _sort_keys(self, rows: RowEvaluator, outputs: Sequence[Column]) -> list[tuple[Column, bool]]:
         """Evaluate `order`. Most keys are outputs, each after a test that places its NULLs."""
-        known, keys = dict(zip(map(id, self.outputs), outputs, strict=True)), []
+        known, keys = dict(zip(map(id, self.outputs), outputs, strict=False)), []
         for term, is_descending in self.order:
             if isinstance(term, Call) and term.op == "is_null" and id(term.args[0]) in known:
                 column = known[id(term.args[0])]
@@ -325,11 +317,13 @@ class TableQuery(RequestPlan):
         self._groups = groups = GroupClauses(select) if select.is_grouped or select.is_distinct else None
         is_fixed = all(isinstance(term, Literal) for term in select.bounds)
         offset, limit = row_bounds(select.bounds, ParamValues()) if is_fixed else (0, None)
+        self._late = late = LateOutputs(select.items) if groups is None and select.has_late_outputs else None
         if groups is None:
-            template = self._rows_template(select)
+            template = self._rows_template(select, late.inputs if late else select.items)
             if select.has_limit:
                 wanted = Literal(rows_needed(offset, limit)) if is_fixed else _LIMIT
                 template = replace(template, order=self._order, limit=wanted)
+            is_fixed = is_fixed and not (late and placeholders(list(late.terms.values())))
         else:
             template = Template(
                 Kind.READ,
@@ -352,18 +346,19 @@ class TableQuery(RequestPlan):
             self._binding.is_for_one_version = True
         return self
 
-    def _rows_template(self, select: Select) -> Template:
-        self._n_outputs = len(select.items)
+    def _rows_template(self, select: Select, items: Sequence[tuple[str, Expr]]) -> Template:
+        self._n_outputs = len(items)
         self._order: tuple[tuple[int, bool], ...] = ()
         # Output names are hidden from the sort keys, which are already resolved.
-        template = Template(Kind.READ, select.where, tuple(("", term) for _, term in select.items))
+        template = Template(Kind.READ, select.where, tuple(("", term) for _, term in items))
         if select.order_by:
             template, self._order = with_sort_keys(template, select.order_by, select.schema)
-        return replace(template, outputs=(*select.items, *template.outputs[self._n_outputs :]))
+        return replace(template, outputs=(*items, *template.outputs[self._n_outputs :]))
 
     def _finisher(self, values: ParamValues, offset: int, limit: int | None) -> Finish[Answer]:
         if self._groups is None:
-            return rows_answer(self._n_outputs, self._order, offset, limit)
+            finish = rows_answer(self._n_outputs, self._order, offset, limit)
+            return partial(self._late.finish, finish, values) if self._late else finish
         if self._groups.is_count and not offset and limit != 0:
             return partial(count_row_answer, self._groups.names)
         return partial(self._groups.finish, values, offset, limit)

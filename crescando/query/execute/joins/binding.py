@@ -26,11 +26,12 @@ from crescando.errors import TypeMismatchError
 from crescando.expressions.binder.template import PLANS_MAX
 from crescando.expressions.expression import Call, Expr, Placeholder, connect, identity_of
 from crescando.expressions.parameters import Rebind, Slot, fill
+from crescando.query.execute.bounds import row_bounds
 from crescando.query.execute.joins.columns import JoinBinder, tables_of
 from crescando.query.execute.joins.query import JoinQuery, UnshareableError
 from crescando.query.execute.joins.tree import Branch, Key, Link, TreeBuilder
 from crescando.query.execute.plans import ParamValues
-from crescando.query.execute.select import GroupClauses, row_bounds, rows_needed
+from crescando.query.execute.select import GroupClauses, rows_needed
 from crescando.schema import TableSchema
 
 _LIMIT = Placeholder("\0limit")
@@ -220,8 +221,9 @@ class JoinTemplate:
                     "limit": binder.limit(_LIMIT),
                 }
         if wanted := self.query.wanted:
-            terms = *wanted.partition, wanted.order.term, wanted.n_rows
-            *partition, order, count = (binder.projection(self.query.term(each)) for each in terms)
+            terms = *wanted.partition, wanted.n_rows
+            *partition, count = (binder.projection(self.query.term(each)) for each in terms)
+            order = binder.key(self.query.term(wanted.order.term))  # Equal values must tie.
             direction = wanted.order.is_descending, wanted.order.are_nulls_first
             root = replace(root, first_rows=FirstRows(tuple(partition), order, *direction, count))
         version = self.schemas[root.table].version
