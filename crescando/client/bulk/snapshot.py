@@ -43,6 +43,18 @@ class Snapshot:
         self.schemas: Mapping[str, TableSchema] = {schema.name: schema for schema in pin.tables}
         self._reference = [pin]
         """Emptied by `release`. Popping is atomic, and a finalizer must not take a lock."""
+        self._shares: list[PinReplicas | None] = [pin]
+        """One item for each snapshot that `shared` has related to this one. The last to pop has the pin."""
+
+    def shared(self, dispatcher: Dispatcher) -> Snapshot | None:
+        """Return the same state for another session of this client, or None if it has been released."""
+        other = Snapshot(dispatcher, self._pin)
+        other._shares = self._shares
+        self._shares.append(None)
+        if self._reference:
+            return other
+        other.release()
+        return None
 
     def send(self, requests: Sequence[Request]) -> list[Pending]:
         """Submit reads that are bound to `schemas`; see `submit`."""
@@ -78,7 +90,9 @@ class Snapshot:
     def release(self) -> None:
         """Release the snapshot without waiting. Safe to repeat, in any thread and in a finalizer."""
         with suppress(IndexError):
-            _release(self._dispatcher, self._reference.pop())
+            self._reference.pop()
+            if (pin := self._shares.pop()) is not None:
+                _release(self._dispatcher, pin)
 
 
 def take_snapshot(dispatcher: Dispatcher) -> Steps[Snapshot | None]:

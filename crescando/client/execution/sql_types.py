@@ -63,6 +63,14 @@ class SqlRunner(Protocol):
         """Execute BEGIN."""
         ...
 
+    def export_snapshot(self) -> Any:
+        """Return the snapshot that the open transaction reads, or None. It ends with that transaction."""
+        ...
+
+    def import_snapshot(self, exported: Any) -> bool:
+        """Make a new transaction read the snapshot of another session; return False if that has ended."""
+        ...
+
     def submit_control(self, control: Any, params: Any) -> SqlHandle:
         """Start another parsed statement that controls the transaction."""
         ...

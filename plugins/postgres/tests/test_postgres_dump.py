@@ -166,11 +166,10 @@ def test_a_dump_is_consistent_under_writes(server):
     assert int(first) == int(second) < int(psql(conninfo, "TABLE a"))
 
 
-def test_a_parallel_dump_is_refused(ours, tmp_path):
-    command = ["pg_dump", "-Fd", "-j2", "-f", tmp_path / "dump", ours]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
-    assert done.returncode
-    assert re.search("ERROR: .*snapshot.* not supported", done.stderr)
+def test_postgresql_restores_a_parallel_dump(ours, postgres, expected, tmp_path):
+    run("pg_dump", "-Fd", "-j2", "-f", tmp_path / "dump", ours)
+    run("pg_restore", "-d", target := new_database(postgres), tmp_path / "dump")
+    assert behavior(target) == expected
 
 
 def test_comments_on_the_wrong_objects_fail_as_in_postgresql(server, ours, theirs):

@@ -128,11 +128,10 @@ def _lock_now(method: Any, is_shared: bool, is_transactional: bool, session: Ses
     return session.locks.call(method(session.locks, _request(keys, is_shared, is_transactional)))
 
 
-def _export_snapshot(_session: Session) -> None:
-    raise PgError("0A000", "pg_export_snapshot is not supported", hint="Run pg_dump without --jobs.")
+@_function("pg_export_snapshot", "-> text", is_volatile=True)
+def _export_snapshot(session: Session) -> str:
+    return session.export_snapshot()
 
-
-FUNCTIONS.add("pg_export_snapshot", "-> text", _export_snapshot)
 
 for _mode, _scope in product(("", "_shared"), ("", "_xact")):
     _flags = bool(_mode), bool(_scope)

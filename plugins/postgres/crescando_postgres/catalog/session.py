@@ -40,6 +40,7 @@ class Session(SystemSession):
     guard: Guard
     activity: Activity
     current_path: Callable[[], SearchPath]
+    export_snapshot: Callable[[], str]
     assignments: list[tuple[str, str | None, bool]] = field(default_factory=list)
     """The name of each setting to change, its value (None to reset it) and whether the change is local."""
     sleep_s: float = 0.0

@@ -32,6 +32,13 @@ class Set:
 
 
 @dataclass(frozen=True, slots=True)
+class SetSnapshot:
+    """SET TRANSACTION SNAPSHOT."""
+
+    identifier: str
+
+
+@dataclass(frozen=True, slots=True)
 class Show:
     """`name` is None for ALL."""
 
@@ -92,6 +99,7 @@ Command = (
     | AccessCommand
     | Control
     | Set
+    | SetSnapshot
     | Show
     | Reset
     | Prepare
@@ -112,7 +120,8 @@ def parse_command(text: str) -> Command:
         return read_copy(cursor)
     if refused := cursor.accept(*_NOT_SUPPORTED):
         raise PgError("0A000", f"{refused.upper()} is not supported", hint=_NOT_SUPPORTED[refused])
-    if control := read_control(cursor):
+    is_import = cursor.keys[:3] == ["set", "transaction", "snapshot"]
+    if not is_import and (control := read_control(cursor)):
         return control
     verb = cursor.expect(*_PARSERS)
     command = _PARSERS[verb](cursor, verb)
@@ -158,6 +167,8 @@ def _set(cursor: Cursor, verb: str) -> Command:
         return Set("SET", tuple((f"default_{name}", value) for name, value in read_modes(cursor)))
     has_scope = cursor.key(1) not in ("authorization", ".")
     local = has_scope and cursor.accept("local", "session") == "local"
+    if cursor.accept("transaction snapshot"):
+        return SetSnapshot(cursor.value_of("string"))
     if cursor.accept("transaction"):
         return Control("set transaction", modes=read_modes(cursor, is_required=True))
     name = _setting_name(cursor)
@@ -291,7 +302,7 @@ _PARSERS: dict[str, Callable[[Cursor, str], Command]] = {
 
 _NOT_SUPPORTED = {
     **dict.fromkeys(("prepare transaction", "commit prepared", "rollback prepared"), ""),
-    **dict.fromkeys(("set transaction snapshot", "call", "checkpoint", "cluster"), ""),
+    **dict.fromkeys(("call", "checkpoint", "cluster"), ""),
     **dict.fromkeys(("import", "load", "refresh", "security label"), ""),
     **dict.fromkeys(("listen", "notify"), "Use a change feed of the Python API."),
     "merge": "Use INSERT ... ON CONFLICT.",

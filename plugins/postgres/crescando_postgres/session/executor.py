@@ -32,6 +32,7 @@ from crescando_postgres.errors import PgError, concurrent_ddl, from_exception, w
 from crescando_postgres.output import Output
 from crescando_postgres.session import commands
 from crescando_postgres.session.database_commands import DatabaseCommand
+from crescando_postgres.session.exports import Exports
 from crescando_postgres.session.guarded import Guarded
 from crescando_postgres.session.interrupts import Interrupts
 from crescando_postgres.session.planner import Planner, Shared, diagnosis
@@ -78,6 +79,7 @@ class Executor:
         self.transaction = Transaction(
             store, self.settings, is_read_only, self._warn, self.interrupts, self.locks
         )
+        self._exports = Exports(self._runner, self.transaction, shared.exports)
         self._runner.current_values.is_read_only = lambda: self.transaction.is_read_only
         self.activity, self.backends = self.transaction.activity, shared.backends
         self.is_in_script = False
@@ -101,6 +103,7 @@ class Executor:
             self.guard,
             self.activity,
             lambda: self.settings.clock.path,
+            self._exports.export,
             backends=self.backends,
             interrupts=self.interrupts,
             statements=self.statements,
@@ -368,6 +371,9 @@ class Executor:
                 if not is_in_block:
                     self._warn(_outside_block("SET TRANSACTION", "WARNING"))
                 transaction.set_modes(command.modes)
+                return Result("SET")
+            case commands.SetSnapshot(identifier):
+                self._exports.adopt(identifier)
                 return Result("SET")
             case Control("set constraints"):
                 if not is_in_block:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from functools import lru_cache, partial
 from itertools import zip_longest
+from typing import Any
+from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
@@ -49,6 +51,8 @@ class Shared:
         self.lease = Lease(store)
         self.translator, self.snapshots = Translator(CATALOG), Snapshots()
         self.prepared = RecentCache[Plan](CACHED_PLANS)
+        self.exports: WeakValueDictionary[str, Any] = WeakValueDictionary()
+        """The snapshots that transactions have exported, by their identifiers."""
 
 
 class Planner:

@@ -90,6 +90,11 @@ class Transaction:
         """Whether even queries need the store's transaction."""
         return self.isolation in _SNAPSHOT_LEVELS
 
+    @property
+    def has_savepoints(self) -> bool:
+        """Whether a subtransaction is open."""
+        return bool(self._savepoints)
+
     def modes(self) -> dict[str, str]:
         """Return the settings that describe the transaction."""
         return {
