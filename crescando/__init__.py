@@ -154,6 +154,9 @@ _MODULES = {"agg": "client.agg", "functions": "expressions.functions"}
 
 
 def __getattr__(name: str) -> Any:
+    if not name.startswith("_"):
+        # Programs may reach the modules behind a store as attributes, without importing them.
+        import_module(f"{__name__}.session.store")
     if name in _HOMES:
         found = getattr(import_module(f"{__name__}.{_HOMES[name]}"), name)
     elif name in _MODULES:

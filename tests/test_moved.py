@@ -57,6 +57,7 @@ def test_every_import_form_works_in_a_new_interpreter():
     program = """
 import sys, crescando
 assert "crescando.cluster.remote" not in sys.modules
+assert crescando.client.table.Table is crescando.Table
 assert crescando.client.answer.Answer is crescando.Answer
 import crescando.sql.lexer
 from crescando import wire, remote
