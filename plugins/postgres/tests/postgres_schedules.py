@@ -2,7 +2,11 @@
 
 A step starts one statement, and ends when every session is idle or waits for a lock. The two servers must
 complete the same statements with the same results. After a difference that `excuse` accepts, the schedule
-continues on the server alone. Either way it must not hang, and the `Ledger` must find no lost update.
+continues on the server alone. Either way it must not hang, the `Ledger` must find no lost update or row, and
+only a cancelled statement may fail with an error that the data does not explain.
+
+A step can also cancel a statement that waits. The last one may be a *race*, in which all sessions run at once
+and some are cancelled at random times.
 """
 
 import random
@@ -16,7 +20,10 @@ from typing import NamedTuple
 import psycopg
 from psycopg.pq import DiagnosticField, ExecStatus, TransactionStatus
 
+from crescando.query.writes import insert
+from crescando.transactions import dispatcher, locking_overlay, locks, rounds
 from crescando.transactions.locks import LockTable, TableWait
+from crescando_postgres.copy import incoming
 
 N_SESSIONS, N_STEPS = 4, 28
 
@@ -26,6 +33,17 @@ HANG_S = 20.0
 RELEASE_S = 0.5
 """How long the server can take to end a wait that PostgreSQL has ended."""
 
+THRESHOLDS = [
+    (insert, "BATCH_ROWS_MAX", 4),
+    (incoming, "INSERT_ROWS_MAX", 4),
+    (rounds, "SHARED_MAX", 4),
+    (locking_overlay, "SHARED_MAX", 4),
+    (locks, "LOCKS_MAX", 4),
+    (dispatcher, "LOCKED_ROWS_MAX", 40),
+]
+"""The sizes above which a write takes another path, lowered so that `SIZES` are on both sides of each."""
+SIZES = 2, 4, 5, 5, 9, 41
+
 # `tag` identifies a row while its keys change, and `marks` lists the updates that it has received.
 TABLES = """
 DROP SCHEMA IF EXISTS schedules CASCADE; CREATE SCHEMA schedules; CREATE SEQUENCE numbers;
@@ -34,14 +52,16 @@ CREATE TABLE parent (
 CREATE TABLE child (
     tag int, id int, part int, parent int REFERENCES parent ON DELETE CASCADE ON UPDATE CASCADE,
     marks text DEFAULT '', PRIMARY KEY (id, part));
-CREATE TABLE loose (tag int, id int, n int, marks text DEFAULT '')
+CREATE TABLE loose (tag int, id int, n int, marks text DEFAULT '');
+CREATE TABLE plain (tag int, id int PRIMARY KEY, n int, marks text DEFAULT '')
 """
 RESET = """
-DELETE FROM child; DELETE FROM parent; DELETE FROM loose;
+DELETE FROM child; DELETE FROM parent; DELETE FROM loose; DELETE FROM plain;
+INSERT INTO plain VALUES (8, 1, 0), (9, 2, 0);
 INSERT INTO parent VALUES (1, 1, 1, 2), (2, 2, 2, 1), (3, 3, 3, 0);
 INSERT INTO child VALUES (4, 1, 1, 1), (5, 2, 1, 2); INSERT INTO loose VALUES (6, 1, 0), (7, 2, 0)
 """
-NAMES = ("parent", "child", "loose")
+NAMES = ("parent", "child", "loose", "plain")
 STRENGTHS = ("UPDATE", "NO KEY UPDATE", "SHARE", "KEY SHARE")
 
 APPEND = "UPDATE {table} SET marks = marks || ' {fresh}' WHERE id = {k} RETURNING tag, marks"
@@ -55,7 +75,33 @@ SEVERAL_ROWS = [
     "UPDATE loose SET n = n + 1",
     "SELECT tag FROM parent WHERE n < 2 ORDER BY tag FOR UPDATE",
 ]
+CANCEL = "-- Cancel."
+
+# Only the first row of a bulk write can conflict, so both servers wait before they have written any.
+BULK_ROWS = {
+    "plain (tag, id)": ["{tag}, {k}", "{tag}, {tag}"],
+    "loose (tag, id)": ["{tag}, {tag}", "{tag}, {tag}"],
+    "parent (tag, id)": ["{tag}, {k}", "{tag}, {tag}"],
+    "parent (tag, id, code)": ["{tag}, {tag}, {k}", "{tag}, {tag}, {tag}"],
+    "child (tag, id, part, parent)": ["{tag}, {tag}, 1, {k}", "{tag}, {tag}, 1, NULL"],
+}
+"""For each target, the first row and the others."""
+BULK_FORMS = [
+    "INSERT INTO {target} VALUES {values}",
+    "INSERT INTO {target} SELECT * FROM (VALUES {values}) v",
+    "COPY {target} FROM STDIN (FORMAT csv, NULL 'NULL')",
+]
+BULK = "{bulk}"
+FIRST_BULK_TAG = 1000
 FEATURES = {
+    "bulk": [BULK],
+    "new keys": [
+        "INSERT INTO plain VALUES ({fresh}, {other}, 0)",
+        "INSERT INTO parent VALUES ({fresh}, {other}, NULL, 0)",
+        "INSERT INTO parent VALUES ({fresh}, {fresh}, {other}, 0)",
+        "INSERT INTO plain VALUES ({fresh}, {other}, 0) ON CONFLICT DO NOTHING",
+        "DELETE FROM plain WHERE id = {k}",
+    ],
     "rows": [
         "UPDATE parent SET n = n + 1 WHERE id = {k} RETURNING n",
         "UPDATE parent SET n = n - 1 WHERE id = {k}",
@@ -121,6 +167,22 @@ class ScheduleError(AssertionError):
     """The server hangs, has lost an update, or differs from PostgreSQL."""
 
 
+class Bulk(str):
+    """A statement that inserts rows with new `tags`. A COPY has them as `rows`."""
+
+    __slots__ = ("rows", "tags")
+
+    @classmethod
+    def of(cls, rng, fresh, target, k):
+        tags = range(first := FIRST_BULK_TAG * fresh, first + rng.choice(SIZES))
+        rows = [BULK_ROWS[target][tag > first].format(tag=tag, k=k or tag) for tag in tags]
+        statement = cls(
+            rng.choice(BULK_FORMS).format(target=target, values=", ".join(f"({x})" for x in rows))
+        )
+        statement.tags, statement.rows = tags, "".join(f"{row}\n" for row in rows).replace(" ", "")
+        return statement
+
+
 class Sessions:
     """Connections to one server, whose statements run without threads."""
 
@@ -147,23 +209,31 @@ class Sessions:
     def status(self, number):
         return self.connections[number].info.transaction_status
 
-    def step(self, number, statement, expected=()):
-        """Start a statement, and return the outcomes of those that then complete."""
+    def start(self, number, statement):
         self.connections[number].pgconn.send_query(statement.encode())
         self.running[number] = statement
+
+    def step(self, number, statement, expected=()):
+        """Start or cancel a statement, and return the outcomes of those that then complete."""
+        if statement == CANCEL:
+            self.connections[number].cancel_safe()
+        else:
+            self.start(number, statement)
         done, start_s = {}, time.monotonic()
         while self.running:
-            done |= self._completed()
+            done |= self.completed()
             elapsed_s = time.monotonic() - start_s
             if elapsed_s > HANG_S:
                 raise ScheduleError(f"hang: {self.running}")
             is_due = elapsed_s < RELEASE_S and any(each in self.running for each in expected)
+            is_due |= statement == CANCEL and number in self.running
             if self.running and not is_due and self._impatient not in self.running and self.all_wait():
                 break
         return done
 
-    def _completed(self):
-        select.select([self.connections[each] for each in self.running], [], [], 0.003)
+    def completed(self, timeout_s=0.003):
+        """Return the outcomes of the statements that have ended."""
+        select.select([self.connections[each] for each in self.running], [], [], timeout_s)
         done = {}
         for number in list(self.running):
             connection = self.connections[number].pgconn
@@ -172,6 +242,10 @@ class Sessions:
                 if (result := connection.get_result()) is None:
                     done[number] = self._outcomes.pop(number)
                     del self.running[number]
+                elif result.status == ExecStatus.COPY_IN:
+                    connection.put_copy_data(self.running[number].rows.encode())
+                    connection.put_copy_end()
+                    connection.flush()
                 else:
                     self._outcomes[number] = _outcome(result)
         return done
@@ -183,7 +257,7 @@ class Sessions:
         end_s = time.monotonic() + 60
         while self.running:
             assert time.monotonic() < end_s, f"cannot cancel {self.running}"
-            self._completed()
+            self.completed()
         for each in self.connections:
             each.execute("ROLLBACK")
             each.execute("SELECT pg_advisory_unlock_all()")
@@ -235,14 +309,24 @@ class PostgresSessions(Sessions):
         return len(blockers) == len(self.running) and all(blockers.values())
 
 
+class Loaded(NamedTuple):
+    tag: int
+    table: str
+
+
+class Truncated(NamedTuple):
+    table: str
+
+
 class Ledger:
     """Derives from the server's replies alone which marks each row must have.
 
-    No row can have the mark of a delete, so one that outlasts its delete is found too.
+    No row can have the mark of a delete, so one that outlasts its delete is found too. Of a bulk write, all
+    rows but the first must exist exactly if it has committed, unless their table was truncated.
     """
 
     def __init__(self):
-        self._committed = set()
+        self._committed, self._loaded = set(), set()
         self._pending = {number: [[]] for number in range(N_SESSIONS)}
         """The marks of each transaction, with a further list for each savepoint."""
 
@@ -251,20 +335,36 @@ class Ledger:
 
     def record(self, number, statement, outcome, is_idle):
         pending = self._pending[number]
-        if "RETURNING tag" in statement and isinstance(outcome, list):
+        is_bulk = isinstance(statement, Bulk) and outcome.startswith(("INSERT", "COPY"))
+        if is_bulk:
+            table = re.search(r"(\w+) \(", statement)[1]
+            pending[-1] += [Loaded(tag, table) for tag in statement.tags[1:]]
+        elif outcome == "TRUNCATE TABLE":
+            pending[-1].append(Truncated(statement.split()[1]))
+        elif "RETURNING tag" in statement and isinstance(outcome, list):
             pending[-1] += [(int(tag), marks.split()[-1]) for tag, marks in outcome]
         elif outcome == "SAVEPOINT":
             pending.append([])
         elif outcome == "ROLLBACK":
             pending[-1] = []
         if is_idle:
-            if outcome == "COMMIT" or isinstance(outcome, list):
-                self._committed.update(*pending)
+            if outcome in ("COMMIT", "TRUNCATE TABLE") or is_bulk or isinstance(outcome, list):
+                self._commit(each for entries in pending for each in entries)
             self._pending[number] = [[]]
+
+    def _commit(self, entries):
+        for each in entries:
+            if isinstance(each, Truncated):
+                self._loaded = {x for x in self._loaded if x.table != each.table}
+            else:
+                (self._loaded if isinstance(each, Loaded) else self._committed).add(each)
 
     def verify(self, rows):
         """Return the number of committed marks on the remaining rows."""
         tags = {row[0] for row in rows}
+        stored = sorted(row[0] for row in rows if row[0] > FIRST_BULK_TAG and row[0] % FIRST_BULK_TAG)
+        if stored != (loaded := sorted(each.tag for each in self._loaded)):
+            raise ScheduleError(f"lost rows: committed {loaded}, stored {stored}")
         expected = sorted(each for each in self._committed if each[0] in tags)
         if (found := sorted((row[0], mark) for row in rows for mark in row[-1].split())) != expected:
             raise ScheduleError(f"lost update: committed {expected}, stored {found}")
@@ -283,6 +383,8 @@ class Step(NamedTuple):
 class Schedule:
     """One schedule. It uses a few `FEATURES`, so that their statements meet often."""
 
+    race_share = 0.3
+
     def __init__(self, ours, theirs, seed):
         self._ours, self._theirs, self._seed = ours, theirs, seed
         self._rng = rng = random.Random(seed)
@@ -290,10 +392,12 @@ class Schedule:
         self._features = rng.sample(sorted(FEATURES), rng.randint(2, 4))
         if {"exclusive", "queries"} <= set(self._features):  # The server's queries take no table locks.
             self._features.remove("queries")
+        if rng.random() < 0.4:
+            self._features += ["bulk", "new keys"]
         self._tables = rng.sample(NAMES, rng.randint(1, 2))
         self._ledger, self._steps, self._excuse, self._seen = Ledger(), [], None, set()
         self._write_backs, self._sequence_users, self._in_block = {}, set(), set()
-        self._child_writes = Counter()
+        self._child_writes, self._n_buffered, self._rewrites = Counter(), Counter(), set()
 
     def run(self):
         """Return counts of what has happened, or raise `ScheduleError`."""
@@ -302,12 +406,16 @@ class Schedule:
         self._theirs.begin(impatient)
         try:
             for fresh in range(10, 10 + N_STEPS):
+                if self._ours.running and self._rng.random() < 0.1:
+                    self._step(self._rng.choice(sorted(self._ours.running)), CANCEL)
                 number = self._idle(self._numbers)
                 self._step(number, self._statement(number, fresh))
             self._finish()
-            n_marks = self._ledger.verify(rows := self._ours.rows())
-            if not self._excuse and rows != (expected := self._theirs.rows()):
+            if not self._excuse and (rows := self._ours.rows()) != (expected := self._theirs.rows()):
                 raise ScheduleError(f"difference: stored {rows}, expected {expected}")
+            if self._rng.random() < self.race_share:
+                self._race()
+            n_marks = self._ledger.verify(self._ours.rows())
         except ScheduleError as error:
             self._ours.abort()
             lines = (f"{x.number}: {x.statement} -> {x.ours}; PostgreSQL {x.theirs}" for x in self._steps)
@@ -331,6 +439,46 @@ class Schedule:
             if "advisory" in self._features:
                 self._step(number, "SELECT pg_advisory_unlock_all()")
 
+    def _race(self):
+        """Let all sessions work on one row and load its table at once, while the first two are cancelled."""
+        ours, rng, table = self._ours, self._rng, self._rng.choice(["plain", "parent"])
+        ours.admin.execute(f"INSERT INTO {table} (tag, id) VALUES (99, 99)")
+        ours.connections[0].execute("RESET lock_timeout")
+        numbers = iter(range(100, 1000))
+        scripts = [iter(self._racing(table, [next(numbers) for _ in range(4)])) for _ in range(N_SESSIONS)]
+        statements, end_s = {}, time.monotonic() + HANG_S
+        while True:
+            for number, script in enumerate(scripts):
+                if number not in ours.running and (statement := next(script, None)):
+                    ours.start(number, statements.setdefault(number, statement))
+                    if number < 2 and rng.random() < (0.8 if statement == "COMMIT" else 0.15):
+                        time.sleep(rng.random() * rng.choice([0.0005, 0.005]))
+                        ours.connections[number].cancel_safe()
+            if not ours.running:
+                break
+            if time.monotonic() > end_s:
+                raise ScheduleError(f"hang: {ours.running}")
+            for number, outcome in ours.completed().items():
+                self._steps.append(
+                    Step(number, statement := statements.pop(number), {}, {number: outcome}, None)
+                )
+                self._record(number, statement, outcome, is_cancelled=number < 2)
+        for each in ours.connections[:2]:  # A cancellation may have hit the last ROLLBACK.
+            each.execute("ROLLBACK")
+        self._seen.add("race")
+
+    def _racing(self, table, numbers):
+        statements = []
+        for fresh in numbers:
+            if self._rng.random() < 0.25:
+                statements.append(Bulk.of(self._rng, fresh, f"{table} (tag, id)", None))
+                continue
+            # The update borrows the row from a commit in progress, on which the next statement then depends.
+            append = APPEND.format(table=table, k=99, fresh=fresh)
+            statements += ["BEGIN", f"UPDATE {table} SET n = 1 WHERE id = 99", append]
+            statements += [f"INSERT INTO {table} (tag, id) VALUES ({fresh}, {fresh})", "COMMIT"]
+        return statements
+
     def _statement(self, number, fresh):
         rng, status = self._rng, self._ours.status(number)
         if status == TransactionStatus.INERROR:
@@ -347,6 +495,8 @@ class Schedule:
             return rng.choice(["COMMIT", "COMMIT", "ROLLBACK"])
         forms = rng.choice([[APPEND, READ], *(FEATURES[each] for each in self._features)])
         form = rng.choice([each for each in forms if self._is_allowed(number, each)] or [APPEND])
+        if form == BULK:
+            return Bulk.of(rng, fresh, rng.choice(sorted(BULK_ROWS)), rng.choice([1, 2, 3, 4, 4, None]))
         if "nextval" in form:
             self._sequence_users.add(number)
         table, k, strength = rng.choice(self._tables), rng.choice([1, 1, 1, 2, 2, 3]), rng.choice(STRENGTHS)
@@ -363,6 +513,11 @@ class Schedule:
 
     def _step(self, number, statement):
         waiting = dict(self._ours.running)
+        if isinstance(statement, Bulk) and number in self._in_block:
+            self._n_buffered[number] += len(statement.tags)
+            is_large = statement.startswith("INSERT") and len(statement.tags) > insert.BATCH_ROWS_MAX
+            if is_large and self._n_buffered[number] + N_STEPS // 2 > dispatcher.LOCKED_ROWS_MAX:
+                self._rewrites.add(number)
         theirs = None if self._excuse else self._theirs.step(number, statement)
         ours = self._ours.step(number, statement, theirs or ())
         self._steps.append(step := Step(number, statement, waiting, ours, theirs))
@@ -372,11 +527,15 @@ class Schedule:
                 raise ScheduleError("difference")
         self._seen.update(f"{kind} wait" for kind in self._ours.kinds_of_waits())
         for each, outcome in ours.items():
-            self._record(each, waiting.get(each, statement), outcome)
+            is_cancelled = statement == CANCEL and each == number
+            self._record(each, waiting.get(each, statement), outcome, is_cancelled=is_cancelled)
+        self._rewrites &= self._in_block
 
-    def _record(self, number, statement, outcome):
+    def _record(self, number, statement, outcome, *, is_cancelled):
         is_idle = self._ours.status(number) == TransactionStatus.IDLE
-        if outcome in ("40P01", "55P03"):
+        if isinstance(statement, Bulk):
+            self._seen.add(f"{statement.split()[0]} of {len(statement.tags)} rows")
+        if outcome in ("40P01", "55P03") or (is_cancelled and outcome in ("57014", "25P02")):
             self._seen.add(outcome)
         elif isinstance(outcome, str) and re.fullmatch(r"\w{4}\d", outcome) and not outcome.startswith("23"):
             raise ScheduleError(f"unexpected error {outcome}")
@@ -386,7 +545,7 @@ class Schedule:
         if is_idle:
             self._in_block.discard(number)
             self._sequence_users.discard(number)
-            del self._child_writes[number]
+            del self._child_writes[number], self._n_buffered[number]
             return
         self._in_block.add(number)
         if statement.startswith("UPDATE child") and outcome not in ([], "UPDATE 0"):
@@ -415,6 +574,8 @@ class Schedule:
             return "a deadlock aborts the whole transaction"
         if self._meets_recheck(step):
             return "PostgreSQL locks the parent when a transaction updates a child twice"
+        if self._rewrites:
+            return "an INSERT that is too large to buffer rewrites its table"
         if len(step.waiting) > 1:
             return "order of several waiters"
         is_end = step.statement in ("COMMIT", "ROLLBACK")
@@ -422,6 +583,7 @@ class Schedule:
             return "order of a statement's rows"
         outcomes = step.ours.get(step.number), step.theirs.get(step.number)
         is_unique_value = step.statement.startswith("INSERT INTO parent") and "NULL" not in step.statement
+        is_unique_value |= step.statement.startswith("COPY parent")
         if outcomes[1] == "23514" and outcomes[0] in _WAITS:
             return "CHECK is evaluated after the wait"
         if is_unique_value and outcomes[0] == "23505" and outcomes[1] in _WAITS:

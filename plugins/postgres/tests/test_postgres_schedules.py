@@ -1,4 +1,4 @@
-"""Random schedules with row, table, advisory and sequence locks, compared with PostgreSQL.
+"""Random schedules with locks, bulk writes and cancellations, compared with PostgreSQL.
 
 ``CRESCANDO_SCHEDULES=FIRST:END`` selects the seeds, and ``-s`` shows what the schedules have covered.
 """
@@ -8,16 +8,21 @@ from collections import Counter
 from contextlib import ExitStack
 
 import pytest
-from postgres_schedules import PostgresSessions, Schedule, ScheduleError, ServerSessions
+from postgres_schedules import THRESHOLDS, PostgresSessions, Schedule, ScheduleError, ServerSessions
 from test_postgres_dialect import referee  # noqa: F401
 
 from crescando.transactions import locks
+from crescando.transactions.ending import Ending
+from crescando.transactions.load_locks import LoadLocks
 from crescando.transactions.runner import StatementRunner
-from tests.scale import scaled
+from crescando_postgres.copy import incoming
+from tests.scale import full_only, scaled
 
 
 @pytest.fixture
-def both(server, referee):  # noqa: F811
+def both(server, referee, monkeypatch):  # noqa: F811
+    for module, name, size in THRESHOLDS:
+        monkeypatch.setattr(module, name, size)
     with ExitStack() as stack:
         yield ServerSessions(stack, server), PostgresSessions(stack, referee.info.dsn)
 
@@ -71,3 +76,33 @@ def test_the_ledger_finds_a_for_update_that_releases_its_lock(both, monkeypatch)
 def test_the_schedules_find_an_undetected_deadlock(both, monkeypatch):
     monkeypatch.setattr(locks, "_reached", lambda *_: set())
     assert_found(both, "hang")
+
+
+@full_only
+def test_the_comparison_finds_a_load_that_ignores_row_locks(both, monkeypatch):
+    monkeypatch.setattr(LoadLocks, "lock_rows", lambda _: None)
+    assert_found(both, "(difference|unexpected error 40001)")
+
+
+@full_only
+@pytest.mark.usefixtures("without_comparison")
+def test_the_ledger_finds_a_load_that_loses_rows(both, monkeypatch):
+    def lose_last(self, rows):
+        add(self, rows.slice(0, len(rows) - (len(rows) > incoming.INSERT_ROWS_MAX)))
+
+    add = incoming.CopyIn._add
+    monkeypatch.setattr(incoming.CopyIn, "_add", lose_last)
+    assert_found(both, "lost rows")
+
+
+@full_only
+@pytest.mark.usefixtures("without_comparison")
+def test_the_races_find_a_lender_whose_cancellation_aborts_its_borrower(both, monkeypatch):
+    def withdraw_regardless(self):
+        if self._shared is not None and not self._shared[2].done.done():
+            self._shared[0].withdraw(self._shared[2])
+        return True
+
+    monkeypatch.setattr(Ending, "withdraw", withdraw_regardless)
+    monkeypatch.setattr(Schedule, "race_share", 1.0)
+    assert_found(both, "unexpected error 40001")
