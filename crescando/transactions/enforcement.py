@@ -72,6 +72,10 @@ class Tables(Protocol):
     def enforcement(self) -> Enforcement:
         """Their constraints."""
 
+    @property
+    def draft(self) -> object:
+        """The transaction's DDL, or None."""
+
 
 class Enforcement:
     """The constraints of one transaction."""
@@ -144,14 +148,21 @@ class Enforcement:
                     for link in current_keys(self._tables.catalog(), table, key):
                         yield from self._verify_references(link, values, is_late=True)
                 else:
-                    yield from self._table(table).lock(key.key, values, LockStrength.NO_KEY_UPDATE)
-                    yield from _verify_unique(self._table(table), key, list(values))
+                    yield from self._verify_deferred_unique(self._table(table), key, list(values))
         except Exception:
             self.deferred.revert(mark)
             raise
         finally:
             for overlay in self._marks:
                 overlay.is_used = True
+
+    def _verify_deferred_unique(self, overlay: Overlay, unique: Unique, values: list[Values]) -> Steps[None]:
+        """Lock and verify the values that the transaction's rows still have."""
+        lost = set(probe_of(overlay, unique.key).without_local(values))
+        kept = [each for each in values if each not in lost]
+        yield from overlay.lock(unique.key, kept, LockStrength.NO_KEY_UPDATE)
+        # DDL can have moved the rows to a table that only this transaction uses.
+        yield from _verify_unique(overlay, unique, kept if self._tables.draft is None else values)
 
     def _table(self, name: str) -> Overlay:
         schema = self._tables.catalog().get(name)

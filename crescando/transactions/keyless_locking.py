@@ -41,7 +41,7 @@ from crescando.transactions.sender import Sender
 
 
 class KeylessLockingOverlay(KeylessOverlay):
-    """A write of more than `LISTED_MAX` rows waits for them too, but is validated by its predicate."""
+    """A write whose hashes do not fit into the commit locks its rows, but is validated by its predicate."""
 
     locker: Locker
     _truncation: Request | None = None
@@ -197,7 +197,9 @@ class KeylessLockingOverlay(KeylessOverlay):
         where, parameters = request.shape.where, request.parameters
         stored = yield from self._lock_found(where, parameters, strength)
         rows = stored + [row for _, row, _ in self._matching(where, parameters, self._local_rows())]
-        if self._fetched or len(rows) > LISTED_MAX or request is self._truncation:
+        if self._fetched or request is self._truncation:
+            return request
+        if len(rows) > LISTED_MAX and not self.locker.reserve_hashes(len(rows)):
             return request
         self._expect_locked(stored)
         self._listed += self._add_stored(stored)

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 
+from msgspec.structs import replace
+
 from crescando.catalog.constraints import Key
 from crescando.client.execution.local_rows import hashable, outcome_of, physical_rows
 from crescando.client.futures.waiting import Steps
@@ -19,11 +21,11 @@ from crescando.protocol.commits import CONFLICT_MESSAGE
 from crescando.protocol.requests import ReadOutcome, Request
 from crescando.sql.tree import LockStrength
 from crescando.transactions.effects import Effects
-from crescando.transactions.layout import Name, TableLayout, Values
+from crescando.transactions.layout import Name, Predicate, TableLayout, Values, conjunction, shifted
 from crescando.transactions.locks import LockedRow, Locker
 from crescando.transactions.lookups import Found, Lookup
 from crescando.transactions.moves import Trail
-from crescando.transactions.overlay import KeyedOverlay, LocalRows, RowChange, are_same, exclude
+from crescando.transactions.overlay import KeyedOverlay, LocalRows, Overlay, RowChange, are_same, exclude
 from crescando.transactions.probes import Probe
 from crescando.transactions.reads import ReadSet
 from crescando.transactions.rounds import SHARED_MAX, Rounds
@@ -31,7 +33,7 @@ from crescando.transactions.sender import Sender
 from crescando.types import Position
 
 LISTED_MAX = 10_000
-"""A write that finds more rows is committed and validated as a statement, instead of row by row."""
+"""A write that finds more rows is committed as a statement, restricted to their hashes if those fit."""
 
 
 class LockingOverlay(KeyedOverlay):
@@ -41,6 +43,8 @@ class LockingOverlay(KeyedOverlay):
     _truncation: Request | None = None
     _rewritten: Request | None = None
     """The delete that only selects the rows of the current `rewrite`."""
+    _restricted: Request | None = None
+    """The current write, if the commit must restrict it to the rows that it changes now."""
 
     def __init__(self, layout: TableLayout, sender: Sender, locker: Locker, rounds: Rounds) -> None:
         super().__init__(layout, ReadSet(sender), locker)
@@ -321,12 +325,43 @@ class LockingOverlay(KeyedOverlay):
                 self._is_replayable = False
                 claimed = yield from self._claim_following(keys, search, trail, strength)
                 return (dict(self._current(claimed)) | dict(local)).items()
-        yield from super().lock(layout.schema.primary_key, sorted(keys), strength)
+            locked = yield from self._lock_following(keys, trail, strength)
+        is_whole = request is self._truncation or request is self._rewritten
+        if not is_whole and self.locker.reserve_hashes(len(locked)):
+            self._restricted = request
+            where, parameters = self._among(read, locked)
         stored = {
             layout.key_of(row): row for row in (yield from self._fetch_stored(where, parameters, skipped))
         }
         self._base.update((key, row) for key, row in stored.items() if not self.has_read(key))
         return (dict(self._current(stored)) | dict(local)).items()
+
+    def _lock_following(
+        self, keys: list[Values], trail: Trail, strength: LockStrength
+    ) -> Steps[list[Values]]:
+        """Like `_claim_following`, without fetching the rows."""
+        locked: dict[Values, None] = {}
+        while keys:
+            yield from Overlay.lock(self, self.layout.identity, sorted(keys), strength)
+            locked.update(dict.fromkeys(keys))
+            keys = [each for each in trail.follow(locked) if each not in locked]
+        return list(locked)
+
+    def _among(self, request: Request, keys: Sequence[Values]) -> Predicate:
+        """Return the predicate of a request, restricted to some keys."""
+        listed, constants = self.layout.among_rows(keys, self.reads.seed(), self.layout.identity)
+        terms = request.shape.where, shifted(listed, len(request.parameters))
+        return conjunction(filter(None, terms)), (*request.parameters, *constants)
+
+    def _evaluate(self, request: Request) -> Steps[tuple[Request, list[RowChange]]]:
+        self._restricted = None
+        _, changes = yield from super()._evaluate(request)
+        if request is self._restricted and changes:
+            where, parameters = self._among(request, [key for key, _, _ in changes])
+            request = replace(
+                request, shape=replace(request.shape, where=where, names=-1), parameters=parameters
+            )
+        return request, changes
 
     def _keys(self, search: Request) -> Steps[list[Values]]:
         outcome = yield from self._read_stored(search)

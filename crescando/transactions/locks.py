@@ -54,6 +54,9 @@ from crescando.types import NO_POSITION
 LOCKS_MAX = 100_000
 """The locks that a commit lists for other clients. Against those, it relies on validation for the rest."""
 
+HASHES_MAX = 1 << 18
+"""The rows of a transaction's large updates and deletes that its commit names, at up to 32 bytes each."""
+
 TICK_S = 0.05
 """How often waits are checked for a timeout or an idle holder."""
 
@@ -421,6 +424,7 @@ class Locker:
     """Whether its locks belong to the session, and so outlast a transaction."""
 
     _is_lending = _is_offer_withdrawn = _is_committing = False
+    _n_hashes = 0
     _lent: frozenset[Name] = frozenset()
     _outcome: Promise[bool] | None = None
     """Whether its commit has left the rows as it offered them."""
@@ -474,6 +478,12 @@ class Locker:
             (lock_stamp(name, strength), rows[name].position if name in rows else NO_POSITION)
             for name, strength in islice(self.held.copy().items(), LOCKS_MAX)
         ]
+
+    def reserve_hashes(self, n_rows: int) -> bool:
+        """Return whether the commit has room to name the rows of a large write, and if so count them."""
+        if has_room := self._n_hashes + n_rows <= HASHES_MAX:
+            self._n_hashes += n_rows
+        return has_room
 
     def read_after(self, table: int) -> int | None:
         """Return the `after` of `Backend.read_now` for a lookup in a table."""

@@ -207,9 +207,23 @@ def test_a_write_changes_only_the_rows_that_it_found(store, monkeypatch, n_state
     assert balances(store) == [100 + n_statements] * 7 + [100]
 
 
+def test_a_large_write_changes_only_the_rows_that_it_found(store, monkeypatch):
+    monkeypatch.setattr(locking_overlay, "LISTED_MAX", 3)
+    with store.begin(locks=True) as tx:
+        tx.sql("INSERT INTO accounts VALUES (8, 1)")
+        tx.sql("UPDATE accounts SET euro = euro + ?", (1,))
+        store.sql("INSERT INTO accounts VALUES (9, 100)")
+    assert balances(store) == [101] * 8 + [2, 100]
+    with store.begin(locks=True) as tx:
+        tx.sql("DELETE FROM accounts WHERE euro >= 100")
+        store.sql("INSERT INTO accounts VALUES (10, 100)")
+    assert balances(store) == [2, 100]
+
+
 def test_a_large_write_and_a_truncation_are_validated_as_statements(store, monkeypatch):
     monkeypatch.setattr(locking_overlay, "LISTED_MAX", 3)
     monkeypatch.setattr(locks, "LOCKS_MAX", 5)
+    monkeypatch.setattr(locks, "HASHES_MAX", 3)
     with store.begin(locks=True) as tx:
         tx.sql("UPDATE accounts SET euro = 1 WHERE id = 7")
         tx.sql("UPDATE accounts SET euro = euro + 1")

@@ -18,12 +18,12 @@ from graphlib import CycleError, TopologicalSorter
 from typing import NamedTuple
 
 import psycopg
+from crescando_postgres.copy import incoming
 from psycopg.pq import DiagnosticField, ExecStatus, TransactionStatus
 
 from crescando.query.writes import insert
-from crescando.transactions import dispatcher, locking_overlay, locks, rounds
+from crescando.transactions import dispatcher, keyless_locking, locking_overlay, locks, rounds
 from crescando.transactions.locks import LockTable, TableWait
-from crescando_postgres.copy import incoming
 
 N_SESSIONS, N_STEPS = 4, 28
 
@@ -38,10 +38,12 @@ THRESHOLDS = [
     (incoming, "INSERT_ROWS_MAX", 4),
     (rounds, "SHARED_MAX", 4),
     (locking_overlay, "SHARED_MAX", 4),
+    (locking_overlay, "LISTED_MAX", 2),
+    (keyless_locking, "LISTED_MAX", 2),
     (locks, "LOCKS_MAX", 4),
     (dispatcher, "LOCKED_ROWS_MAX", 40),
 ]
-"""The sizes above which a write takes another path, lowered so that `SIZES` are on both sides of each."""
+"""The sizes above which a write takes another path, lowered so that the statements fall on both sides."""
 SIZES = 2, 4, 5, 5, 9, 41
 
 # `tag` identifies a row while its keys change, and `marks` lists the updates that it has received.
@@ -73,6 +75,7 @@ RESTART = "ALTER SEQUENCE numbers RESTART {fresh}00"
 SEVERAL_ROWS = [
     "UPDATE parent SET n = n + 1 WHERE n > 0",
     "UPDATE loose SET n = n + 1",
+    "UPDATE plain SET n = 2",
     "SELECT tag FROM parent WHERE n < 2 ORDER BY tag FOR UPDATE",
 ]
 CANCEL = "-- Cancel."

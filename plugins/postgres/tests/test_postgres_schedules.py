@@ -8,6 +8,7 @@ from collections import Counter
 from contextlib import ExitStack
 
 import pytest
+from crescando_postgres.copy import incoming
 from postgres_schedules import THRESHOLDS, PostgresSessions, Schedule, ScheduleError, ServerSessions
 from test_postgres_dialect import referee  # noqa: F401
 
@@ -15,7 +16,6 @@ from crescando.transactions import locks
 from crescando.transactions.ending import Ending
 from crescando.transactions.load_locks import LoadLocks
 from crescando.transactions.runner import StatementRunner
-from crescando_postgres.copy import incoming
 from tests.scale import full_only, scaled
 
 

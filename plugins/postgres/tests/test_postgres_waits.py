@@ -43,6 +43,11 @@ VARIANTS = {
     "copy": ("BEGIN; TRUNCATE items{}", "COPY items{} FROM STDIN -- 3"),
     "copied key": ("BEGIN; INSERT INTO items{} VALUES (3, 0)", "COPY items{} FROM STDIN -- 3"),
     "large copy": ("BEGIN; TRUNCATE items{}", "COPY items{} FROM STDIN -- 3000"),
+    "loaded key": ("BEGIN; INSERT INTO items{} VALUES (9, 0)", "COPY items{} FROM STDIN -- 3000"),
+    "large insert": (
+        "BEGIN; LOCK items{} IN SHARE MODE",
+        "INSERT INTO items{} SELECT generate_series(3, 70000)",
+    ),
 }
 
 
@@ -135,6 +140,86 @@ def test_a_writer_passes_a_queued_request_that_waits_for_it(clients):
     clients.waiting(c, "BEGIN; LOCK items1")
     queued = clients.waiting(b, "DELETE FROM items1 WHERE id = 2; COMMIT")
     assert (run(a, "DELETE FROM items2"), queued.result()) == ("DELETE 0", "DELETE 1")
+
+
+@pytest.mark.parametrize("block", ["SELECT 1", "BEGIN"])
+def test_a_large_insert_waits_only_for_its_own_keys(clients, block):
+    a, b, c = clients.a, clients.b, clients.connect()
+    a.execute("BEGIN; UPDATE items1 SET n = 0 WHERE id = 1; INSERT INTO items1 VALUES (-1, 0)")
+    c.execute("BEGIN; INSERT INTO items1 VALUES (69000, 0)")
+    b.execute(block)
+    load = clients.waiting(b, "INSERT INTO items1 SELECT generate_series(3, 70000)")
+    c.execute("ROLLBACK")
+    assert load.result() == "INSERT 0 69998"
+    assert (run(a, "COMMIT"), run(b, "COMMIT")) == ("COMMIT", "COMMIT")
+    assert run(c, "SELECT count(*) FROM items1") == [(70_001,)]
+
+
+def test_a_large_copy_waits_for_unique_and_referenced_values(clients):
+    a, b = clients.a, clients.b
+    a.execute("CREATE TABLE lines (id int, item int REFERENCES items1); CREATE UNIQUE INDEX ON lines ((-id))")
+    a.execute("INSERT INTO items1 VALUES (0, 0)")
+    for change, error in [("INSERT INTO lines VALUES (99)", "23505"), ("DELETE FROM items1", "23503")]:
+        a.execute("DELETE FROM lines")
+        a.execute(f"BEGIN; {change}")
+        load = clients.waiting(b, "COPY lines FROM STDIN -- 3000")
+        assert (run(a, "COMMIT"), load.result()) == ("COMMIT", error)
+
+
+@pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ"])
+@pytest.mark.parametrize("lock", ["SHARE", "UPDATE"])
+def test_an_insert_does_not_wait_for_a_row_that_is_only_locked(clients, level, lock):
+    a, b = clients.a, clients.b
+    a.execute("ALTER TABLE items1 ADD UNIQUE (n); INSERT INTO items1 VALUES (3, 30)")
+    a.execute(f"BEGIN ISOLATION LEVEL {level}; SELECT * FROM items1 WHERE id < 4 FOR {lock}")
+    b.execute("SET lock_timeout = 2000")
+    assert run(b, "INSERT INTO items1 VALUES (1, 0), (4, 0) ON CONFLICT DO NOTHING") == "INSERT 0 1"
+    assert run(b, "INSERT INTO items1 VALUES (1, 5)") == "23505"
+    assert run(b, "COPY items1 FROM STDIN -- 3000") == "23505"
+    a.execute("DELETE FROM items1 WHERE id = 1")
+    insert = clients.waiting(b, "INSERT INTO items1 VALUES (1, 5) ON CONFLICT DO NOTHING")
+    assert (run(a, "COMMIT"), insert.result()) == ("COMMIT", "INSERT 0 1")
+
+
+def test_a_deferred_duplicate_is_corrected_without_a_wait(clients):
+    a, b = clients.a, clients.b
+    a.execute("ALTER TABLE items1 ADD UNIQUE (n) DEFERRABLE INITIALLY DEFERRED")
+    a.execute("BEGIN; UPDATE items1 SET n = 0 WHERE id = 1")
+    b.execute("SET lock_timeout = 2000; BEGIN; UPDATE items1 SET n = 0 WHERE id = 2")
+    assert run(b, "UPDATE items1 SET n = 4 WHERE id = 2") == "UPDATE 1"
+    assert (run(b, "COMMIT"), run(a, "COMMIT")) == ("COMMIT", "COMMIT")
+
+
+def test_a_shared_advisory_lock_queues_behind_an_exclusive_request(clients):
+    a, b, c = clients.a, clients.b, clients.connect()
+    a.execute("SELECT pg_advisory_lock_shared(1)")
+    exclusive = clients.waiting(b, "SELECT pg_advisory_lock(1)")
+    assert run(c, "SELECT pg_try_advisory_lock_shared(1)") == [(False,)]
+    assert run(a, "SELECT pg_try_advisory_lock_shared(1)") == [(True,)]
+    shared = clients.waiting(c, "SELECT pg_advisory_lock_shared(1)")
+    b.cancel_safe()
+    assert (exclusive.result(10), shared.result(10)) == ("57014", [("",)])
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "CREATE INDEX CONCURRENTLY ON items1 (n)",
+        "CREATE UNIQUE INDEX CONCURRENTLY ON items1 (n)",
+        "DROP INDEX CONCURRENTLY old",
+    ],
+)
+def test_writers_pass_a_concurrent_change_of_an_index(clients, statement):
+    a, b, c = clients.a, clients.b, clients.connect()
+    a.execute("CREATE INDEX old ON items1 (id, n)")
+    a.execute(f"BEGIN; {UPDATE.format(1)}")
+    change = clients.waiting(b, statement)
+    c.execute("SET lock_timeout = 2000; BEGIN; DELETE FROM items1 WHERE id = 2")
+    a.execute("COMMIT")
+    time.sleep(0.1)  # The request joins the queue, and must leave it again.
+    assert run(a, UPDATE.format(1)) == "UPDATE 1"
+    assert run(c, "COMMIT") == "COMMIT"
+    assert change.result(10).endswith("INDEX")
 
 
 def test_waits_for_a_sequence_leave_workers_for_other_queries(clients):
