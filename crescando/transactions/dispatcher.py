@@ -468,13 +468,16 @@ class TransactionDispatcher(Dispatcher):
         tables: Sequence[tuple[TableSchema, RowLock]],
         rows: Sequence[Sequence[StoredRow]],
         n_wanted: int | None,
+        *,
+        is_ordered: bool = False,
     ) -> StatementFlight:
         """Queue the locking of the first `n_wanted` rows of a query, apart from those that it must skip.
 
         The result is their indexes, and the stored rows that are now locked: not those that have moved.
+        Unless the query `is_ordered`, the rows of each table are locked in the order of their keys.
         """
         return self._enqueue_locking(
-            [schema for schema, _ in tables], lock_rows(self._work, tables, rows, n_wanted)
+            [schema for schema, _ in tables], lock_rows(self._work, tables, rows, n_wanted, is_ordered)
         )
 
     def lock_matching(

@@ -47,10 +47,13 @@ def lock_rows(
     tables: Sequence[tuple[TableSchema, RowLock]],
     rows: Sequence[Sequence[StoredRow]],
     n_wanted: int | None,
+    is_ordered: bool,
 ) -> Steps[tuple[list[int], set[StoredRow]]]:
     """Lock the first `n_wanted` available rows; return their indexes and the stored rows now locked."""
     available = (at for at, row in enumerate(rows) if _is_available(work, tables, row))
     chosen, held = list(islice(available, n_wanted and min(n_wanted, len(rows)))), set[StoredRow]()
+    if is_ordered:
+        yield from _lock_in_order(work, tables, [part for at in chosen for part in rows[at]])
     for number, (schema, lock) in enumerate(tables):
         overlay = work.overlay_of(schema)
         if keys := list({key: None for at in chosen for table, key in rows[at] if table == number}):
@@ -62,6 +65,20 @@ def lock_rows(
             if len(locked) < len(keys):
                 break  # Locking the later tables before a moved row could cause a deadlock.
     return chosen, held
+
+
+def _lock_in_order(
+    work: Workspace, tables: Sequence[tuple[TableSchema, RowLock]], rows: Sequence[StoredRow]
+) -> Steps[None]:
+    """Hold only the earlier rows while waiting for one. Applications sort their rows to avoid deadlocks."""
+    locker = work.locker
+    assert locker is not None
+    layouts = [layout_of(work.home, schema) for schema, _ in tables]
+    namers = [each.lock_namer(each.identity) for each in layouts]
+    for number, identity in rows:
+        schema, lock = tables[number]
+        if not locker.try_acquire(namers[number](identity), lock.strength):
+            yield from work.overlay_of(schema).lock_rows([identity], lock.strength)
 
 
 def _is_available(
