@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import closing
 from typing import Any
 
 import msgspec
@@ -24,7 +25,6 @@ from crescando.client.execution.defaults import (
     supplied_error,
     with_defaults,
 )
-from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.generated import with_generated, with_generated_rows
 from crescando.client.execution.inserts import insert_shape, load_requests
 from crescando.client.execution.outcome import WriteResult
@@ -68,6 +68,7 @@ from crescando.query.writes.terms import RequestTerms
 from crescando.schema import TableSchema
 from crescando.sql.clock import current_time
 from crescando.transactions.dispatcher import TransactionDispatcher
+from crescando.transactions.load_locks import LoadLocks
 from crescando.types import NAMELESS
 
 BUFFERED_ROWS_MAX = 256
@@ -319,6 +320,9 @@ class InsertPlan(WritePlan):
         is_plain = not self.returning and self._update is None and self._arbiters is None
         is_small = len(self._rows if answer is None else answer) <= BATCH_ROWS_MAX
         is_small = is_small and (answer is None or 2 * bytes_of_all(answer._columns) <= self._bytes_max)
+        if is_plain and self.is_exact and not is_small and isinstance(run.dispatcher, TransactionDispatcher):
+            n_bytes = 0 if answer is None else bytes_of_all(answer._columns)
+            is_small = run.dispatcher.can_buffer(len(self._rows if answer is None else answer), n_bytes)
         if (
             is_plain
             and (not is_small or (answer is not None and len(answer) > BUFFERED_ROWS_MAX))
@@ -329,7 +333,7 @@ class InsertPlan(WritePlan):
             loader = transaction.loader(self.schema.name, run.check)
             if (private := loader.schema(self.schema.name)).columns != self.schema.columns:
                 raise TableChangedError
-            return self._load(run, values, loader, private)
+            return self._load(run, values, LoadLocks(loader, run.check), private)
         if is_small:
             return super().send(run, values)
         if run.dispatcher.home is not run.dispatcher:
@@ -343,16 +347,18 @@ class InsertPlan(WritePlan):
                 f"than {BATCH_ROWS_MAX:,} rows or {self._bytes_max >> 21} MiB; insert the rows in parts"
             )
         values.setdefault(NOW.key, current_time())
-        # A load is bound to one schema version and is not resent. A lock changes only the version.
-        current = run.catalog().get(self.schema.name)
-        if current is None or (current.id, current.columns) != (self.schema.id, self.schema.columns):
-            raise TableChangedError
-        return self._load(run, values, run.dispatcher, self.schema)
+        with closing(LoadLocks(run.dispatcher, run.check)) as locks:
+            locks.lock_table(self.schema.name)
+            # A load is bound to one schema version and is not resent. A lock changes only the version.
+            current = run.catalog().get(self.schema.name)
+            if current is None or (current.id, current.columns) != (self.schema.id, self.schema.columns):
+                raise TableChangedError
+            return self._load(run, values, locks, self.schema)
 
     def _load(
-        self, run: StatementRun, values: ParamValues, dispatcher: Dispatcher, schema: TableSchema
+        self, run: StatementRun, values: ParamValues, locks: LoadLocks, schema: TableSchema
     ) -> WriteResult:
-        intake = self._intake(values)
+        intake, dispatcher = self._intake(values), locks.dispatcher
         write: LoadWriteName = "upsert" if self._kind is Kind.UPSERT else "insert"
         rule: LoadRuleName = "keep" if self.skips_duplicates and write == "insert" else "fail"
         job, given = f"{NAMELESS}sql-{dispatcher.nonce().hex()}", [column.name for column in self._columns]
@@ -374,11 +380,13 @@ class InsertPlan(WritePlan):
             False,
         )
         with Load(dispatcher, ticket, schema) as load, StagedPart(dispatcher, ticket, schema, 0, 0) as part:
+            locks.watch(part)
             for start in range(0, intake.n_rows, BATCH_ROWS_MAX):
                 run.check()
                 rows = np.arange(start, min(start + BATCH_ROWS_MAX, intake.n_rows))
                 part.write({x: take(y, rows) for x, y in zip(names, intake.columns, strict=True)}, run.left_s)
             receipt = part.finish(run.left_s)
+            locks.lock_rows()
             run.check()
             done = load.commit([receipt], run.left_s)
         return WriteResult(done.position, intake.n_rows - done.kept, 0, None, (done.position,))
