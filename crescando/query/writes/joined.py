@@ -39,9 +39,9 @@ from crescando.expressions.draws import has_draws
 from crescando.expressions.expression import ColumnName, Expr
 from crescando.expressions.values.columns import null_column, take
 from crescando.protocol.requests import Request
+from crescando.query.execute.effects import EffectSteps
 from crescando.query.execute.plans import Binding, ParamValues, PlanContext, indented
 from crescando.query.execute.running import StatementRun
-from crescando.query.execute.sequence_outputs import SequenceCalls, can_postpone
 from crescando.query.locks.query import LockingClauses
 from crescando.query.locks.rows import rows_to_write
 from crescando.query.logical.plan import Invocation, Query, Subquery, operands
@@ -103,7 +103,7 @@ class JoinedWrite(WritePlan):
         )
         self._identity, query = self._input.identity, self._input.query
         # Sequence functions run after the rows are locked.
-        self._calls = SequenceCalls(query) if can_postpone(query) else None
+        self._calls = EffectSteps.of_outputs(query)
         query = self._calls.input if self._calls else query
         self._query, self._clauses = (
             NarrowedQuery(context, query, write.target),

@@ -13,10 +13,10 @@ from crescando.query.execute.running import StatementRun
 from crescando.query.extras import has_duckdb
 from crescando.query.logical import plan
 from crescando.query.logical.building import evaluated_queries, standalone, used_tables
+from crescando.query.logical.given_rows import first_row_of, materialized
 from crescando.query.logical.locks import locking_queries
 from crescando.query.logical.volatility import has_effect, is_volatile
 from crescando.query.logical.writes import Insert, Write
-from crescando.query.subplans import first_row_of, materialized
 from crescando.query.typer import Typing
 from crescando.query.writes.failures import Failure, depends_on_rows
 from crescando.query.writes.one_position import Plans, on_one_state
