@@ -278,10 +278,14 @@ class _WriteBinder(QueryBinder):
         """Return `Insert.rows` and `Insert.computed`."""
         rows, computed = list[Sequence[Any]](), list[int]()
         terms = self._terms(_StorageTerms, self._sources.outer)
+        defaults = self._defaults_among_calls(values, targets)
         for item in values.expressions:
             if item.key != "rows":
                 computed.append(len(rows))
-                added = [[self._cell(each, terms) for each in item.expressions]]
+                cells = (
+                    defaults.get(n, x) if x.key == "default" else x for n, x in enumerate(item.expressions)
+                )
+                added = [[self._cell(each, terms) for each in cells]]
             elif self._parsed.keys:
                 added = [
                     [Placeholder(x.key) if type(x) is Parameter else x for x in row] for row in item.value
@@ -294,6 +298,15 @@ class _WriteBinder(QueryBinder):
                     problem = width_mismatch(f"row {len(rows)}", len(row), self._schema, targets)
                     raise self._parsed.error(item, problem)
         return rows, computed
+
+    def _defaults_among_calls(self, values: Node, targets: Sequence[ColumnDef]) -> dict[int, Node]:
+        """Return, by position, the defaults that must draw from a sequence in turn with a column's calls."""
+        rows = [each.expressions for each in values.expressions if each.key != "rows"]
+        if not any(cell.key == "default" for row in rows for cell in row):
+            return {}
+        calling = {at for row in rows for at, cell in enumerate(row) if cell.args and has_sequence_call(cell)}
+        defaults = ((at, self._sequence_default(each)) for at, each in enumerate(targets) if at in calling)
+        return {at: each for at, each in defaults if each}
 
     def _cell(self, node: Node, terms: _RowTerms) -> object:
         """Bind an item of VALUES. One that uses a sequence, and so may block, becomes a subquery."""

@@ -8,6 +8,7 @@ import pytest
 from crescando_postgres import ServerThread
 
 import crescando
+from tests.scale import full_only, scaled
 
 
 @pytest.fixture(scope="module")
@@ -103,6 +104,7 @@ def test_inserts_return_and_number_their_rows_in_order(both, name):
     both.assert_same()
 
 
+@full_only
 def test_large_inserts_keep_their_order(both):
     both.prepare("CREATE TABLE large (k int PRIMARY KEY, v int); CREATE TABLE log (id serial, k int)")
     query = "SELECT x FROM generate_series(1, 9000) x ORDER BY x % 97, x"
@@ -110,6 +112,13 @@ def test_large_inserts_keep_their_order(both):
     both.compare(f"INSERT INTO large (k) {query} LIMIT 8500 RETURNING k")
     upsert = "ON CONFLICT (k) DO UPDATE SET v = 1 RETURNING k, v"
     both.compare(f"INSERT INTO large (k) {query} DESC OFFSET 8300 {upsert}")
+    both.assert_same()
+
+
+def test_defaults_and_calls_take_the_values_of_a_sequence_in_turn(both):
+    both.prepare("CREATE SEQUENCE q; CREATE TABLE turns (id serial PRIMARY KEY, n int DEFAULT nextval('q'))")
+    rows = "(DEFAULT, DEFAULT), (nextval('turns_id_seq'), nextval('q')), (DEFAULT, 0), (DEFAULT, DEFAULT)"
+    both.compare(f"INSERT INTO turns VALUES {rows} RETURNING *")
     both.assert_same()
 
 
@@ -191,13 +200,14 @@ RESULTS = {
 
 def test_the_results_of_subqueries_keep_their_types(both):
     both.prepare("CREATE TYPE mood AS ENUM ('sad', 'happy')")
+    conditions = scaled([""], ["", "WHERE v IS NULL"])
     for number, (kind, (value, expressions)) in enumerate(RESULTS.items()):
         source, target = f"source{number}", f"target{number}"
         both.prepare(
             f"CREATE TABLE {source} (v {kind}); INSERT INTO {source} VALUES ('{value}');"
             f"CREATE TABLE {target} (id int PRIMARY KEY, v {kind}, s text); INSERT INTO {target} VALUES (1)"
         )
-        for subquery in (f"(SELECT v FROM {source})", f"(SELECT v FROM {source} WHERE v IS NULL)"):
+        for subquery in (f"(SELECT v FROM {source} {each})" for each in conditions):
             both.compare(f"UPDATE {target} SET v = {subquery} RETURNING v")
             both.compare(f"UPDATE {target} SET s = '' WHERE v = {subquery} RETURNING id")
             for each in (x.replace("{}", subquery) for x in expressions):
@@ -240,7 +250,7 @@ def test_a_subquery_fails_a_write_only_if_a_row_needs_it(both):
         "INSERT INTO pots VALUES (3, 3) ON CONFLICT (id) DO UPDATE SET share = {}",
         "INSERT INTO pots VALUES (3, 3), (1, 1) ON CONFLICT (id) DO UPDATE SET share = {}",
     ):
-        for number, subquery in enumerate(subqueries):
+        for number, subquery in enumerate(scaled(subqueries[:2], subqueries)):
             both.compare(statement.format(subquery), is_undone=number % 2)
             both.compare("SELECT * FROM pots ORDER BY id")
             both.prepare("DELETE FROM pots; INSERT INTO pots VALUES (1, 1), (2, NULL)")
@@ -259,6 +269,7 @@ def test_values_take_any_form_of_subquery(both):
         "2 = ANY (ARRAY(SELECT x FROM steps))",
         "2 > ALL (SELECT x FROM steps)",
         "(1, 1) IN (SELECT x, y FROM steps)",
+        "(2, 0) = (SELECT x, y FROM steps WHERE x = 2)",
         "(2, 5) < ANY (SELECT x, y FROM steps)",
         "NOT EXISTS (SELECT FROM steps a JOIN steps b ON a.x = b.y)",
         "(SELECT array_agg(x ORDER BY x) FROM steps)",
