@@ -100,4 +100,14 @@ def test_limits(three, monkeypatch):
     monkeypatch.setattr(named_locks, "NAMED_LOCKS_MAX", 3)
     assert outcome(three[0], "SELECT pg_try_advisory_xact_lock(n) FROM generate_series(1, 4) n") == "53200"
     assert outcome(three[2], "SELECT pg_try_advisory_lock(n) FROM generate_series(1, 3) n") == [(True,)] * 3
-    assert outcome(three[0], "SELECT pg_advisory_lock(5), pg_advisory_unlock(5)") == "0A000"
+
+
+def test_a_lock_is_tried_or_released_after_a_request_that_need_not_wait(three):
+    both = "SELECT pg_try_advisory_lock(n), pg_advisory_lock(n + 10) FROM generate_series(1, 2) n"
+    assert outcome(three[0], both) == [(True, "")] * 2
+    assert (
+        outcome(three[2], "SELECT pg_try_advisory_lock(n) FROM generate_series(11, 12) n") == [(False,)] * 2
+    )
+    assert outcome(three[2], "SELECT pg_advisory_lock(5), pg_advisory_unlock(5)") == [("", True)]
+    assert outcome(three[1], "SELECT pg_try_advisory_lock(5)") == [(True,)]
+    assert outcome(three[2], "SELECT pg_advisory_lock(5), pg_advisory_unlock(5)") == "0A000"

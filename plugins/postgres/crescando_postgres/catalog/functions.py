@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from functools import partial
 from itertools import product
-from typing import Any
+from typing import Any, NamedTuple
 
 import crescando
 from crescando_postgres.advisory import AdvisoryLocks, Request
@@ -115,16 +115,30 @@ def _request(keys: tuple[int, ...], is_shared: bool, is_transactional: bool) -> 
     return Request(keys, is_shared, is_transactional)
 
 
+class _Acquisition(NamedTuple):
+    """A wait for an advisory lock, which has not begun."""
+
+    locks: AdvisoryLocks
+    request: Request
+
+    async def __call__(self) -> None:
+        await self.locks.acquire(self.request)
+
+
 def _lock(is_shared: bool, is_transactional: bool, session: Session, *keys: int) -> str:
     """Wait after the query, so that a waiter occupies no thread."""
-    session.waits.append(partial(session.locks.acquire, _request(keys, is_shared, is_transactional)))
+    session.waits.append(_Acquisition(session.locks, _request(keys, is_shared, is_transactional)))
     return ""
 
 
 def _lock_now(method: Any, is_shared: bool, is_transactional: bool, session: Session, *keys: int) -> Any:
-    if session.waits:
-        message = "a statement cannot try or release an advisory lock after it has asked to wait for one"
-        raise PgError("0A000", message, hint="Use separate statements.")
+    """Take the locks of earlier calls first, which is possible only if they are free."""
+    while session.waits:
+        wait = session.waits[0]
+        if not (isinstance(wait, _Acquisition) and wait.locks.call(wait.locks.try_acquire(wait.request))):
+            message = "a statement cannot try or release an advisory lock while it has to wait for one"
+            raise PgError("0A000", message, hint="Use separate statements.")
+        del session.waits[0]
     return session.locks.call(method(session.locks, _request(keys, is_shared, is_transactional)))
 
 
