@@ -8,6 +8,7 @@ comparison until the end of the commit, no other transaction can lock a row of i
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from itertools import repeat
 from typing import NamedTuple, TypeVar
 
@@ -19,6 +20,7 @@ from crescando.client.execution.locks import interruptibly
 from crescando.client.futures.waiting import Steps
 from crescando.client.futures.workers import outside_pool
 from crescando.engine.statement.shape import Column
+from crescando.protocol.requests import SchemaChanged
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength
 from crescando.transactions.layout import Name, Values, inputs_of, layout_of, projector
@@ -76,7 +78,8 @@ class LoadLocks:
         if not self._is_active:
             return
         self._plan = plan = part._plan
-        keys = (plan.table.primary_key, *(each.columns for each in (*plan.uniques, *plan.foreign_keys)))
+        keys = [plan.table.primary_key, *(x.columns for x in plan.uniques)]
+        keys += (each.columns for each in plan.foreign_keys)
         # An expression can be constant, but some column must supply the number of rows.
         kept = {name for key in keys for name in key}.intersection(plan.staged) or plan.staged[:1]
         parts = self._parts
@@ -129,13 +132,13 @@ class LoadLocks:
             yield from locker.begin_load([each.id for each in tables.values()])
             busy = []
             for claim in claims:
-                busy += [(name, claim.strength) for name in (yield from self._conflicts(claim))]
+                busy += [(lock, claim.strength) for lock in (yield from self._conflicts(claim))]
             if not busy:
                 return
             locker.end_load()
             # Keeping these locks ensures progress.
-            for name, strength in busy:
-                yield from locker.acquire(name, strength)
+            for lock, strength in busy:
+                yield from locker.acquire(lock, strength)
 
     def _claims(self, tables: Mapping[str, TableSchema]) -> Iterator[_Claim]:
         plan, table = self._plan, self._plan.table
@@ -166,10 +169,20 @@ class LoadLocks:
             return list(busy)
         # An insert does not wait for an existing row that is only locked.
         if locked := [key for name, key in busy.items() if self._locker.is_only_locked(name, key)]:
-            found, _ = yield from Rounds.of(self._session).look_up(Lookup.by_key(layout), locked, None)
-            for key in found.keys() & locked:
+            for key in (yield from self._existing(locked)):
                 del busy[name_of(key)]
         return list(busy)
+
+    def _existing(self, keys: list[Values]) -> Steps[set[Values]]:
+        """Return the primary keys that are known to have a stored row."""
+        # The commits of other loads give the table new versions.
+        table = self.dispatcher.catalog().get(self._plan.table.name)
+        if table is not None and table.id == self._plan.table.id:
+            lookup = Lookup.by_key(layout_of(self.dispatcher, table))
+            with suppress(SchemaChanged):
+                found, _ = yield from Rounds.of(self._session).look_up(lookup, keys, None)
+                return found.keys() & keys
+        return set()
 
     def _values(self, key: Key) -> Iterator[Values]:
         """Yield the values of a key in each staged row."""

@@ -37,6 +37,7 @@ from crescando.transactions.overlay import Mark, Overlay
 from crescando.transactions.read_point import Repeats
 from crescando.transactions.row_statements import ByKey, row_statement
 from crescando.transactions.table_locks import LockMode
+from crescando.transactions.versions import bound_to, is_equivalent
 from crescando.transactions.workspace import Workspace, schema_conflict
 
 V = TypeVar("V")
@@ -228,14 +229,20 @@ class StatementRunner:
     def _run_generating(self, parts: list[list[Request]], sources: Sequence[Rebindable]) -> Steps[list[Any]]:
         """Run a statement with identity columns. Its own keys move no counter until the commit."""
         home, writes = self._home, list(chain.from_iterable(parts))
+        overlay = self._work.overlay_for(writes[0])
+        planned = overlay.layout.schema
+        counted = self._counters_of(planned)
         generation = Generation(
-            self._work.backend, home.current_values, writes, self._work.overlay_for(writes[0]).supplied_keys
+            self._work.backend,
+            home.current_values,
+            [bound_to(x, counted) for x in writes],
+            overlay.supplied_keys,
         )
         if generation.is_needed and home.backend is not home.unordered.backend:
             yield home.order.barrier()  # The session's undecided writes may supply keys.
         self.generation = generation
         try:
-            writes = yield from generation.steps()
+            writes = [bound_to(each, planned) for each in (yield from generation.steps())]
             complete = iter(writes)
             parts = [[next(complete) for _ in each] for each in parts]
             overlay = self.prefetch(parts)
@@ -250,6 +257,13 @@ class StatementRunner:
             generation.settle(keys)
         generation.settle()
         return outcomes
+
+    def _counters_of(self, table: TableSchema) -> TableSchema:
+        """Return the version that generates a table's identity values. A snapshot's can predate a load."""
+        if self._locker is None or self._sender.snapshot is None:
+            return table
+        current = self._work.backend.catalog().get(table.name)
+        return current if current is not None and is_equivalent(table, current) else table
 
     def _run_arbitrated(
         self, overlay: Overlay, parts: list[list[Request]], sources: Sequence[Rebindable]

@@ -10,7 +10,7 @@ import pytest
 import crescando
 from crescando.transactions import interrupts, rounds
 from crescando.transactions.locks import LockTable
-from tests.scale import scaled
+from tests.scale import full_only, scaled
 
 ADD = "UPDATE t SET n = n + 1 WHERE id = $1"
 
@@ -101,9 +101,9 @@ def interrupt_everywhere(store, transaction, stride):
 def test_an_interrupt_at_any_point_leaves_the_others_running(store, transaction):
     store.sql("UPDATE t SET n = 0")
     transaction(store)
-    assert interrupt_everywhere(store, transaction, 1) > 100
+    assert interrupt_everywhere(store, transaction, scaled(7, 1)) > 100
     with Bystanders(store) as others:
-        interrupt_everywhere(store, transaction, scaled(5, 1))
+        interrupt_everywhere(store, transaction, scaled(17, 1))
     assert not others.errors
     assert min(others.n_commits) > 0
     (shared,), (own,) = store.sql("SELECT n FROM t WHERE id < 2 ORDER BY id")
@@ -112,6 +112,7 @@ def test_an_interrupt_at_any_point_leaves_the_others_running(store, transaction)
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
+@full_only
 def test_the_interrupts_find_a_round_that_the_main_thread_sends(monkeypatch):
     monkeypatch.setattr(rounds, "run_uninterrupted", lambda _session, work: work())
     with crescando.open(dialect="postgres", timeout_s=1) as store:

@@ -155,6 +155,16 @@ def test_a_large_insert_waits_only_for_its_own_keys(clients, block):
     assert run(c, "SELECT count(*) FROM items1") == [(70_001,)]
 
 
+@pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ"])
+def test_a_large_copy_aborts_no_other_writer(clients, level):
+    a, b = clients.a, clients.b
+    a.execute("CREATE TABLE lines (id serial PRIMARY KEY, code int UNIQUE, n int)")
+    a.execute(f"BEGIN ISOLATION LEVEL {level}; INSERT INTO lines (code) VALUES (1)")
+    assert run(b, "COPY lines (code, n) FROM STDIN -- 3000") == "COPY"
+    assert run(a, "INSERT INTO lines (code) VALUES (2); COMMIT") == "INSERT 0 1"
+    assert run(b, "SELECT count(*) FROM lines") == [(3002,)]
+
+
 def test_a_large_copy_waits_for_unique_and_referenced_values(clients):
     a, b = clients.a, clients.b
     a.execute("CREATE TABLE lines (id int, item int REFERENCES items1); CREATE UNIQUE INDEX ON lines ((-id))")
