@@ -1,17 +1,23 @@
 """A sample of the generated statements, and planted bugs that the comparison must find."""
 
+import re
 import signal
 import subprocess
 import sys
 from collections import Counter
+from pathlib import Path
 from random import Random
+from typing import NamedTuple
+from unittest.mock import patch
 
 import pytest
 
 from crescando.query.cut.cutter import SPLITS
+from crescando.query.execute.analytic.database import Database
 from crescando.query.rewrite.splits import Split
 from tests.query.composed.comparison import Comparison, differences, postgres
-from tests.query.composed.statements import Statement, Statements
+from tests.query.composed.queries import Statement
+from tests.query.composed.statements import Statements
 from tests.scale import full_only
 from tests.sql.differential import postgres_unavailable
 
@@ -24,7 +30,7 @@ def oracle():
         yield connection
 
 
-@pytest.mark.parametrize("seed", [0, 19], ids=["PostgreSQL's dialect", "own dialect on three storages"])
+@pytest.mark.parametrize("seed", [5, 3], ids=["PostgreSQL's dialect on three storages", "own dialect"])
 def test_all_executors_agree(oracle, seed):
     counts = Counter()
 
@@ -34,9 +40,17 @@ def test_all_executors_agree(oracle, seed):
         assert counts[path], path
 
 
-@pytest.mark.parametrize(("seed", "number"), [(7297, 36), (7374, 44)])
+@pytest.mark.parametrize(("seed", "number"), [(7297, 0), (7374, 1)])
 def test_a_query_survives_an_internal_error_of_duckdb(oracle, seed, number):
-    assert list(map(str, differences(oracle, seed, numbers=[number]))) == []
+    sql = (Path(__file__).parent / "composed/internal_errors.sql").read_text().split(";")[number]
+    with (
+        Comparison(oracle, seed) as comparison,
+        patch.object(Database, "__init__", autospec=True, side_effect=Database.__init__) as opened,
+    ):
+        outcomes = comparison.outcomes(Statement(sql), sql, sql, None)
+
+        assert comparison.agree(Statement(sql), outcomes), outcomes
+        assert any(call.kwargs.get("is_fallback") for call in opened.call_args_list)
 
 
 def test_a_wrong_rewrite_is_found(oracle, monkeypatch):
@@ -53,8 +67,8 @@ def test_a_wrong_rewrite_is_found(oracle, monkeypatch):
 
 
 def test_a_random_write_that_returns_other_rows_is_found(oracle):
-    statements = (Statements(Random(n), "postgres", {}).statement() for n in range(2000))
-    statement = next(each for each in statements if each.invariant and "WHERE id IN" in each.template)
+    statements = (Statements(Random(n), "postgres", {}).statement("random_write") for n in range(100))
+    statement = next(each for each in statements if "WHERE id IN" in each.template)
     with Comparison(oracle, 0) as comparison:
         outcomes = comparison.outcomes(statement, statement.template, statement.template, None)
         assert comparison.agree(statement, outcomes)
@@ -74,6 +88,76 @@ def test_missing_row_locks_are_found(oracle):
 
         assert agrees(statement.template)
         assert not agrees(query)
+
+
+class Bug(NamedTuple):
+    """A fault, imitated by a change to the store's statements, and the part of the outcome that shows it."""
+
+    form: str
+    pattern: str
+    replacement: str
+    revealed_by: str
+
+
+BUGS = {
+    "VALUES are returned in another order": Bug(
+        "insert_values", r"VALUES (\(\d+, [^()]*\)), (\(\d+, [^()]*\))(?!.* no\b)", r"VALUES \2, \1", "rows"
+    ),
+    "an insert ignores ORDER BY": Bug(
+        "insert_query",
+        r"(?<=q WHERE TRUE ORDER BY )c\d[A-Z ]*, id[A-Z ]*?(?= ON | RET)",
+        "id DESC",
+        "rows",
+    ),
+    "an updated row is reported as new": Bug("insert_values", "xmax = 0", "TRUE", "rows"),
+    "a lock in FROM is not taken": Bug("effect", r"(FROM|LATERAL) pg_advisory\w+", r"\1 abs", "locks"),
+    "a lock is taken twice": Bug(
+        "effect", r"pg_try_advisory_lock\(abs\([\w.]+\)\)(?= AS c| END)", r"(\g<0> AND \g<0>)", "locks"
+    ),
+    "a setting is lost": Bug("effect", "'app.value'", "'app.other'", "setting"),
+    "an unused output is not evaluated": Bug(
+        "effect",
+        r"^(SELECT (?:c0|w.c0|1|count\(\*\)).*)nextval\('calls'\) AS c1",
+        r"\g<1>1 AS c1",
+        "next_value",
+    ),
+    "an expression precedes the limit": Bug(
+        "failure_behind_limit", r"ORDER BY (\S+) DESC NULLS LAST", r"\g<0>, 1 / \1", "sqlstate"
+    ),
+    "a rank separates spellings": Bug(
+        "spelled_read",
+        r"(rank\(\) OVER [^)]*ORDER BY (t\d+\.\w+)[A-Z ]*)\)",
+        r"\1, CAST(\2 AS text))",
+        "rows",
+    ),
+    "a join compares spellings": Bug(
+        "spelled_read", "ON a.v = b.v", "ON CAST(a.v AS text) = CAST(b.v AS text)", "rows"
+    ),
+    "a subquery loses its type": Bug(
+        "write_with_subqueries", r"\(t\d+\.r \+ CAST\(16.35 AS real\)\)", r"CAST(\g<0> AS float8)", "stored"
+    ),
+    "CASE does not guard a subquery": Bug(
+        "write_with_subqueries", r"WHEN (?=EXISTS \(SELECT 1 FROM \w+ AS)", "WHEN TRUE OR ", "error"
+    ),
+}
+
+
+@pytest.mark.parametrize("bug", BUGS.values(), ids=BUGS)
+def test_a_planted_bug_is_found(oracle, bug):
+    with Comparison(oracle, 4) as comparison:
+        outcomes = comparison.outcomes
+
+        def with_bug(statement, literal, sql, values, in_transaction):
+            changed = re.sub(bug.pattern, bug.replacement, sql)
+            return {} if changed == sql else outcomes(statement, literal, changed, values, in_transaction)
+
+        with patch.object(comparison, "outcomes", with_bug):
+            difference = next(filter(None, (comparison.check(number, bug.form) for number in range(500))))
+        expected, found = difference.outcomes["postgres"], difference.outcomes["auto"]
+
+        assert getattr(found, bug.revealed_by) != getattr(expected, bug.revealed_by), difference
+        assert bool(found.error) == (bug.revealed_by == "error"), difference
+        assert comparison.check(difference.number, bug.form) is None
 
 
 @full_only

@@ -12,38 +12,40 @@ from collections import Counter
 from multiprocessing.connection import wait
 
 from tests.query.composed.comparison import STATEMENTS_PER_SEED, Comparison, dialect_of, postgres
+from tests.query.composed.statements import FORMS, POSTGRES_FORMS
 from tests.sql.differential import postgres_unavailable
 
 STOP_SIGNALS = signal.SIGINT, signal.SIGTERM
 
 
-def work(pipe, stopping, seeds, numbers, cpu):
+def work(pipe, stopping, seeds, options, cpu):
     """After each statement, send its seed, its differences and its counts."""
     for number in STOP_SIGNALS:
         signal.signal(number, signal.SIG_IGN)
     if cpu is not None:
         os.sched_setaffinity(0, {cpu})  # The store's threads pass the GIL on faster within one core.
     gc.set_threshold(100_000)
+    numbers = range(STATEMENTS_PER_SEED) if options.statement is None else [options.statement]
     with postgres() as oracle:
         for seed in seeds:
-            with Comparison(oracle, seed) as comparison:
+            with Comparison(oracle, seed, storages=options.storages) as comparison:
                 pipe.send((seed, list(comparison.create_views()), {}))
                 for number in numbers:
                     if stopping.value:
                         return
-                    difference = comparison.check(number)
+                    difference = comparison.check(number, options.form)
                     pipe.send((seed, [difference] if difference else [], comparison.counts))
                     comparison.counts.clear()
 
 
-def start_workers(count, stopping, seeds, numbers):
+def start_workers(stopping, seeds, options):
     """Return the worker processes by their pipes."""
-    context, workers = multiprocessing.get_context("fork"), {}
+    context, workers, count = multiprocessing.get_context("fork"), {}, options.jobs
     cpus = sorted(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else []
     for n in range(count):
         receiving, sending = context.Pipe(duplex=False)
         cpu = cpus[n] if len(cpus) == count else None
-        worker = context.Process(target=work, args=(sending, stopping, seeds[n::count], numbers, cpu))
+        worker = context.Process(target=work, args=(sending, stopping, seeds[n::count], options, cpu))
         worker.start()
         sending.close()
         workers[receiving] = worker
@@ -84,16 +86,17 @@ def main():
     parser.add_argument("--statement", type=int, help="run only the statement with this number")
     parser.add_argument("--jobs", type=int, default=1, help="the number of worker processes")
     parser.add_argument("--only-postgres", action="store_true", help="skip the seeds of the store's dialect")
+    parser.add_argument("--form", choices=FORMS, help="generate only statements of this form")
+    parser.add_argument("--storages", type=int, choices=[1, 3], help="by default, the seed decides")
     options = parser.parse_args()
     if options.jobs < 1:
         parser.error("--jobs must be at least 1")
     if reason := postgres_unavailable():
         sys.exit(reason)
     seeds = itertools.count(options.seed)
-    if options.only_postgres:
+    if options.only_postgres or options.form in POSTGRES_FORMS:
         seeds = (seed for seed in seeds if dialect_of(seed) == "postgres")
     seeds = list(itertools.islice(seeds, options.seeds))
-    numbers = range(STATEMENTS_PER_SEED) if options.statement is None else [options.statement]
     stopping = multiprocessing.RawValue("b", False)
 
     def stop(*_):
@@ -102,7 +105,7 @@ def main():
     for number in STOP_SIGNALS:
         signal.signal(number, stop)
     sys.stdout.reconfigure(line_buffering=True)
-    counts = collect(start_workers(options.jobs, stopping, seeds, numbers))
+    counts = collect(start_workers(stopping, seeds, options))
     for name, count in sorted(counts.items()):
         print(f"{count:7} {name}")
     sys.exit(1 if counts["differences"] or counts["failed workers"] else 0)

@@ -120,12 +120,19 @@ class Expressions:
             ]
         )
 
+    def operands(self, form):
+        return _OPERAND.findall(form)
+
+    def with_operands(self, form, operands):
+        remaining = iter(operands)
+        return _OPERAND.sub(lambda _: next(remaining), form)
+
     def _partition(self, scope):
         return f"PARTITION BY {self.key(scope).sql} " if self.chance(0.5) else ""
 
     def _has_operands(self, form, scope):
         available = {"any", "tail", "boolean", *(each.kind for each in scope)}
-        return available.issuperset(_OPERAND.findall(form))
+        return available.issuperset(self.operands(form))
 
     def _filled(self, form, scope, kind, depth):
         chosen = {"same": kind, "any": self.rng.choice(scope).kind}

@@ -1,6 +1,7 @@
 """Generates queries whose rows do not depend on the plan. Their outputs are named c0, c1 and so on."""
 
 import re
+from collections.abc import Callable
 from typing import NamedTuple
 
 from tests.query.composed import vocabulary as words
@@ -20,12 +21,27 @@ class Query(NamedTuple):
         return {f"c{n}": kind for n, kind in enumerate(self.kinds)}
 
 
+class Statement(NamedTuple):
+    template: str
+    is_sorted: bool = False
+    table: str | None = None
+    """The table that it writes."""
+    invariant: Callable | None = None
+    """For a random write, a test of the returned rows and the table's rows before and after it."""
+    locked: str | None = None
+    """The table whose row locks are compared."""
+    has_effects: bool = False
+    """Whether it runs through the server, where the state of the session is compared afterwards."""
+    may_fail: bool = False
+    """Whether PostgreSQL's data errors are independent of its plan, so the store must report them too."""
+
+
 class Queries(Expressions):
     """In all methods, `depth` limits the levels of subqueries, and `kinds` prescribes the output types."""
 
     def __init__(self, rng, dialect, views):
         super().__init__(rng, dialect)
-        self._views, self._common = views, {}
+        self.dialect, self._views, self._common = dialect, views, {}
 
     def query(self, depth, kinds=None, outer=()):
         if depth and self.chance(0.12):
@@ -91,7 +107,7 @@ class Queries(Expressions):
         else:
             outputs = self.rng.sample(scope, min(len(scope), self.rng.randint(2, 4)))
             outputs += [self.term(scope) for _ in range(self.rng.randrange(2))]
-        body = f"{', '.join(f'{each.sql} AS c{n}' for n, each in enumerate(outputs))} {clauses}"
+        body = f"{selected(outputs)} {clauses}"
         query = Query(f"SELECT {body}", [each.kind for each in outputs])
         if self.chance(0.05):
             sql = f"SELECT DISTINCT ON (c0) {body} ORDER BY {self.order(query.columns)}"
@@ -205,6 +221,10 @@ class Queries(Expressions):
         alias = f"t{next(self.numbers)}"
         scope = [Term(f"{alias}.{name}", kind) for name, kind in columns.items() if kind in self.kinds]
         return f"{sql} AS {alias}", scope
+
+
+def selected(terms):
+    return ", ".join(f"{each.sql} AS c{n}" for n, each in enumerate(terms))
 
 
 def unqualified(column):

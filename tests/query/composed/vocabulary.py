@@ -34,8 +34,35 @@ VALUES = {
     "text[]": ["'{}'", "'{a}'", "'{b,a}'", """'{"",NULL}'"""],
     "json": ["""'{"k":1}'""", """'{"k": 2,  "k": "a"}'""", "'[1,2]'", "'null'"],
 }
+SPELLINGS = {
+    "numeric": ["20", "20.0", "20.00", "0", "0.000", "2.5", "2.50", "100"],
+    "float8": ["'0'", "'-0'", "'0'", "'-0'", "'1'", "'-1.5'"],
+    "real": ["'0'", "'-0'", "'0'", "'-0'", "'1'", "'-2.25'"],
+    "interval": ["'1 day'", "'24 hours'", "'2 days -24 hours'", "'0'", "'1 day -24 hours'", "'25 hours'"],
+    "jsonb": [
+        "'[1, 2]'",
+        "'[1.0, 2]'",
+        "'[1, 2.00]'",
+        """'{"l": 10}'""",
+        """'{"l": 10.0}'""",
+        """'{"l": 9}'""",
+    ],
+    "period": ["'1 mon'", "'30 days'", "'720 hours'", "'2 mons'", "'60 days'", "'59 days'"],
+    "numeric[]": ["'{20}'", "'{20.00}'", "'{20,1.0}'", "'{20.0,1}'", "'{3}'"],
+    "float8[]": ["'{0}'", "'{-0}'", "'{0,1}'", "'{-0,1}'", "'{-0,2}'"],
+}
+"""The values of `SPELLED_TABLE`, many of which are equal.
+
+No form below reveals a spelling, because it is undefined which one a group or a tie keeps. Adding an
+interval with months would reveal it, so those have the domain ``period``, to which no form applies.
+"""
+SPELLED_TABLE = "prices"
 ZONES = "UTC", "Europe/Berlin", "America/New_York", "Asia/Kathmandu"
-USER_TYPES = "CREATE TYPE grade AS ENUM ('low', 'mid', 'high')", "CREATE DOMAIN quantity AS int"
+USER_TYPES = (
+    "CREATE TYPE grade AS ENUM ('low', 'mid', 'high')",
+    "CREATE DOMAIN quantity AS int",
+    "CREATE DOMAIN period AS interval",
+)
 
 COMPARABLE_TYPES = tuple(kind for kind in VALUES if kind != "json")
 """Any term can be sorted or grouped, so queries read ``json`` through `JSON_VIEW`."""
@@ -81,8 +108,30 @@ TABLES = {
         "tm": "time",
         "tz": "timestamptz",
     },
+    "prices": {
+        "id": "int",
+        "k": "int",
+        "n": "numeric",
+        "f": "float8",
+        "r": "real",
+        "span": "interval",
+        "j": "jsonb",
+        "term": "period",
+        "amounts": "numeric[]",
+        "ratios": "float8[]",
+    },
+    "stock": {"id": "int", "no": "serial", "k": "int", "s": "text", "d": "date"},
 }
-KEYS = {"facts": ["id"], "kinds": ["id"], "pairs": ["id", "k"], "hosts": ["id"]}
+KEYS = {
+    "facts": ["id"],
+    "kinds": ["id"],
+    "pairs": ["id", "k"],
+    "hosts": ["id"],
+    "prices": ["id"],
+    "stock": ["id"],
+}
+SERIAL_TABLE = "stock"
+"""Its primary key is the serial column ``no``, and its entry in `KEYS` is a unique constraint."""
 JSON_VIEW = (
     "CREATE VIEW documents AS SELECT k, doc ->> 'k' AS s, CAST(doc AS text) AS source, "
     "CAST(doc AS jsonb) AS j FROM notes"
@@ -206,6 +255,35 @@ SCALARS = {
     "grade": ["CAST(CAST({grade} AS text) AS grade)"],
     "text[]": ["({text[]} || {text[]})", "string_to_array({text}, ' ')"],
 }
+
+ASSIGNABLE = {
+    "int": ["numeric", "float8", "real"],
+    "numeric": ["int", "float8", "real"],
+    "float8": ["int", "numeric", "real"],
+    "real": ["int", "numeric", "float8"],
+    "text": [kind for kind in COMPARABLE_TYPES if kind not in SPELLINGS],
+    "char(3)": ["grade", "int"],
+    "date": ["timestamp", "timestamptz"],
+    "timestamp": ["date", "timestamptz"],
+    "timestamptz": ["date", "timestamp"],
+    "time": ["timestamp", "timestamptz", "interval"],
+    "interval": ["time"],
+    "inet": ["cidr"],
+    "cidr": ["inet"],
+    "text[]": ["int[]"],
+}
+"""The other types that an assignment converts to the type of a column."""
+
+FAILING = [
+    ("int", "(100 / {})"),
+    ("int", "(7 % {})"),
+    ("numeric", "round(1.5 / {}, 2)"),
+    ("float8", "floor(sqrt(CAST({} - 1 AS float8)))"),
+    ("int", "CAST(32768 - {} AS smallint)"),
+    ("int", "CAST(repeat('1', CAST(least({}, 3) AS int)) AS int)"),
+    ("date", "make_date(2024, 1, CAST(least({}, 9) AS int))"),
+]
+"""The exceptions among the forms: each fails for the integer 0, and for no positive one."""
 
 # A form has the type of its result. ``{tail}`` is the place of FILTER and OVER.
 AGGREGATES = [
