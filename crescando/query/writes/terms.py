@@ -15,7 +15,6 @@ from crescando.expressions.expression import (
     Call,
     ColumnName,
     Expr,
-    InList,
     Literal,
     Placeholder,
     call,
@@ -23,7 +22,7 @@ from crescando.expressions.expression import (
 )
 from crescando.expressions.values.coercion import coerced
 from crescando.query.execute.plans import ParamValues
-from crescando.query.logical import plan
+from crescando.query.logical import plan, walk
 from crescando.query.logical.building import standalone
 from crescando.query.logical.writes import Assignment, Insert, Returning, Write, is_only_for_queries
 from crescando.query.typer.operators import GenericTyping
@@ -88,6 +87,7 @@ class _Place(NamedTuple):
     is_filter: bool = False
     """Whether NULL has the same effect as FALSE."""
     is_compared: bool = False
+    """Whether it is compared with a plain column."""
     is_stored: bool = False
     """Whether it is a whole value to store, which is converted to the type of its column."""
 
@@ -155,7 +155,7 @@ class RequestTerms(_Terms):
         op = term.op if isinstance(term, Call) else ""
         inner = _Place(
             is_filter=place.is_filter and op in ("and", "or"),
-            is_compared=isinstance(term, InList) or op in COMPARISON_SYMBOLS,
+            is_compared=op in COMPARISON_SYMBOLS and any(map(walk.as_field, term.children())),
         )
         for child in term.children():
             self._find_places(child, inner)
@@ -169,7 +169,7 @@ class RequestTerms(_Terms):
         if is_only_for_queries(target):
             problem = "this comparison of a row with a subquery is not supported; use IN"
             raise reference.location.unsupported(problem)
-        tested = [self._converted(each, _Place(is_compared=True)) for each in target.tested]
+        tested = [self._converted(each, _Place()) for each in target.tested]
         if self._results is None:
             return connect("and", *(each.is_null() for each in tested)) if tested else self._stand_in(target)
         result: Answer | Failure = self._results[self.keys[target.query]]

@@ -184,7 +184,7 @@ RESULTS = {
     "date": ("2024-03-31", ["{} + 1", "{} + interval '1 day'", "{}::timestamptz", "{} - date '2024-01-01'"]),
     "timestamp": ("2024-03-31 01:30", ["{} - interval '7 days'", "{}::timestamptz", "{}::date", "{}::time"]),
     "timestamptz": ("2024-03-31 01:30", ["{} + interval '1 day'", "{}::timestamp", "date_trunc('day', {})"]),
-    "time": ("23:30", ["{} + interval '1 hour'", "extract(hour FROM {})"]),
+    "time": ("23:30", ["{} + interval '1 hour'", "extract(hour FROM {})", "'00:00'::time = {}"]),
     "interval": ("1 mon 2 days 03:00", ["{} * 2", "date '2024-01-31' + {}", "-{}"]),
     "text": ("12", ["{}::int + 1", "{} || 'x'", "length({})"]),
     "char(4)": ("a", ["{} || 'x'", "octet_length({})", "{} = 'a  '"]),
