@@ -40,9 +40,10 @@ from crescando.query.logical.building import (
     with_outputs,
 )
 from crescando.query.logical.copying import PlanCopier
+from crescando.query.logical.given_rows import first_row_of, scan_of
 from crescando.query.logical.locks import Lock, LockedTable, lock_of, locking_queries
 from crescando.query.logical.volatility import are_volatile, has_effect, is_volatile
-from crescando.query.subplans import first_row_of, plan_unlocked, scan_of
+from crescando.query.subplans import plan_unlocked
 from crescando.transactions.dispatcher import StoredRow, TransactionDispatcher
 
 

@@ -20,17 +20,18 @@ from crescando.client.execution.local_rows import hashable
 from crescando.client.execution.merge import rows_answer
 from crescando.engine.statement.shape import Column
 from crescando.errors import ConflictError
-from crescando.expressions.expression import Literal, Placeholder
+from crescando.expressions.expression import InList, Literal, Placeholder
 from crescando.expressions.values.columns import take
+from crescando.query.execute.analytic.row_order import is_ordered
 from crescando.query.execute.bounds import row_bounds
 from crescando.query.execute.plans import ParamValues, PlanContext, SqlPlan
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import walk
 from crescando.query.logical.building import selecting, with_limit
 from crescando.query.logical.locks import Lock, LockedTable
-from crescando.query.logical.plan import OneRow
+from crescando.query.logical.plan import OneRow, Query
 from crescando.query.subplans import plan_unlocked
-from crescando.schema import TableSchema
+from crescando.schema import DataType, TableSchema
 from crescando.sql.tree import LockStrength
 from crescando.transactions.dispatcher import StoredRow, TransactionDispatcher
 from crescando.transactions.flights import StatementFlight
@@ -39,10 +40,10 @@ from crescando.transactions.lock_modes import LockMode
 from crescando.transactions.locking_overlay import LISTED_MAX
 from crescando.transactions.moves import Trail
 
-_LIMIT = "\0locked rows"
+_LIMIT, _KEYS = "\0locked rows", "\0locked keys"
 
 PASSES_MAX = 4
-"""After so many, a query with LIMIT returns rows that it has locked even if newer ones precede them."""
+"""After so many, a write leaves its newest rows to the validation of its commit."""
 
 MOVES_MAX = 1_000
 """How often a statement follows rows that have moved before it could lock them."""
@@ -56,15 +57,28 @@ class LockedRows:
 
     def __init__(self, context: PlanContext, lock: Lock) -> None:
         self._tables, self._width, self._is_repeatable = lock.tables, lock.width, lock.is_repeatable
-        self._context, self._input = context, lock.input
+        self._context, self._input, self._is_ordered = context, lock.input, is_ordered(lock.input)
 
     @cached_property
     def _limited(self) -> SqlPlan:
         """The plan of the input with a variable limit. A query by key rarely needs it."""
-        parsed = replace(self._context.parsed, keys=(*self._context.parsed.keys, _LIMIT))
-        return plan_unlocked(
-            replace(self._context, parsed=parsed), with_limit(self._input, Placeholder(_LIMIT))
-        )
+        return self._planned(with_limit(self._input, Placeholder(_LIMIT)), _LIMIT)
+
+    @cached_property
+    def _by_keys(self) -> SqlPlan | None:
+        """The plan of the input for some values of its first key column, if a list can hold those."""
+        table, query = self._tables[0], with_limit(self._input, None)
+        kind = table.schema.column(table.columns[0]).type
+        if table.is_optional or not (
+            table.schema.primary_key and (kind.is_integer or kind is DataType.STRING)
+        ):
+            return None
+        test = InList(query.pipeline.outputs[self._width].term, Placeholder(_KEYS))
+        return self._planned(query.with_root(walk.with_row_filter(query, [test])), _KEYS)
+
+    def _planned(self, query: Query, parameter: str) -> SqlPlan:
+        parsed = replace(self._context.parsed, keys=(*self._context.parsed.keys, parameter))
+        return plan_unlocked(replace(self._context, parsed=parsed), query)
 
     def _bounds(self, run: StatementRun, values: ParamValues) -> tuple[int, int | None]:
         if (limit := self._input.pipeline.limit) is None:
@@ -104,7 +118,7 @@ class LockedRows:
         for _ in range(MOVES_MAX):
             if not rows:
                 return answer, []
-            chosen, held = lock_rows(run, self._tables, rows, None)
+            chosen, held = self._lock(run, rows, None)
             requested = _parts(rows[at] for at in chosen)
             answer, rows = self._read(run, values, None)
             expected = {
@@ -124,18 +138,23 @@ class LockedRows:
     def _lock_first(
         self, run: StatementRun, transaction: TransactionDispatcher, values: ParamValues, n_wanted: int
     ) -> tuple[Answer, list[int]]:
-        held: set[StoredRow] = set()
-        for n_passes in range(MOVES_MAX):
-            is_late = n_passes >= PASSES_MAX
-            n_read = None if is_late else n_wanted + self._count_skipped(transaction)
-            answer, rows = self._read(run, values, n_read)
-            chosen = [at for at, row in enumerate(rows) if held.issuperset(row)][:n_wanted]
-            if is_late and len(chosen) == n_wanted:
-                return answer, chosen
-            chosen, taken = lock_rows(run, self._tables, rows, n_wanted)
-            if held >= _parts(rows[at] for at in chosen) and (len(chosen) == n_wanted or len(rows) != n_read):
-                return answer, chosen
-            held |= taken
+        """Lock the first rows. As in PostgreSQL, a locked row that still qualifies precedes any newer one."""
+        locked: set[Row] = set()
+        for _ in range(MOVES_MAX):
+            n_read = n_wanted + self._count_skipped(transaction)
+            answer, first = self._read(run, values, n_read)
+            is_complete = len(first) != n_read
+            kept = [at for at, row in enumerate(first) if row in locked]
+            if len(kept) < n_wanted and not (is_complete or locked.issubset(first)):
+                answer, rows = self._read_among(run, values, locked)
+                kept = [at for at, row in enumerate(rows) if row in locked]
+            if len(kept) >= n_wanted:
+                return answer, kept[:n_wanted]
+            others = [row for row in first if row not in locked]
+            chosen, held = self._lock(run, others, n_wanted - len(kept)) if others else ([], set())
+            if is_complete and not chosen:
+                return answer, kept
+            locked.update(others[at] for at in chosen if held.issuperset(others[at]))
         raise always_moving()
 
     def _lock_once(
@@ -146,13 +165,18 @@ class LockedRows:
         for _ in range(MOVES_MAX):
             n_read = None if n_wanted is None else n_wanted + self._count_skipped(transaction)
             answer, rows = self._read(run, values, n_read)
-            chosen, taken = lock_rows(run, self._tables, rows, n_wanted)
+            chosen, taken = self._lock(run, rows, n_wanted)
             is_complete = len(chosen) == n_wanted or len(rows) != n_read
             new = _parts(rows[at] for at in chosen) - held
             if is_complete and taken >= new and self._are_unchanged(run, answer, new):
                 return answer, chosen
             held |= taken
         raise always_moving()
+
+    def _lock(
+        self, run: StatementRun, rows: Sequence[Row], n_wanted: int | None
+    ) -> tuple[list[int], set[StoredRow]]:
+        return lock_rows(run, self._tables, rows, n_wanted, is_ordered=self._is_ordered)
 
     def _are_unchanged(self, run: StatementRun, answer: Answer, stored: set[StoredRow]) -> bool:
         for number, (table, columns) in enumerate(self._by_table(answer)):
@@ -171,7 +195,18 @@ class LockedRows:
 
     def _read(self, run: StatementRun, values: ParamValues, limit: int | None) -> tuple[Answer, list[Row]]:
         answer: Answer = self._limited.run(run, ParamValues({**values, _LIMIT: limit}))
-        return answer, stored_rows(dict(enumerate(self._tables)), answer._columns[self._width :])
+        return answer, self._rows_of(answer)
+
+    def _read_among(self, run: StatementRun, values: ParamValues, rows: set[Row]) -> tuple[Answer, list[Row]]:
+        """Read at least those of some rows that still qualify."""
+        if self._by_keys is None or len(rows) > LISTED_MAX:
+            return self._read(run, values, None)
+        keys = tuple({identity[0] for (_, identity), *_ in rows})
+        answer: Answer = self._by_keys.run(run, ParamValues({**values, _KEYS: keys}))
+        return answer, self._rows_of(answer)
+
+    def _rows_of(self, answer: Answer) -> list[Row]:
+        return stored_rows(dict(enumerate(self._tables)), answer._columns[self._width :])
 
 
 def stored_rows(tables: Mapping[int, LockedTable], columns: Sequence[Column]) -> list[Row]:
@@ -193,12 +228,17 @@ def lock_tables(run: StatementRun, tables: Sequence[LockedTable]) -> None:
 
 
 def lock_rows(
-    run: StatementRun, tables: Sequence[LockedTable], rows: Sequence[Row], n_wanted: int | None
+    run: StatementRun,
+    tables: Sequence[LockedTable],
+    rows: Sequence[Row],
+    n_wanted: int | None,
+    *,
+    is_ordered: bool = False,
 ) -> tuple[list[int], set[StoredRow]]:
     """Wait for `TransactionDispatcher.lock_rows`."""
     assert isinstance(run.dispatcher, TransactionDispatcher)
     clauses = [(each.schema, each.lock) for each in tables]
-    chosen, held = _result(run, run.dispatcher.lock_rows(clauses, rows, n_wanted))
+    chosen, held = _result(run, run.dispatcher.lock_rows(clauses, rows, n_wanted, is_ordered=is_ordered))
     return chosen, held
 
 
