@@ -31,6 +31,7 @@ from crescando.expressions.binder.bind import Binder
 from crescando.expressions.expression import ColumnName, Expr, Ordering
 from crescando.expressions.parameters import NOW, Rebind, Slot, fill
 from crescando.expressions.values.columns import take
+from crescando.expressions.values.spellings import sortable_column
 from crescando.protocol.result_block import FEW_ROWS
 from crescando.schema import ColumnDef, DataType, TableSchema
 
@@ -150,7 +151,9 @@ class Clauses:
     def apply(self, names: Sequence[str], columns: Sequence[Column]) -> tuple[Column, ...]:
         """Filter, sort and slice the groups; raise `ReadFailedError` if an expression fails on one."""
         rows = RowEvaluator(names, columns, "HAVING or ORDER BY of groups", {}).where(self._having)
-        keys = [(rows.compute(term), is_descending) for term, is_descending in self._orderings]
+        keys = [
+            (sortable_column(rows.compute(term)), is_descending) for term, is_descending in self._orderings
+        ]
         if keys or self._limit is not None or self._offset:
             keys.extend((column, False) for column in rows.columns[: self._n_keys])
         return sort_and_slice(rows.columns, keys, self._limit, self._offset)

@@ -8,6 +8,7 @@ from crescando.catalog.constraints import Unique
 from crescando.engine.functions import FUNCTIONS
 from crescando.expressions.expression import Call, Expr, references
 from crescando.query.logical import plan, walk
+from crescando.schema import TableSchema
 from crescando.sql.tree import COMPARISON_SYMBOLS
 
 _INFALLIBLE = {*COMPARISON_SYMBOLS, "and", "or", "not", "is_null", "is_true", "is_false", "case", "coalesce"}
@@ -44,16 +45,22 @@ def may_fail(term: Expr) -> bool:
 
 def is_sorted_by_index(query: plan.Query) -> bool:
     """Return whether PostgreSQL can read a query's rows in their order, and so stop at its limit."""
-    pipeline, table = query.pipeline, query.pipeline.source
-    if not (pipeline.sort and isinstance(table, plan.Scan)) or pipeline.combines_rows:
+    pipeline = query.pipeline
+    if not pipeline.sort or pipeline.combines_rows:
         return False
-    field, schema = walk.as_field(walk.without_aliases(pipeline.sort.keys[0].term)), table.schema
-    if field is None or field not in table.fields:
-        return False
+    field = walk.as_field(walk.without_aliases(pipeline.sort.keys[0].term))
+    for table in walk.leaves(pipeline.source):
+        if isinstance(table, plan.Scan) and field in table.fields:
+            return table.names[table.fields.index(field)] in indexed_columns(table.schema)
+    return False
+
+
+def indexed_columns(schema: TableSchema) -> list[str]:
+    """Return the first column of each B-tree that PostgreSQL would have."""
     keys = [schema.primary_key, *(each.columns for each in schema.constraints if isinstance(each, Unique))]
     leading = [key[0] for key in keys if key]
     leading += (each.elements[0].split()[0].strip('"') for each in schema.indexes if not each.method)
-    return table.names[table.fields.index(field)] in leading
+    return leading
 
 
 def _fails(test: str, condition: Expr) -> Expr:

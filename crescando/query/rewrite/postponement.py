@@ -23,7 +23,7 @@ from crescando.expressions.expression import Call, ColumnName, Expr, Literal, ca
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import standalone, used_tables, with_limit, with_outputs
 from crescando.query.logical.copying import copied
-from crescando.query.logical.laziness import argument_guards, is_sorted_by_index
+from crescando.query.logical.laziness import argument_guards, is_sorted_by_index, may_fail
 from crescando.query.logical.volatility import are_volatile, call_identity, has_effect, is_effect
 
 _ROWS_MAX = 1 << 56
@@ -286,7 +286,7 @@ class _Builder:
         self._inputs, self._location = list(pipeline.outputs), query.location
         late_outputs = []
         for at, each in enumerate(pipeline.outputs):
-            if each not in keys and self._is_late(each.term):
+            if each not in keys and (self._is_late(each.term) or (late_tests and may_fail(each.term))):
                 self._inputs[at] = replace(each, term=Literal(True))
                 late_outputs.append(each)
             else:

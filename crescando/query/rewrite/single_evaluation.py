@@ -1,7 +1,8 @@
 """Makes a volatile call run once per row, although the SQL for DuckDB may repeat it.
 
 That SQL repeats the expression of an output for each use of its alias, and the arguments of many aggregates.
-Such a call moves into a subquery, the *stage*, whose column takes its place.
+Such a call moves into a subquery, the *stage*, whose column takes its place. DuckDB also evaluates a select
+list before it sorts and limits the rows, so a stage chooses those first if the list has effects.
 """
 
 from __future__ import annotations
@@ -13,12 +14,18 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from crescando.expressions.draws import DRAWS
-from crescando.expressions.expression import Call, Expr, call, identity_of
+from crescando.expressions.expression import Call, Expr, Literal, call, identity_of
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import outputs_of
-from crescando.query.logical.copying import PlanCopier
-from crescando.query.logical.laziness import argument_guards
-from crescando.query.logical.volatility import call_identity, is_effect, is_volatile
+from crescando.query.logical.copying import PlanCopier, copied
+from crescando.query.logical.laziness import argument_guards, is_sorted_by_index
+from crescando.query.logical.volatility import (
+    are_volatile,
+    call_identity,
+    have_effects,
+    is_effect,
+    is_volatile,
+)
 from crescando.schema import TableSchema
 
 _VOLATILE = frozenset({*DRAWS, "nextval"})
@@ -37,6 +44,8 @@ def evaluate_once(root: plan.Query) -> None:
         if query.pipeline.project:
             _materialize_repeated_subqueries(query)
             _share_group_keys(query)
+            if have_effects([each.term for each in query.pipeline.outputs]):
+                _select_after_limit(query)
             # A call under a volatile condition can move only after that condition has.
             while any(_add_stage(query, level) for level in _Level):
                 pass
@@ -283,6 +292,44 @@ def _add_stage(query: plan.Query, level: _Level) -> bool:
     scan = plan.SubqueryScan.of(inner, list(stage.columns.values()))
     query.rewrite(walk.with_calls(walk.replaced(upper, placeholder, scan)))
     return True
+
+
+def with_late_outputs(root: plan.Query) -> plan.Query:
+    """Return a plan that evaluates a select list only for the rows within its limit, where PostgreSQL does.
+
+    That is the case if it needs no sort, or if the list has a subquery, which it considers expensive.
+    """
+    root = copied(root)
+    for query in walk.queries(root):
+        is_expensive = any(each.query.outer for each in query.subqueries)
+        if is_expensive or not query.pipeline.sort or is_sorted_by_index(query):
+            _select_after_limit(query)
+    return root
+
+
+def _select_after_limit(query: plan.Query) -> None:
+    """Choose the rows of a query in a stage, below its select list."""
+    pipeline = query.pipeline
+    if not (pipeline.project and pipeline.limit) or pipeline.combines_rows:
+        return
+    unnests = any(isinstance(each, plan.Invocation) and each.name == "unnest" for each in query.operands)
+    if (
+        unnests
+        or isinstance(pipeline.source, plan.OneRow)
+        or (pipeline.sort and are_volatile(pipeline.sort.terms()))
+    ):
+        return
+    stage = _Stage(query, {}, is_grouped=False)
+    project = stage.with_terms(pipeline.project)
+    outputs = stage.outputs or [plan.Output("present", Literal(True), query.location)]
+    lower: plan.Operator = plan.Project(
+        _Inlining().moved(pipeline.project.input, pipeline.source, pipeline.source), outputs
+    )
+    for each in filter(None, (pipeline.sort, pipeline.limit)):
+        lower = walk.with_terms(replace(each, input=lower), _Inlining().term)
+    inner = plan.Query(lower, query.location, query.outer, is_nested=True)
+    scan = plan.SubqueryScan.of(inner, list(stage.columns.values()))
+    query.rewrite(walk.replaced(query.root, pipeline.limit, replace(project, input=scan)))
 
 
 def _can_divide(query: plan.Query, level: _Level) -> bool:

@@ -7,7 +7,8 @@ a column. `scalars` compiles the expressions.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from functools import partial
 from itertools import count
 from typing import Any, NamedTuple, cast
@@ -432,7 +433,8 @@ class QueryCompiler:
                     return self._aliased(f"({query.sql})", query.fields, item.fields, query.order)
                 return self._aliased(query.sql, query.fields, item.fields)
             case plan.SubqueryScan():
-                query = self._query(item.query, need)
+                with self._for_outer_rows(item.query):
+                    query = self._query(item.query, need)
                 return self._aliased(
                     "LATERAL " * item.is_lateral + f"({query.sql})", query.fields, item.fields, query.order
                 )
@@ -440,6 +442,19 @@ class QueryCompiler:
                 return self._series(item, need)
         source = self._joins(item, need)
         return source._replace(sql=f"({source.sql})")
+
+    @contextmanager
+    def _for_outer_rows(self, query: plan.Query) -> Iterator[None]:
+        """With guards, restrict a lateral subquery to the keys of the outer rows; see `guards`."""
+        fields = self._context.fields
+        used = walk.fields(query.outer) if self._context.uses_guards else ()
+        plain = {each: fields[each].use() for each in used}
+        for each, value in plain.items():
+            fields[each] = value._replace(
+                sql=f"CASE WHEN {value.sql} IS NOT NULL THEN {value.sql} END", origin=None
+            )
+        yield
+        fields.update(plain.items())
 
     def _scan(self, table: plan.Scan) -> FromItem:
         schema = table.schema

@@ -28,4 +28,11 @@ def subquery_guards(expression: Expr, row_filter: Expr | None) -> dict[plan.Refe
                 visit(child, guards + own)
 
     visit(expression, walk.conditions(row_filter))
-    return found
+    return {reference: guards or _for_outer_rows(reference) for reference, guards in found.items()}
+
+
+def _for_outer_rows(reference: plan.Reference) -> list[Expr]:
+    """Return a condition that is always true, but restricts a subquery to the keys of the outer rows."""
+    assert isinstance(reference.target, plan.Subquery)
+    columns = [each for each in reference.target.query.outer if isinstance(each.target, plan.Field)]
+    return [each.is_null() | ~each.is_null() for each in columns[:1]]

@@ -42,6 +42,7 @@ from crescando.query.execute.analytic.shared_extracts import SharedExtracts
 from crescando.query.execute.running import PlannedFor, verified
 from crescando.query.logical import walk
 from crescando.query.logical.plan import Query
+from crescando.query.rewrite.single_evaluation import with_late_outputs
 from crescando.query.sequence_functions import FUNCTIONS_KEY, SequenceFunctions
 from crescando.sql.clock import carried
 from crescando.sql.information_schema import is_system_table
@@ -133,7 +134,7 @@ def run_interruptibly(
 
 
 def _guarded_on_error(use: Callable[[Program], T], program: Program, guarded: Callable[[], Program]) -> T:
-    """Use a program. If a row fails, which a guard might have excluded, use the one with guards."""
+    """Use a program. If a row fails, which a guard or limit might have excluded, use the one with guards."""
     try:
         return use(program)
     except ReadFailedError as error:
@@ -237,7 +238,7 @@ class AnalyticQuery:
             return verified(dispatcher.catalog(), planned_for)
 
         def guarded(query: Query) -> Program:
-            return QueryCompiler(values, cancellation, uses_guards=True).program(query)
+            return QueryCompiler(values, cancellation, uses_guards=True).program(with_late_outputs(query))
 
         # Reading would not reveal an added column, which can change what a name or ``*`` means.
         catalog = current()
