@@ -32,7 +32,7 @@ from crescando.expressions.expression import (
 )
 from crescando.query.logical import plan, walk
 from crescando.query.logical.errors import NESTING_MAX, naming_errors
-from crescando.query.logical.laziness import is_sorted_by_index, may_fail
+from crescando.query.logical.laziness import indexed_columns, may_fail
 from crescando.query.typer.operators import GenericTyping, Typing
 from crescando.schema import DataType, TableSchema
 from crescando.sql.aggregates import AGGREGATES
@@ -134,12 +134,17 @@ class Select:
         if self.is_distinct or not any(may_fail(term) for _, term in self.items):
             return False
         if pipeline.limit and pipeline.sort:
-            return self.has_limit and is_sorted_by_index(self.query)
+            return self.has_limit and self._is_indexed(self.order_by[0].term)
         if pipeline.limit:  # A lookup by key usually has a limit too, and must stay cheap.
-            return self.has_limit and (bool(self.order_by) or self.where is None)
+            tests = (x for x in walk.conditions(self.where) if isinstance(x, Call) and x.op == "=")
+            is_lookup = any(self._is_indexed(side) for each in tests for side in each.args)
+            return self.has_limit and (bool(self.order_by) or not is_lookup)
         if view is None or not (self.has_limit or self.has_offset):
             return False
         return view.has_late_outputs or any(may_fail(each.term) for each in pipeline.outputs)
+
+    def _is_indexed(self, term: Expr) -> bool:
+        return isinstance(term, ColumnName) and term.name in indexed_columns(self.schema)
 
     def _sources(self, source: plan.Operator) -> None:
         """Find the table to read, and map the columns of a merged subquery to expressions on it."""

@@ -413,7 +413,8 @@ class ScalarCompiler:
         value = self._written(typed, operands)
         # A cast without effect leaves a column, which DISTINCT must recognize in its sort key.
         is_column = any(value.sql == each.sql for each in operands.values())
-        if not guard or is_column or not isinstance(typed.term, Apply):
+        is_harmless = (is_column or not isinstance(typed.term, Apply)) and not is_random(value.sql)
+        if not guard or is_harmless:
             return value
         return value._replace(sql=f"CASE WHEN {guard} THEN {value.sql} END")
 
