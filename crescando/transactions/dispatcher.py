@@ -203,7 +203,7 @@ class TransactionDispatcher(Dispatcher):
 
         A rewrite stops all other writers. The limits leave most of the commit to later statements.
         """
-        if self._locker is None or self.has_schema_changes:
+        if self._locker is None:
             return False
         writes = [each for overlay in self._work.overlays.values() for each in overlay.log]
         n_rows += sum(map(rows_of, writes))

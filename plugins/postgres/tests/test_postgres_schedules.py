@@ -54,8 +54,12 @@ def without_comparison(monkeypatch):
     monkeypatch.setattr(Schedule, "excuse", lambda *_: "planted")
 
 
-def test_the_comparison_finds_a_table_lock_that_excludes_nothing(both, monkeypatch):
-    monkeypatch.setattr(locks.LockTable, "may_block", lambda *_: False)
+def test_the_comparison_finds_a_share_lock_that_never_waits(both, monkeypatch):
+    def grant_share(self, table, mode):
+        return mode is not locks.LockMode.SHARE and may_block(self, table, mode)
+
+    may_block = locks.LockTable.may_block
+    monkeypatch.setattr(locks.LockTable, "may_block", grant_share)
     assert_found(both, "difference")
 
 
