@@ -24,6 +24,7 @@ from crescando.expressions.expression import (
     ColumnName,
     Expr,
     Placeholder,
+    ResolvedColumn,
     with_columns,
 )
 from crescando.expressions.functions import all_of, any_of
@@ -36,7 +37,7 @@ _WIDTHS: tuple[int, ...] = (1, 4, 16, 32, 72)
 """The possible numbers of rows per update. The smallest that keeps the request within `STEPS_MAX` is used."""
 
 
-class Excluded(ColumnName):
+class Excluded(ResolvedColumn):
     """A column of the row that was proposed for insertion."""
 
     __slots__ = ()

@@ -17,6 +17,7 @@ from crescando.expressions.expression import (
     Expr,
     Literal,
     Placeholder,
+    ResolvedColumn,
     call,
     connect,
 )
@@ -163,7 +164,8 @@ class RequestTerms(_Terms):
     def _operand(self, reference: plan.Reference) -> Expr:
         target = reference.target
         if isinstance(target, plan.Field):
-            return Excluded(target.name) if target in self._excluded else ColumnName(target.name)
+            column = self._schema.column(target.name)
+            return Excluded(column) if target in self._excluded else ResolvedColumn(column)
         if not isinstance(target, plan.Subquery):
             return super()._operand(reference)
         if is_only_for_queries(target):
