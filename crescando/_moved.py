@@ -68,7 +68,7 @@ MOVED: dict[str, tuple[str, ...]] = {
         "query.execute.joins",
         "binding copies local plan query reader rounds scheduler transactions tree",
     ),
-    **{f"query.{each}": (f"query.execute.{each}",) for each in ("merging", "select", "sequence_outputs")},
+    **{f"query.{each}": (f"query.execute.{each}",) for each in ("merging", "select")},
     **{f"query.logical.{each}": (f"query.bind.{each}",) for each in ("binder", "expressions", "scope")},
     **{
         f"{package}.{old}": (f"query.{new}",)

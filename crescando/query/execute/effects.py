@@ -23,6 +23,7 @@ from crescando.expressions.binder.template import Params
 from crescando.expressions.expression import Literal
 from crescando.expressions.values.columns import column_from_list, take
 from crescando.query.execute.bounds import row_bounds
+from crescando.query.execute.one_state import reading_one_state
 from crescando.query.execute.plans import ParamValues, PlanContext, SqlPlan, indented
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan, walk
@@ -43,7 +44,6 @@ from crescando.query.rewrite.postponement import (
     with_filters_below_effects,
 )
 from crescando.query.sequence_functions import SequenceFunctions
-from crescando.query.statement_snapshot import reading_one_state
 from crescando.schema import ColumnDef, DataType
 from crescando.sql.information_schema import is_system_table
 

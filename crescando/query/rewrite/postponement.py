@@ -62,7 +62,7 @@ class Page(NamedTuple):
     """Applies OFFSET and LIMIT, either of which can be NULL. No row is evaluated after it is full."""
 
     offset: Expr
-    count: Expr
+    limit: Expr
 
 
 Step = Calls | Compute | Test | Page
@@ -337,8 +337,8 @@ class _Builder:
             if isinstance(step, Page):
                 if not step.offset.same_as(Literal(None)):
                     bounds.append(call("least", call("coalesce", step.offset, 0), _ROWS_MAX))
-                if not step.count.same_as(Literal(None)):
-                    count = call("least", step.count, _ROWS_MAX) if bounds else step.count
+                if not step.limit.same_as(Literal(None)):
+                    count = call("least", step.limit, _ROWS_MAX) if bounds else step.limit
                     return with_limit(source, reduce(add, bounds, count))
         return source
 

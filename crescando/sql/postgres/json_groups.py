@@ -22,7 +22,7 @@ def is_document(value: Value) -> bool:
 
     Released programs group ``json``, which compares as a string.
     """
-    return (value.type.category == "json" and value.type.name == "jsonb") or is_loose(value.meaning)
+    return value.type.name == "jsonb" or is_loose(value.meaning)
 
 
 def equality_key(value: Value) -> Node:

@@ -148,6 +148,10 @@ def test_a_waiter_and_its_blocker(sessions, held, wanted, kind, modes):
         "SELECT count(*) FROM (SELECT {end} {others} AND pid = {pid}) x",
         "WITH x AS (SELECT {end} AS ok {others} AND pid = {pid}) SELECT count(*) FROM x WHERE ok",
         "SELECT {end} FROM (SELECT pid {others} ORDER BY backend_start LIMIT 1) x",
+        "SELECT {end} {others} ORDER BY backend_start LIMIT 1",
+        "SELECT pid = {pid} AND {end} {others}",
+        "SELECT * FROM (SELECT pid, {end} {others}) x WHERE pid = {pid}",
+        "SELECT 1 FROM pg_stat_activity, {end} WHERE pid = {pid}",
     ],
 )
 def test_only_the_selected_sessions_end(sessions, query):
@@ -160,12 +164,10 @@ def test_only_the_selected_sessions_end(sessions, query):
 def test_calls_for_rows_that_may_be_discarded_are_refused(own):
     client = own.open()
     for query in [
-        f"SELECT pg_terminate_backend(pid) {OTHERS} ORDER BY backend_start LIMIT 1",
         f"SELECT count(pg_terminate_backend(pid)) FILTER (WHERE pid = 1) {OTHERS}",
-        f"SELECT pid = 1 AND pg_terminate_backend(pid) {OTHERS}",
-        f"SELECT pid {OTHERS} AND pg_terminate_backend(pid)",
-        f"SELECT * FROM (SELECT pid, pg_terminate_backend(pid) {OTHERS}) x WHERE pid = 1",
-        "SELECT 1 FROM pg_stat_activity, pg_terminate_backend(pid) WHERE pid = 1",
+        f"SELECT count(*) {OTHERS} AND pg_terminate_backend(pid)",
+        "SELECT 1 FROM pg_stat_activity JOIN t ON pg_terminate_backend(pid) WHERE pid = 1",
+        "SELECT count(*) FROM pg_stat_activity, pg_terminate_backend(pid) WHERE pid = 1",
     ]:
         assert sqlstate(own.admin, query) == "0A000", query
     own.rows(f"EXPLAIN SELECT pg_terminate_backend({client.pid})")

@@ -53,9 +53,15 @@ def test_a_sequence_advances_once_per_row(store, statement):
     assert store.sql("SELECT currval('s')").rows() == [(before + N_CALLS[statement],)]
 
 
-def test_a_write_cannot_read_the_value_of_a_conditional_call(store):
+def test_a_write_reads_the_value_of_a_conditional_call(store):
+    store.sql("CREATE TABLE u AS SELECT * FROM t WHERE id < 4")
+    write = "UPDATE u SET g = CASE WHEN id > 0 THEN nextval('s') END - currval('s') RETURNING g"
+    assert store.sql(write).rows() == [(0,)] * 3
+
+
+def test_an_aggregate_cannot_read_the_value_of_a_call(store):
     with pytest.raises(crescando.errors.NotSupportedError, match="currval"):
-        store.sql("UPDATE t SET g = CASE WHEN id > 0 THEN nextval('s') END - currval('s')")
+        store.sql("SELECT sum(nextval('s') - currval('s')) FROM t")
 
 
 def test_an_invariant_fails_without_the_rule(store, monkeypatch):

@@ -1,0 +1,34 @@
+"""Lets a statement that runs several queries in turn read one state."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
+
+from crescando.client.bulk.snapshot import take_snapshot
+from crescando.client.futures.waiting import wait
+from crescando.query.execute.running import StatementRun
+from crescando.query.statement_snapshot import StatementSnapshot
+from crescando.transactions.dispatcher import TransactionDispatcher
+
+_WHAT = "the statement"
+
+
+@contextmanager
+def reading_one_state(run: StatementRun, tables: Collection[str]) -> Iterator[None]:
+    """Make a run read a snapshot, unless its transaction has one, validates its reads, or has own rows."""
+    outer = run.dispatcher
+    if isinstance(outer, TransactionDispatcher):
+        needs_snapshot = wait(outer.begin_join(tables), run.left_s, what=_WHAT) == (None, False)
+    else:
+        needs_snapshot = outer.home is outer
+    snapshot = wait(take_snapshot(outer.home), run.left_s, what=_WHAT) if needs_snapshot else None
+    if snapshot is None:
+        yield
+        return
+    try:
+        run.dispatcher = StatementSnapshot(outer, snapshot)
+        yield
+    finally:
+        run.dispatcher = outer
+        snapshot.release()
