@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import nullcontext
 from functools import partial
-from itertools import groupby
-from typing import Any, NamedTuple
+from itertools import chain, repeat
+from typing import Any
 
 import numpy as np
 
@@ -43,6 +43,7 @@ from crescando.query.rewrite.postponement import (
     postponed_outputs,
     with_filters_below_effects,
 )
+from crescando.query.sequence_functions import Call as SequenceCall
 from crescando.query.sequence_functions import SequenceFunctions
 from crescando.schema import ColumnDef, DataType
 from crescando.sql.information_schema import is_system_table
@@ -157,48 +158,44 @@ def _concatenated(columns: Sequence[Column]) -> Column:
     return column_of(concatenated(list(map(value_of, columns)), list(map(len, columns))))
 
 
-class _Request(NamedTuple):
-    """One call for one row. Requests sort in the order in which they are made."""
-
-    row: int
-    number: int
-    arguments: tuple[Any, ...]
-
-
-def _requests(number: int, call: EffectCall, batch: _Batch) -> Iterator[_Request]:
-    chosen = None if call.guard is None else batch.rows().matching(call.guard)
-    rows = batch.rows(chosen)
-    arguments = [
+def _requests(call: EffectCall, batch: _Batch) -> tuple[np.ndarray, list[SequenceCall]]:
+    """Return the rows for which a call is made, and its name with the arguments of each."""
+    chosen = np.arange(batch.n_rows) if call.guard is None else batch.rows().matching(call.guard)
+    rows = batch.rows(None if call.guard is None else chosen)
+    columns = [
         [each.value] * rows.n_rows if isinstance(each, Literal) else python_values(rows.compute(each))
         for each in call.arguments
     ]
-    for row, *own in zip(range(rows.n_rows) if chosen is None else chosen.tolist(), *arguments, strict=True):
-        yield _Request(row, number, tuple(own))
+    arguments = zip(*columns, strict=True) if columns else [()] * rows.n_rows
+    return chosen, list(zip(repeat(call.invocation.name), arguments))
 
 
 def _make_calls(calls: Sequence[EffectCall], batch: _Batch, functions: SequenceFunctions) -> None:
     """Make calls row by row, and add their results to the batch."""
-    requests = sorted(each for number, call in enumerate(calls) for each in _requests(number, call, batch))
-    invocations, results = [each.invocation for each in calls], list[Any]()
-    are_sequences = list(map(uses_sequence, invocations))
-    # Adjacent sequence calls share their round trips.
-    for is_sequence, group in groupby(requests, lambda each: are_sequences[each.number]):
-        if is_sequence:
-            results += functions.evaluate([(invocations[each.number].name, each.arguments) for each in group])
-            continue
-        for each in group:
-            functions.check()
-            results.append(_routine_result(invocations[each.number], each.arguments, batch.values))
-    columns: list[list[Any]] = [[None] * batch.n_rows for _ in calls]
-    for request, result in zip(requests, results, strict=True):
-        columns[request.number][request.row] = result
-    for call, column in zip(calls, columns, strict=True):
+    chosen, listed = zip(*(_requests(each, batch) for each in calls), strict=True)
+    rows, numbers = np.concatenate(chosen), np.repeat(range(len(calls)), list(map(len, chosen)))
+    order, requests = np.argsort(rows, kind="stable"), list(chain.from_iterable(listed))
+    requests = [requests[at] for at in order.tolist()]
+    invocations = [each.invocation for each in calls]
+    if all(map(uses_sequence, invocations)):
+        results = functions.evaluate(requests)  # They share their round trips.
+    else:
+        pairs = zip(numbers[order].tolist(), requests, strict=True)
+        results = [_result(invocations[n], arguments, functions, batch.values) for n, (_, arguments) in pairs]
+    table = np.full((len(calls), batch.n_rows), None, object)
+    table[numbers[order], rows[order]] = results
+    for call, column in zip(calls, table.tolist(), strict=True):
         assert call.invocation.routine is not None
         batch.add(call.label, column_from_list(column, ColumnDef(call.label, call.invocation.routine.result)))
 
 
-def _routine_result(call: plan.Invocation, arguments: Sequence[Any], values: ParamValues) -> object:
-    """Call a routine with the strings that DuckDB would pass, and convert its result as DuckDB would."""
+def _result(
+    call: plan.Invocation, arguments: Sequence[Any], functions: SequenceFunctions, values: ParamValues
+) -> object:
+    """Make one call. A routine receives strings and its result is converted, as in DuckDB."""
+    functions.check()
+    if call.name != "routine":
+        return functions.evaluate([(call.name, arguments)])[0]
     routine, session = call.routine, None if call.session is None else values[call.session]
     assert routine is not None
     assert callable(routine.body)
@@ -221,10 +218,6 @@ class PostponedCalls(SqlPlan):
     def __init__(self, context: PlanContext, steps: EffectSteps, query: SqlPlan) -> None:
         super().__init__(context)
         self._steps, self.query = steps, query
-
-    def subplans(self) -> list[SqlPlan]:
-        """See `SqlPlan.subplans`."""
-        return [self.query]
 
     def run(self, run: StatementRun, params: Params) -> Answer:
         """See `SqlPlan.run`."""

@@ -88,6 +88,15 @@ class Postponed(NamedTuple):
         return n_calls > 1 or any(isinstance(each, Test) for each in self.steps)
 
 
+class _Guards(NamedTuple):
+    """Conditions that are all true where an expression is needed."""
+
+    late: tuple[Expr, ...] = ()
+    """Over the columns of the steps, for the calls."""
+    early: tuple[Expr, ...] = ()
+    """Those that the input can evaluate, for its subqueries and routines, which can fail."""
+
+
 class _DeclinedError(Exception):  # A signal, not an error.
     """The client cannot evaluate a part of the query."""
 
@@ -174,6 +183,14 @@ def _operands(term: Expr) -> Iterator[plan.Operand]:
 
 def _calls(terms: Sequence[Expr]) -> set[object]:
     return {call_identity(each) for each in plan.operands(terms) if is_effect(each)}
+
+
+def _is_pure(term: Expr) -> bool:
+    """Return whether an expression has one value for a row, however often it is evaluated."""
+    is_set = any(
+        isinstance(each, plan.Invocation) and each.name == "unnest" for each in plan.operands([term])
+    )
+    return not (is_set or are_volatile([term]))
 
 
 def _pushed_down(tests: Sequence[Expr], scan: plan.SubqueryScan) -> tuple[plan.Query, list[Expr]]:
@@ -345,11 +362,11 @@ class _Builder:
     # Steps.
     def _add_tests(self, tests: Sequence[Expr]) -> None:
         for each in sorted(tests, key=self._is_late):
-            self._steps.append(Test(self._lowered(each, ())))
+            self._steps.append(Test(self._lowered(each, _Guards())))
 
     def _add_outputs(self, outputs: Sequence[plan.Output]) -> None:
         """Add the calls of a select list, and then its columns."""
-        for output, term in [(each, self._lowered(each.term, ())) for each in outputs]:
+        for output, term in [(each, self._lowered(each.term, _Guards())) for each in outputs]:
             label = f"\0column {len(self._steps)}"
             self._steps.append(Compute(label, term))
             self._columns[output] = ColumnName(label)
@@ -360,43 +377,49 @@ class _Builder:
                 Page(*(Literal(None) if x is None else x for x in (limit.offset, limit.count)))
             )
 
-    def _lowered(self, term: Expr, guards: tuple[Expr, ...]) -> Expr:
+    def _lowered(self, term: Expr, guards: _Guards) -> Expr:
         """Return an expression over the columns of the steps. It is needed only if all `guards` are true."""
         if isinstance(term, plan.Reference):
             return self._operand(term, guards)
         is_constant = all(map(walk.is_clock, plan.operands([term])))
         if self._is_grouped and not (is_constant or self._is_late(term)):
-            return self._exported(term)  # It may be a key, whose columns are not available.
+            return self._exported(term, guards)  # It may be a key, whose columns are not available.
         if not isinstance(term, Call):
             return with_children(term, lambda each: self._lowered(each, guards))
         arguments: list[Expr] = []
         for position, each in enumerate(term.args):
-            own = argument_guards(term.op, arguments, position) if self._is_late(each) else []
-            arguments.append(self._lowered(each, (*guards, *own)))
+            late = argument_guards(term.op, arguments, position) if self._is_late(each) else []
+            written = argument_guards(term.op, term.args[:position], position)
+            early = [x for x in written if _is_pure(x) and not self._is_late(x)]
+            arguments.append(self._lowered(each, _Guards((*guards.late, *late), (*guards.early, *early))))
         return Call(term.op, tuple(arguments), term.target)
 
-    def _operand(self, reference: plan.Reference, guards: tuple[Expr, ...]) -> Expr:
+    def _operand(self, reference: plan.Reference, guards: _Guards) -> Expr:
         target = reference.target
         if target in self._columns:
             return self._columns[target]
         if (definition := _definition(target)) is not None:
-            return self._lowered(definition, () if isinstance(target, plan.Output) else guards)
+            return self._lowered(definition, _Guards() if isinstance(target, plan.Output) else guards)
         if isinstance(target, plan.Invocation) and walk.is_clock(target):
             return call(target.name)
         if is_effect(target) and call_identity(target) not in self._early:
             return self._call(target, guards)
-        self._columns[target] = self._exported(reference)
+        if guards.early and isinstance(target, plan.Subquery | plan.Invocation) and _is_pure(reference):
+            return self._exported(reference, guards)
+        self._columns[target] = self._exported(reference, _Guards())
         return self._columns[target]
 
-    def _exported(self, term: Expr) -> Expr:
+    def _exported(self, term: Expr, guards: _Guards) -> Expr:
         """Make the input compute an expression, and return its column."""
         if self._inputs is None or self._late_fields & walk.fields([term]):
             raise _DeclinedError
+        for each in reversed(guards.early):
+            term = call("case", each, term, None)
         label = input_label(len(self._inputs))
         self._inputs.append(plan.Output(label, term, self._location))
         return ColumnName(label)
 
-    def _call(self, invocation: plan.Invocation, guards: tuple[Expr, ...]) -> Expr:
+    def _call(self, invocation: plan.Invocation, guards: _Guards) -> Expr:
         """Add a call. A copy of an earlier one runs only for the rows that the earlier one skipped."""
         identity = call_identity(invocation)
         earlier = self._results.get(identity)
@@ -404,7 +427,7 @@ class _Builder:
             return earlier[1]
         arguments = [self._lowered(each, guards) for each in invocation.arguments]
         guard: Expr | None = None
-        for each in reversed(guards):
+        for each in reversed(guards.late):
             guard = call("case", each, True if guard is None else guard, False)
         label = f"\0call {sum(len(each.calls) for each in self._steps if isinstance(each, Calls))}"
         own_guard = guard

@@ -59,6 +59,9 @@ EFFECTS = [
     "SELECT CASE WHEN visits > 0 THEN setval('s', 400 / visits) ELSE nextval('s') END FROM pages ORDER BY id",
     "SELECT nullif(nextval('s'), 2), setval('s', currval('s') + 9), lastval() FROM pages ORDER BY id LIMIT 2",
     "SELECT visits + 1, nextval('s') * (visits + 1) FROM pages GROUP BY visits + 1 ORDER BY 1 DESC LIMIT 2",
+    "SELECT CASE WHEN (SELECT count(*) FROM pages) < 0 THEN (SELECT id FROM pages) ELSE nextval('s') END",
+    "SELECT CASE WHEN id > 9 THEN current_setting(code) ELSE nextval('s')::text END FROM pages ORDER BY id",
+    "SELECT CASE WHEN sum(visits) > 0 THEN 400 / sum(visits) ELSE nextval('s') END FROM pages WHERE id > 2",
     "SELECT DISTINCT ON (visits) visits, nextval('s') FROM pages ORDER BY visits LIMIT 2",
 ]
 FAILURES = [
