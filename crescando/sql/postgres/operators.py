@@ -26,6 +26,7 @@ from crescando.sql.postgres.types import (
 )
 from crescando.sql.postgres.values import (
     Value,
+    cast,
     common_type,
     converted,
     keyed,
@@ -265,7 +266,10 @@ def _concatenated(a: Value, _symbol: str, b: Value) -> Value:
     kind = BYTEA if "bytea" in kinds and "string" not in kinds else TEXT
     if "array" in kinds or (not kinds & {"string", "unknown"} and kinds != {"bytea"}):
         raise _missing(a, "||", b)
-    return Value(binary(converted(a, kind).node, "||", converted(b, kind).node), kind)
+    left = converted(a, kind)
+    if kind == BYTEA:
+        left = cast(left.node, BYTEA)  # A write would take two parameters for strings.
+    return Value(binary(left.node, "||", converted(b, kind).node), kind)
 
 
 def negated(value: Value) -> Value:
