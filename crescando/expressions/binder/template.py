@@ -35,7 +35,7 @@ from crescando.expressions.binder.fast_bind import FastFill, fast_fill, signatur
 from crescando.expressions.binder.generated import generated_error, generated_from, with_generated_assignments
 from crescando.expressions.binder.key_ranges import RangeResolver
 from crescando.expressions.binder.sizes import are_all_short, are_short, checked_size
-from crescando.expressions.expression import ColumnName, Expr, ResolvedColumn
+from crescando.expressions.expression import ColumnName, Expr, Identifier
 from crescando.expressions.parameters import (
     NOW,
     Rebind,
@@ -211,7 +211,8 @@ def _aggregate(binder: Binder, name: str, call: AggregateCall) -> Aggregate:
 
 def _assignment(binder: Binder, schema: TableSchema, name: str, term: Expr) -> Assignment:
     column = schema.column(name)
-    if column.generated and not (type(term) in (ColumnName, ResolvedColumn) and term.name == name):
+    is_unchanged = isinstance(term, ColumnName) and not isinstance(term, Identifier) and term.name == name
+    if column.generated and not is_unchanged:
         raise generated_error(schema, name)
     return Assignment(column.id, binder.assignment(column, term))
 

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
 from itertools import product
-from typing import Any, NamedTuple
+from typing import Any
 
 import crescando
 from crescando_postgres.advisory import AdvisoryLocks, Request
@@ -115,7 +116,8 @@ def _request(keys: tuple[int, ...], is_shared: bool, is_transactional: bool) -> 
     return Request(keys, is_shared, is_transactional)
 
 
-class _Acquisition(NamedTuple):
+@dataclass(frozen=True)
+class _Acquisition:
     """A wait for an advisory lock, which has not begun."""
 
     locks: AdvisoryLocks
