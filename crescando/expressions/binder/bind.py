@@ -774,6 +774,7 @@ class Binder:
             keeps = op in _ARITHMETIC
             return tuple(self._as_operand(each, peer_type, keeps) for each in bound)
         peer_type = DataType.TIMESTAMP if op.startswith(("trunc_", "extract_")) else None
+        self.has_guessed |= peer_type is not None and any(map(_is_unbound, bound))
         return tuple(
             self._as_term(each, None if _is_date(each) or _is_naive(each) else peer_type) for each in bound
         )

@@ -134,8 +134,11 @@ class RequestTerms(_Terms):
         subqueries = [each for each in plan.operands([term]) if isinstance(each, plan.Subquery)]
         if not subqueries or isinstance(converted, Literal | Placeholder):
             return converted
+        binder = Binder(self._schema, self._results or {})
         with suppress(TypeMismatchError):
-            bind(Binder(self._schema, self._results or {}), converted)
+            bind(binder, converted)
+            return converted
+        if self._results is None and binder.has_guessed:  # The mismatch may be due to the guess.
             return converted
         for each in subqueries:
             self._known.pop(each, None)

@@ -75,3 +75,17 @@ def test_several_joins_read_one_state(store, monkeypatch):
     monkeypatch.setattr(StagedQuery, "run", with_a_write_in_between)
     result = store.sql(f"UPDATE t SET n = ({JOINED}) + ({JOINED} WHERE n > 0) WHERE id = 1 RETURNING n")
     assert (result.rows(), len(calls)) == ([(60,)], 2)
+
+
+def test_a_subquery_takes_its_type_from_a_parameter():
+    with crescando.open(dialect="postgres") as store:
+        store.sql("CREATE TABLE tasks (id int PRIMARY KEY, due date)")
+        store.sql("INSERT INTO tasks VALUES (1, NULL)")
+        store.sql("UPDATE tasks SET due = CASE WHEN id = 1 THEN (SELECT $1::date) END", ["2024-01-02"])
+
+        assert store.sql("SELECT due::text FROM tasks").rows() == [("2024-01-02",)]
+
+        store.sql("CREATE TABLE months AS SELECT NULL::timestamp AS start")
+        store.sql("UPDATE months SET start = date_trunc('month', (SELECT $1::timestamp))", ["2024-01-02"])
+
+        assert store.sql("SELECT start::text FROM months").rows() == [("2024-01-01 00:00:00",)]
