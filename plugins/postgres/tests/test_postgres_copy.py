@@ -280,3 +280,12 @@ def test_an_error_before_sync_rolls_back_a_large_copy_or_warns(db, server, monke
     assert sqlstates(received) == ["42P01"]
     assert (b"N" in dict(received)) == bool(n_kept)
     assert count(db) == n_kept
+
+
+@pytest.mark.parametrize(("data", "context"), [("x\n", "COPY ar, line 1,"), ("1\n1\n", "COPY ar")])
+def test_the_context_of_an_error_omits_the_schema(db, data, context):
+    db.execute("CREATE SCHEMA archive; CREATE TABLE archive.ar (id int PRIMARY KEY)")
+    with pytest.raises(psycopg.Error) as raised:
+        copy_in(db, "COPY archive.ar FROM STDIN", data)
+    db.execute("DROP SCHEMA archive CASCADE")
+    assert raised.value.diag.context.startswith(context)

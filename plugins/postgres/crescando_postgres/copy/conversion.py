@@ -50,7 +50,7 @@ class Converter:
     """Converts the blocks of one COPY."""
 
     def __init__(self, copy: Copy, table: TableSchema, columns: Sequence[ColumnDef]) -> None:
-        self._table, self._names = table.name, [column.name for column in columns]
+        self._table, self._names = table.local_name, [column.name for column in columns]
         forced = (copy.forced(option, self._names) for option in ("force_not_null", "force_null"))
         self._columns = list(map(partial(_Column, copy), columns, *forced))
         required = (

@@ -316,7 +316,7 @@ class CopyIn:
                 table=table.name,
                 constraint=table.key_name,
             )
-        translated.context = f"COPY {table.name}"
+        translated.context = f"COPY {table.local_name}"
         return translated
 
 
