@@ -143,6 +143,10 @@ class TransactionDispatcher(Dispatcher):
         """The transaction's table locks."""
         return self._work.table_locks
 
+    def statement_locks(self) -> TableLocks:
+        """Return further table locks on behalf of the transaction, which the caller must close."""
+        return TableLocks(self._home, self._locker)
+
     @property
     def enforcement(self) -> Enforcement:
         """The transaction's constraints."""
@@ -642,6 +646,11 @@ class TransactionDispatcher(Dispatcher):
         # Unlike `rollback`, this keeps the snapshot, from which the commit may still compute its checks.
         if self._work.ending is None or self._work.ending.withdraw():
             self._sender.stop()
+            # A commit can wait for locks, such as that of a deferred key.
+            if self._locker is not None:
+                self._locker.cancel()
+            if self._work.used_table_locks is not None:
+                self._work.used_table_locks.cancel()
 
     def _drain(self) -> Steps[None]:
         while (awaited := self.advance()) is not None:

@@ -111,15 +111,7 @@ class LoadLocks:
         yield self._session.order.barrier()
 
     def _lock_table(self, name: str, mode: LockMode) -> Steps[TableSchema | None]:
-        """Lock the table that has a name, also if DDL replaces it meanwhile, and return it."""
-        locked, catalog = None, self.dispatcher.catalog
-        while (table := catalog().get(name)) is not None and table != locked:
-            yield from self._tables.acquire(table, mode)
-            # Another load ends by itself, and this one can stage its rows meanwhile.
-            if table.locked_by and table.id not in self._table.loads:
-                yield from self._tables.await_writable(table)
-            locked = table
-        return table
+        return self._tables.acquire_current(self.dispatcher.catalog, name, mode)
 
     def _lock_rows(self) -> Steps[None]:
         plan, locker = self._plan, self._locker

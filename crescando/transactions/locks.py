@@ -73,6 +73,8 @@ class LockedRow(Struct, frozen=True):
     """The position at which `found` was read."""
 
 
+_CANCELLED = "the transaction was cancelled and had no effect"
+
 _ABSENT: Any = object()
 
 
@@ -231,7 +233,9 @@ class LockTable:
             return self.blockers(wait.locker, wait.name, wait.strength)
         # The strongest lock stands for its party, since expiring a weaker one would not end the wait.
         modes = self.table_holders.get(wait.table, {})
-        by_party = {x.party: x for mode in sorted(modes.keys() & wait.mode.conflicts) for x in modes[mode]}
+        holders = [x for mode in sorted(modes.keys() & wait.mode.conflicts) for x in modes[mode]]
+        by_party = {x.party: x for x in holders}
+        by_party.update((x.party, x) for x in holders if x.is_lasting)  # Nor would retrying a write.
         by_party.pop(wait.locker.party, None)
         return list(by_party.values())
 
@@ -421,9 +425,9 @@ class Locker:
     """
 
     is_lasting = False
-    """Whether its locks belong to the session, and so outlast a transaction."""
+    """Whether its locks belong to the session or to a retried write, and so outlast a transaction."""
 
-    _is_lending = _is_offer_withdrawn = _is_committing = False
+    _is_lending = _is_offer_withdrawn = _is_committing = _is_cancelled = False
     _n_hashes = 0
     _lent: frozenset[Name] = frozenset()
     _outcome: Promise[bool] | None = None
@@ -586,6 +590,8 @@ class Locker:
     def _await(self, wait: Wait) -> Steps[LockedRow | None]:
         table = self._table
         try:
+            if self._is_cancelled:
+                raise ReadCancelledError(_CANCELLED)
             table.reconsider_queues()
             yield wait.granted
         except BaseException:  # The statement was cancelled.
@@ -731,6 +737,17 @@ class Locker:
         with self._table.mutex:
             self._table.writers.pop(self, None)
         self.weaken({name: strength})
+
+    def cancel(self) -> None:
+        """End the current wait and refuse later ones, but keep the locks; any thread may call this."""
+        table = self._table
+        with table.mutex:
+            self._is_cancelled = True
+            if (wait := self.wait) is None:
+                return
+            table.dequeue(wait)
+        wait.granted.set_exception(ReadCancelledError(_CANCELLED))
+        table.reconsider_queues()
 
     def close(self, position: int | None = None) -> None:
         """Release all locks and end a wait; any thread may call this.

@@ -7,9 +7,10 @@ writes and of locking queries end with the row locks. Other queries take none, a
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from contextlib import closing
 
-from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.locks import pauses, result_steps
 from crescando.client.futures.waiting import Steps
 from crescando.client.futures.workers import outside_pool
@@ -27,11 +28,15 @@ NAMES = -2
 
 
 class TableLocks:
-    """The table locks of one transaction, whose row locks are those of `rows`."""
+    """The table locks of one transaction, whose row locks are those of `rows`.
 
-    def __init__(self, session: Dispatcher, rows: Locker | None) -> None:
+    They are `is_lasting` if they stay while a write is retried, so that a retry cannot resolve a deadlock.
+    """
+
+    def __init__(self, session: Dispatcher, rows: Locker | None, *, is_lasting: bool = False) -> None:
         self._session = session
         self._locker = Locker(LockTable.of(session), session.locking, rows.party if rows else session.party)
+        self._locker.is_lasting = is_lasting
         self._locker.begin()  # An idle holder keeps these locks.
         self.mark, self.revert = self._locker.mark, self._locker.revert
 
@@ -42,6 +47,19 @@ class TableLocks:
         if not (waits or self._locker.try_lock_table(table.id, mode)):
             raise unavailable(table)
         return (yield from self._locker.lock_table(table.id, mode, is_courteous=is_courteous))
+
+    def acquire_current(
+        self, catalog: Callable[[], Catalog], name: str, mode: LockMode
+    ) -> Steps[TableSchema | None]:
+        """Lock the table that has a name, also if DDL replaces it meanwhile, and return it."""
+        locked, locks = None, LockTable.of(self._session)
+        while (table := catalog().get(name)) is not None and table != locked:
+            yield from self.acquire(table, mode)
+            # A load ends by itself, and the caller can prepare its rows meanwhile.
+            if table.locked_by and table.id not in locks.loads:
+                yield from self.await_writable(table)
+            locked = table
+        return table
 
     def reserve(self, name: str) -> Steps[bool]:
         """Lock the name of a new object, and return whether that needed a wait."""
@@ -78,6 +96,10 @@ class TableLocks:
                 yield next(waits)
             finally:
                 self._locker.party.table_request = None
+
+    def cancel(self) -> None:
+        """See `Locker.cancel`."""
+        self._locker.cancel()
 
     def close(self, _: object = None) -> None:
         """Release all locks; any thread may call this."""

@@ -16,6 +16,7 @@ from crescando.client.futures.workers import WorkerPool
 from crescando.errors import DeadlineError, ReadCancelledError, TableChangedError
 from crescando.schema import TableSchema
 from crescando.transactions.dispatcher import TransactionDispatcher
+from crescando.transactions.table_locks import TableLocks
 
 PlannedFor = Mapping[str, TableSchema | None]
 """The definitions that a caller has written a statement for; None for a name that must be unused."""
@@ -53,6 +54,7 @@ class StatementRun:
         "is_ddl",
         "may_change",
         "planned_for",
+        "table_locks",
         "timeout_s",
     )
 
@@ -65,6 +67,8 @@ class StatementRun:
         self.is_atomic = dispatcher.atomic_statements
         self.duckdb_workers: WorkerPool | None = None
         """Where its work in DuckDB waits for its turn; by default that starts at once."""
+        self.table_locks: TableLocks | None = None
+        """The locks that a write has taken before its reads."""
         self._step: Any = None  # The handle or `Cancellation` of the current step.
 
     @property

@@ -37,6 +37,7 @@ from crescando.query.writes.failures import reporting
 from crescando.query.writes.handles import AtomicHandle, ComputedHandle, SkippingFlight, with_computed
 from crescando.query.writes.input_order import PROPOSED, InputOrder
 from crescando.query.writes.subqueries import Subqueries
+from crescando.query.writes.table_lock import locked_for_write
 from crescando.query.writes.terms import RequestTerms, ReturnedTerms
 from crescando.schema import DataType, TableSchema
 from crescando.transactions.infallible import is_total
@@ -123,11 +124,15 @@ class WritePlan(RequestPlan):
         return type(self)(context, bind_write(context.parsed, catalog), self._results)
 
     def run(self, run: StatementRun, params: Any) -> Any:
-        """Run the subqueries and then the write."""
+        """Lock the table, run the subqueries and then the write."""
         if self.subqueries is None:
             return self.send(run, params)
+        with locked_for_write(run, self.schema):
+            return self._run_after(self.subqueries, run, params)
+
+    def _run_after(self, subqueries: Subqueries, run: StatementRun, params: Any) -> Any:
         values = self.values(params)
-        values.update(self.subqueries.results(run, params))
+        values.update(subqueries.results(run, params))
         plan = type(self)(*self._unspecialized, values) if self._unspecialized else self
         if plan._failure is None:
             return plan.send(run, values)

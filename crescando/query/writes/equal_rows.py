@@ -29,6 +29,7 @@ from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan
 from crescando.query.logical.writes import Change
 from crescando.query.writes.change import UpdateOrDelete
+from crescando.query.writes.table_lock import locked_for_write
 from crescando.schema import DataType
 from crescando.sql.constant import INT64_MAX
 from crescando.transactions.dispatcher import TransactionDispatcher
@@ -81,6 +82,13 @@ class RandomChange(UpdateOrDelete):
     """An UPDATE or DELETE for which `draws_for_equal_rows` holds."""
 
     is_immediate = False
+
+    def run(self, run: StatementRun, params: Any) -> Any:
+        """See `WritePlan.run`. The search for equal rows is a read too."""
+        if self.subqueries is not None:
+            return super().run(run, params)
+        with locked_for_write(run, self.schema):
+            return self.send(run, params)
 
     def send(self, run: StatementRun, params: Any) -> Any:
         """See `WritePlan.send`."""

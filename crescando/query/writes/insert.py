@@ -64,6 +64,7 @@ from crescando.query.writes.conflict import ConflictUpdate, Excluded
 from crescando.query.writes.input_order import PROPOSED, InputOrder
 from crescando.query.writes.insert_row import SingleRow, cell_value
 from crescando.query.writes.subqueries import ROWS
+from crescando.query.writes.table_lock import exclude_writers
 from crescando.query.writes.terms import RequestTerms
 from crescando.schema import TableSchema
 from crescando.sql.clock import current_time
@@ -330,6 +331,7 @@ class InsertPlan(WritePlan):
             and transaction.can_load(self.schema, may_copy=self.is_exact and not is_small)
         ):
             values.setdefault(NOW.key, current_time())
+            exclude_writers(run, self.schema)
             loader = transaction.loader(self.schema.name, run.check)
             if (private := loader.schema(self.schema.name)).columns != self.schema.columns:
                 raise TableChangedError

@@ -54,6 +54,7 @@ from crescando.query.writes.handles import failed_after_write
 from crescando.query.writes.join_keys import NarrowedQuery
 from crescando.query.writes.joined_input import JoinedInput
 from crescando.query.writes.subqueries import Subqueries, subquery_keys
+from crescando.query.writes.table_lock import locked_for_write
 from crescando.query.writes.terms import RequestTerms, ReturnedTerms
 from crescando.schema import DataType
 from crescando.sql.tree import LockStrength
@@ -152,9 +153,10 @@ class JoinedWrite(WritePlan):
             if not self._clauses.has_nested:
                 return locked(self._query)
             if self._clauses.can_lock(run.dispatcher):
-                return self._clauses.run_nested(
-                    run, params, lambda query: locked(NarrowedQuery(self._context, query, self._target))
-                )
+                with locked_for_write(run, self.schema):
+                    return self._clauses.run_nested(
+                        run, params, lambda query: locked(NarrowedQuery(self._context, query, self._target))
+                    )
         return self._query.run(run, params)  # The commit validates it.
 
     def _failed_subqueries(self, run: StatementRun, params: Params) -> dict[Query, Failure]:

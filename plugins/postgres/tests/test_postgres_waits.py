@@ -124,6 +124,85 @@ def test_a_wait_ends_by_timeout_cancellation_or_deadlock(clients, kind, block):
     assert run(b, request) == "40P01"
 
 
+READING_WRITES = {
+    "DELETE FROM items1 WHERE id IN (SELECT id FROM items2)": "DELETE 1",
+    "UPDATE items1 SET n = 0 WHERE id IN (SELECT id FROM items2)": "UPDATE 1",
+    "UPDATE items1 SET n = 0 FROM (SELECT id FROM items2 FOR SHARE) s WHERE s.id = items1.id": "UPDATE 1",
+    "INSERT INTO items1 VALUES ((SELECT count(*) + 100 FROM items2)) RETURNING id": [(101,)],
+    "INSERT INTO items1 SELECT id + 2 FROM items2": "INSERT 0 1",
+}
+LARGE_INSERT = "INSERT INTO items1 SELECT id * 100000 + g FROM items2, generate_series(1, 70000) g"
+
+
+@pytest.mark.parametrize(("block", "mode"), list(product(["SELECT 1", "BEGIN"], ["SHARE", "EXCLUSIVE"])))
+@pytest.mark.parametrize(
+    ("write", "expected"),
+    [*READING_WRITES.items(), pytest.param(LARGE_INSERT, "INSERT 0 70000", marks=full_only)],
+)
+def test_a_write_reads_after_its_wait_for_the_table(clients, write, expected, block, mode):
+    clients.a.execute(f"BEGIN; LOCK items1 IN {mode} MODE")
+    clients.b.execute(block)
+    waiting = clients.waiting(clients.b, write)
+    clients.a.execute("DELETE FROM items2 WHERE id = 1; COMMIT")
+    assert waiting.result() == expected
+
+
+GATED = "INSERT INTO items1 SELECT g FROM generate_series({}, {}) g WHERE (SELECT nextval('numbers2')) > 0"
+"""An insert that pauses in its query while another session alters the sequence."""
+
+
+@pytest.mark.parametrize("block", ["SELECT 1", "BEGIN"])
+def test_a_write_keeps_its_table_locked_while_it_reads(clients, block):
+    a, b, c = clients.a, clients.b, clients.connect()
+    a.execute(RESTART.format(2))
+    b.execute(block)
+    write = clients.waiting(b, GATED.format(3, 4))
+    lock = clients.waiting(c, "BEGIN; LOCK items1 IN SHARE MODE")
+    a.execute("COMMIT")
+    assert write.result() == "INSERT 0 2"
+    b.execute("COMMIT")
+    lock.result()
+    assert run(c, "SELECT count(*) FROM items1") == [(4,)]
+
+
+def test_a_write_that_keeps_its_table_locked_reports_a_deadlock(clients):
+    a, b, c = clients.a, clients.b, clients.connect()
+    a.execute(RESTART.format(2))
+    c.execute("BEGIN; INSERT INTO items1 VALUES (3, 0)")
+    write = clients.waiting(b, GATED.format(3, 4))
+    lock = clients.waiting(c, "LOCK items1 IN SHARE MODE")
+    a.execute("COMMIT")
+    assert (write.result(10), lock.result(10)) == ("40P01", "LOCK TABLE")
+
+
+def test_two_inserts_that_rewrite_a_table_do_not_deadlock(clients, monkeypatch):
+    monkeypatch.setattr("crescando.transactions.dispatcher.LOCKED_ROWS_MAX", 0)
+    clients.a.execute(RESTART.format(2))
+    writes = [
+        clients.waiting(clients.connect(), f"BEGIN; {GATED.format(first, first + 69_999)}; COMMIT")
+        for first in (100_000, 200_000)
+    ]
+    clients.a.execute("COMMIT")
+    assert "40P01" not in [each.result() for each in writes]
+    assert run(clients.a, "SELECT count(*) FROM items1") == [(140_002,)]
+
+
+@pytest.mark.parametrize(
+    ("constraint", "hold"),
+    [("UNIQUE", "INSERT INTO late VALUES (1, 1)"), ("REFERENCES items1", "SELECT 1 FROM items1 FOR UPDATE")],
+)
+def test_a_commit_that_waits_for_a_deferred_key_can_be_cancelled(clients, constraint, hold):
+    a, b = clients.a, clients.b
+    a.execute(f"CREATE TABLE late (id int PRIMARY KEY, k int {constraint} DEFERRABLE INITIALLY DEFERRED)")
+    b.execute(f"BEGIN; {hold}")
+    a.execute("BEGIN; INSERT INTO late VALUES (2, 1)")
+    commit = clients.waiting(a, "COMMIT")
+    a.cancel_safe()
+    assert commit.result(5) == "57014"
+    assert run(b, "COMMIT") == "COMMIT"
+    assert run(a, "INSERT INTO late VALUES (2, 2)") == "INSERT 0 1"
+
+
 def test_a_request_for_a_table_waits_for_all_its_writers_at_once(clients):
     a, b, c = clients.a, clients.b, clients.connect()
     a.execute("BEGIN; DELETE FROM items1 WHERE id = 1")
