@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 from crescando.client.execution.batches import statements_of, writes_of
 from crescando.client.execution.claims import identities_of, logged_keys
-from crescando.client.execution.dispatcher import Rebindable
+from crescando.client.execution.dispatcher import Catalog, Rebindable
 from crescando.client.execution.generation import Generation
 from crescando.client.execution.merge import Resent
 from crescando.client.futures.waiting import Steps
@@ -181,22 +181,41 @@ class StatementRunner:
                 yield from self._work.confirm(schema)
             return (yield from self.run(overlay, parts, sources, is_recorded))
         except (SchemaChanged, RefusedError) as error:
-            catalog = yield from self._work.refreshed_catalog()
-            if isinstance(error, RefusedError) and catalog.get(schema.name) == schema:
-                raise
-            overlay = overlay or self._work.overlays.get(schema.name)
-            if overlay and self._work.is_invalidated(overlay, catalog):
-                raise schema_conflict([overlay.layout.schema], catalog) from None
-        while self._locker and parts[0][0].shape.kind is not Kind.READ and self._sender.snapshot is None:
-            if (current := catalog.get(schema.name)) is None or not current.locked_by:
-                break
-            yield from self._work.table_locks.await_writable(current)
-            catalog = self._work.catalog()
-        # The statement was planned for another version of the table than the transaction sees.
-        rebound = [source.rebind(each, catalog) for source, each in zip(sources, inputs, strict=True)]
-        parts = [writes_of(request) for request, _ in rebound]
-        outcomes = yield from self.run(None, parts, sources, is_recorded)
-        return [Resent(x, finish) if finish else x for x, (_, finish) in zip(outcomes, rebound, strict=True)]
+            catalog = yield from self._changed_catalog(error, schema, overlay)
+        # Without a snapshot, a locking transaction follows any number of changes, as by a series of loads.
+        follows_changes = self._locker is not None and self._sender.snapshot is None
+        while True:
+            while follows_changes and parts[0][0].shape.kind is not Kind.READ:
+                if (current := catalog.get(schema.name)) is None or not current.locked_by:
+                    break
+                yield from self._work.table_locks.await_writable(current)
+                catalog = self._work.catalog()
+            # The statement was planned for another version of the table than the transaction sees.
+            rebound = [source.rebind(each, catalog) for source, each in zip(sources, inputs, strict=True)]
+            parts = [writes_of(request) for request, _ in rebound]
+            try:
+                outcomes = yield from self.run(None, parts, sources, is_recorded)
+            except (SchemaChanged, RefusedError) as error:
+                if not follows_changes or (schema := parts[0][0].schema) is None:
+                    raise
+                catalog = yield from self._changed_catalog(error, schema, None)
+                if catalog.get(schema.name) == schema:
+                    raise
+            else:
+                pairs = zip(outcomes, rebound, strict=True)
+                return [Resent(outcome, finish) if finish else outcome for outcome, (_, finish) in pairs]
+
+    def _changed_catalog(
+        self, error: Exception, schema: TableSchema, overlay: Overlay | None
+    ) -> Steps[Catalog]:
+        """Return the catalog for another attempt after a refusal, or raise the statement's error."""
+        catalog = yield from self._work.refreshed_catalog()
+        if isinstance(error, RefusedError) and catalog.get(schema.name) == schema:
+            raise error
+        overlay = overlay or self._work.overlays.get(schema.name)
+        if overlay and self._work.is_invalidated(overlay, catalog):
+            raise schema_conflict([overlay.layout.schema], catalog) from None
+        return catalog
 
     def run(
         self,

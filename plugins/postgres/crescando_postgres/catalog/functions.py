@@ -134,13 +134,13 @@ def _lock(is_shared: bool, is_transactional: bool, session: Session, *keys: int)
 
 
 def _lock_now(method: Any, is_shared: bool, is_transactional: bool, session: Session, *keys: int) -> Any:
-    """Take the locks of earlier calls first, which is possible only if they are free."""
-    while session.waits:
-        wait = session.waits[0]
-        if not (isinstance(wait, _Acquisition) and wait.locks.call(wait.locks.try_acquire(wait.request))):
-            message = "a statement cannot try or release an advisory lock while it has to wait for one"
+    """Take the locks of earlier calls first if they are free. Busy ones are awaited after the query."""
+    for wait in list(session.waits):
+        if isinstance(wait, _Acquisition) and wait.locks.call(wait.locks.try_acquire(wait.request)):
+            session.waits.remove(wait)
+        elif not isinstance(wait, _Acquisition) or wait.request.key == keys:
+            message = "a statement cannot try or release an advisory lock while it has to wait for it"
             raise PgError("0A000", message, hint="Use separate statements.")
-        del session.waits[0]
     return session.locks.call(method(session.locks, _request(keys, is_shared, is_transactional)))
 
 
