@@ -81,5 +81,7 @@ class Savepoints:
                     each.is_used = False
         if work.draft is not None:
             work.draft.revert(savepoint.definitions, savepoint.marks)
+            if self._locker is not None and work.mode.is_read_committed:
+                work.draft.retain_reads({table for table, _ in self._locker.tables.copy()})
         if work.used_table_locks is not None:
             work.used_table_locks.revert(savepoint.table_locks)

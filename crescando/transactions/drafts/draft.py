@@ -285,6 +285,10 @@ class Draft:
             self._rows.follow(overlays)
             self._release(is_hidden=True)
 
+    def retain_reads(self, tables: Container[int]) -> None:
+        """See `BufferedRows.retain_reads`."""
+        self._rows.retain_reads(tables)
+
     def _release(self, *, is_hidden: bool) -> None:
         """Drop the hidden tables, or unlock the entries, that are no longer needed."""
         needed = set(self.catalog.definitions.tables).union(*(x.tables for x in self._saved if is_hidden))

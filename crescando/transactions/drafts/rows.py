@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from dataclasses import replace as with_fields
 
 from crescando.client.futures.waiting import Steps
@@ -85,6 +85,10 @@ class BufferedRows:
             overlay.record_checks()
             self._reads += overlay.reads.completed
         overlay.reads.completed = []
+
+    def retain_reads(self, tables: Container[int]) -> None:
+        """Validate only the reads of some tables, after the statements on the others have been undone."""
+        self._reads = [read for read in self._reads if read.check.shape.table in tables]
 
     def flush(self, name: str, target: TableSchema) -> Steps[int]:
         """Apply a table's buffered writes to a hidden table, which has the rows that they were made for."""

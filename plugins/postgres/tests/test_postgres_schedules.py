@@ -40,6 +40,11 @@ def test_random_schedules_give_the_results_of_postgresql(both):
     assert not failures
 
 
+@pytest.mark.parametrize("seed", [844, 1250], ids=["COPY of a written key", "TRUNCATE that is rolled back"])
+def test_rare_schedules(both, seed):
+    assert Schedule(*both, seed).run()["equal throughout"]
+
+
 def assert_found(both, problem):
     def run():
         for seed in range(200):

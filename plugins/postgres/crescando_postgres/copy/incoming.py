@@ -30,6 +30,9 @@ from crescando_postgres.copy.splitting import ROW_BYTES_MAX, splitter
 from crescando_postgres.copy.tables import LEASE_S, find_table, quoted_names
 from crescando_postgres.errors import PgError, concurrent_ddl, from_exception
 
+_ISOLATION = "read committed"
+"""At this level, an insert waits for a transaction that has written its key."""
+
 BLOCK_BYTES = 1 << 20
 """How much input is parsed at a time."""
 
@@ -207,7 +210,7 @@ class CopyIn:
         """Wait for locks, and for the end of an outage, while the COPY can still be cancelled."""
         self._session.schemas_nowait().result()
         if self._part is None:
-            self._implicit = self._session.begin()
+            self._implicit = self._session.begin(isolation=_ISOLATION)
             try:
                 self._insert(self._implicit)
             except (errors.ConflictError, errors.TableChangedError):
@@ -228,7 +231,7 @@ class CopyIn:
                 self._implicit.commit()
                 return
         if self.n_rows:
-            self._session.run_transaction(self._insert)
+            self._session.run_transaction(self._insert, isolation=_ISOLATION)
 
     def _release_locks(self) -> None:
         self._locks.close()
