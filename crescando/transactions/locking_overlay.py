@@ -440,6 +440,11 @@ class LockingOverlay(KeyedOverlay):
             if any(len(found.get(values, ())) != len(rows) for values, rows in expected.items()):
                 raise ConflictError(CONFLICT_MESSAGE)
 
+    @property
+    def has_locked_rows(self) -> bool:
+        """Whether `validate_rows` has anything to validate."""
+        return bool(self._locked)
+
     def validate_rows(self) -> Steps[None]:
         """Raise `ConflictError` unless the locked rows are stored as the transaction has found them."""
         found = yield from self.look_up(self._by_key, list(self._locked))

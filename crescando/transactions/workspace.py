@@ -153,9 +153,22 @@ class Workspace:
         """Wait until the borrowed rows are committed; raise `ConflictError` if they never will be."""
         if not (yield from locker.await_lenders()):
             for each in list(self.overlays.values()):
-                if isinstance(each, LockingOverlay):
-                    yield from each.validate_rows()
+                if isinstance(each, LockingOverlay) and each.has_locked_rows:
+                    yield from self._validate_rows(each)
         locker.lenders = []
+
+    def _validate_rows(self, overlay: LockingOverlay) -> Steps[None]:
+        """Like `validate_rows`, also if loads give the table new versions."""
+        while True:
+            try:
+                return (yield from overlay.validate_rows())
+            except SchemaChanged:
+                old = overlay.layout.schema
+                new = (yield from self.refreshed_catalog()).get(old.name)
+                if new is None or new == old or not is_equivalent(old, new):
+                    raise
+                self.blind.clear()
+                carry_over(overlay, layout_of(self.home, new))
 
     def check_schema(self, request: Request) -> None:
         """Raise `SchemaChanged` if the snapshot has another version of a request's table."""
