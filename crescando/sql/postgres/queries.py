@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
 from msgspec import field
@@ -352,10 +352,12 @@ class Queries(Sources):
             return duration(value.node)
         key = equality_key(value)
         if (own := value.node.unnest()).key == "column":
-            name, clauses = own.name, [*select.expressions, *map(select.args.get, ("having", "order"))]
-            inner = (x for each in clauses if each for x in each.walk(_is_select) if _is_select(x))
-            is_correlated = any(x.key == "column" and x.name == name for each in inner for x in each.walk())
-            if is_correlated or name in self.primary_key(value):
+            outputs = [_node_of(each) for each in query.outputs]
+            is_correlated = any(is_same(own, each) for each in _columns_of_subqueries(outputs))
+            # These clauses are not bound yet, so only the name can be compared.
+            later = filter(None, map(select.args.get, ("having", "order")))
+            is_correlated |= any(each.name == own.name for each in _columns_of_subqueries(later))
+            if is_correlated or own.name in self.primary_key(value):
                 return None
         query.documents.append(value)
         return key
@@ -507,6 +509,11 @@ def _enclosed(query: Query, outer: Scope) -> Query:
     columns = numbered(outputs)
     scope = Scope(outer, columns=columns, is_query=True)
     return Query(columns, lambda final: selected_from(tree, columns, final), scope=scope)
+
+
+def _columns_of_subqueries(nodes: Iterable[Node]) -> list[Node]:
+    queries = (inner for node in nodes for inner in node.walk(_is_select) if _is_select(inner))
+    return [part for query in queries for part in query.walk() if part.key == "column"]
 
 
 def _combined(left: Query, operation: Node, right: Query, *, is_plain: bool) -> Query:

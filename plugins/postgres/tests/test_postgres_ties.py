@@ -34,3 +34,20 @@ def test_later_keys_decide_between_equal_values(ours, referee, kind):  # noqa: F
         each.execute(f"INSERT INTO tied VALUES {rows}, (99, 0, NULL)")
     for query in (each.format(key) for each in QUERIES for key in ("v", "v DESC NULLS LAST")):
         assert ours.execute(query).fetchall() == referee.execute(query).fetchall(), query
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT count(*), (SELECT max(j::text) FROM spelt x WHERE id = 1) FROM spelt GROUP BY j",
+        """SELECT id, max(shown) OVER (PARTITION BY id ORDER BY n), ntile(2) OVER (ORDER BY id)
+           FROM (SELECT id, f::text AS shown, percent_rank() OVER (PARTITION BY f ORDER BY id) AS n
+                 FROM spelt) s ORDER BY id""",
+    ],
+    ids=["a subquery has a column with the name of the key", "a window keeps the sign of its key"],
+)
+def test_a_key_is_compared_by_value_and_keeps_its_spelling(ours, referee, query):  # noqa: F811
+    for each in (ours, referee):
+        each.execute("DROP TABLE IF EXISTS spelt; CREATE TABLE spelt (id int PRIMARY KEY, j jsonb, f float8)")
+        each.execute("INSERT INTO spelt VALUES (1, '[2]', 0), (2, '[2.0]', '-0'), (3, '[2.00]', 0)")
+    assert ours.execute(query).fetchall() == referee.execute(query).fetchall()

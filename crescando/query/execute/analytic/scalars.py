@@ -430,13 +430,18 @@ class ScalarCompiler:
         return list(map(self._context.coerced, values, call.kinds))
 
     def _window(self, window: plan.Over, implied_order: str) -> str:
-        keys, order, frame = ", ".join(map(self.key, window.partition)), window.order, window.frame
+        keys, order, frame = ", ".join(map(self._window_key, window.partition)), window.order, window.frame
         key = self._decimal_range_key(order, frame) if frame else None
         sql = (keys and f"PARTITION BY {keys}") + self.order(
-            order, (lambda _: _widened(key)) if key else None
+            order, (lambda _: _widened(key)) if key else self._window_key
         )
         self.has_checked_window_key |= DUCKDB_FAILURE in sql
         return sql + implied_order + (self._frame(frame, key is not None) if frame else "")
+
+    def _window_key(self, term: Expr) -> str:
+        """Like `key`. DuckDB would restore a float column from its key, in which -0 has become 0."""
+        sql = self.key(term)
+        return f"-(-({sql}))" if self._typing.column(term).type.is_float else sql
 
     def _decimal_range_key(self, order: Sequence[Ordering], frame: plan.Frame) -> CompiledField | None:
         """Return the sort key of a RANGE frame whose bounds need decimal arithmetic."""
