@@ -17,46 +17,33 @@ from typing import Any, Self
 import numpy as np
 
 from crescando.client.data.answer import Answer
-from crescando.client.execution.clauses import BoundTerms, RowEvaluator, sort_and_slice
+from crescando.client.execution.clauses import RowEvaluator, sort_and_slice
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ReadHandle, StepsHandle
-from crescando.client.execution.local_rows import LocalGroups, Values, sorted_rows
-from crescando.client.execution.merge import Finish, Resent, count_row_answer, merged_groups, rows_answer
+from crescando.client.execution.merge import Finish, count_row_answer, rows_answer
 from crescando.client.futures.waiting import Steps
-from crescando.engine.expressions.values import from_column, sort_keys
-from crescando.engine.statement.functions import aggregate_type
-from crescando.engine.statement.shape import Column, ColumnRef, Kind, Projection, Shape
+from crescando.engine.statement.shape import Column, Kind
 from crescando.errors import TableChangedError
 from crescando.expressions.binder.arguments import with_sort_keys
 from crescando.expressions.binder.template import AggregateCall, Params, Template
-from crescando.expressions.draws import DRAWS
 from crescando.expressions.expression import (
-    Call,
-    ColumnName,
     Expr,
     Literal,
     Placeholder,
     call,
-    identity_of,
-    with_children,
 )
 from crescando.expressions.parameters import placeholders
-from crescando.expressions.values.columns import take
-from crescando.expressions.values.spellings import canonical_column, sortable_column
-from crescando.protocol.requests import GroupsPage, ReadOutcome, Request, ResultPage
-from crescando.protocol.result_block import TupleBlock
+from crescando.protocol.requests import Request
 from crescando.query.bind.binder import bind
 from crescando.query.execute import analytic
 from crescando.query.execute.analytic.extracts import system_columns
 from crescando.query.execute.bounds import row_bounds
 from crescando.query.execute.effects import plan_effects
+from crescando.query.execute.groups import GroupClauses
 from crescando.query.execute.late_outputs import LateOutputs
 from crescando.query.execute.merging import (
-    AGGREGATE_PREFIX,
     Select,
     UnmergeableError,
-    aggregate,
-    is_aggregate,
 )
 from crescando.query.execute.plans import (
     ONE_ROW,
@@ -70,7 +57,6 @@ from crescando.query.execute.query_handle import QueryHandle
 from crescando.query.execute.running import StatementHandle, StatementRun
 from crescando.query.logical.building import relation_names
 from crescando.query.logical.copying import copied
-from crescando.query.logical.laziness import may_fail
 from crescando.query.logical.plan import Query
 from crescando.query.rewrite.normalize import normalize
 from crescando.query.rewrite.single_evaluation import evaluate_once
@@ -137,171 +123,6 @@ class AnalyticPlan(SqlPlan):
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         return self._query.explain(run.dispatcher, params)
-
-
-class GroupClauses:
-    """The keys and aggregates that a grouped or DISTINCT query reads, and the client's clauses."""
-
-    def __init__(self, select: Select) -> None:
-        self.names = tuple(name for name, _ in select.items)
-        outputs = [term for _, term in select.items]
-        self.keys = {identity_of(key): key for key in (select.group_by if select.is_grouped else outputs)}
-        self.aggregates: dict[str, AggregateCall] = {}
-        self._bound: BoundTerms = {}
-        if not select.names:
-            self.keys = {}
-        self._spellings = set(map(repr, self.keys.values()))
-        if select.is_distinct and (sort := select.query.pipeline.sort):
-            shown = set(map(repr, outputs))
-            if not all(_depends_on(each.term, shown) for each in select.order_by):
-                problem = "with SELECT DISTINCT, ORDER BY can only use output columns"
-                raise sort.location.error(problem, "42P10")
-        self.outputs = [self._over_groups(term, select) for term in outputs]
-        self.having = None if select.having is None else self._over_groups(select.having, select)
-        self.order = [
-            key
-            for each in select.order_by
-            for key in each.sort_keys(self._as_output(self._over_groups(each.term, select)))
-        ]
-        self.is_distinct = select.is_distinct and select.is_grouped
-        self._has_late_outputs = select.has_late_outputs and any(map(may_fail, self.outputs))
-        if not self.keys and not self.aggregates:
-            self.aggregates[""] = AggregateCall("count", None)
-        self._selection = self._plain_selection()
-        self._shapes: tuple[Shape, Shape] | None = None
-
-    def _as_output(self, term: Expr) -> Expr:
-        """Return the output that has the same value as a sort key, or else the key."""
-        if _draws(term):
-            return term
-        return next(filter(term.same_as, self.outputs), term)
-
-    def _plain_selection(self) -> tuple[list[int], list[tuple[int, bool]]] | None:
-        """Return the outputs and sort keys as indexes of keys and aggregates, if no clause needs more."""
-        indexes = {name: at for at, name in enumerate([*self.keys, *self.aggregates])}
-        found = [indexes[each.name] for each in self.terms() if isinstance(each, ColumnName)]
-        if self.having is not None or self.is_distinct or len(found) < len(self.terms()):
-            return None
-        n = len(self.outputs)
-        return found[:n], [
-            (at, is_descending) for at, (_, is_descending) in zip(found[n:], self.order, strict=True)
-        ]
-
-    def _over_groups(self, term: Expr, select: Select) -> Expr:
-        """Rewrite an expression over rows as one over groups, whose columns are named by `identity_of`."""
-        name = identity_of(term)
-        if isinstance(term, (Literal, Placeholder)):
-            return term
-        if name in self.keys or repr(term) in self._spellings:
-            # ``x * 1.50`` may be selected with the key ``x * 1.5``, but has a value and type of its own.
-            self.keys.setdefault(name, term)
-            if select.comparison_key(term) is not term:  # The key loses the spelling of its rows.
-                return self._over_groups(aggregate("min", term), select)
-            return ColumnName(name)
-        if isinstance(term, ColumnName):
-            key = select.primary_key(term)
-            if not key or any(identity_of(each) not in self.keys for each in key):
-                shown = repr(term.name) + (f" below view {select.table_name!r}" if select.view else "")
-                problem = f"column {shown} must appear in GROUP BY or be used in an aggregate"
-                raise select.ungrouped_use(term.name).error(problem, "42803")
-            self.keys[name] = term  # The primary key determines it.
-            return self._over_groups(term, select)
-        if not (isinstance(term, Call) and is_aggregate(term)):
-            return with_children(term, lambda each: self._over_groups(each, select))
-        function, (argument,) = term.op.removeprefix(AGGREGATE_PREFIX), term.args
-        counts_rows = function == "count" and isinstance(argument, Literal) and argument.value is not None
-        self.aggregates[name] = AggregateCall(function, None if counts_rows else argument)
-        return ColumnName(name)
-
-    @property
-    def is_count(self) -> bool:
-        """Whether the result is just one count."""
-        is_plain = list(map(type, self.outputs)) == [ColumnName] and self.having is None and not self.keys
-        return is_plain and [each.function for each in self.aggregates.values()] == ["count"]
-
-    def terms(self) -> list[Expr]:
-        """Return the expressions that the client evaluates."""
-        return [
-            *self.outputs,
-            *(term for term, _ in self.order),
-            *(() if self.having is None else (self.having,)),
-        ]
-
-    def finish(self, values: ParamValues, offset: int, limit: int | None, outcome: ReadOutcome) -> Answer:
-        """Build the result of a read."""
-        if isinstance(outcome, Resent):
-            return outcome.answer()
-        block = outcome.block if self._selection and type(outcome) is GroupsPage else None
-        if type(block) is LocalGroups and (rows := block.finished()) is not None:
-            return Answer(outcome.position, outcome.latest, self._page(block.shape, rows, offset, limit))
-        columns = self.apply(values, offset, limit, merged_groups(outcome))
-        return Answer.of(outcome.position, self.names, columns, outcome.latest)
-
-    def _page(self, shape: Shape, rows: list[Values], offset: int, limit: int | None) -> ResultPage:
-        """Like `apply`, for the groups of a few rows."""
-        assert self._selection is not None
-        outputs, order = self._selection
-        if order or offset or limit is not None:
-            rows = sorted_rows(rows, [*order, *((at, False) for at in range(len(self.keys)))], limit, offset)
-        if rows and outputs != list(range(len(rows[0]))):
-            columns = list(zip(*rows, strict=True))
-            rows = list(zip(*map(columns.__getitem__, outputs), strict=True))
-        if (shapes := self._shapes) is None or shapes[0] is not shape:
-            kinds = [each.type for each in shape.group_by]
-            kinds += [
-                aggregate_type(x.function, None if x.term is None else x.term.type) for x in shape.aggregates
-            ]
-            pairs = zip(self.names, outputs, strict=True)
-            projections = tuple(Projection(name, ColumnRef(at, kinds[at])) for name, at in pairs)
-            shapes = self._shapes = shape, Shape(Kind.READ, 0, 0, projections=projections)
-        return ResultPage((), TupleBlock(shapes[1], rows), 0, len(rows))
-
-    def apply(
-        self, values: ParamValues, offset: int, limit: int | None, columns: Sequence[Column]
-    ) -> Sequence[Column]:
-        """Return the output columns, given the keys and aggregates."""
-        names, clause = [*self.keys, *self.aggregates], "SELECT, HAVING or ORDER BY"
-        rows = RowEvaluator(names, columns, clause, values, self._bound).where(self.having)
-        ties = rows.columns[: len(self.keys)]
-        if self._has_late_outputs:
-            keys = self._sort_keys(rows, ()) + [(column, False) for column in ties]
-            page = sort_and_slice(rows.columns, keys, limit, offset)
-            return list(map(RowEvaluator(names, page, clause, values, self._bound).compute, self.outputs))
-        outputs = list(map(rows.compute, self.outputs))
-        keys = self._sort_keys(rows, outputs)
-        if self.is_distinct and rows.n_rows > 1:
-            compared = map(from_column, map(canonical_column, outputs))
-            words = [word for each in compared for word in sort_keys(each, is_descending=False)]
-            first = np.unique(np.stack(words, axis=1), axis=0, return_index=True)[1]
-            ties = outputs = [take(column, first) for column in outputs]
-            keys = [(take(column, first), is_descending) for column, is_descending in keys]
-        if self.order or offset or limit is not None:
-            keys += [(column, False) for column in ties]
-        return sort_and_slice(outputs, keys, limit, offset)
-
-    def _sort_keys(self, rows: RowEvaluator, outputs: Sequence[Column]) -> list[tuple[Column, bool]]:
-        """Evaluate `order`. Most keys are outputs, each after a test that places its NULLs."""
-        known, keys = dict(zip(map(id, self.outputs), outputs, strict=False)), []
-        for term, is_descending in self.order:
-            if isinstance(term, Call) and term.op == "is_null" and id(term.args[0]) in known:
-                column = known[id(term.args[0])]
-                if column.valid is not None:
-                    keys.append((Column(DataType.BOOL, ~column.valid), is_descending))
-            else:
-                column = known[id(term)] if id(term) in known else rows.compute(term)
-                keys.append((sortable_column(column), is_descending))
-        return keys
-
-
-def _draws(term: Expr) -> bool:
-    return (isinstance(term, Call) and term.op in DRAWS) or any(map(_draws, term.children()))
-
-
-def _depends_on(term: Expr, known: set[str]) -> bool:
-    if repr(term) in known:
-        return True
-    is_input = isinstance(term, ColumnName) or is_aggregate(term)
-    return not is_input and all(_depends_on(child, known) for child in term.children())
 
 
 class TableQuery(RequestPlan):

@@ -27,11 +27,12 @@ from crescando.expressions.binder.template import PLANS_MAX
 from crescando.expressions.expression import Call, Expr, Placeholder, connect, identity_of
 from crescando.expressions.parameters import Rebind, Slot, fill
 from crescando.query.execute.bounds import row_bounds
+from crescando.query.execute.groups import GroupClauses
 from crescando.query.execute.joins.columns import JoinBinder, tables_of
 from crescando.query.execute.joins.query import JoinQuery, UnshareableError
 from crescando.query.execute.joins.tree import Branch, Key, Link, TreeBuilder
 from crescando.query.execute.plans import ParamValues
-from crescando.query.execute.select import GroupClauses, rows_needed
+from crescando.query.execute.select import rows_needed
 from crescando.schema import TableSchema
 
 _LIMIT = Placeholder("\0limit")

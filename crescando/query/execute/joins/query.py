@@ -23,9 +23,9 @@ from crescando.expressions.expression import (
     with_children,
     with_columns,
 )
+from crescando.query.execute.groups import GroupClauses
 from crescando.query.execute.joins.columns import SCALAR, JoinBinder, JoinColumn, tables_of
 from crescando.query.execute.merging import Select, UnmergeableError, aggregate, has_aggregate, is_aggregate
-from crescando.query.execute.select import GroupClauses
 from crescando.query.logical import plan, walk
 from crescando.query.rewrite.first_rows import RowsWanted
 from crescando.query.typer import Typing
