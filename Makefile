@@ -164,6 +164,10 @@ bench-dashboards: kernels ## A shuffled mix of dashboard statements on a live fo
 	$(INSTALL) -e '.[bench-engine]' -e plugins/postgres
 	$(BIN)/python -m benchmarks.dashboards $(BENCH)
 
+bench-tenants: kernels ## The usage pages of a product with many tenants on a live follower, against DuckDB and the source
+	$(INSTALL) -e '.[bench-engine]' -e plugins/postgres
+	$(BIN)/python -m benchmarks.tenants $(BENCH)
+
 bench-history: kernels ## Reads of one day, one parent key and the latest rows, with ten times the history
 	$(BIN)/python -m benchmarks.history $(BENCH)
 

@@ -4,6 +4,7 @@ import math
 from datetime import date, datetime, time
 from decimal import Decimal
 from typing import Any
+from uuid import UUID
 
 import pyarrow as pa
 
@@ -22,7 +23,9 @@ def _rows(execution: Execution) -> list[Row]:
 
 
 def _without_type(value: Any) -> Any:
-    """DuckDB computes quotients in floats, and gives some dates other types."""
+    """DuckDB computes quotients in floats, and gives UUIDs and some dates other types."""
+    if isinstance(value, UUID):
+        return str(value)
     if isinstance(value, Decimal):
         return float(value)
     if isinstance(value, datetime):

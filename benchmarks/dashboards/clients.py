@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 import numpy as np
 import psycopg
 
-from benchmarks.dashboards.load import Statement
+from benchmarks.dashboards.workload import Statement
 
 Execute = Callable[[str], Any]
 Connect = Callable[[], AbstractContextManager[Execute]]
@@ -56,8 +56,8 @@ class Run:
 
 
 @contextmanager
-def server_client(url: str, timeout_s: int) -> Iterator[Execute]:
-    """Connect through PostgreSQL's protocol."""
+def server_client(url: str, timeout_s: int, settings: str = "") -> Iterator[Execute]:
+    """Connect through PostgreSQL's protocol. `settings` are further options, such as ``-c jit=off``."""
 
     def execute(sql: str) -> Any:
         try:
@@ -67,7 +67,7 @@ def server_client(url: str, timeout_s: int) -> Iterator[Execute]:
                 raise
             return error
 
-    options = f"-c TimeZone=UTC -c statement_timeout={timeout_s}s"
+    options = f"-c TimeZone=UTC -c statement_timeout={timeout_s}s {settings}"
     with psycopg.connect(url, autocommit=True, prepare_threshold=None, options=options) as link:
         yield execute
 

@@ -3,7 +3,7 @@
 import re
 from typing import Any
 
-from benchmarks.dashboards.load import Statement, for_peers
+from benchmarks.dashboards.workload import Statement, for_peers
 
 _SPELLINGS = {
     r'"?public"?\.': "",

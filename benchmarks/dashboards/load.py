@@ -1,20 +1,18 @@
 """The statements that the clients run, in shuffled decks."""
 
-import re
 from collections.abc import Iterator
 from datetime import timedelta
+from functools import partial
 from itertools import count
 from pathlib import Path
 from random import Random
 from typing import NamedTuple
 
-from benchmarks.dashboards.shop import DAYS, LABELS, Shop
+from benchmarks.dashboards import duck
+from benchmarks.dashboards.shop import COLUMNS, DAYS, INDEXES, LABELS, Shop
+from benchmarks.dashboards.workload import Statement, Workload, read_templates
 
-TEMPLATES: dict[str, str] = dict(
-    re.findall(
-        r"^-- (.*)\n(.*);$", Path(__file__).with_name("statements.sql").read_text("utf-8"), re.MULTILINE
-    )
-)
+TEMPLATES = read_templates(Path(__file__).with_name("statements.sql"))
 
 AD_HOC = "Ad hoc"
 """The name of the statements that draw their tables, filters and groups too."""
@@ -23,14 +21,6 @@ DECK = [*TEMPLATES, *[AD_HOC] * (len(TEMPLATES) // 2)]
 
 PERIODS = 1, 7, 30, 365, 2 * DAYS
 """In days. The last includes all rows."""
-
-
-class Statement(NamedTuple):
-    """One execution."""
-
-    name: str
-    sql: str
-    days: int = 0
 
 
 class _Facts(NamedTuple):
@@ -65,6 +55,12 @@ _DIMENSIONS = {
     "c.": "JOIN customers c ON c.id = f.customer_id",
     "p.": "JOIN products p ON p.id = i.product_id",
 }
+
+_CHECKSUMS = (
+    "SELECT status, count(*), sum(total), max(shipped_at) FROM orders GROUP BY 1 ORDER BY 1",
+    "SELECT count(*), sum(i.price * p.price) FROM order_items i JOIN products p ON p.id = product_id",
+    "SELECT segment, sum(millis) FROM events JOIN customers c ON c.id = customer_id GROUP BY 1 ORDER BY 1",
+)
 
 
 def constants(shop: Shop, rng: Random, days: int) -> dict[str, object]:
@@ -110,11 +106,6 @@ def _ad_hoc_template(rng: Random) -> str:
     )
 
 
-def for_peers(statement: Statement) -> Statement:
-    """Remove a join condition that is never true, for which both peers would compare all pairs of rows."""
-    return statement._replace(sql=re.sub(r" or \S+ is null and \S+ is null", "", statement.sql))
-
-
 def decks(shop: Shop, seed: int) -> Iterator[list[Statement]]:
     """Yield decks with new constants. Each template takes the periods in turn, so runs do similar work."""
     rng = Random(seed)
@@ -126,3 +117,18 @@ def decks(shop: Shop, seed: int) -> Iterator[list[Statement]]:
             deck.append(Statement(name, template.format(**constants(shop, rng, days)), days))
         rng.shuffle(deck)
         yield deck
+
+
+def workload(scale: float, is_shuffled: bool = False) -> Workload:
+    """Return the shop with its statements. The source of shuffled rows runs no queries."""
+    shop = Shop(scale, is_shuffled)
+    return Workload(
+        tables=shop,
+        columns=COLUMNS,
+        indexes=() if is_shuffled else INDEXES,
+        deck=DECK,
+        decks=partial(decks, shop),
+        for_duckdb=duck.spelled,
+        checksums=_CHECKSUMS,
+        scan="SELECT count(*) FROM orders WHERE gift",
+    )

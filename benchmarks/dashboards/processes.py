@@ -9,10 +9,16 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from benchmarks.peers.result import PeerError
 
 PY_SPY = shutil.which("py-spy", path=os.pathsep.join([str(Path(sys.executable).parent), *os.get_exec_path()]))
 
+PERF = shutil.which("perf")
+
 _SAMPLES_PER_S = 50
+_PERF_PERIOD_NS = 2_000_000
 
 
 def memory(pid: int) -> dict[str, float]:
@@ -50,3 +56,27 @@ def sampling_lock(pid: int) -> Iterator[dict[str, float]]:
             sampler.send_signal(signal.SIGINT)
         (counts,) = re.findall(r"Samples: (\d+) Errors: (\d+)", sampler.communicate()[0])
     figures["lock_share"] = sum(map(int, counts)) / _SAMPLES_PER_S / (cpu_seconds(pid) - before_s)
+
+
+@contextmanager
+def sampling_kernels(pid: int) -> Iterator[dict[str, float]]:
+    """Yield a dict that receives the share of the CPU samples that are in the compiled kernels.
+
+    Only the kernels run from memory without a file, which perf names after the process. Their calls of the C
+    library do not count. Without the privilege to sample the operating system, the share is of user time.
+    """
+    assert PERF is not None
+    figures = dict[str, float]()
+    with TemporaryDirectory() as folder:
+        path = Path(folder, "samples")
+        options = f"record --quiet --no-buildid --event cpu-clock --count {_PERF_PERIOD_NS} --pid {pid}"
+        with subprocess.Popen([PERF, *options.split(), "--output", path]) as sampler:
+            try:
+                yield figures
+            finally:
+                sampler.send_signal(signal.SIGINT)
+        command = [PERF, "script", "--fields", "ip,dso", "--input", str(path)]
+        samples = subprocess.run(command, capture_output=True, text=True, check=False).stdout.splitlines()
+    if not samples:
+        raise PeerError("perf recorded no samples; lower the sysctl kernel.perf_event_paranoid to 2 or less")
+    figures["kernel_share"] = sum(f"perf-{pid}.map" in each for each in samples) / len(samples)

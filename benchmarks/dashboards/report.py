@@ -3,21 +3,23 @@
 from collections import defaultdict
 from math import nan
 from pathlib import Path
-from statistics import geometric_mean, quantiles
+from statistics import geometric_mean, mean, quantiles
 
-from benchmarks.dashboards.load import AD_HOC, DECK
+from benchmarks.dashboards.load import AD_HOC
 from benchmarks.dashboards.measure import Figures
 from benchmarks.report import markdown
 
 
 def mixes(runs: dict[str, list[Figures]]) -> str:
     """Return a table with a row per run."""
+    has_source = all("source" in run for measured in runs.values() for run in measured)
     header = [
         "Rows",
         "Clients",
         "Per second",
         "DuckDB",
         "Ratio",
+        *(["Source", "Ratio"] if has_source else []),
         "Median",
         "p95",
         "Failed",
@@ -31,8 +33,9 @@ def mixes(runs: dict[str, list[Figures]]) -> str:
             f"{run['rate']:.1f}",
             f"{run['duckdb']:.1f}",
             f"{run['rate'] / run['duckdb']:.2f}",
-            f"{run['median_s']:.2f} s",
-            f"{run['p95_s']:.2f} s",
+            *([f"{run['source']:.1f}", f"{run['rate'] / run['source']:.2f}"] if has_source else []),
+            f"{run['median_s']:.3f} s",
+            f"{run['p95_s']:.3f} s",
             f"{run['failed']} of {run['statements']}",
             f"{run['lag_p99_s']:.2f} s" if "lag_p99_s" in run else "",
             f"{run['peak_mb']:,.0f} MB",
@@ -49,7 +52,7 @@ def alone(setting: str, run: Figures) -> str:
     for each in run["executions"]:
         by_name[each["name"]].append(each)
     rows, ratios = [], []
-    for name in dict.fromkeys(DECK):
+    for name in run["names"]:
         ours, theirs = (geometric_mean(x[key] for x in by_name[name]) for key in ("seconds", "duckdb_s"))
         if any(each["has_failed"] for each in by_name[name]):
             rows.append([name, "failed", f"{theirs * 1e3:,.1f}", ""])
@@ -60,6 +63,12 @@ def alone(setting: str, run: Figures) -> str:
         [f"Geometric mean of the {len(ratios)} that completed", "", "", f"{geometric_mean(ratios):.2f}"]
     )
     return markdown([f"One client, {setting}", "Milliseconds", "DuckDB", "Ratio"], rows)
+
+
+def calls(counts: dict[str, int]) -> str:
+    """Return the interpreter's calls per statement."""
+    rows = [*counts.items(), ("Mean", round(mean(counts.values()))), ("Worst", max(counts.values()))]
+    return markdown(["Statement", "Calls"], [[name, f"{n:,}"] for name, n in rows])
 
 
 def cheapest_quarter(setting: str, single: Figures, crowded: Figures) -> str:
@@ -89,7 +98,7 @@ def summary(check: Figures) -> str:
     """Describe the comparison of the answers, and the peers."""
     source = check["source"]
     lines = [
-        f"{check['compared']} of {len(DECK)} answers were compared with the source's, and are equal.",
+        f"{check['compared']} of {check['statements']} answers were compared, and equal the source's.",
         *(f"Failed: {name}: {error}" for name, error in check["errors"].items()),
         f"The source runs {source['rate']:.1f} statements a second; {source['failed']} timed out.",
         f"DuckDB is fastest with {check['duckdb_connections']} connections.",

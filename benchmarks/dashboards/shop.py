@@ -1,5 +1,6 @@
 """The shop's tables: two years of facts that end today, and the transaction that continues them."""
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
 from pathlib import Path
@@ -103,6 +104,12 @@ _SIZES = {
 }
 
 
+def define_macros(duck: Any) -> None:
+    """Prepare an empty DuckDB database for generating rows."""
+    duck.execute("SET GLOBAL TimeZone = 'UTC'; SET enable_progress_bar = false")
+    duck.execute(_MACROS)
+
+
 @dataclass(frozen=True)
 class Shop:
     """A shop with five million facts at scale 1. One in a hundred arrives up to a month late."""
@@ -123,8 +130,7 @@ class Shop:
 
     def generate(self, duck: Any) -> None:
         """Create the tables in an empty DuckDB database."""
-        duck.execute("SET GLOBAL TimeZone = 'UTC'; SET enable_progress_bar = false")
-        duck.execute(_MACROS)
+        define_macros(duck)
         order = "hash(i)" if self.is_shuffled else "i"
         for table, size in self.sizes.items():
             values = _ROWS[table].format(today=self.today, **self.sizes, **LABELS)
@@ -134,14 +140,15 @@ class Shop:
             )
 
 
-def copy_tables(duck: Any, link: Any) -> None:
+def copy_tables(duck: Any, link: Any, tables: Mapping[str, str] = COLUMNS) -> None:
     """Copy DuckDB's tables through a PostgreSQL connection, and add their primary keys."""
     with TemporaryDirectory() as folder:
         path = Path(folder, "rows.csv")
-        for table, columns in COLUMNS.items():
+        for table, columns in tables.items():
             duck.table(table).write_csv(str(path), header=False)
-            link.execute(f"CREATE TABLE {table} ({columns})")
-            with link.cursor().copy(f"COPY {table} FROM STDIN (FORMAT csv)") as copy, path.open("rb") as file:
-                while block := file.read(1 << 20):
-                    copy.write(block)
+            with link.transaction(), path.open("rb") as file:  # Frozen rows leave VACUUM little to do.
+                link.execute(f"CREATE TABLE {table} ({columns})")
+                with link.cursor().copy(f"COPY {table} FROM STDIN (FORMAT csv, FREEZE)") as copy:
+                    while block := file.read(1 << 20):
+                        copy.write(block)
             link.execute(f"ALTER TABLE {table} ADD PRIMARY KEY (id)")

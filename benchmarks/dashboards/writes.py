@@ -7,7 +7,7 @@ from contextlib import closing, contextmanager
 
 import numpy as np
 
-from benchmarks.dashboards.shop import Shop
+from benchmarks.dashboards.workload import Tables
 from benchmarks.follow.systems import TIMEOUT_S, Pgbench, Served, Source
 from benchmarks.follow.transactions import lags
 from benchmarks.peers.result import PeerError
@@ -24,7 +24,7 @@ def _commits(system: Source | Served) -> int:
 
 
 @contextmanager
-def writing(shop: Shop, source: Source, follower: Served) -> Iterator[dict[str, float]]:
+def writing(tables: Tables, source: Source, follower: Served) -> Iterator[dict[str, float]]:
     """Yield a dict that receives the rate of the writes and their lag when the block ends."""
     before, polls = _commits(source), [(0, time.time())]
     figures: dict[str, float] = {}
@@ -39,7 +39,7 @@ def writing(shop: Shop, source: Source, follower: Served) -> Iterator[dict[str, 
             elif time.monotonic() > deadline:
                 raise PeerError(f"the follower did not catch up within {TIMEOUT_S} s")
 
-    writer = Pgbench(source, "-c2", f"-R{RATE}", f"-T{_RUN_S_MAX}", "--log", script=shop.transaction)
+    writer = Pgbench(source, "-c2", f"-R{RATE}", f"-T{_RUN_S_MAX}", "--log", script=tables.transaction)
     with closing(writer), ThreadPoolExecutor(1) as pool:
         polling = pool.submit(poll)
         try:

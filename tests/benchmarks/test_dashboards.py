@@ -5,7 +5,7 @@ import pytest
 
 from benchmarks.dashboards import endurance, measure, report
 from benchmarks.dashboards.answers import are_same
-from benchmarks.dashboards.load import AD_HOC, DECK, decks
+from benchmarks.dashboards.load import AD_HOC, DECK, decks, workload
 from benchmarks.dashboards.shop import Shop
 from tests.benchmarks.test_follow import needs_postgres
 
@@ -33,7 +33,7 @@ def test_a_wrong_answer_is_found(wrong):
 def test_the_mix_runs_on_a_written_follower_with_the_answers_of_its_source(monkeypatch):
     monkeypatch.setattr(measure, "ALONE_TIMEOUT_S", 120)
     monkeypatch.setattr(measure, "LOADED_TIMEOUT_S", 120)
-    with measure.loaded(Shop(0.002)) as systems:
+    with measure.loaded(workload(0.002)) as systems:
         check = systems.check()
         run = systems.measure(4, 0, has_writes=True)
         systems.check_writes()
