@@ -69,6 +69,12 @@ class Cutter:
                 query.rewrite(replace(clause, tables=tables) if tables else clause.input)
 
     def _visit(self, query: plan.Query) -> None:
+        """Make a query a fragment if storage can run it. Otherwise, rewrite it and visit its subqueries.
+
+        Before: SELECT max(price) FROM sales UNION SELECT max(price) FROM refunds
+        After:  WITH t0 AS (SELECT max(price) FROM sales), t1 AS (SELECT max(price) FROM refunds)
+                SELECT * FROM t0 UNION SELECT * FROM t1
+        """
         if query in self.fragments or query in self.remainder:
             return
         if query.pipeline.project and not query.outer and len(self.fragments) < FRAGMENTS_MAX:
@@ -171,7 +177,14 @@ class Cutter:
         return keys
 
     def _limited_keys(self, query: plan.Query, division: Division) -> Iterator[_LimitedKey]:
-        """Yield each lower column that must equal a column of a query with few rows, with that column."""
+        """Yield each lower column that must equal a column of a query with few rows, with that column.
+
+        Before: SELECT id, price FROM sales
+                JOIN (SELECT shop AS best FROM refunds ORDER BY price, shop LIMIT 2) r ON best = shop
+        After:  WITH t0 AS (SELECT shop AS best FROM refunds ORDER BY price, shop LIMIT 2),
+                    t1 AS (SELECT id, price, shop FROM sales WHERE shop IN (SELECT best FROM t0))
+                SELECT id, price FROM t1 JOIN t0 ON best = shop
+        """
         columns: dict[plan.Operand, tuple[plan.Query, int]] = {}
         for operand in plan.operands(division.upper_conditions):
             match operand:

@@ -2,4 +2,6 @@
 
 `normalize` has the rules that apply to every query. `query.cut` applies the others where storage cannot run
 a query whole: `pushdown` moves filters and columns, and `splits` divides one query into two.
+
+A rule's example shows a query before and after it.
 """

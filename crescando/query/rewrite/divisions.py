@@ -39,6 +39,13 @@ def divisions(query: plan.Query) -> Iterator[Division]:
 def _with_conditions(
     source: plan.Operator, upper_joins: Sequence[walk.JoinStep], conditions: Sequence[Expr]
 ) -> Division:
+    """Leave the conditions with uncorrelated subqueries, or with columns of the upper joins, above.
+
+    Before: SELECT id FROM sales WHERE kind = 'a' AND price > ALL (SELECT price FROM refunds WHERE price <
+                50)
+    After:  SELECT id FROM (SELECT id, price FROM sales WHERE kind = 'a') s
+            WHERE price > ALL (SELECT price FROM refunds WHERE price < 50)
+    """
     known, lower, upper = Division(source, ()).fields, [], []
     for each in conditions:
         is_correlated = any(isinstance(x, plan.Subquery) and x.query.outer for x in plan.operands([each]))
@@ -50,7 +57,14 @@ def _with_conditions(
 
 
 def _tables_first(steps: Sequence[walk.JoinStep], where: Sequence[Expr]) -> Division | None:
-    """Join the stored tables before the subqueries. In a chain, inner and left joins allow that."""
+    """Join the stored tables before the subqueries. In a chain, inner and left joins allow that.
+
+    Before: SELECT region, price FROM (VALUES ('a'), ('b')) v (wanted)
+            JOIN sales ON kind = wanted JOIN shops s ON s.id = shop
+    After:  SELECT region, price
+            FROM (SELECT region, price, kind FROM sales JOIN shops s ON s.id = shop) x
+            JOIN (VALUES ('a'), ('b')) v (wanted) ON kind = wanted
+    """
     lower: list[walk.JoinStep] = []
     upper, known, conditions = [], set[plan.Field](), list(where)
     for step in steps:

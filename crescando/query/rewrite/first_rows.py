@@ -24,7 +24,15 @@ class RowsWanted(NamedTuple):
 
 
 def rows_wanted(query: plan.Query, root: plan.Query) -> RowsWanted | None:
-    """Return which of its filtered rows a query within `root` needs, unless it needs all."""
+    """Return which of its filtered rows a query within `root` needs, unless it needs all.
+
+    Storage applies the bound on the rank, and may return further rows.
+
+    Before: SELECT DISTINCT ON (shop) shop, price FROM sales ORDER BY shop, id DESC
+    After:  SELECT DISTINCT ON (shop) shop, price
+            FROM (SELECT *, rank() OVER (PARTITION BY shop ORDER BY id DESC) AS place FROM sales) s
+            WHERE place <= 1 ORDER BY shop, id DESC
+    """
     pipeline = query.pipeline
     if pipeline.aggregate:
         return None

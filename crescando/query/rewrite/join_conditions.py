@@ -26,7 +26,11 @@ def _own_conditions(operator: plan.Unary) -> list[Expr]:
 
 
 def make_joins_inner(operator: plan.Unary) -> plan.Unary:
-    """A left join whose rows without a match a later condition rejects is an inner join."""
+    """A left join whose rows without a match a later condition rejects is an inner join.
+
+    Before: SELECT price FROM sales LEFT JOIN shops s ON s.id = shop WHERE region = 'north'
+    After:  SELECT price FROM sales JOIN shops s ON s.id = shop WHERE region = 'north'
+    """
     if not any(isinstance(each, plan.Join) and each.side == "LEFT" for each in plan.operators(operator)):
         return operator
     return replace(operator, input=_inner(operator.input, _required(_own_conditions(operator))))
@@ -43,7 +47,11 @@ def _inner(join: plan.Operator, required: set[plan.Field | None]) -> plan.Operat
 
 
 def copy_constants_across_joins(operator: plan.Unary) -> plan.Operator:
-    """``a = b AND b = 7`` implies ``a = 7``, which filters the other table before the join."""
+    """``a = b AND b = 7`` implies ``a = 7``, which filters the other table before the join.
+
+    Before: SELECT region, price FROM sales JOIN shops s ON s.id = shop WHERE s.id = 3
+    After:  SELECT region, price FROM sales JOIN shops s ON s.id = shop WHERE s.id = 3 AND shop = 3
+    """
     if (steps := walk.join_steps(operator.input)) is None:
         return operator
     constants: dict[plan.Operand, Expr] = {}

@@ -44,18 +44,30 @@ def unwrapped(query: plan.Query) -> plan.Query:
 
 
 def remove_parentheses(subquery: plan.Subquery) -> None:
-    """``((SELECT ...))`` is ``(SELECT ...)``."""
+    """Remove the redundant parentheses of a subquery in an expression.
+
+    Before: SELECT id FROM sales WHERE price = (((SELECT max(price) FROM refunds)))
+    After:  SELECT id FROM sales WHERE price = (SELECT max(price) FROM refunds)
+    """
     subquery.query = unwrapped(subquery.query)
 
 
 def skip_nested_scans(scan: plan.SubqueryScan) -> plan.SubqueryScan:
-    """``FROM ((SELECT ...))`` is ``FROM (SELECT ...)``."""
+    """Remove the redundant parentheses of a subquery in FROM.
+
+    Before: SELECT count(*) FROM ((SELECT id FROM sales WHERE shop = 1)) s
+    After:  SELECT count(*) FROM (SELECT id FROM sales WHERE shop = 1) s
+    """
     inner = unwrapped(scan.query)
     return scan if scan.view or inner is scan.query else replace(scan, query=inner)
 
 
 def fold_subqueries_without_tables(operator: plan.Filter) -> plan.Filter:
-    """``WHERE at < (SELECT now())`` is ``WHERE at < now()``."""
+    """Replace a subquery without FROM, such as ``(SELECT now())``, with its value.
+
+    Before: SELECT id FROM sales WHERE shop = (SELECT CAST('2' AS integer))
+    After:  SELECT id FROM sales WHERE shop = CAST('2' AS integer)
+    """
     values: dict[plan.Operand, Expr] = {}
     for use in references(operator.condition):
         match use:
@@ -79,7 +91,12 @@ def _has_own_type(value: Expr) -> bool:
 
 
 def drop_clauses_of_tests(subquery: plan.Subquery) -> None:
-    """EXISTS ignores a positive LIMIT. Without a limit, neither it nor IN depends on the order."""
+    """EXISTS ignores a positive LIMIT. Without a limit, neither it nor IN depends on the order.
+
+    Before: SELECT id FROM shops s
+            WHERE EXISTS (SELECT 1 FROM sales WHERE shop = s.id ORDER BY price LIMIT 1)
+    After:  SELECT id FROM shops s WHERE EXISTS (SELECT 1 FROM sales WHERE shop = s.id)
+    """
     inner = subquery.query
     if subquery.form in ("VALUE", "ARRAY") or walk.has_invocation(inner):
         return
@@ -91,7 +108,12 @@ def drop_clauses_of_tests(subquery: plan.Subquery) -> None:
 
 
 def drop_order_below_groups(groups: plan.Aggregate) -> plan.Operator:
-    """The order of a subquery's rows has no effect on counts, sums and extremes."""
+    """The order of a subquery's rows has no effect on counts, sums and extremes.
+
+    Before: SELECT max(total)
+            FROM (SELECT shop, sum(price) AS total FROM sales GROUP BY shop ORDER BY shop) s
+    After:  SELECT max(total) FROM (SELECT shop, sum(price) AS total FROM sales GROUP BY shop) s
+    """
 
     def unsorted(scan: plan.Operator) -> plan.Operator:
         if isinstance(scan, plan.SubqueryScan) and (root := _unsorted(scan.query)) is not scan.query.root:
@@ -113,7 +135,11 @@ def _unsorted(query: plan.Query) -> plan.Operator:
 
 
 def flip_joins(join: plan.Join) -> plan.Join:
-    """Turn a first RIGHT JOIN into a LEFT JOIN, and begin with a join in parentheses."""
+    """Turn a first RIGHT JOIN into a LEFT JOIN, and begin with a join in parentheses.
+
+    Before: SELECT region, price FROM shops s RIGHT JOIN sales ON shop = s.id
+    After:  SELECT region, price FROM sales LEFT JOIN shops s ON shop = s.id
+    """
     gains = join.side == "RIGHT" or (join.side == "INNER" and isinstance(join.right, plan.Join))
     if not gains or isinstance(join.left, plan.Join) or any(map(walk.is_dependent, walk.leaves(join))):
         return join
@@ -121,7 +147,11 @@ def flip_joins(join: plan.Join) -> plan.Join:
 
 
 def drop_null_matches(join: plan.Join) -> plan.Join:
-    """``ON a = b OR a IS NULL AND b IS NULL`` is ``ON a = b`` if the joined table's ``b`` is NOT NULL."""
+    """Drop the match of NULL with NULL if the joined table's column is NOT NULL.
+
+    Before: SELECT count(*) FROM sales JOIN shops s ON shop = s.id OR shop IS NULL AND s.id IS NULL
+    After:  SELECT count(*) FROM sales JOIN shops s ON shop = s.id
+    """
     table = join.right
     if join.on is None or not isinstance(table, plan.Scan) or table.schema.view or table.is_served:
         return join
@@ -150,7 +180,11 @@ def _without_nulls(condition: Expr, required: set[plan.Field]) -> Expr:
 
 
 def lower_boolean_aggregates(aggregate: plan.Aggregation) -> None:
-    """``bool_and`` and ``bool_or`` are ``min`` and ``max``, which storage computes."""
+    """``bool_and`` and ``bool_or`` are ``min`` and ``max``, which storage computes without SQL's casts.
+
+    Before: SELECT shop, bool_and(price > 1) FROM sales GROUP BY shop
+    After:  SELECT shop, min((price > 1)::integer)::boolean FROM sales GROUP BY shop
+    """
     if aggregate.name in _EXTREMES and aggregate.window is None:
         aggregate.name = _EXTREMES[aggregate.name]
         aggregate.arguments = [call("and", aggregate.arguments[0], True)]  # This still requires a Boolean.

@@ -41,7 +41,15 @@ class Page(NamedTuple):
 
 
 def page_below(query: plan.Query) -> Page:
-    """Split a query, or raise `UnsplittableError`."""
+    """Split a query, or raise `UnsplittableError`.
+
+    Before: SELECT id, (SELECT price FROM sales WHERE shop = s.id ORDER BY id DESC LIMIT 1)
+            FROM shops s ORDER BY id LIMIT 2
+    After:  WITH page AS (SELECT id FROM shops ORDER BY id LIMIT 2),
+                listed AS (SELECT id, shop, price FROM sales WHERE shop IN (SELECT id FROM page))
+            SELECT id, (SELECT price FROM listed WHERE shop = page.id ORDER BY id DESC LIMIT 1)
+            FROM page ORDER BY id
+    """
     pipeline, correlated = query.pipeline, [each.query for each in query.subqueries if each.query.outer]
     table, sort, limit = pipeline.source, pipeline.sort, pipeline.limit
     if not (correlated and isinstance(table, plan.Scan) and sort and limit) or pipeline.combines_rows:

@@ -107,7 +107,11 @@ def input_label(position: int) -> str:
 
 
 def postponed(query: plan.Query) -> Postponed | None:
-    """Divide an uncorrelated query; return None if it has no call to postpone."""
+    """Divide an uncorrelated query; return None if it has no call to postpone.
+
+    Before: SELECT nextval('tickets'), kind FROM sales ORDER BY id LIMIT 2
+    After:  SELECT nextval('tickets'), kind FROM (SELECT kind FROM sales ORDER BY id LIMIT 2) input
+    """
     levels = [query]
     while inner := _streamed_query(levels[-1], query):
         levels.append(inner)
@@ -219,7 +223,11 @@ def _pushed_down(tests: Sequence[Expr], scan: plan.SubqueryScan) -> tuple[plan.Q
 
 
 def with_filters_below_effects(root: plan.Query) -> plan.Query:
-    """Return a plan whose subqueries of FROM make no calls for the rows that their readers reject."""
+    """Return a plan whose subqueries of FROM make no calls for the rows that their readers reject.
+
+    ``SELECT * FROM (SELECT id, pg_try_advisory_lock(id) FROM jobs) j WHERE id < 3`` becomes
+    ``SELECT * FROM (SELECT id, pg_try_advisory_lock(id) FROM jobs WHERE id < 3) j WHERE id < 3``.
+    """
     root = copied(root)
     pending = [root]
     while pending:

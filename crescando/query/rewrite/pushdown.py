@@ -35,7 +35,12 @@ def _inlined(term: Expr, definitions: dict[plan.Field, Expr]) -> Expr:
 
 
 def merge_subquery(query: plan.Query) -> bool:
-    """Replace a lone subquery that only joins, filters and computes with its tables, if there is one."""
+    """Replace a lone subquery that only joins, filters and computes with its tables, if there is one.
+
+    Before: SELECT kind, sum(price)
+            FROM (SELECT kind, price FROM sales JOIN (VALUES (1), (2)) v (n) ON n = shop) s GROUP BY kind
+    After:  SELECT kind, sum(price) FROM sales JOIN (VALUES (1), (2)) v (n) ON n = shop GROUP BY kind
+    """
     scan = next(_changeable_scans(query), None)
     if scan is None or scan is not query.pipeline.source or query.subqueries or walk.has_invocation(query):
         return False
@@ -74,6 +79,12 @@ def push_filters(query: plan.Query, fixed: Container[plan.Query]) -> None:
     """Repeat the comparison of a subquery's column with constants inside that subquery.
 
     A comparison rejects NULL, so the rows that an outer join adds instead do not pass the original.
+
+    Before: SELECT * FROM (SELECT shop, rank() OVER (PARTITION BY shop ORDER BY price) FROM sales) s
+            WHERE shop = 1
+    After:  SELECT * FROM (SELECT shop, rank() OVER (PARTITION BY shop ORDER BY price) FROM sales
+                WHERE shop = 1) s
+            WHERE shop = 1
     """
     for scan in _changeable_scans(query, fixed):
         inner, definitions, pushed = scan.query, _definitions(scan), []
@@ -106,7 +117,13 @@ def _can_filter_by(query: plan.Query, output: Expr) -> bool:
 
 
 def prune_columns(query: plan.Query, fixed: Container[plan.Query]) -> None:
-    """Replace the outputs of a subquery that nothing reads with a constant."""
+    """Replace the outputs of a subquery that nothing reads with a constant.
+
+    Before: SELECT count(*)
+            FROM (SELECT shop, kind FROM sales WHERE price > 9) a FULL JOIN shops s ON s.id = a.shop
+    After:  SELECT count(*)
+            FROM (SELECT shop, true FROM sales WHERE price > 9) a FULL JOIN shops s ON s.id = a.shop
+    """
     used = set(query.operands)
     for other in walk.leaves(query.root):
         if isinstance(other, plan.SubqueryScan):
@@ -127,7 +144,12 @@ def prune_columns(query: plan.Query, fixed: Container[plan.Query]) -> None:
 
 
 def reduce_tested_rows(query: plan.Query) -> None:
-    """An uncorrelated EXISTS needs only one row, and IN, ANY and ALL need each value only once."""
+    """An uncorrelated EXISTS needs only one row, and IN, ANY and ALL need each value only once.
+
+    Before: SELECT id, id IN (SELECT shop FROM sales), EXISTS (SELECT 1 FROM refunds) FROM shops
+    After:  SELECT id, id IN (SELECT DISTINCT shop FROM sales), EXISTS (SELECT 1 FROM refunds LIMIT 1)
+            FROM shops
+    """
     for subquery in query.subqueries:
         inner, pipeline = subquery.query, subquery.query.pipeline
         if (

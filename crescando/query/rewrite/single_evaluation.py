@@ -115,7 +115,12 @@ def _references(term: Expr, place: _Place) -> Iterator[tuple[plan.Reference, _Pl
 
 
 def _materialize_repeated_subqueries(query: plan.Query) -> None:
-    """Turn a volatile subquery with several uses into a WITH query."""
+    """Turn a volatile subquery with several uses into a WITH query.
+
+    Before: SELECT stddev(weight + (SELECT random() FROM shops LIMIT 1)) FROM sales
+    After:  WITH once AS MATERIALIZED (SELECT random() AS r FROM shops LIMIT 1)
+            SELECT stddev(weight + (SELECT r FROM once)) FROM sales
+    """
     uses: dict[plan.Query, list[_Place]] = {}
     for reference, place in _occurrences(query):
         if isinstance(reference.target, plan.Subquery):
@@ -173,7 +178,11 @@ class _SharedKeys(_Substitution):
 
 
 def _share_group_keys(query: plan.Query) -> None:
-    """An expression that repeats a volatile key of GROUP BY stands for that key."""
+    """An expression that repeats a volatile key of GROUP BY stands for that key.
+
+    Before: SELECT floor(random() * 2) + 1, count(*) FROM sales GROUP BY floor(random() * 2)
+    After:  SELECT side + 1, count(*) FROM (SELECT floor(random() * 2) AS side FROM sales) s GROUP BY side
+    """
     if (groups := query.pipeline.aggregate) is None:
         return
     keys = [
@@ -275,7 +284,11 @@ class _Stage(_Substitution):
 
 
 def _add_stage(query: plan.Query, level: _Level) -> bool:
-    """Return whether the query needed a stage at this level."""
+    """Return whether the query needed a stage at this level.
+
+    Before: SELECT stddev(random()) FROM sales
+    After:  SELECT stddev(r) FROM (SELECT random() AS r FROM sales) stage
+    """
     pipeline = query.pipeline
     if not (calls := _repeated_calls(query, level)) or not _can_divide(query, level):
         return False
@@ -308,7 +321,11 @@ def with_late_outputs(root: plan.Query) -> plan.Query:
 
 
 def _select_after_limit(query: plan.Query) -> None:
-    """Choose the rows of a query in a stage, below its select list."""
+    """Choose the rows of a query in a stage, below its select list.
+
+    ``SELECT f(kind) FROM sales ORDER BY id LIMIT 2`` becomes
+    ``SELECT f(kind) FROM (SELECT kind FROM sales ORDER BY id LIMIT 2) stage``.
+    """
     pipeline = query.pipeline
     if not (pipeline.project and pipeline.limit) or pipeline.combines_rows:
         return

@@ -120,7 +120,12 @@ class Split:
 
 
 class GroupsBelow(Split):
-    """Computes the groups below the windows, subqueries or DISTINCT ON that use them."""
+    """Computes the groups below the windows, subqueries or DISTINCT ON that use them.
+
+    Before: SELECT shop, rank() OVER (ORDER BY sum(price)) FROM sales GROUP BY shop
+    After:  SELECT shop, rank() OVER (ORDER BY total)
+            FROM (SELECT shop, sum(price) AS total FROM sales GROUP BY shop) s
+    """
 
     def _is_lower(self, operand: plan.Operand) -> bool:
         return (isinstance(operand, plan.Aggregation) and operand.window is None) or super()._is_lower(
@@ -149,7 +154,13 @@ def _aggregates(root: plan.Operator) -> list[plan.Aggregation]:
 
 
 class RowsBelow(Split):
-    """Joins, filters and computes the rows below all other clauses."""
+    """Joins, filters and computes the rows below all other clauses.
+
+    Before: SELECT region, lag(price) OVER (ORDER BY a.id) FROM sales a JOIN shops s ON s.id = shop
+            WHERE kind = 'a'
+    After:  SELECT region, lag(price) OVER (ORDER BY id)
+            FROM (SELECT region, price, a.id FROM sales a JOIN shops s ON s.id = shop WHERE kind = 'a') x
+    """
 
     def _divide(self, rows: plan.Operator, scan: plan.Operator) -> _Halves:
         query, division = self._query, self._division
@@ -183,6 +194,11 @@ class PartialGroupsBelow(RowsBelow):
     """Groups the rows by everything that the upper query reads, which then combines these partial groups.
 
     This serves grouping sets, unions, joins that storage cannot run, and aggregates of distinct values.
+
+    Before: SELECT shop, kind, sum(price) FROM sales GROUP BY ROLLUP (shop, kind)
+    After:  SELECT shop, kind, sum(total)
+            FROM (SELECT shop, kind, sum(price) AS total FROM sales GROUP BY shop, kind) s
+            GROUP BY ROLLUP (shop, kind)
     """
 
     def _divide(self, rows: plan.Operator, scan: plan.Operator) -> _Halves:
@@ -257,7 +273,15 @@ class PartialGroupsBelow(RowsBelow):
 
 
 def below_union(split: Split, types_of: Callable[[plan.Query], object]) -> list[plan.Query]:
-    """Apply the lower query to each operand of a UNION ALL that it reads, and return these copies."""
+    """Apply the lower query to each operand of a UNION ALL that it reads, and return these copies.
+
+    Before: SELECT kind, max(price)
+            FROM (SELECT kind, price FROM sales UNION ALL SELECT kind, price FROM refunds) u GROUP BY kind
+    After:  SELECT kind, max(price)
+            FROM (SELECT kind, max(price) AS price FROM sales GROUP BY kind
+                UNION ALL SELECT kind, max(price) FROM refunds GROUP BY kind) u
+            GROUP BY kind
+    """
     lower = split.lower
     if not isinstance(split, RowsBelow):
         return []
