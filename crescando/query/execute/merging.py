@@ -55,7 +55,7 @@ Relation = plan.Scan | plan.SubqueryScan
 
 
 class UnmergeableError(Exception):  # A signal, not an error.
-    """The plan has a part that this executor lacks."""
+    """The plan has a part that this executor lacks. EXPLAIN shows the message."""
 
 
 class Select:
@@ -81,13 +81,19 @@ class Select:
 
     def __init__(self, query: plan.Query, outer: Select | None = None, typing: Typing | None = None) -> None:
         self.query, pipeline = query, query.pipeline
-        if not pipeline.project or pipeline.window_filter or (pipeline.distinct and pipeline.distinct.keys):
-            raise UnmergeableError
+        if not pipeline.project:
+            raise UnmergeableError("it has a set operation, VALUES or clauses outside parentheses")
+        if pipeline.window_filter or (pipeline.distinct and pipeline.distinct.keys):
+            raise UnmergeableError("it has QUALIFY or DISTINCT ON")
         self._typing: Typing | None = outer.typing if outer else typing
         self._depth: int = outer._depth + 1 if outer and query.is_nested else 0
         has_tables = not isinstance(pipeline.source, plan.OneRow)
-        if not _can_inline(pipeline.with_) or self._depth > NESTING_MAX or (outer and not has_tables):
-            raise UnmergeableError
+        if not _can_inline(pipeline.with_):
+            raise UnmergeableError("a WITH query is recursive, materialized or unused")
+        if self._depth > NESTING_MAX:
+            raise UnmergeableError("its subqueries are nested too deeply")
+        if outer and not has_tables:
+            raise UnmergeableError("a subquery has no FROM")
         self._terms: dict[plan.Operand, Expr] = dict(outer._terms) if outer and query.outer else {}
         self.order_by: list[Ordering] = []
         if has_tables:
@@ -150,7 +156,7 @@ class Select:
         """Find the table to read, and map the columns of a merged subquery to expressions on it."""
         item = self._relation(source)
         if self.query.subqueries:
-            raise UnmergeableError
+            raise UnmergeableError("it has a subquery in an expression")
         if isinstance(item, plan.SubqueryScan):
             inner = self._inner(item)
             self._merge(item, inner)
@@ -168,7 +174,7 @@ class Select:
             name = item.view.name if item.view else item.fields[0].label or "subquery"
             names = item.query.names
         else:
-            raise UnmergeableError
+            raise UnmergeableError(_unreadable(item))
         if not self.names:
             self.table_name, self.names = name, names
         return item
@@ -192,7 +198,7 @@ class Select:
             or (inner.is_grouped and not is_plain)
             or ((inner.has_limit or inner.has_offset) and not is_projection)
         ):
-            raise UnmergeableError
+            raise UnmergeableError("it computes on the groups or the limited rows of a subquery")
         self._define(item, [term for _, term in inner.items])
         if not pipeline.combines_rows and walk.leaves(pipeline.source)[0] is item:
             self.order_by = inner.order_by
@@ -202,7 +208,7 @@ class Select:
     def _define(self, item: plan.SubqueryScan, outputs: Sequence[Expr]) -> list[Expr]:
         """Replace the fields of an item with the outputs of its query, and return those as they are used."""
         if not all(map(_is_small, outputs)):
-            raise UnmergeableError
+            raise UnmergeableError("an output of a subquery is too large to repeat")
         kinds = [each.type for each in item.view.columns] if item.view else self._fixed_types(item.query)
         terms = [_typed(term, kind) for term, kind in zip(outputs, kinds, strict=True)]
         self._terms.update((field, terms[at]) for field, at in zip(item.fields, item.positions, strict=True))
@@ -215,7 +221,7 @@ class Select:
         if not any(map(_is_typed_by_parameter, outputs + nested)):
             with suppress(StatementError):
                 return [each.type for each in self.typing.statement(query)]
-        raise UnmergeableError
+        raise UnmergeableError("the types of a subquery's outputs are not fixed")
 
     def _output(self, output: plan.Output) -> Expr:
         self._terms[output] = term = self.term(output.term)
@@ -272,7 +278,7 @@ class Select:
                 name in DRAWS and not self.names and not self.query.pipeline.row_filter
             ):
                 return call(name)
-        raise UnmergeableError
+        raise UnmergeableError(_unsupported(target))
 
     def _aggregate(self, target: plan.Aggregation, location: plan.Location) -> Expr:
         name, term = target.name, self.term(target.arguments[0]) if target.arguments else Literal(1)
@@ -293,7 +299,7 @@ class Select:
 
     def _admit_holistic(self) -> None:
         """Accept a percentile or distinct sum. A plain read cannot, since a plug-in engine may lack them."""
-        raise UnmergeableError
+        raise UnmergeableError("it has a percentile, or a sum or mean of distinct values")
 
     def _group_by(self, groups: plan.Aggregate) -> list[Expr]:
         if not groups.has_keys:
@@ -306,7 +312,7 @@ class Select:
         listed = [each for row in rows for each in row]
         keys = [self.term(each) for each in listed if isinstance(each, Expr)]
         if not keys or len(keys) < len(listed):
-            raise UnmergeableError
+            raise UnmergeableError("it has grouping sets")
         if any(map(has_aggregate, keys)):
             problem = "GROUP BY takes one or more expressions without aggregates"
             raise groups.location.error(problem, "42803")
@@ -325,13 +331,38 @@ class Select:
     def _row_count(self, term: Expr | None) -> Expr:
         def operand(reference: plan.Reference) -> Expr:
             if isinstance(reference.target, plan.Subquery):
-                raise UnmergeableError
+                raise UnmergeableError("LIMIT or OFFSET has a subquery")
             if not isinstance(reference.target, plan.Invocation):
                 problem = "LIMIT and OFFSET cannot use a column or an aggregate; use a subquery"
                 raise reference.location.error(problem, "42P10")
             return self._known(reference)
 
         return _NULL if term is None else plan.substituted(term, operand)
+
+
+def _unreadable(item: plan.Operator) -> str:
+    """Return why an item of FROM can be neither read nor merged."""
+    if isinstance(item, plan.Join):
+        return "it has a join"
+    if isinstance(item, Relation) and item.n_aliases:
+        return "an alias in FROM renames columns"
+    if isinstance(item, plan.SubqueryScan):
+        return "a subquery of FROM is lateral or correlated"
+    return "an item of FROM is not a stored table or a subquery"
+
+
+def _unsupported(operand: plan.Operand) -> str:
+    """Return why storage cannot evaluate an operand."""
+    match operand:
+        case plan.Aggregation(window=None) if operand.name in _AGGREGATES:
+            return f"{operand.name}() has ORDER BY or IGNORE NULLS"
+        case plan.Aggregation(window=None) | plan.Invocation():
+            return f"storage does not compute {operand.name}()"
+        case plan.Aggregation():
+            return f"it has the window function {operand.name}()"
+        case plan.Subquery():
+            return f"it has a subquery of the form {operand.form} within an expression"
+    return "storage cannot evaluate an expression"
 
 
 def _percentile(target: plan.Aggregation) -> Percentile:
@@ -341,7 +372,7 @@ def _percentile(target: plan.Aggregation) -> Percentile:
                 return Percentile(
                     target.name == "percentile_cont", float(value), target.within[0].is_descending
                 )
-    raise UnmergeableError
+    raise UnmergeableError("a percentile's fraction is not a literal between 0 and 1")
 
 
 def _can_inline(clause: plan.With | None) -> bool:

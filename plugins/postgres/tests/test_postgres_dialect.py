@@ -323,7 +323,7 @@ def test_a_printed_query_is_parsed_as_the_bound_tree(ours, server):
     ],
 )
 def test_translations_share_scans_and_plans(ours, server, statement, path):
-    assert path in str(ours.execute(f"EXPLAIN {statement}").fetchall()).lower()
+    assert path in ours.execute(f"EXPLAIN {statement}").fetchone()[0].lower()
     translator, schemas = Translator(), server.store.schemas()
     translator.translate(statement, schemas)
     shared, _ = translator.translate(statement.replace("LIMIT 3", "LIMIT 4"), schemas).source.lifted

@@ -45,7 +45,7 @@ def test_a_rule_moves_its_queries_into_storage(store, rule, monkeypatch):
     for kind, rules in normalize.RULES.items():
         monkeypatch.setitem(normalize.RULES, kind, [each for each in rules if each is not rule])
     for query in CASES[rule]:
-        assert store.sql(f"EXPLAIN {query}").rows()[0][0].startswith("DuckDB"), query
+        assert "DuckDB" in store.sql(f"EXPLAIN {query}").rows()[0][0], query
 
 
 @pytest.mark.parametrize(

@@ -73,7 +73,9 @@ class _TreeBinder(JoinBinder):
             assert branch.inner is not None
             keys = tuple(map(self.projection, source.keys.values()))
             if any(each.type.descriptor.canonical for each in keys):
-                raise UnshareableError
+                raise UnshareableError(
+                    "a subquery groups by a type whose equal values can differ, such as numeric"
+                )
             aggregates = tuple(self.aggregate("", each) for each in source.aggregates.values())
             rows = Grouped(self.relation(branch.inner), keys, aggregates)
         where, joins = self.conjunction(branch.filters), tuple(map(self._join, branch.links))
@@ -143,7 +145,7 @@ class JoinTemplate:
         if groups is None:
             self._add_sort_keys()
         elif not all(map(tables_of, groups.keys.values())):
-            raise UnshareableError
+            raise UnshareableError("it groups by a constant")
         elif groups.order and (query.has_limit or query.has_offset):
             groups.order += [(each, False) for each in groups.outputs]  # They break ties, as in DuckDB.
         self.outline = (
@@ -156,10 +158,14 @@ class JoinTemplate:
     def _outline_tree(self, magnitudes: Mapping[int, int]) -> Branch:
         return TreeBuilder(magnitudes, lambda _: True).branch(self.query.tables, self.query.conditions)
 
+    def require_connected(self) -> None:
+        """Raise `UnshareableError` unless equalities connect its tables, whatever their types."""
+        self._outline_tree(dict.fromkeys(self.schemas, ASSUMED_ROWS))
+
     def is_connected(self) -> bool:
         """Return whether equalities connect its tables, whatever their types."""
         with suppress(UnshareableError):
-            self._outline_tree(dict.fromkeys(self.schemas, ASSUMED_ROWS))
+            self.require_connected()
             return True
         return False
 

@@ -34,7 +34,7 @@ from crescando.sql.information_schema import is_system_table
 
 
 class UnshareableError(Exception):  # A signal, not an error.
-    """The statement must run in DuckDB."""
+    """The statement must run in DuckDB. EXPLAIN shows the message."""
 
 
 @dataclass(eq=False)
@@ -107,9 +107,9 @@ class JoinQuery(Select):
         self._uncorrelated: list[Expr] = []
         super().__init__(query, outer, typing)
         if outer is None and not (self.names and (len(self.all_tables) > 1 or self._needs_join or wanted)):
-            raise UnshareableError
+            raise UnshareableError("it joins no tables")
         if wanted and (self.is_grouped or self.is_distinct or self.has_limit or self.has_offset):
-            raise UnshareableError
+            raise UnshareableError("it needs the first rows of partitions after groups or a limit")
         self.wanted = wanted
         if outer is not None:
             outer._needs_join |= self._needs_join
@@ -131,7 +131,7 @@ class JoinQuery(Select):
 
     def _add(self, source: TableSchema | Body, kind: JoinKind) -> JoinTable:
         if len(self.all_tables) == RELATIONS_MAX:
-            raise UnshareableError
+            raise UnshareableError(f"it has more than {RELATIONS_MAX} tables and subqueries")
         self.all_tables.append(table := JoinTable(len(self.all_tables), source, kind))
         self.tables.append(table)
         return table
@@ -146,7 +146,7 @@ class JoinQuery(Select):
             for each, name in zip(item.fields, item.names, strict=True):
                 self._terms[each] = JoinColumn(number, stored[name].id, name, stored[name])
         else:
-            raise UnshareableError
+            raise UnshareableError("it reads a system table")
 
     def _view(self, item: plan.SubqueryScan, query: JoinQuery, kind: JoinKind) -> None:
         """Add a view, a WITH query or a subquery of FROM."""
@@ -157,10 +157,14 @@ class JoinQuery(Select):
                 self.conditions += query.conditions
                 return
         if query.order_by or (kind == "inner" and not query.is_grouped):
-            raise UnshareableError
+            raise UnshareableError(
+                "a subquery of FROM is sorted, or can be neither merged nor joined as groups"
+            )
         terms = self._define(item, self._subquery(query, kind)[1])
         if kind == "left" and not all(isinstance(each, JoinColumn) for each in terms):
-            raise UnshareableError  # An expression would not be NULL in a row without a match.
+            raise UnshareableError(
+                "a left-joined subquery has a computed output"
+            )  # An expression would not be NULL in a row without a match.
 
     def _subquery(self, query: JoinQuery, kind: JoinKind) -> tuple[JoinTable, list[Expr]]:
         """Add a subquery as a table; return that and the subquery's outputs.
@@ -168,7 +172,7 @@ class JoinQuery(Select):
         Its conditions on the outer query define a match. If it is grouped, their inner sides become keys.
         """
         if query.has_limit or query.has_offset or (query.is_distinct and kind in ("inner", "left")):
-            raise UnshareableError
+            raise UnshareableError("a subquery has LIMIT, OFFSET or DISTINCT")
         own = _numbers(query.tables)
         outer = [each for each in query.conditions if not tables_of(each) <= own]
         body = Body(query.tables, [each for each in query.conditions if tables_of(each) <= own])
@@ -181,9 +185,11 @@ class JoinQuery(Select):
         if not all(tables_of(each) <= own for each in inputs) or not all(
             map(tables_of, groups.keys.values())
         ):
-            raise UnshareableError
+            raise UnshareableError("a subquery groups by a constant, or aggregates the outer query's columns")
         if outer and not groups.keys and kind != "left":
-            raise UnshareableError  # It has a row even for an outer row that matches none.
+            raise UnshareableError(
+                "a correlated subquery aggregates without GROUP BY"
+            )  # It has a row even for an outer row that matches none.
 
         def add_key(term: Expr) -> JoinColumn:
             column = JoinColumn(table.number, len(body.keys), f"key{len(body.keys)}", term)
@@ -194,9 +200,11 @@ class JoinQuery(Select):
         for each in outer:
             sides = sorted(each.children(), key=lambda side: bool(tables_of(side) & own))
             if not (isinstance(each, Call) and each.op == "=") or tables_of(sides[0]) & own:
-                raise UnshareableError
+                raise UnshareableError("a grouped subquery is correlated by other than an equality")
             if not set() < tables_of(sides[1]) <= own:
-                raise UnshareableError
+                raise UnshareableError(
+                    "a grouped subquery's correlation does not compare one of its own columns"
+                )
             body.correlated.append(add_key(sides[1]))
             table.conditions.append(call("=", sides[0], body.correlated[-1]))
         for n, (name, total) in enumerate(groups.aggregates.items()):
@@ -214,7 +222,7 @@ class JoinQuery(Select):
 
     def _sources(self, source: plan.Operator) -> None:
         if (steps := walk.join_steps(source)) is None:
-            raise UnshareableError
+            raise UnshareableError("it has a full or right join")
         for step in steps:
             self._table(step.item, "left" if step.is_left else "inner")
             conditions = self.tables[-1].conditions if step.is_left else self.conditions
@@ -223,7 +231,7 @@ class JoinQuery(Select):
     def _conjuncts(self, predicate: Expr) -> Sequence[Expr]:
         whole = self.term(predicate)
         if has_aggregate(whole):
-            raise UnshareableError
+            raise UnshareableError("a condition has an aggregate")
         return conjuncts(whole)
 
     def _filter_rows(self, predicate: Expr) -> None:
@@ -243,7 +251,7 @@ class JoinQuery(Select):
     def _nested(self, subquery: plan.Subquery) -> JoinQuery:
         query = JoinQuery(subquery.query, self)
         if query.order_by:  # Never bound, it could hide a type error.
-            raise UnshareableError
+            raise UnshareableError("a subquery has ORDER BY")
         return query
 
     def _semi_join(self, subquery: plan.Subquery, kind: JoinKind) -> None:
@@ -252,24 +260,26 @@ class JoinQuery(Select):
         table, inner = self._subquery(self._nested(subquery), kind)
         if not outer:
             if any(each.children() for each in inner):  # Never bound, it could hide a type error.
-                raise UnshareableError
+                raise UnshareableError("an EXISTS subquery has a computed output")
             return
         if not all(map(tables_of, outer)) or any(map(has_aggregate, outer)):
-            raise UnshareableError
+            raise UnshareableError("IN tests a constant or an aggregate")
         if not all(set() < tables_of(each) <= table.numbers for each in inner):
-            raise UnshareableError
+            raise UnshareableError("an IN subquery returns a constant or an outer column")
         table.conditions += (call("=", *pair) for pair in zip(outer, inner, strict=True))
 
     def _scalar(self, subquery: plan.Subquery) -> Expr:
         """Add a scalar subquery as a left join, and return its value."""
         query = self._nested(subquery)
         if query.group_by or query.having is not None:
-            raise UnshareableError
+            raise UnshareableError("a scalar subquery has GROUP BY or HAVING")
         table, (value,) = self._subquery(query, "left")
         table.is_single, body = True, table.source
         assert isinstance(body, Body)
         if not body.is_grouped and not (isinstance(value, JoinColumn) and value.table in table.numbers):
-            raise UnshareableError
+            raise UnshareableError(
+                "a scalar subquery returns neither an aggregate nor one of its own columns"
+            )
 
         def without_match(column: ColumnName) -> Expr:
             found = body.aggregates.get(column) if isinstance(column, JoinColumn) else None
@@ -287,7 +297,9 @@ class JoinQuery(Select):
     def _output(self, output: plan.Output) -> Expr:
         n_tables, term = len(self.tables), super()._output(output)
         if len(self.tables) > n_tables and not output.has_alias:
-            raise UnshareableError  # The name would come from the subquery.
+            raise UnshareableError(
+                "a subquery in the select list has no alias"
+            )  # The name would come from the subquery.
         return term
 
     def primary_key(self, column: ColumnName) -> Sequence[Expr]:

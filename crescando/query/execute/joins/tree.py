@@ -83,7 +83,7 @@ class TreeBuilder:
         parents = self._parents(tables, pool)
         root = self._assemble(next(iter(parents)), parents, pool)
         if pool:
-            raise UnshareableError
+            raise UnshareableError("a condition reads tables that are not joined at its level")
         return root
 
     def _size(self, table: JoinTable) -> int:
@@ -135,7 +135,7 @@ class TreeBuilder:
                     by_parent.setdefault(above(self._tables_of(key[0])), []).append(key)
                 options += (((_is_unique(table, y), self._size(x)), table, x) for x, y in by_parent.items())
             if not options:
-                raise UnshareableError
+                raise UnshareableError("no equality of matching types connects a table to the others")
             _, table, parent = max(options, key=lambda option: option[0])
             parents[table] = parent
             paths |= dict.fromkeys(table.numbers, paths[parent.number] + [table] * (table.kind == "inner"))
@@ -177,11 +177,15 @@ class TreeBuilder:
         link = Link(table.kind, joined, [key for _, key in keys], rest)
         is_single = _is_unique(joined.table, link.keys) and not joined.links
         if table.kind == "not in" and len(conditions) != 1:
-            raise UnshareableError
+            raise UnshareableError("NOT IN has several columns or a correlation")
         if rest and (not keys or _correlates_groups(table, rest)):
-            raise UnshareableError
+            raise UnshareableError(
+                "a left join or subquery has a condition that needs an equality to look up rows"
+            )
         if not is_single and (table.is_single or (table.kind == "left" and not keys)):
-            raise UnshareableError
+            raise UnshareableError(
+                "a scalar subquery, or a left join without an equality, can match several rows"
+            )
         return link
 
 
