@@ -28,6 +28,12 @@ RANGE_HINT = "Dates and timestamps range from year 1 to year 9999; those with a 
 RELATIVE = {"now": 0, "yesterday": -1, "today": 0, "tomorrow": 1}
 """The words that read the clock, and their days from today."""
 
+ISO = re.compile(
+    r"(?a)\d{4}-\d\d-\d\d(?:[ T](?:[01]\d|2[0-3]):\d\d(?::[0-5]\d(?:\.\d{1,6})?)?"
+    r"(?:Z|[-+](?:0\d|1[0-4])(?::?[0-5]\d)?)?)?"
+)
+"""The spellings that `datetime.fromisoformat` reads as PostgreSQL does."""
+
 _LENGTH_MAX = 128
 _MONTHS = {x.lower(): n for n, name in enumerate(MONTH_NAMES, 1) for x in (name, name[:3])} | {"sept": 9}
 _WEEKDAYS = {x.lower() for name in DAY_NAMES for x in (name, name[:3])} | {"tues", "weds", "thur", "thurs"}
@@ -41,7 +47,6 @@ _TOKEN = rf"""(?ax)
   | (?P<offset>[-+]\s*\d[-\d:.]*)
   | (?P<invalid>[-+.]|[^ -~\s])
 """
-_ISO = r"(?a)\d{4}-\d\d-\d\d(?:[ T](?:[01]\d|2[0-3]):\d\d:[0-5]\d(?:\.\d{1,6})?(?:Z|[-+]0\d(?::[03]0)?)?)?"
 _YMD = ("year", "month", "day")
 
 
@@ -55,7 +60,7 @@ class Host(NamedTuple):
 def parse_datetime(string: str, name: str, zone: Zone, host: Host | None = None) -> int:
     """Return the stored form of the type `name`: date, time, timestamp or timestamptz."""
     try:
-        if name != "time" and re.fullmatch(_ISO, string):
+        if name != "time" and ISO.fullmatch(string):
             stored = _from_iso(string, name, zone)
         else:
             stored = _Reader(string, name, zone, host).value()

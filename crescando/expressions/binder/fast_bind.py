@@ -9,6 +9,7 @@ Binding two integers and a string takes 1 µs this way and 12 µs on the general
 from __future__ import annotations
 
 import datetime as dt
+import re
 import sys
 from collections.abc import Callable, Sequence
 from decimal import Decimal
@@ -19,15 +20,16 @@ from typing import Any
 import numpy as np
 
 from crescando.datatypes import TYPES
-from crescando.datatypes.datetimes import microseconds
+from crescando.datatypes.datetimes import days, microseconds
 from crescando.expressions.binder.spelled import only_spelling
 from crescando.expressions.draws import new_seed
-from crescando.expressions.parameters import NOW, Rebind, Slot, fill_slot
+from crescando.expressions.exact import compared
+from crescando.expressions.parameters import NOW, Rebind, Slot, fill_slot, literal_type
 from crescando.expressions.values.fitting import fitted_value
 from crescando.schema import DataType
 from crescando.sql.clock import current_time
 from crescando.sql.column_input import form_of
-from crescando.sql.constant import INTEGER_RANGE, AssumedUtc, Numeral, UuidString, physical
+from crescando.sql.constant import INTEGER_RANGE, AssumedUtc, Numeral, UuidString, physical, units_of
 
 Signature = tuple[type, ...]
 """The exact types of an operation's values, in order."""
@@ -124,7 +126,12 @@ def _converter(slot: Slot, value_type: type) -> Callable[[Any], Any] | None:
             return lambda value: value if len(value) <= limit and value.isascii() else fill_slot(slot, value)
     is_spelled = isinstance(slot.convert, partial) and slot.convert.func is only_spelling
     if is_spelled and value_type is str and slot.kind is DataType.STRING:
+        rules = slot.convert.args[0]  # type: ignore[union-attr]
+        if rules.form and rules.type is DataType.STRING:
+            return partial(_normal_string, slot, rules.form.is_normal, sys.maxsize)
         return lambda value: physical(slot.convert(value))  # type: ignore[misc]
+    if slot.target is None and not slot.many and (read := _operand_reader(slot, value_type)):
+        return partial(read, slot)
     if slot.convert is None and not slot.many:
         # Compared with another type, a constant's type can depend on its value.
         if (
@@ -151,6 +158,51 @@ def _converter(slot: Slot, value_type: type) -> Callable[[Any], Any] | None:
         return known[1]
 
     return convert
+
+
+def _operand_reader(slot: Slot, value_type: type) -> Callable[[Slot, Any], Any] | None:
+    """Return a function for the usual literals beside an operand of another Python type, if there is one."""
+    kind = slot.kind
+    # `compared` changes neither a string nor the value of a number that is compared with a decimal.
+    is_unchanged = slot.convert is None or (
+        isinstance(slot.convert, partial)
+        and slot.convert.func is compared
+        and slot.convert.args[0] is slot.peer_type
+    )
+    if not is_unchanged or slot.peer_type is None or kind is not literal_type(slot.peer_type):
+        return None
+    if value_type is str:
+        return _STRING_READERS.get(kind)
+    return _units if kind.is_decimal and value_type in (int, Numeral) else None
+
+
+def _date(slot: Slot, value: str) -> Any:
+    if _DATE.fullmatch(value):
+        try:
+            return days(dt.date.fromisoformat(value))
+        except ValueError:
+            pass  # Reported below.
+    return fill_slot(slot, value)
+
+
+def _timestamp(slot: Slot, value: str) -> Any:
+    if (found := _TIMESTAMP.fullmatch(value)) and (slot.kind is DataType.TIMESTAMP or not found["zone"]):
+        try:
+            return microseconds(dt.datetime.fromisoformat(value))
+        except ValueError:
+            pass  # Reported below.
+    return fill_slot(slot, value)
+
+
+def _units(slot: Slot, value: int | Numeral) -> Any:
+    units = units_of(value, slot.kind.scale)
+    return fill_slot(slot, value) if units is None else units
+
+
+_DATE = re.compile(r"(?a)\d{4}-\d\d-\d\d")
+_TIMESTAMP = re.compile(rf"{_DATE.pattern} (?:[01]\d|2[0-3]):\d\d:\d\d(?:\.\d{{6}})?(?P<zone>\+00:00)?")
+"""The spelling of `str` for a datetime in UTC, which the translation of a PostgreSQL literal has."""
+_STRING_READERS = {DataType.DATE: _date, DataType.TIMESTAMP: _timestamp, DataType.TIMESTAMP_NTZ: _timestamp}
 
 
 def _normal_string(slot: Slot, is_normal: Callable[[str], object], limit: int, value: str) -> Any:

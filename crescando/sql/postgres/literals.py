@@ -38,6 +38,11 @@ def cast_node(node: Node, kind: DataType) -> Node:
     return Node("cast", this=node, to=Node("type", -1, kind))
 
 
+def integer(text: str) -> Node:
+    """Return a number literal of an integer type."""
+    return literal(int(text))
+
+
 def rounded(kind: Type, text: str) -> Node:
     """Convert a number literal to an integer type."""
     value, (low, high) = vardecimal.rescaled(parse_numeric(text), 0), oids.INTEGER_RANGES[kind.oid]

@@ -51,13 +51,9 @@ def number(literal: Literal) -> Value:
     """Return the value of a number literal."""
     kind = Type(literals.number_type(literal.text))
     if kind.is_integer:
-        return Value(literal.slot(_integer), kind, literal=literal)
+        return Value(literal.slot(literals.integer), kind, literal=literal)
     bare = literal.slot(partial(literals.reader(kind), kind))
     return Value(literal.slot(literals.exact), kind, bare=bare, literal=literal)
-
-
-def _integer(text: str) -> Node:
-    return constant(int(text))
 
 
 def string(literal: Literal) -> Value:

@@ -15,6 +15,7 @@ from crescando.sql.lexicon import NUMERAL, STRING
 from crescando.sql.postgres.bound_values import Inspection, is_same_constant, rendered
 from crescando.sql.postgres.lifting import constant_in
 from crescando.sql.postgres.literals import number_type
+from crescando.sql.postgres.plain_literals import Reader, plain_reader
 from crescando.sql.postgres.statements import Translated
 from crescando.sql.postgres.templates import Template
 from crescando.sql.tree import Node
@@ -89,6 +90,7 @@ class _Use(NamedTuple):
     slot: Node
     cast_type: DataType | None
     inspections: Sequence[Inspection]
+    read_plain: Reader | None
 
     def read(self, source: str) -> object:
         if source[0] == "(":
@@ -97,6 +99,8 @@ class _Use(NamedTuple):
         for inspect, expected in self.inspections:
             if inspect(text) != expected:
                 raise _MismatchError
+        if self.read_plain and (value := self.read_plain(text)) is not None:
+            return value
         value, kind = constant_in(rendered(self.slot, text))
         if value is None or kind is not self.cast_type:
             raise _MismatchError
@@ -170,7 +174,8 @@ class Lifted:
         """Replace slots by a parameter, which is that of any earlier ones with the same `identity`."""
         template, first = self._template, slots[0]
         _, kind = constant_in(template.rendered[first])
-        use = _Use(index, first, kind, template.inputs.inspections.get(first.start, ()))
+        inspections = template.inputs.inspections.get(first.start, ())
+        use = _Use(index, first, kind, inspections, plain_reader(first) if kind is None else None)
         key = self._keys.setdefault(identity, len(self._uses))
         if key < len(self._uses):
             self._copies.append((key, use))
