@@ -9,6 +9,20 @@ import numpy as np
 from crescando.client.data.answer import Answer
 from crescando.engine import kernels
 from crescando.engine.expressions.unpacked import decoded
+from crescando.engine.statement.shape import Column
+from crescando.protocol.result_block import ResultBlock, TupleBlock
+
+
+def stored_columns(answer: Answer, start: int, stop: int | None) -> tuple[Column, ...] | None:
+    """Return a range of rows as columns, or None if it is empty or cheaper to read as Python values."""
+    page = answer._page
+    block, rows = page.block, range(page.start, page.stop)[start:stop]
+    if type(block) is TupleBlock or not rows:
+        return None
+    # The reads by key that share a block also share its conversion.
+    if not rows[1:] and (rows.start or type(block) is not ResultBlock or len(block) > 1):
+        return None
+    return block.slice(rows.start, rows.stop)
 
 
 def string_bytes_max(answer: Answer) -> int:

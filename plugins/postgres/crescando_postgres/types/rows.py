@@ -1,4 +1,4 @@
-"""Build DataRow messages."""
+"""Build DataRow messages. The general encoders take the results that the compiled kernel declines."""
 
 from __future__ import annotations
 
@@ -10,8 +10,9 @@ from operator import add, call
 from typing import Any
 
 from crescando import Answer
-from crescando.client.data.printing import string_bytes_max
+from crescando.client.data.printing import stored_columns, string_bytes_max
 from crescando.sql.postgres import oids
+from crescando.sql.postgres.data_rows import compiled_rows
 from crescando.sql.postgres.fields import Field
 from crescando.sql.postgres.inputs import DESCRIBED
 from crescando_postgres.types import vectors
@@ -47,6 +48,9 @@ def data_rows(
 
     As in a Bind message, `formats` is empty for text, or has one code for all fields, or one for each.
     """
+    stored = None if is_reversed else stored_columns(answer, start, stop)
+    if stored and (encoded := compiled_rows(stored, fields, formats, zone)):
+        return encoded
     n_rows = n_converted = len(answer)
     if stop is not None and stop < n_rows:
         n_converted = len(answer := answer.slice(start, stop))
