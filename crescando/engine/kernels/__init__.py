@@ -2,14 +2,14 @@
 
 A function marked ``@kernel`` in module ``x`` is the NumPy version and the specification. Its compiled
 version has the same name in module ``x_compiled``. Callers write ``selected(find_few)(keys, constants)``;
-a direct call always runs the NumPy version. Module `rows` is an exception; see `compiled`.
+a direct call always runs the NumPy version. Modules `rows` and `data_rows` are exceptions; see `compiled`.
 
 Invariants:
 
 - A kernel depends only on its arguments, and both versions return bit-identical results. `crescando.warming`
   may therefore switch in a compiled module at any moment, even between two blocks of one scan.
 - Compiled kernels declare their signatures, so they are compiled at import and never during a scan.
-  Except for those of `rows`, they release the GIL.
+  Except for those of `rows` and `data_rows`, they release the GIL.
 """
 
 from __future__ import annotations
