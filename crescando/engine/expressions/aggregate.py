@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from decimal import Decimal
+from functools import lru_cache
 from typing import Any
 
 import msgspec
@@ -26,6 +27,7 @@ from crescando.engine.columns import limbs as decimal_limbs
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.scaled import UNITS_MAX
 from crescando.engine.columns.sort_keys import I64
+from crescando.engine.columns.string_heap import StringArray, shrink_offsets
 from crescando.engine.expressions import wide, wide_sums
 from crescando.engine.expressions.arithmetic import magnitude
 from crescando.engine.expressions.decimals import format_decimal
@@ -39,6 +41,7 @@ from crescando.engine.expressions.distinct import (
 from crescando.engine.expressions.float_sums import nearest_floats
 from crescando.engine.expressions.percentiles import percentiles
 from crescando.engine.expressions.unpacked import (
+    BRIEF_ROWS_MAX,
     PLACES_MAX,
     Unpacked,
     column_of,
@@ -96,6 +99,8 @@ _DISTINCT_SUM_ROWS = 1 << 20
 """The values of a distinct sum rarely repeat, so this many are collected before any are merged."""
 
 _INT64_MIN, _INT64_MAX = -(1 << 63), (1 << 63) - 1
+
+_result_type = lru_cache(maxsize=1_024)(aggregate_type)
 
 
 class States(msgspec.Struct, frozen=True, array_like=True):
@@ -591,7 +596,12 @@ def finish(states: States, n_groups: int) -> Column:
 
     Raise `ReadFailedError` if an integer sum exceeds int64, or a decimal sum 18 digits.
     """
-    kind = aggregate_type(states.function, states.type)
+    kind = _result_type(states.function, states.type)
+    is_summed = states.function == "count" or states.function in SUMS
+    if is_summed and (compiled := kernels.compiled("sums")):
+        finished = _packed_sums if kind.is_wide_decimal else _number_sums
+        if (column := finished(compiled, states, n_groups, kind)) is not None:
+            return column
     if states.function == "count_distinct":
         weights = np.bitwise_count(states.digit.view(np.uint64)) if len(states.digit) else None
         return Column(kind, np.bincount(states.group, weights, n_groups).astype(np.int64))
@@ -626,6 +636,50 @@ def finish(states: States, n_groups: int) -> Column:
         divisors = [n * 10**states.type.scale for n in np.maximum(count, 1).tolist()]
         numbers = np.array([total / n for total, n in zip(totals, divisors, strict=True)], np.float64)
     return Column(kind, numbers, None if valid.all() else valid)
+
+
+def _number_sums(compiled: Any, states: States, n_groups: int, kind: DataType) -> Column | None:
+    """Finish counts, or sums or means that are not wide, in a kernel; return None if they are irregular."""
+    entries, is_brief = (states.group, states.limb, states.digit, n_groups), n_groups <= BRIEF_ROWS_MAX
+    is_mean = states.function.endswith("avg")
+    if states.type.is_float and states.function != "count":
+        kernel = compiled.brief_float_sums if is_brief else compiled.float_sums
+        numbers, counts, least_count, is_regular = kernel(*entries)
+        if is_mean:
+            numbers /= np.maximum(counts, 1)
+    else:
+        kernel = compiled.brief_integer_sums if is_brief else compiled.integer_sums
+        numbers, counts, largest, least_count, is_regular = kernel(*entries)
+        if states.function == "count":
+            return Column(kind, counts) if is_regular else None
+        if is_mean:
+            # With exact operands, the quotient is rounded once.
+            unit = 10**states.type.scale
+            if max(largest, int(counts.max(initial=1)) * unit) >= 1 << 53:
+                return None
+            numbers = numbers / (np.maximum(counts, 1) * unit)
+        elif kind.is_decimal and largest > UNITS_MAX:
+            return None
+    return Column(kind, numbers, None if least_count else counts > 0) if is_regular else None
+
+
+def _packed_sums(compiled: Any, states: States, n_groups: int, kind: DataType) -> Column | None:
+    """Like `_number_sums`, for results that are wide decimals."""
+    kernel = compiled.brief_wide_sums if n_groups <= BRIEF_ROWS_MAX else compiled.wide_sums
+    heap, offsets, counts, least_count, is_regular = kernel(
+        states.group,
+        states.limb,
+        states.digit,
+        n_groups,
+        wide_sums.POINT // decimal_limbs.DIGITS if states.type.is_wide_decimal else 0,
+        states.type.scale,
+        kind.precision or _INT64_MAX,
+        states.function.endswith("avg"),
+    )
+    if not is_regular:
+        return None
+    stored = StringArray(heap, shrink_offsets(offsets), True)
+    return Column(kind, np.arange(n_groups, dtype=np.int32), None if least_count else counts > 0, stored)
 
 
 def finish_value(states: States, n_groups: int) -> Value:

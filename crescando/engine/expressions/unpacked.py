@@ -37,6 +37,9 @@ from crescando.schema import DIGITS_MAX, DataType
 PLACES_MAX = 54
 """A value with more digits on either side of the point is *irregular*, as is NaN. It is not unpacked."""
 
+BRIEF_ROWS_MAX = 4_096
+"""A kernel converts this many numbers in less time than it may take to regain the GIL, so it keeps it."""
+
 _FEW_ROWS = 16
 """Up to this many values are packed faster by Python."""
 
@@ -68,6 +71,9 @@ class Unpacked(Value):
         error: Errors | None = None,
     ) -> None:
         self.type, self.scale, self.valid, self.error = kind, scale, valid, error
+        if scales is None and len(units) == 1:
+            (self.n_rows,), self.units, self.scales = units[0].shape, [units[0]], None
+            return
         shape = np.broadcast(*units, 0 if scales is None else scales).shape
         (self.n_rows,) = shape
         self.units = [broadcast_array(each, shape) for each in units]
@@ -109,7 +115,14 @@ class Unpacked(Value):
         return Unpacked(self.type, list(map(change, self.units)), self.scale, *others)
 
     def take(self, rows: NDArray[Any]) -> Unpacked:
-        return self._mapped(lambda each: each[rows])
+        return Unpacked(
+            self.type,
+            [each[rows] for each in self.units],
+            self.scale,
+            None if self.scales is None else self.scales[rows],
+            None if self.valid is None else self.valid[rows],
+            None if self.error is None else self.error[rows],
+        )
 
     def slice(self, start: int, stop: int) -> Unpacked:
         return self._mapped(lambda each: each[start:stop])
@@ -268,6 +281,10 @@ def _distinct(value: Unpacked) -> tuple[Unpacked, I64 | None]:
 
 
 def _packed(value: Unpacked) -> StringArray:
+    is_plain = value.scales is None and len(value.units) == 1
+    if is_plain and value.n_rows <= BRIEF_ROWS_MAX and (compiled := kernels.compiled("sums")):
+        heap, offsets = compiled.brief_pack(value.units[0].astype(np.int64, copy=False), value.scale)
+        return StringArray(heap, shrink_offsets(offsets), True)
     if compiled := kernels.compiled("decimals"):
         heap, offsets = compiled.pack(*value.for_kernels())
         return StringArray(heap, shrink_offsets(offsets), True)
