@@ -105,6 +105,8 @@ class Partials(msgspec.Struct, frozen=True, array_like=True):
     def of_read(self, index: int) -> tuple[int, tuple[Column, ...], tuple[States, ...]]:
         """Return the group count, keys and states of read `index`."""
         start, stop = int(self.offsets[index]), int(self.offsets[index + 1])
+        if start == 0 and self.offsets.size == 2:
+            return stop, self.keys, self.states
         keys = tuple(key.slice(start, stop) for key in self.keys)
         return stop - start, keys, tuple(states.of_groups(start, stop) for states in self.states)
 

@@ -188,6 +188,7 @@ def test_few_rows_sort_as_many_do(seed, monkeypatch):
         for kind in rng.choices(list(choices), k=3)
     ]
     numbers = [column_from_list(range(seed), ColumnDef("n", DataType.INT64))]
+    monkeypatch.setattr(clauses.kernels, "compiled", lambda module: None)
     few = clauses.sort_and_slice(numbers, keys, 12, seed % 2)[0].to_list()
     monkeypatch.setattr(clauses, "FEW_ROWS", -1)
     assert few == clauses.sort_and_slice(numbers, keys, 12, seed % 2)[0].to_list()

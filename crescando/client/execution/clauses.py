@@ -12,11 +12,16 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
+from operator import attrgetter
 from typing import Any
 
 import numpy as np
 
 from crescando.client.data.column_rows import ROW_NUMBER, ColumnRows
+from crescando.datatypes.vardecimal import VARDECIMAL
+from crescando.engine import kernels
+from crescando.engine.columns.sort_keys import order_keys
+from crescando.engine.columns.string_heap import StringArray
 from crescando.engine.expressions.distinct import factorise, leading_rows, stable_order
 from crescando.engine.expressions.evaluate import matches
 from crescando.engine.expressions.python_values import python_value
@@ -38,33 +43,93 @@ from crescando.schema import ColumnDef, DataType, TableSchema
 RANKED_MAX = 1_024
 """Up to this many distinct strings are sorted faster by Python than by the engine's kernels."""
 
+_BRIEF_SORT_ROWS = 2_048
+_BRIEF_SELECTION_ROWS = 32_768
+"""A kernel sorts up to `_BRIEF_SORT_ROWS` by comparison, or selects an eighth of that from this many."""
+
+_BRIEF_COPY_ROWS = 256
+"""A kernel that keeps the GIL copies the strings of up to this many rows."""
+
+_NO_MASK, _NO_BYTES, _NO_OFFSETS = np.zeros(0, np.bool_), np.zeros(0, np.uint8), np.zeros(0, np.int64)
+
+_SCALE_BYTES = 2
+"""The end of a stored vardecimal, which alone distinguishes equal numbers."""
+
 
 def sort_and_slice(
-    columns: Sequence[Column], keys: Sequence[tuple[Column, bool]], limit: int | None, offset: int = 0
+    columns: Sequence[Column],
+    keys: Sequence[tuple[Column, bool]],
+    limit: int | None,
+    offset: int = 0,
+    n_by_value: int = 0,
 ) -> tuple[Column, ...]:
     """Sort rows, skip `offset` of them and return at most `limit`.
 
-    `keys` are (column, is_descending) pairs, most significant first. Without keys the order is kept.
+    `keys` are (column, is_descending) pairs, most significant first. Without keys the order is kept. In the
+    first `n_by_value` keys, equal values tie even if they are stored differently, as 1.0 and 1.00 are.
     """
-    stop = None if limit is None else offset + limit
     if not keys:
-        return tuple(column.slice(offset, len(column) if stop is None else stop) for column in columns)
-    if len(columns[0]) <= FEW_ROWS:
-        order = _order_of_few(keys)[offset:stop]
-        if order == list(range(len(columns[0]))):
+        if not offset and limit is None:
             return tuple(columns)
-        rows = np.array(order, np.int64)
-        return tuple(
-            Column(
-                each.type,
-                each.values[rows],
-                None if each.valid is None else each.valid[rows],
-                each.dictionary,
+        return tuple([x.slice(offset, x.values.size if limit is None else offset + limit) for x in columns])
+    n_rows = columns[0].values.size
+    stop = n_rows if limit is None or offset + limit > n_rows else offset + limit
+    is_brief = n_rows <= (_BRIEF_SELECTION_ROWS if 8 * stop <= _BRIEF_SORT_ROWS else _BRIEF_SORT_ROWS)
+    if is_brief and (compiled := kernels.compiled("sorting")):
+        return _rows_of(columns, _order_by_kernel(compiled, keys, n_by_value, stop)[offset:stop])
+    keys = [(sortable_column(x) if n < n_by_value else x, order) for n, (x, order) in enumerate(keys)]
+    order = np.array(_order_of_few(keys), np.int64) if n_rows <= FEW_ROWS else _order_of_many(keys, stop)
+    return _rows_of(columns, order[offset:stop])
+
+
+def _rows_of(columns: Sequence[Column], rows: np.ndarray) -> tuple[Column, ...]:
+    """Like `take` for each column, with fewer calls for few rows."""
+    compiled = kernels.compiled("sorting") if rows.size <= _BRIEF_COPY_ROWS else None
+    found: list[Column] = []
+    for column in columns:
+        strings: Any = column.dictionary
+        has_many_strings = strings.offsets.size - 1 > FEW_ROWS
+        if has_many_strings and not compiled:
+            found.append(take(column, rows))
+            continue
+        values, valid = column.values[rows], None if column.valid is None else column.valid[rows]
+        if has_many_strings and compiled:
+            heap, offsets = compiled.copy_strings(
+                values.astype(np.int64), _NO_MASK if valid is None else valid, strings.heap, strings.offsets
             )
-            for each in columns
+            values, strings = np.arange(rows.size, dtype=np.int32), StringArray(heap, offsets, strings.binary)
+        found.append(Column(column.type, values, valid, strings))
+    return tuple(found)
+
+
+def _order_by_kernel(
+    compiled: Any, keys: Sequence[tuple[Column, bool]], n_by_value: int, stop: int
+) -> np.ndarray:
+    """Like `_order_of_many`, by comparing rows, so that strings need no ranks."""
+    n_rows = keys[0][0].values.size
+    order, is_first = np.arange(n_rows), np.zeros(n_rows, np.bool_)
+    for n, (key, is_descending) in enumerate(keys):
+        column, n_ignored = key, 0
+        if n < n_by_value and key.type is VARDECIMAL:
+            n_ignored = _SCALE_BYTES
+        elif n < n_by_value and key.type.descriptor.canonical:
+            column = sortable_column(key)
+        strings: Any = column.dictionary
+        n_rows, has_ties = compiled.break_ties(
+            order,
+            is_first,
+            n_rows,
+            stop,
+            column.values if column.values.dtype == np.int64 else order_keys(column.values),
+            _NO_MASK if column.valid is None else column.valid,
+            strings.heap if column.type.is_textual else _NO_BYTES,
+            strings.offsets.astype(np.int64) if column.type.is_textual else _NO_OFFSETS,
+            n_ignored,
+            -1 if is_descending else 1,
         )
-    rows = _order_of_many(keys, stop)[offset:stop]
-    return tuple(take(column, rows) for column in columns)
+        if not has_ties:
+            break
+    return order
 
 
 def _order_of_many(keys: Sequence[tuple[Column, bool]], stop: int | None) -> np.ndarray:
@@ -151,12 +216,10 @@ class Clauses:
     def apply(self, names: Sequence[str], columns: Sequence[Column]) -> tuple[Column, ...]:
         """Filter, sort and slice the groups; raise `ReadFailedError` if an expression fails on one."""
         rows = RowEvaluator(names, columns, "HAVING or ORDER BY of groups", {}).where(self._having)
-        keys = [
-            (sortable_column(rows.compute(term)), is_descending) for term, is_descending in self._orderings
-        ]
+        keys = [(rows.compute(term), is_descending) for term, is_descending in self._orderings]
         if keys or self._limit is not None or self._offset:
             keys.extend((column, False) for column in rows.columns[: self._n_keys])
-        return sort_and_slice(rows.columns, keys, self._limit, self._offset)
+        return sort_and_slice(rows.columns, keys, self._limit, self._offset, len(self._orderings))
 
 
 def _binder(columns: Sequence[ColumnDef], values: Mapping[int | str, Any]) -> Binder:
@@ -178,6 +241,8 @@ BOUND_MAX = 1024
 BoundTerms = dict[Hashable, tuple[Term, Sequence[Slot]]]
 """A plan's bound expressions. The keys hold their identities, so the plan must keep the expressions alive."""
 
+_TYPE_OF = attrgetter("type")
+
 
 class RowEvaluator(ColumnRows):
     """Evaluates expressions on the rows of a result; a `ReadFailedError` names `clause`."""
@@ -192,7 +257,7 @@ class RowEvaluator(ColumnRows):
         values: Mapping[int | str, Any],
         bound: BoundTerms | None = None,
     ) -> None:
-        super().__init__(columns, len(columns[0]))
+        super().__init__(columns, columns[0].values.size)
         self._bound = bound
         self._names, self._clause, self._parameters = names, clause, values
 
@@ -200,8 +265,7 @@ class RowEvaluator(ColumnRows):
         """Return the rows on which a predicate is true."""
         if predicate is None:
             return self
-        rows = self.matching(predicate)
-        columns = [take(column, rows) for column in self.columns]
+        columns = _rows_of(self.columns, self.matching(predicate))
         return RowEvaluator(self._names, columns, self._clause, self._parameters, self._bound)
 
     def matching(self, predicate: Expr) -> np.ndarray:
@@ -229,7 +293,7 @@ class RowEvaluator(ColumnRows):
     def _term(self, expression: Expr, is_predicate: bool) -> tuple[Term, tuple[Any, ...]]:
         """Return a bound expression and its parameters."""
         bound, values = self._bound, self._parameters
-        key = id(expression), is_predicate, *(each.type for each in self.columns), *map(type, values.values())
+        key = id(expression), is_predicate, *map(_TYPE_OF, self.columns), *map(type, values.values())
         if bound is not None and (found := bound.get(key)) is not None:
             with suppress(Rebind, TypeMismatchError):
                 return found[0], fill(found[1], values)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from itertools import chain
+from itertools import chain, repeat
 from typing import Any, TypeVar
 
 import numpy as np
@@ -16,7 +16,7 @@ import numpy as np
 from crescando.client.data.answer import Answer
 from crescando.client.execution.clauses import Clauses, sort_and_slice
 from crescando.client.execution.local_rows import sorted_rows
-from crescando.engine.expressions.aggregate import finish
+from crescando.engine.expressions.aggregate import States, finish
 from crescando.engine.expressions.grouping import merge_groups
 from crescando.engine.statement.shape import Column
 from crescando.errors import InvariantError
@@ -82,7 +82,7 @@ def rows_answer(
         keys = [(columns[index], is_descending) for index, is_descending in order]
         if limit is not None or offset:
             # The selected rows must not depend on which process holds them.
-            keys.extend((column, False) for column in columns)
+            keys += [(column, False) for column in columns]
         outputs = columns[:n_outputs]
         return Answer.of(
             outcome.position, names[:n_outputs], sort_and_slice(outputs, keys, limit, offset), outcome.latest
@@ -108,13 +108,19 @@ def groups_answer(names: Sequence[str], clauses: Clauses) -> Finish[Answer]:
 
 def merged_groups(outcome: ReadOutcome) -> list[Column]:
     """Return the keys and then the aggregates of a grouped read."""
+    if type(outcome) is GroupsPage:
+        return _finished(*outcome.block.partials.of_read(outcome.index))
     pages: list[Any] = [each.block.partials.of_read(each.index) for each in _groups(outcome)]
     # The pages of one scope have no group in common.
     scopes = {each.scope for each in outcome.groups}
     if len(pages) > 1 and (len(scopes) > 1 or () in scopes or not pages[0][1]):
         pages = [merge_groups(pages)]
-    parts = [[*keys, *(finish(each, n_groups) for each in states)] for n_groups, keys, states in pages]
+    parts = [_finished(*each) for each in pages]
     return parts[0] if len(parts) == 1 else list(map(concatenate, zip(*parts, strict=True)))
+
+
+def _finished(n_groups: int, keys: Sequence[Column], states: Sequence[States]) -> list[Column]:
+    return [*keys, *map(finish, states, repeat(n_groups))]
 
 
 def count_row_answer(names: tuple[str, ...], outcome: ReadOutcome) -> Answer:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import NamedTuple
 
 import numpy as np
 
@@ -25,20 +26,26 @@ from crescando.expressions.expression import (
     with_children,
 )
 from crescando.expressions.values.columns import take
-from crescando.expressions.values.spellings import canonical_column, sortable_column
+from crescando.expressions.values.spellings import canonical_column
 from crescando.protocol.requests import GroupsPage, ReadOutcome, ResultPage
 from crescando.protocol.result_block import TupleBlock
-from crescando.query.execute.merging import (
-    AGGREGATE_PREFIX,
-    Select,
-    aggregate,
-    is_aggregate,
-)
-from crescando.query.execute.plans import (
-    ParamValues,
-)
+from crescando.query.execute.merging import AGGREGATE_PREFIX, Select, aggregate, is_aggregate
+from crescando.query.execute.plans import ParamValues
 from crescando.query.logical.laziness import may_fail
 from crescando.schema import DataType
+
+_CLAUSE = "SELECT, HAVING or ORDER BY"
+
+
+class _SortKey(NamedTuple):
+    """A term of ORDER BY, and where its values come from."""
+
+    term: Expr
+    is_descending: bool
+    source: int | None
+    """An index of the keys, aggregates and outputs, or None if the term must be evaluated."""
+    is_null_test: bool
+    """Whether the term is ``IS NULL`` of its source, which places the NULLs of the next key."""
 
 
 class GroupClauses:
@@ -69,6 +76,11 @@ class GroupClauses:
         self._has_late_outputs = select.has_late_outputs and any(map(may_fail, self.outputs))
         if not self.keys and not self.aggregates:
             self.aggregates[""] = AggregateCall("count", None)
+        self._inputs = [*self.keys, *self.aggregates]
+        self._sources = list(map(self._input_of, self.outputs))
+        self._sort_keys = [self._sort_key(term, is_descending) for term, is_descending in self.order]
+        self._evaluates = self.having is not None or None in self._sources
+        self._evaluates |= any(each.source is None for each in self._sort_keys)
         self._selection = self._plain_selection()
         self._shapes: tuple[Shape, Shape] | None = None
 
@@ -77,6 +89,18 @@ class GroupClauses:
         if _draws(term):
             return term
         return next(filter(term.same_as, self.outputs), term)
+
+    def _input_of(self, term: Expr) -> int | None:
+        """Return the index of the key or aggregate that a term is, if any."""
+        return self._inputs.index(term.name) if isinstance(term, ColumnName) else None
+
+    def _sort_key(self, term: Expr, is_descending: bool) -> _SortKey:
+        operand = term.args[0] if isinstance(term, Call) and term.op == "is_null" else term
+        source = self._input_of(operand)
+        if source is None and not self._has_late_outputs:
+            outputs = enumerate(self.outputs, len(self._inputs))
+            source = next((at for at, each in outputs if each is operand), None)
+        return _SortKey(term, is_descending, source, is_null_test=operand is not term)
 
     def _plain_selection(self) -> tuple[list[int], list[tuple[int, bool]]] | None:
         """Return the outputs and sort keys as indexes of keys and aggregates, if no clause needs more."""
@@ -162,36 +186,42 @@ class GroupClauses:
         self, values: ParamValues, offset: int, limit: int | None, columns: Sequence[Column]
     ) -> Sequence[Column]:
         """Return the output columns, given the keys and aggregates."""
-        names, clause = [*self.keys, *self.aggregates], "SELECT, HAVING or ORDER BY"
-        rows = RowEvaluator(names, columns, clause, values, self._bound).where(self.having)
-        ties = rows.columns[: len(self.keys)]
+        rows = None
+        if self._evaluates:
+            rows = RowEvaluator(self._inputs, columns, _CLAUSE, values, self._bound).where(self.having)
+            columns = rows.columns
+        ties = columns[: len(self.keys)]
         if self._has_late_outputs:
-            keys = self._sort_keys(rows, ()) + [(column, False) for column in ties]
-            page = sort_and_slice(rows.columns, keys, limit, offset)
-            return list(map(RowEvaluator(names, page, clause, values, self._bound).compute, self.outputs))
-        outputs = list(map(rows.compute, self.outputs))
-        keys = self._sort_keys(rows, outputs)
-        if self.is_distinct and rows.n_rows > 1:
+            keys = self._order_by(columns, rows)
+            page = sort_and_slice(columns, keys + [(x, False) for x in ties], limit, offset, len(keys))
+            rows = RowEvaluator(self._inputs, page, _CLAUSE, values, self._bound)
+            return list(map(rows.compute, self.outputs))
+        if rows is None:
+            outputs = [columns[at] for at in self._sources if at is not None]
+        else:
+            outputs = list(map(rows.compute, self.outputs))
+        keys = self._order_by([*columns, *outputs], rows) if self.order else []
+        if self.is_distinct and len(columns[0]) > 1:
             compared = map(from_column, map(canonical_column, outputs))
             words = [word for each in compared for word in sort_keys(each, is_descending=False)]
             first = np.unique(np.stack(words, axis=1), axis=0, return_index=True)[1]
             ties = outputs = [take(column, first) for column in outputs]
             keys = [(take(column, first), is_descending) for column, is_descending in keys]
-        if self.order or offset or limit is not None:
-            keys += [(column, False) for column in ties]
-        return sort_and_slice(outputs, keys, limit, offset)
+        if not (self.order or offset or limit is not None):
+            return outputs
+        return sort_and_slice(outputs, keys + [(x, False) for x in ties], limit, offset, len(keys))
 
-    def _sort_keys(self, rows: RowEvaluator, outputs: Sequence[Column]) -> list[tuple[Column, bool]]:
-        """Evaluate `order`. Most keys are outputs, each after a test that places its NULLs."""
-        known, keys = dict(zip(map(id, self.outputs), outputs, strict=False)), []
-        for term, is_descending in self.order:
-            if isinstance(term, Call) and term.op == "is_null" and id(term.args[0]) in known:
-                column = known[id(term.args[0])]
-                if column.valid is not None:
-                    keys.append((Column(DataType.BOOL, ~column.valid), is_descending))
-            else:
-                column = known[id(term)] if id(term) in known else rows.compute(term)
-                keys.append((sortable_column(column), is_descending))
+    def _order_by(self, sources: Sequence[Column], rows: RowEvaluator | None) -> list[tuple[Column, bool]]:
+        """Return the columns of `order`, without the tests for NULL that no row satisfies."""
+        keys = []
+        for term, is_descending, source, is_null_test in self._sort_keys:
+            if source is None:
+                assert rows is not None
+                keys.append((rows.compute(term), is_descending))
+            elif not is_null_test:
+                keys.append((sources[source], is_descending))
+            elif (valid := sources[source].valid) is not None:
+                keys.append((Column(DataType.BOOL, ~valid), is_descending))
         return keys
 
 

@@ -13,7 +13,7 @@ from crescando.query.execute import query_handle
 
 @pytest.mark.parametrize("dialect", ["crescando", "postgres"])
 def test_only_a_large_result_is_sorted_in_a_worker(monkeypatch, dialect):
-    threads, order = [], clauses._order_of_many
+    threads, order = [], clauses._rows_of
 
     def recorded(*arguments):
         threads.append(threading.current_thread())
@@ -23,7 +23,7 @@ def test_only_a_large_result_is_sorted_in_a_worker(monkeypatch, dialect):
         return (await store.sql_nowait(query)).rows()[0]
 
     monkeypatch.setattr(query_handle, "INLINE_ROWS_MAX", 500)
-    monkeypatch.setattr(clauses, "_order_of_many", recorded)
+    monkeypatch.setattr(clauses, "_rows_of", recorded)
     with crescando.open(dialect=dialect) as store:
         store.sql("CREATE TABLE t AS SELECT n FROM generate_series(1, 1000) g (n)")
         for n, grouping in ((400, ""), (400, "GROUP BY n"), (900, ""), (900, "GROUP BY n")):
