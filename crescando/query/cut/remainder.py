@@ -13,7 +13,7 @@ from crescando.query.execute.analytic.compiler import Program
 from crescando.query.execute.analytic.database import database
 from crescando.query.execute.analytic.programs import Programs
 from crescando.query.execute.analytic.query import run_interruptibly
-from crescando.query.execute.interpreter import DeclinedError, Interpreter, UnimplementedError
+from crescando.query.execute.interpreter import DeclinedError, Interpreter, Steps, UnimplementedError
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan, walk
@@ -30,6 +30,7 @@ class Remainder:
         leaves = (leaf for query in cutter.remainder for leaf in walk.leaves(query.root))
         self.has_extracts = any(isinstance(each, plan.Scan) for each in leaves)
         self._may_interpret = not self.has_extracts
+        self._steps = Steps()
         self._typed: tuple[Hashable, Typing] | None = None
 
     def prepare(self, values: ParamValues) -> Program | Typing:
@@ -50,7 +51,7 @@ class Remainder:
         """Return the result, and the name of what has computed it."""
         duck = database()  # A faulty installation must not go unnoticed until the tables have grown.
         fields = prepared.columns(self._root) if isinstance(prepared, Typing) else prepared.fields
-        answer_of = partial(Answer.of, inputs[0].position, tuple(each.name for each in fields))
+        answer_of = partial(Answer.of, inputs[0].position, tuple([each.name for each in fields]))
         if isinstance(prepared, Typing) and (columns := self._interpreted(run, prepared, inputs)):
             return answer_of(columns), "the interpreter"
         program = self.programs.get(values) if isinstance(prepared, Typing) else prepared
@@ -65,7 +66,7 @@ class Remainder:
     ) -> list[Column] | None:
         columns = {query: each._columns for query, each in zip(self._inputs, inputs, strict=True)}
         try:
-            return Interpreter(typing, columns, partial(_check, run)).run(self._root)
+            return Interpreter(self._steps, typing, columns, partial(_check, run)).run(self._root)
         except DeclinedError as error:
             self._may_interpret = not isinstance(error, UnimplementedError)
             return None

@@ -11,9 +11,10 @@ from numpy.typing import NDArray
 from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.engine import kernels
 from crescando.engine.columns import limbs
+from crescando.engine.columns.scaled import UNITS_MAX
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.unpacked import Unpacked
-from crescando.engine.expressions.values import Value
+from crescando.engine.expressions.values import Value, both_valid
 from crescando.engine.kernels.joining import ADD, ALL_ROWS, MINIMUM, merge_at
 from crescando.query.execute.interpreter.expressions import Expressions
 from crescando.query.execute.interpreter.vectors import (
@@ -46,13 +47,17 @@ class Ranges(NamedTuple):
 
     def sums(self, numbers: NDArray[Any]) -> I64:
         """Return the sum of each range."""
-        totals = np.zeros(len(self.order) + 1, np.int64)
-        np.cumsum(numbers[self.order], out=totals[1:])
+        totals = np.zeros(self.order.size + 1, np.int64)
+        numbers[self.order].cumsum(out=totals[1:])
         return totals[self.stops] - totals[self.starts]
+
+    def sizes(self) -> I64:
+        """Return the number of rows of each range."""
+        return self.stops - self.starts
 
     def maxima(self, numbers: NDArray[Any]) -> I64:
         """Return the greatest of the non-negative numbers of each range, or 0."""
-        sizes = self.stops - self.starts
+        sizes = self.sizes()
         if sizes.sum() > _VISITS_MAX:
             raise DeclinedError
         bounds = np.stack([self.starts, self.stops], axis=1).ravel()
@@ -76,6 +81,10 @@ class Groups(NamedTuple):
         """See `Ranges.sums`."""
         return self._merged(np.require(numbers, np.int64, ("C", "W")), ADD)
 
+    def sizes(self) -> I64:
+        """See `Ranges.sizes`."""
+        return self.sums(np.ones(len(self.levels[0].ids), np.int64))
+
     def maxima(self, numbers: NDArray[Any]) -> I64:
         """See `Ranges.maxima`."""
         return -self._merged(np.negative(numbers, dtype=np.int64), MINIMUM)
@@ -96,17 +105,18 @@ def aggregated(
     if call.name not in _NAMES or call.is_distinct or call.order or call.within or call.ignores_nulls:
         raise UnimplementedError
     typed = expressions.typing.call(call)
-    arguments = [expressions.typed(each, rows) for each in typed.arguments]
-    is_counted = arguments[0].known() if arguments else np.ones(rows.n_rows, np.bool_)
+    evaluate = expressions.summand if call.name in ("sum", "avg") else expressions.typed
+    arguments = [evaluate(each, rows) for each in typed.arguments]
+    is_counted = arguments[0].valid if arguments else None
     if call.filter is not None:
-        is_counted = is_counted & expressions.holds(
-            expressions.typing.expression(call.filter, DataType.BOOL), rows
-        )
-    counts = Value(DataType.INT64, ranges.sums(is_counted))
+        holds = expressions.holds(expressions.typing.expression(call.filter, DataType.BOOL), rows)
+        is_counted = both_valid(is_counted, holds)
+    if call.name in ("min", "max"):
+        is_counted = np.ones(rows.n_rows, np.bool_) if is_counted is None else is_counted
+        return _extremes(arguments[0], is_counted, ranges, is_greatest=call.name == "max")
+    counts = Value(DataType.INT64, ranges.sizes() if is_counted is None else ranges.sums(is_counted))
     if call.name == "count":
         return counts
-    if call.name in ("min", "max"):
-        return _extremes(arguments[0], is_counted, ranges, is_greatest=call.name == "max")
     if typed.result.is_float:
         raise UnimplementedError
     totals = _totals(numbers_of(arguments[0]), is_counted, ranges)
@@ -114,13 +124,21 @@ def aggregated(
         totals.valid = counts.data > 0
     if call.name == "avg":
         return applied("div", typed.result, [totals, counts], totals.n_rows)
-    return converted(totals, typed.result, totals.n_rows)
+    kind = typed.result
+    if kind.is_wide_decimal and kind.precision and kind.scale == totals.scale and len(totals.units) == 1:
+        return Unpacked(kind, totals.units, kind.scale, None, totals.valid)  # Any such type holds one limb.
+    return converted(totals, kind, totals.n_rows)
 
 
-def _totals(numbers: Unpacked, is_counted: Mask, ranges: Ranges | Groups) -> Unpacked:
-    units = limbs.carried([ranges.sums(each * is_counted) for each in limbs.spread(numbers.units)])
-    scales = None if numbers.scales is None else ranges.maxima(numbers.scales * is_counted)
-    return Unpacked(VARDECIMAL, units, numbers.scale, scales)
+def _totals(numbers: Unpacked, is_counted: Mask | None, ranges: Ranges | Groups) -> Unpacked:
+    """Sum the rows that are counted, or all of them."""
+    units, scales = numbers.units, numbers.scales
+    if len(units) > 1 or np.abs(units[0], dtype=np.float64).sum() > UNITS_MAX / 2:
+        units = limbs.spread(units)
+    if is_counted is not None:
+        units, scales = [each * is_counted for each in units], None if scales is None else scales * is_counted
+    sums = limbs.carried(list(map(ranges.sums, units)))
+    return Unpacked(VARDECIMAL, sums, numbers.scale, None if scales is None else ranges.maxima(scales))
 
 
 def _extremes(value: Value, is_counted: Mask, ranges: Ranges | Groups, *, is_greatest: bool) -> Value:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterable, Sequence
+from functools import lru_cache
 
 import numpy as np
 
@@ -51,6 +53,16 @@ def _is_fast(term: Term) -> bool:
     return all(map(_is_fast, term.args))
 
 
+@lru_cache(maxsize=1_024)
+def _rows_max(term: Term) -> int | None:
+    """Return the number of rows on which a term can be evaluated; None if it is too slow for any."""
+    if not _is_fast(term):
+        return None
+    return min(
+        (_LIST_FUNCTIONS[x.op] for x in calls_in([term]) if x.op in _LIST_FUNCTIONS), default=sys.maxsize
+    )
+
+
 def coerced(value: Value, column: TypedColumn, kind: DataType, n_rows: int) -> Value:
     """Convert a column to the type that `shared_type` chose for it."""
     if value.type is not kind and column.constant is not UNBOUND:
@@ -77,21 +89,31 @@ class Expressions:
         """Like `value`, for an expression that is already typed."""
         return self.part(expression, expression.term, range(len(expression.inputs)), rows)
 
+    def summand(self, expression: TypedExpression, rows: Rows) -> Value:
+        """Like `typed`, without widening exact numbers, since the interpreter's sums cannot overflow."""
+        term = expression.term
+        if isinstance(term, Apply) and term.op == "widen" and term.args[0].type.is_exact:
+            term = term.args[0]
+        return self.part(expression, term, range(len(expression.inputs)), rows)
+
     def part(self, expression: TypedExpression, term: Term, columns: Iterable[int], rows: Rows) -> Value:
         """Evaluate a part of an expression's term, which reads these of its inputs."""
         self._check()
-        if not _is_fast(term):
+        if (rows_max := _rows_max(term)) is None:
             raise UnimplementedError
-        if any(rows.n_rows > _LIST_FUNCTIONS.get(each.op, rows.n_rows) for each in calls_in([term])):
+        if rows.n_rows > rows_max:
             raise DeclinedError
-        wanted = list(expression.inputs.values())
-        inputs = {n: self._operand(wanted[n].source, rows) for n in columns}
-        if any(each.type is not wanted[n].column.type for n, each in inputs.items()):
-            raise UnimplementedError
-        strings = [each for each in inputs.values() if each.type.is_textual and not each.type.is_numeric]
-        lengths = [len(each) for each in expression.constants if isinstance(each, str | bytes)]
-        lengths += (each.get_dictionary().longest for each in strings)
-        if max(lengths, default=0) * rows.n_rows > _STRING_BYTES_MAX:
+        wanted, inputs, longest = list(expression.inputs.values()), {}, 0
+        for n in columns:
+            value = inputs[n] = self._operand(wanted[n].source, rows)
+            if value.type is not wanted[n].column.type:
+                raise UnimplementedError
+            if value.type.is_textual and not value.type.is_numeric:
+                longest = max(longest, value.get_dictionary().longest)
+        for each in expression.constants:
+            if isinstance(each, str | bytes):
+                longest = max(longest, len(each))
+        if longest * rows.n_rows > _STRING_BYTES_MAX:
             raise DeclinedError
         return evaluated(term, inputs, rows.n_rows, expression.constants)
 

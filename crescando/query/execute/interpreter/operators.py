@@ -10,10 +10,11 @@ from weakref import proxy
 import numpy as np
 
 from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.distinct import leading_rows, stable_order
+from crescando.engine.expressions.distinct import leading_rows
 from crescando.engine.expressions.unpacked import column_of, concatenated, value_of
 from crescando.engine.expressions.values import Value
 from crescando.engine.statement.shape import Column
+from crescando.expressions.expression import Expr
 from crescando.query.execute.interpreter.aggregates import Groups, Level, aggregated
 from crescando.query.execute.interpreter.expressions import Expressions, coerced
 from crescando.query.execute.interpreter.groups import grouped
@@ -27,6 +28,7 @@ from crescando.query.execute.interpreter.vectors import (
     identities,
     keys_of,
     numbered,
+    ordered,
     padded,
     spelling_of,
 )
@@ -49,28 +51,70 @@ class _Result(NamedTuple):
         return _Result([each.take(index) for each in self.values], len(index))
 
 
+class _Steps(NamedTuple):
+    """What a query does, whatever its parameters and rows."""
+
+    pipeline: plan.Pipeline
+    row_tests: Sequence[Expr]
+    group_tests: Sequence[Expr]
+    window_tests: Sequence[Expr]
+    width: int
+    """The number of values that it computes per row."""
+    unnest: plan.Invocation | None
+    """The call that produces its rows, if its only output is one."""
+    columns: Sequence[plan.Operand]
+
+
+class Steps(dict[plan.Query, _Steps]):
+    """The steps of a plan's queries, which its executions share. Each is derived on first use."""
+
+    def __missing__(self, query: plan.Query) -> _Steps:
+        if query.outer or any(each.is_recursive or not each.is_used for each in walk.common_tables(query)):
+            raise UnimplementedError
+        pipeline, unnest = query.pipeline, None
+        match pipeline.project:
+            case plan.Project(
+                plan.OneRow(), [plan.Output(term=plan.Reference(target=plan.Invocation("unnest") as call))]
+            ):
+                unnest = call
+        steps = self[query] = _Steps(
+            pipeline,
+            walk.tests_of(pipeline.row_filter),
+            walk.tests_of(pipeline.group_filter),
+            walk.tests_of(pipeline.window_filter),
+            len(pipeline.outputs) + len(pipeline.calls),
+            unnest,
+            query.root.columns(),
+        )
+        return steps
+
+
 class Interpreter:
     """One execution over the results of fragments. `check` raises if it is cancelled or late."""
 
     def __init__(
-        self, typing: Typing, inputs: Mapping[plan.Query, Sequence[Column]], check: Callable[[], None]
+        self,
+        steps: Steps,
+        typing: Typing,
+        inputs: Mapping[plan.Query, Sequence[Column]],
+        check: Callable[[], None],
     ) -> None:
-        self._typing, self._inputs, self._check = typing, inputs, check
+        self._steps, self._typing, self._inputs, self._check = steps, typing, inputs, check
         # A reference cycle would keep the rows until the next collection.
         self._expressions = Expressions(typing, partial(Interpreter._subquery, proxy(self)), check)
         self._results: dict[plan.Query, _Result] = {}
 
     def run(self, query: plan.Query) -> list[Column]:
         """Return the columns of a typed query, or raise `DeclinedError`."""
-        bounded(sum(len(columns[0]) for columns in self._inputs.values()))
+        bounded(sum([columns[0].values.size for columns in self._inputs.values()]))
         return list(map(column_of, self._result(query).values))
 
     def _result(self, query: plan.Query) -> _Result:
         if query not in self._results:
-            self._check()
             if columns := self._inputs.get(query):
-                self._results[query] = _Result(list(map(value_of, columns)), len(columns[0]))
+                self._results[query] = _Result(list(map(value_of, columns)), columns[0].values.size)
             else:
+                self._check()
                 self._results[query] = self._pipeline(query)
         return self._results[query]
 
@@ -119,7 +163,7 @@ class Interpreter:
             if pipeline.sort
             else []
         )
-        order = stable_order(numbered([owners, *keys], rows.n_rows)[1], rows.n_rows)
+        order, _ = ordered([owners, *keys], rows.n_rows)
         sizes, (start, stop) = np.bincount(owners, minlength=outer.n_rows), self._bounds(limit)
         counts = (sizes if stop is None else np.minimum(sizes, stop)) - start
         if subquery.form == "EXISTS":
@@ -136,28 +180,25 @@ class Interpreter:
         return start, None if limit.count is None else start + self._expressions.row_count(limit.count)
 
     def _pipeline(self, query: plan.Query) -> _Result:
-        if query.outer or any(each.is_recursive or not each.is_used for each in walk.common_tables(query)):
-            raise UnimplementedError
-        pipeline, expressions = query.pipeline, self._expressions
-        pending = self._conditions(pipeline.row_filter)
+        steps, expressions = self._steps[query], self._expressions
+        pipeline, pending = steps.pipeline, self._typed(steps.row_tests) if steps.row_tests else []
         rows = self._source(pipeline.source, pending)
-        rows = expressions.filtered(pending, rows)
+        if pending:
+            rows = expressions.filtered(pending, rows)
         if pipeline.aggregate:
             rows = grouped(expressions, query, pipeline.aggregate, rows)
-            rows = expressions.filtered(self._conditions(pipeline.group_filter), rows)
-        bounded(rows.n_rows, len(pipeline.outputs) + len(pipeline.calls))
+            rows = expressions.filtered(self._typed(steps.group_tests), rows)
+        bounded(rows.n_rows, steps.width)
         if pipeline.window:
             rows = with_windows(expressions, pipeline.window, rows)
-            rows = expressions.filtered(self._conditions(pipeline.window_filter), rows)
-        match pipeline.project:
-            case plan.Project(
-                plan.OneRow(), [plan.Output(term=plan.Reference(target=plan.Invocation("unnest") as call))]
-            ):
-                elements = unnested(expressions.value(call.arguments[0], rows))
-                rows = Rows({call: elements}, len(elements.data))
+            if steps.window_tests:
+                rows = expressions.filtered(self._typed(steps.window_tests), rows)
+        if steps.unnest:
+            elements = unnested(expressions.value(steps.unnest.arguments[0], rows))
+            rows = Rows({steps.unnest: elements}, len(elements.data))
         for output in pipeline.outputs:
             rows.values[output] = expressions.value(output.term, rows)
-        result = _Result([rows.values[each] for each in query.root.columns()], rows.n_rows)
+        result = _Result([rows.values[each] for each in steps.columns], rows.n_rows)
         if pipeline.distinct or pipeline.sort or pipeline.limit:
             return result.take(self._chosen(pipeline, rows, result.values))
         return result
@@ -170,12 +211,13 @@ class Interpreter:
             if stop and not pipeline.distinct:
                 index = leading_rows(keys, rows.n_rows, stop)
                 keys = [each[index] for each in keys]
-            firsts, ranks = numbered(keys, len(index))
-            if pipeline.limit and len(firsts) < len(index):  # Pages must not overlap where the keys tie.
+            order, ranks = ordered(keys, len(index))
+            has_ties = ranks.size and ranks[order[-1]] + 1 < ranks.size
+            if pipeline.limit and has_ties:  # Pages must not overlap where the keys tie.
                 shown = [each.take(index) for each in outputs]
                 further = [key for each in shown for key in keys_of(each) + spelling_of(each)]
-                _, ranks = numbered([ranks, *further], len(index))
-            index = index[stable_order(ranks, len(index))]
+                order, _ = ordered([ranks, *further], len(index))
+            index = index[order]
         if pipeline.distinct:
             keys = identities([self._expressions.value(x, rows) for x in pipeline.distinct.keys] or outputs)
             firsts, _ = numbered([each[index] for each in keys], rows.n_rows)
@@ -183,7 +225,10 @@ class Interpreter:
         return index[start:stop]
 
     def _conditions(self, operator: plan.Filter | plan.Join | None) -> list[TypedExpression]:
-        return [self._typing.expression(each, DataType.BOOL) for each in walk.tests_of(operator)]
+        return self._typed(walk.tests_of(operator))
+
+    def _typed(self, tests: Sequence[Expr]) -> list[TypedExpression]:
+        return [self._typing.expression(each, DataType.BOOL) for each in tests]
 
     def _source(self, operator: plan.Operator, pending: list[TypedExpression]) -> Rows:
         """Evaluate a leaf or join. It removes from `pending` the conditions that it has applied."""
@@ -192,7 +237,7 @@ class Interpreter:
         else:
             values, n_rows = self._leaf(operator)
             rows = Rows(dict(zip(operator.columns(), values, strict=True)), n_rows)
-        return self._expressions.filtered(_take_ready(pending, rows.values), rows)
+        return self._expressions.filtered(_take_ready(pending, rows.values), rows) if pending else rows
 
     def _join(self, join: plan.Join, pending: list[TypedExpression]) -> Rows:
         if join.merged:

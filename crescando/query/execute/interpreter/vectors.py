@@ -9,9 +9,10 @@ import numpy as np
 
 from crescando.client.data.column_rows import ValueRows
 from crescando.datatypes.vardecimal import VARDECIMAL
+from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.constants import as_value
-from crescando.engine.expressions.distinct import factorise
+from crescando.engine.expressions.distinct import factorise, stable_order
 from crescando.engine.expressions.unpacked import Unpacked, unpacked
 from crescando.engine.expressions.values import Value, both_valid
 from crescando.engine.statement.functions import TEMPORAL
@@ -27,6 +28,9 @@ VALUES_MAX = 1 << 23
 
 CALLS_MAX = 4_096
 """The rows for which a step can run Python code."""
+
+_COMPARED_ROWS_MAX = 512
+"""Up to this many rows are sorted fastest by a kernel that compares them."""
 
 
 class DeclinedError(Exception):
@@ -135,4 +139,16 @@ def identities(values: Sequence[Value]) -> list[I64]:
 
 def numbered(keys: Sequence[I64], n_rows: int) -> tuple[I64, I64]:
     """Return the first row of each distinct key, and each row's dense rank."""
+    if n_rows <= _COMPARED_ROWS_MAX and (compiled := kernels.compiled("sorting")):
+        _, firsts, ranks = compiled.rank_rows(np.array(keys, np.int64).reshape(len(keys), n_rows))
+        return firsts, ranks
     return factorise(keys or [np.zeros(n_rows, np.int64)])
+
+
+def ordered(keys: Sequence[I64], n_rows: int) -> tuple[I64, I64]:
+    """Return the permutation that sorts the rows stably, and each row's dense rank."""
+    if n_rows <= _COMPARED_ROWS_MAX and (compiled := kernels.compiled("sorting")):
+        order, _, ranks = compiled.rank_rows(np.array(keys, np.int64).reshape(len(keys), n_rows))
+        return order, ranks
+    _, ranks = numbered(keys, n_rows)
+    return stable_order(ranks, n_rows), ranks

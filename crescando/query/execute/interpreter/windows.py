@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 import numpy as np
 
 from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.distinct import stable_order
 from crescando.engine.expressions.values import Value, concatenate
 from crescando.expressions.expression import Expr
 from crescando.query.execute.interpreter.aggregates import Ranges, aggregated
 from crescando.query.execute.interpreter.expressions import Expressions, coerced
-from crescando.query.execute.interpreter.vectors import Rows, UnimplementedError, keys_of, numbered, padded
+from crescando.query.execute.interpreter.vectors import (
+    Rows,
+    UnimplementedError,
+    keys_of,
+    numbered,
+    ordered,
+    padded,
+)
 from crescando.query.logical import plan
 from crescando.schema import DataType
 
@@ -24,19 +32,32 @@ class _Window:
 
     def __init__(self, expressions: Expressions, over: plan.Over, rows: Rows) -> None:
         self._expressions, self._frame, self._rows = expressions, over.frame, rows
-        keys = [expressions.value(each, rows) for each in over.partition]
-        _, partitions = numbered(
-            [x for each in keys for x in keys_of(each, are_nulls_first=False)], rows.n_rows
-        )
-        _, ranks = numbered([partitions, *expressions.sort_keys(over.order, rows)], rows.n_rows)
-        self.order, self._places = stable_order(ranks, rows.n_rows), np.arange(rows.n_rows)
+        n_rows, keys = rows.n_rows, expressions.sort_keys(over.order, rows)
+        self._places = np.arange(n_rows)
+        if over.partition:
+            values = [expressions.value(each, rows) for each in over.partition]
+            _, partitions = numbered(
+                [x for each in values for x in keys_of(each, are_nulls_first=False)], n_rows
+            )
+            self.order, ranks = ordered([partitions, *keys], n_rows)
+            self._partitions = self._runs(partitions[self.order])
+        else:
+            self.order, ranks = ordered(keys, n_rows)
+            starts = np.zeros(n_rows, np.int64)
+            self._partitions = Ranges(self.order, starts, starts + n_rows)
         self._ranks = ranks[self.order]
-        self._partitions, self._peers = self._runs(partitions[self.order]), self._runs(self._ranks)
+        self._peers = self._runs(self._ranks)
 
     def _runs(self, ids: I64) -> Ranges:
         sizes = np.bincount(ids)
         stops = sizes.cumsum()[ids]
         return Ranges(self.order, stops - sizes[ids], stops)
+
+    def unsorted(self, value: Value) -> Value:
+        """Return a result in the original order of the rows."""
+        places = np.empty(self._rows.n_rows, np.int64)
+        places[self.order] = self._places
+        return value.take(places)
 
     def result(self, call: plan.Aggregation) -> Value:
         frames = self._frames()  # DuckDB reports an invalid frame even if the function ignores it.
@@ -85,15 +106,28 @@ class _Window:
         return np.clip(moved, self._partitions.starts, self._partitions.stops)
 
 
+class _Sorted(NamedTuple):
+    """A result that is still in the order of its window."""
+
+    call: plan.Aggregation
+    window: _Window
+    value: Value
+
+
 def with_windows(expressions: Expressions, operator: plan.Window, rows: Rows) -> Rows:
     """Add the results of window functions. The rows come in the order of the last window that has one."""
-    found, order = Rows(dict(rows.values), rows.n_rows), None
+    found, last = Rows(dict(rows.values), rows.n_rows), None
     for call in operator.calls:
         assert call.window is not None
         window = _Window(expressions, call.window, rows)
-        places = np.empty(rows.n_rows, np.int64)
-        places[window.order] = np.arange(rows.n_rows)
-        found.values[call] = window.result(call).take(places)
-        if call.window.partition or call.window.order:
-            order = window.order
-    return found if order is None else found.take(order)
+        value = window.result(call)
+        if not (call.window.partition or call.window.order):
+            found.values[call] = value
+            continue
+        if last is not None:
+            found.values[last.call] = last.window.unsorted(last.value)
+        last = _Sorted(call, window, value)
+    if last is not None:
+        found = found.take(last.window.order)
+        found.values[last.call] = last.value
+    return found

@@ -1,0 +1,85 @@
+"""The kernel that sorts small results returns the order of the NumPy versions, in a fixed number of calls."""
+
+from decimal import Decimal
+from random import Random
+
+import numpy as np
+import pytest
+
+from crescando.client.execution import clauses
+from crescando.client.execution.clauses import sort_and_slice
+from crescando.datatypes.vardecimal import VARDECIMAL, pack
+from crescando.engine.statement.shape import Column, column_of
+from crescando.query.execute.interpreter.vectors import numbered, ordered
+from crescando.schema import DataType
+from tests.engine.compiled import using
+from tests.engine.workbench import count_calls
+from tests.scale import scaled
+
+NUMBERS = ["1", "1.0", "1.00", "-1.0", "-1", "0", "0.00", "NaN", "-1e30", "1.0000000000000000000001", "0.5"]
+
+CHOICES = {
+    DataType.BOOL: [True, False],
+    DataType.INT16: range(-100, 100),
+    DataType.INT64: [-(2**63), 2**63 - 1, -1, 0, 1],
+    DataType.FLOAT32: [0.0, -0.0, -1.5, 0.25, float("inf"), -float("inf"), float("nan")],
+    DataType.STRING: ["", "a", "a\0", "ab", "\uffff", "\U00010000", *map(str, range(200))],
+    DataType.BYTES: [b"", b"\0", b"\x7f", b"\x80", b"\xff\0"],
+    VARDECIMAL: [pack(Decimal(each)) for each in NUMBERS],
+}
+
+
+def generated(rng, n_rows):
+    kind = rng.choice(list(CHOICES))
+    choices = [*CHOICES[kind][: rng.choice([1, 3, 1_000])], *[None] * rng.choice([0, 1, 5])]
+    return column_of(kind, rng.choices(choices, k=n_rows))
+
+
+def compare(seeds):
+    for seed in seeds:
+        rng = Random(seed)
+        n_rows = rng.choice([0, 1, 2, 9, 70, 300, 1_000])
+        keys = [(generated(rng, n_rows), rng.random() < 0.5) for _ in range(rng.randint(1, 4))]
+        columns = [Column(DataType.INT64, np.arange(n_rows)), *(column for column, _ in keys)]
+        page = (
+            rng.choice([None, 0, 1, 10, 100, 2**63 - 1]),
+            rng.choice([0, 0, 3, 80]),
+            rng.randint(0, len(keys)),
+        )
+        with using("numpy"):
+            rows = sort_and_slice(columns, keys, *page)[0].to_list()
+        with using("numba"):
+            found = sort_and_slice(columns, keys, *page)
+        for column, own in zip(columns, found, strict=True):
+            assert repr(own.to_list()) == repr(list(map(column.to_list().__getitem__, rows))), seed
+
+
+def test_both_kernel_sets_agree():
+    compare(range(scaled(300, 10_000)))
+
+
+def test_a_planted_bug_is_found(monkeypatch):
+    monkeypatch.setattr(clauses, "_SCALE_BYTES", 0)
+    with pytest.raises(AssertionError):
+        compare(range(300))
+
+
+@pytest.mark.parametrize("n_rows", [0, 1, 5, 300])
+@pytest.mark.parametrize("n_keys", [0, 1, 3])
+def test_ranks(n_rows, n_keys):
+    keys = list(np.random.default_rng(n_rows).choice([-(2**63), -1, 0, 2**63 - 1], (n_keys, n_rows)))
+    for function in (numbered, ordered):
+        with using("numpy"):
+            expected = [each.tolist() for each in function(keys, n_rows)]
+        with using("numba"):
+            assert [each.tolist() for each in function(keys, n_rows)] == expected
+
+
+@pytest.mark.parametrize("n_rows", [6, 100, 20_000])
+def test_the_calls_do_not_depend_on_the_rows(n_rows):
+    rng = Random(0)
+    names = column_of(DataType.STRING, [None, *(f"item {n}" for n in range(n_rows - 1))])
+    totals = column_of(VARDECIMAL, rng.choices([None, *CHOICES[VARDECIMAL]], k=n_rows))
+    keys = [(totals, True), (names, False), (names, False)]
+    with using("numba"):
+        assert count_calls(sort_and_slice, [names, totals], keys, 10, 0, 2)[1] <= 30
