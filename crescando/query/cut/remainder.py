@@ -6,7 +6,6 @@ from collections.abc import Hashable, Sequence
 from functools import partial
 
 from crescando.client.data.answer import Answer
-from crescando.engine.statement.shape import Column
 from crescando.query.cut.cutter import Cutter
 from crescando.query.execute.analytic import Cancellation
 from crescando.query.execute.analytic.compiler import Program
@@ -29,13 +28,13 @@ class Remainder:
         self.programs = Programs(root, cutter.remainder, self._inputs, self._kept_types)
         leaves = (leaf for query in cutter.remainder for leaf in walk.leaves(query.root))
         self.has_extracts = any(isinstance(each, plan.Scan) for each in leaves)
-        self._may_interpret = not self.has_extracts
+        self.may_interpret = not self.has_extracts
         self._steps = Steps()
         self._typed: tuple[Hashable, Typing] | None = None
 
     def prepare(self, values: ParamValues) -> Program | Typing:
         """Return what `run` needs, or raise `StatementError`. The interpreter needs no program."""
-        if not self._may_interpret:
+        if not self.may_interpret:
             return self.programs.get(values)
         key, typed = self.programs.key(values), self._typed
         if key is None or typed is None or typed[0] != key:
@@ -50,10 +49,10 @@ class Remainder:
     ) -> tuple[Answer, str]:
         """Return the result, and the name of what has computed it."""
         duck = database()  # A faulty installation must not go unnoticed until the tables have grown.
+        if isinstance(prepared, Typing) and (answer := self.interpreted(run, prepared, inputs)) is not None:
+            return answer, "the interpreter"
         fields = prepared.columns(self._root) if isinstance(prepared, Typing) else prepared.fields
-        answer_of = partial(Answer.of, inputs[0].position, tuple([each.name for each in fields]))
-        if isinstance(prepared, Typing) and (columns := self._interpreted(run, prepared, inputs)):
-            return answer_of(columns), "the interpreter"
+        answer_of = partial(Answer.of, inputs[0].position, tuple(each.name for each in fields))
         program = self.programs.get(values) if isinstance(prepared, Typing) else prepared
 
         def compute(worker: Cancellation) -> Answer:
@@ -61,15 +60,16 @@ class Remainder:
 
         return run_interruptibly(compute, run.left_s, run.track(Cancellation()), run.duckdb_workers), "DuckDB"
 
-    def _interpreted(
-        self, run: StatementRun, typing: Typing, inputs: Sequence[Answer]
-    ) -> list[Column] | None:
-        columns = {query: each._columns for query, each in zip(self._inputs, inputs, strict=True)}
+    def interpreted(self, run: StatementRun, typing: Typing, inputs: Sequence[Answer]) -> Answer | None:
+        """Like `run`, but return None instead of using DuckDB."""
+        given = {query: each._columns for query, each in zip(self._inputs, inputs, strict=True)}
         try:
-            return Interpreter(self._steps, typing, columns, partial(_check, run)).run(self._root)
+            columns = Interpreter(self._steps, typing, given, partial(_check, run)).run(self._root)
         except DeclinedError as error:
-            self._may_interpret = not isinstance(error, UnimplementedError)
+            self.may_interpret = not isinstance(error, UnimplementedError)
             return None
+        names = tuple([each.name for each in typing.columns(self._root)])
+        return Answer.of(inputs[0].position, names, columns) if columns else None
 
 
 def _check(run: StatementRun) -> None:
