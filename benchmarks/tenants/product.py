@@ -66,7 +66,7 @@ _ROWS = {
 }
 
 _TRANSACTION = r"""
-\set account int(pow({accounts} + 1, random(0, 999999) / 1000000.0) - 0.499)
+\set account least(int(pow({accounts} + 1, random(0, 999999) / 1000000.0) - 0.499), {accounts})
 \set member random(0, 3 + {accounts} * 4 / :account)
 \set project random(0, 1 + {accounts} / 2 / :account)
 \set millis random(1, 1500)
