@@ -18,6 +18,7 @@ from crescando.expressions.draws import DRAWS
 from crescando.expressions.expression import CLOCKS
 from crescando.expressions.parameters import NOW
 from crescando.query.cut.cutter import Cutter
+from crescando.query.cut.forecast import is_interpreted
 from crescando.query.cut.fragments import Fragment
 from crescando.query.cut.reading import Part, Reading
 from crescando.query.cut.remainder import Remainder
@@ -57,14 +58,16 @@ def plan_select(context: PlanContext, query: plan.Query, *, is_statement: bool) 
         template = JoinTemplate(JoinQuery(whole.logical))
         if template.is_connected() or not has_duckdb():
             return SharedJoin(context, template, whole)
-    return CutPlan(context, whole) if _can_cut(whole.logical) else whole
+    return CutPlan(context, whole) if obstacle_to_cut(whole.logical) is None else whole
 
 
-def _can_cut(root: plan.Query) -> bool:
-    tables = walk.scans(root)
-    if not tables or any(each.is_served or is_system_table(each.schema) for each in tables):
-        return False
-    return all(each.name in _REPEATABLE for each in walk.invocations(root))
+def obstacle_to_cut(root: plan.Query) -> str | None:
+    """Return why a query cannot be cut, whatever its parameters."""
+    if not (tables := walk.scans(root)):
+        return "it reads no stored table"
+    if any(each.is_served or is_system_table(each.schema) for each in tables):
+        return "it reads a system table"
+    return next((f"it calls {x.name}()" for x in walk.invocations(root) if x.name not in _REPEATABLE), None)
 
 
 def _type_key(value: object) -> tuple[type, object]:
@@ -79,7 +82,7 @@ class _Cut:
     def __init__(self, context: PlanContext, query: plan.Query, values: ParamValues) -> None:
         root, cutter = copied(query), Cutter(context, values)
         cutter.cut(root)
-        self.fragments = cutter.fragments
+        self.root, self.fragments = root, cutter.fragments
         self.remainder = Remainder(root, cutter)
         read = {schema.name for each in self.fragments.values() for schema in each.schemas}
         self.reveals_ddl = read >= relation_names(query) and not self.remainder.has_extracts
@@ -162,14 +165,24 @@ class CutPlan(SqlPlan):
             cut = _Cut(self._context, self.uncut.logical, values)
             self._cuts = {**self._cuts, key: cut} if len(self._cuts) < PLANS_MAX else {key: cut}
         if not cut.fragments:
-            raise UnshareableError
+            raise UnshareableError("storage can run no part that reduces the rows")
         self.has_only_fragments = not cut.remainder.has_extracts
         return _Execution(cut, cut.remainder.prepare(values), values)
+
+    def obstacle(self, params: Params) -> str | None:
+        """Return why the query runs `uncut` with these parameters, if that is known before any read."""
+        try:
+            self._prepare(params)
+        except (*FALLBACK_ERRORS, RecursionError) as error:
+            return str(error).partition("\n")[0]
+        return None
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the fragments, the extracts and the remainder."""
         with suppress(*FALLBACK_ERRORS, RecursionError), self._on_current_catalog(run):
-            return _described(run, self._prepare(params), {})
+            cut, prepared, _ = execution = self._prepare(params)
+            interprets = isinstance(prepared, Typing) and is_interpreted(cut.root, prepared, cut.fragments)
+            return _described(run, execution, {}, interprets=interprets)
         return self.uncut.explain(run, params)
 
     def analyze(self, run: StatementRun, params: Params) -> list[str]:
@@ -181,7 +194,7 @@ class CutPlan(SqlPlan):
             (answer, executor), ended = _remainder(run, execution, reading), time.perf_counter()
             notes = {x: measured(reading.answers[x], reading.seconds[x]) for x in execution.parts}
             return [
-                *_described(run, execution, notes),
+                *_described(run, execution, notes, interprets=executor != "DuckDB"),
                 f"Remainder: {measured(answer, ended - read_at)}, by {executor}",
                 f"Total: {measured(answer, ended - began)}",
             ]
@@ -202,7 +215,9 @@ def _remainder(run: StatementRun, execution: _Execution, reading: Reading) -> tu
     return execution.cut.remainder.run(run, execution.prepared, execution.values, inputs)
 
 
-def _described(run: StatementRun, execution: _Execution, notes: dict[Part, str]) -> list[str]:
+def _described(
+    run: StatementRun, execution: _Execution, notes: dict[Part, str], *, interprets: bool
+) -> list[str]:
     lines = []
     for number, part in enumerate(execution.parts):
         first, *details = (
@@ -211,7 +226,8 @@ def _described(run: StatementRun, execution: _Execution, notes: dict[Part, str])
         note = f": {notes[part]}" if notes else ""
         lines += [f"t{number}: {first}{note}", *details]
     program = execution.cut.remainder.programs.get(execution.values)
-    heading = f"DuckDB over {counted(len(execution.cut.fragments), 'fragment')} at one log position"
+    inputs = f"over {counted(len(execution.cut.fragments), 'fragment')} at one log position"
+    heading = f"Interpreter {inputs} (fallback: DuckDB)" if interprets else f"DuckDB {inputs}"
     return [heading, *indented([*lines, f"query: {program.sql}"])]
 
 
