@@ -11,6 +11,7 @@ from crescando.expressions.binder.template import Params
 from crescando.expressions.values.columns import string_column
 from crescando.protocol.result_block import ResultPage
 from crescando.query.cut import CutPlan
+from crescando.query.declines import declined_paths
 from crescando.query.execute.joins import JoinScheduler, SharedJoin
 from crescando.query.execute.plans import PlanContext, SqlPlan, measured
 from crescando.query.execute.running import StatementRun
@@ -43,6 +44,8 @@ class Explain(SqlPlan):
     def run(self, run: StatementRun, params: Params) -> Answer:
         plan = self._planner(PlanContext(run.dispatcher.home, self._parsed, run.catalog()))
         lines = _analyzed(plan, run, params) if self._parsed.is_analyze else plan.explain(run, params)
+        figures = [each for each in lines if each.startswith(("Remainder: ", "Total: "))]
+        lines = [*lines[: len(lines) - len(figures)], *declined_paths(plan, run, params), *figures]
         page = ResultPage.of((), ("plan",), (string_column(DataType.STRING, lines, None),))
         return _PlanLines(Position(0), Position(0), page)
 
