@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from crescando.engine.expressions.values import empty, to_column
 from crescando.query.cut.fragments import Fragment
-from crescando.query.execute.interpreter import DeclinedError, Interpreter, UnimplementedError
+from crescando.query.execute.interpreter import DeclinedError, Interpreter, Steps, UnimplementedError
 from crescando.query.logical import plan
 from crescando.query.typer import Typing
 
@@ -21,7 +21,7 @@ def is_interpreted(root: plan.Query, typing: Typing, fragments: Mapping[plan.Que
         for query, fragment in fragments.items()
     }
     try:
-        Interpreter(typing, inputs, lambda: None).run(root)
+        Interpreter(Steps(), typing, inputs, lambda: None).run(root)
     except DeclinedError as error:
         return not isinstance(error, UnimplementedError)
     return True
