@@ -36,10 +36,12 @@ class ColumnRows:
         if column_id == ROW_NUMBER.id:
             return Value(DataType.INT64, np.arange(self.n_rows))
         if column_id not in self._values:
-            column = self.columns[column_id]
-            has_many_values = _INTERNED_MAX < len(column.dictionary) <= self.n_rows
-            self._values[column_id] = value_of(column) if has_many_values else from_column(column)
+            self._values[column_id] = self._value_of(self.columns[column_id])
         return self._values[column_id]
+
+    def _value_of(self, column: Column) -> Value:
+        has_many_values = _INTERNED_MAX < len(column.dictionary) <= self.n_rows
+        return value_of(column) if has_many_values else from_column(column)
 
     def evaluated(self, term: Term, parameters: tuple[Any, ...] = ()) -> Value:
         """Return a term's value or error on every row."""

@@ -25,7 +25,7 @@ from crescando.engine.columns.string_heap import StringArray
 from crescando.engine.expressions.distinct import factorise, leading_rows, stable_order
 from crescando.engine.expressions.evaluate import matches
 from crescando.engine.expressions.python_values import python_value
-from crescando.engine.expressions.unpacked import decoded
+from crescando.engine.expressions.unpacked import BRIEF_ROWS_MAX, column_of, decoded, value_of
 from crescando.engine.expressions.values import Value, from_column, sort_keys, to_column
 from crescando.engine.scalar.terms import compile_term
 from crescando.engine.statement.functions import Cause
@@ -280,7 +280,7 @@ class RowEvaluator(ColumnRows):
             return self.columns[self._names.index(expression.name)]
         value = self.evaluated(*self._term(expression, is_predicate=False))
         self._raise_if_failed(value.error)
-        return to_column(value)
+        return column_of(value) if 1 < self.n_rows <= BRIEF_ROWS_MAX else to_column(value)
 
     def scalar(self, expression: Expr) -> Any:
         """Return the Python value of an expression without columns."""
@@ -289,6 +289,12 @@ class RowEvaluator(ColumnRows):
         if type(value) is Cause:
             raise read_failed(value.message, f", in {self._clause}")
         return python_value(term.type, value)
+
+    def _value_of(self, column: Column) -> Value:
+        # The wide decimals of a result are mostly sums, which rarely repeat and so need no dictionary.
+        if column.type.is_wide_decimal and 1 < len(column.dictionary) <= max(self.n_rows, FEW_ROWS):
+            return value_of(column)
+        return from_column(column)
 
     def _term(self, expression: Expr, is_predicate: bool) -> tuple[Term, tuple[Any, ...]]:
         """Return a bound expression and its parameters."""

@@ -30,7 +30,7 @@ _ZEROS = np.sum([np.arange(1000) % 10**n == 0 for n in (1, 2, 3)], axis=0, dtype
 
 
 def _largest(limb: I64) -> int:
-    return max(int(limb.max()), -int(limb.min())) if len(limb) else 0
+    return max(int(np.maximum.reduce(limb)), -int(np.minimum.reduce(limb))) if limb.size else 0
 
 
 def _divmod(limb: I64, divisor: int) -> tuple[I64, I64]:

@@ -128,7 +128,8 @@ class Unpacked(Value):
         return self._mapped(lambda each: each[start:stop])
 
     def broadcast(self, n: int) -> Unpacked:
-        if self.n_rows == n and all(each is None or len(each) == n for each in (self.valid, self.error)):
+        valid, error = self.valid, self.error
+        if self.n_rows == n and (valid is None or valid.size == n) and (error is None or error.size == n):
             return self
         return self._mapped(lambda each: broadcast_array(each, (n,)))
 
