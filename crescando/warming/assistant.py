@@ -9,8 +9,9 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from crescando.runtime.children import python_command
+from crescando.warming.cache import LAST
 
-MODULES = "probing_compiled", "searching_compiled", "string_codes_compiled"
+MODULES = tuple(f"{name}_compiled" for name in LAST)
 """The last modules, which take about as long as all others together."""
 
 

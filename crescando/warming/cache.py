@@ -43,6 +43,9 @@ FIRST = (
 )
 """The modules in the order of their use, in which they are compiled. The others follow."""
 
+LAST = "probing", "searching", "string_codes"
+"""The modules that come after those, because a second process compiles them."""
+
 _READY = "ready"
 _IMPORTED = re.compile(rb"^from crescando\.engine\.kernels\.(\w+) import", re.MULTILINE)
 
@@ -72,7 +75,12 @@ def source_digest(*modules: str) -> str:
 def compiled_modules() -> list[str]:
     """Return the names of the modules that hold compiled kernels, the most used first."""
     names = sorted(path.stem for path in SOURCES.glob("*_compiled.py"))
-    return sorted(names, key=lambda name: (*FIRST, own := name.removesuffix("_compiled")).index(own))
+    return sorted(names, key=_place_of)
+
+
+def _place_of(module: str) -> int:
+    name = module.removesuffix("_compiled")
+    return len(FIRST) + 1 + LAST.index(name) if name in LAST else (*FIRST, name).index(name)
 
 
 def compiler_lock(directory: Path) -> BaseFileLock:
