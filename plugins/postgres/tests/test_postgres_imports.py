@@ -12,7 +12,7 @@ CATALOG = "access constraints names namespaces originals sequences sources user_
 DEFINITIONS = "errors schema"
 SERVICES = (
     "client.data.arrow client.data.printing client.futures.workers cluster.service_monitor mirror "
-    "nodes.server.systemd runtime.interpreter transactions.lock_listing"
+    "nodes.server.systemd query.usage runtime.interpreter transactions.load_locks transactions.lock_listing"
 )
 PUBLIC_MODULES = {f"crescando.{name}" for name in f"{DEFINITIONS} {SERVICES}".split()}
 PUBLIC_MODULES |= {f"crescando.catalog.{name}" for name in CATALOG.split()}

@@ -9,7 +9,6 @@ from contextlib import ExitStack, contextmanager
 import psycopg
 import pytest
 from crescando_postgres import ServerThread, auth
-from crescando_postgres.access.checks import Check
 from crescando_postgres.access.guard import Guard
 from postgres_role_cases import GRANTS, MATRIX, STORY, TABLES
 from test_postgres_dialect import referee  # noqa: F401
@@ -18,6 +17,7 @@ from test_postgres_two_servers import servers  # noqa: F401
 
 import crescando
 from crescando.durability.backup import backup, restore
+from crescando.query import usage
 from tests.scale import full_only
 
 DENIED = "42501"
@@ -80,7 +80,7 @@ def test_statements_need_the_same_privileges_as_in_postgresql(both, grants):
 
 
 def test_the_matrix_finds_a_write_that_reads_without_select(both, monkeypatch):
-    monkeypatch.setattr(Check, "_reads_target", lambda *_: False)
+    monkeypatch.setattr(usage, "_reads_target", lambda *_: False)
     found = differences(both, "writes", [each for each in STATEMENTS if each.startswith("DELETE")])
     assert [each[2] for each in found] == [DENIED] * 2
 

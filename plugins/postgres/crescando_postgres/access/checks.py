@@ -1,33 +1,30 @@
-"""Checks a statement against a role's privileges: a query or write by its operators, and DDL by its tree.
+"""Checks a statement against a role's privileges: a query or write by what it uses, and DDL by its tree.
 
 An unknown kind of DDL is denied.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
-from contextlib import suppress
-from typing import TypeGuard
+from collections.abc import Collection, Iterable
 
 from crescando.catalog.names import Namespace, namespace_of
 from crescando.catalog.sequences import Sequence, calls_in, find_sequence, sequence_name
 from crescando.catalog.user_types import TYPE_ENTRY
-from crescando.engine.statement.shape import Kind
-from crescando.errors import StatementError
-from crescando.expressions.expression import Literal
-from crescando.query.bind.binder import bind
-from crescando.query.bind.expansion import opened
-from crescando.query.bind.write_binder import bind_write
-from crescando.query.logical import plan, walk
-from crescando.query.logical.building import selecting
-from crescando.query.logical.writes import DEFAULT, Change, Insert, Write
+from crescando.query.usage import (
+    Action,
+    DefaultUse,
+    RelationUse,
+    SequenceUse,
+    Use,
+    definition_uses,
+    locked_by_view,
+    statement_uses,
+)
 from crescando.schema import TableSchema, sources_of
 from crescando.sql.bound import Bound, parsed_from
-from crescando.sql.information_schema import is_system_table
 from crescando.sql.parser.locks import MODES
 from crescando.sql.postgres.statements import Translated
-from crescando.sql.tree import WRITES, Node, Parsed, RowLock
-from crescando.sql.view_locks import locking_queries
+from crescando.sql.tree import Node, Parsed
 from crescando_postgres.access.privileges import (
     Rights,
     Securable,
@@ -52,7 +49,7 @@ SEQUENCE_CALLS = {
 COMPUTED_CALLS = ("nextval", "currval", "setval")
 """The functions that can have a computed name, which `Guard` checks when it is evaluated."""
 
-_WRITES = {Kind.UPDATE: "w", Kind.DELETE: "d"}
+_ACTIONS = {Action.READ: "r", Action.INSERT: "a", Action.UPDATE: "w", Action.DELETE: "d", Action.LOCK: "w"}
 _LOCKS = {"access share": "r", "row exclusive": "awdD"}
 _WITHOUT_EFFECT = ("analyze", "vacuum", "reindex", "comment", "create extension")
 
@@ -76,16 +73,27 @@ class Check:
         assert isinstance(translated.source, Bound)
         if translated.kind == "ddl":
             self._definition(parsed_from(translated.source), translated.tag)
-        elif isinstance(root := self._plan(translated.source), Write):
-            self._write(root)
         else:
-            self._query(root)
+            self._uses(statement_uses(translated.source, self._catalog))
 
     def _entry(self, name: str) -> TableSchema | None:
         self.consulted.add(name)
         return self._catalog.get(name)
 
     # Queries and writes
+
+    def _uses(self, uses: Iterable[Use]) -> None:
+        for use in uses:
+            match use:
+                case RelationUse(name, action):
+                    self._relation(name, _ACTIONS[action])
+                case SequenceUse(function, sequence) if function in SEQUENCE_CALLS:
+                    if sequence is not None:
+                        self.call(function, sequence)
+                    elif function not in COMPUTED_CALLS:
+                        raise denied(f"for function {function}")
+                case DefaultUse(table, columns):
+                    self.defaults(table, columns)
 
     def _relation(self, name: str, letters: str, rights: Rights | None = None) -> None:
         """Check a table, or a view and, with its owner's privileges, whatever that reads."""
@@ -95,7 +103,7 @@ class Check:
         if entry.view and (name, letters) not in self._opened:
             self._opened.add((name, letters))
             owner = Rights(self._catalog, target.owner)
-            locked = self._locked_by(entry)
+            locked = locked_by_view(entry, self._catalog)
             for source in entry.view_sources:
                 self._relation(source.table, letters, owner)
                 if source.table in locked:
@@ -103,70 +111,11 @@ class Check:
             for function, sequence in calls_in(entry.view):
                 self.call(function, sequence, owner if SEQUENCE_CALLS[function] == "r" else None)
 
-    def _locked_by(self, view: TableSchema) -> set[str]:
-        """Return the relations in which the definition of a view locks rows."""
-        if not locking_queries(view.view):
-            return set()
-        with opened(view, self._catalog) as (parsed, catalog):
-            queries = walk.queries(bind(parsed, catalog, expands_views=False))
-        return {name for each in queries if each.lock for name in _locked(each, each.lock)}
-
     def call(self, function: str, name: str, rights: Rights | None = None) -> None:
         """Check one of the `SEQUENCE_CALLS`."""
         if (sequence := find_sequence(self._catalog, name)) is None:
             raise denied(f"for sequence {name:.200}")
         (rights or self._rights).require(of_sequence(sequence), SEQUENCE_CALLS[function])
-
-    def _plan(self, source: Bound) -> plan.Query | Write:
-        """Bind a statement. Like the executor, prefer the form that it shares with other literals."""
-        if source.lifted:
-            with suppress(StatementError):
-                return self._plan(source.lifted[0])
-        parsed = parsed_from(source)
-        if parsed.tree.key in WRITES:
-            return bind_write(parsed, self._catalog, expands_views=False)
-        return bind(parsed, self._catalog, expands_views=False)
-
-    def _query(self, root: plan.Query) -> None:
-        for query in walk.queries(root):
-            self._reads(query)
-
-    def _reads(self, query: plan.Query, target: plan.Scan | None = None) -> None:
-        """Check the operators of one query, in which a view is a `Scan`."""
-        for scan in walk.leaves(query.root):
-            if _is_stored(scan) and scan is not target:
-                self._relation(scan.schema.name, "r")
-        for name in _locked(query, query.lock) if query.lock else ():
-            self._relation(name, "w")
-        # SET column = DEFAULT has become a call, which needs no privilege for an identity.
-        exempt = _identity_sequences(target.schema) if target else ()
-        for each in query.operands:
-            if isinstance(each, plan.Invocation) and each.name in SEQUENCE_CALLS:
-                if not isinstance(sequence := each.arguments[0], Literal):
-                    if each.name not in COMPUTED_CALLS:
-                        raise denied(f"for function {each.name}")
-                elif each.call_site >= 0 or each.name != "nextval" or sequence.value not in exempt:
-                    self.call(each.name, str(sequence.value))
-
-    def _write(self, write: Write) -> None:
-        table, conflict = write.target.schema, write.conflict if isinstance(write, Insert) else None
-        self._relation(table.name, _WRITES[write.kind] if isinstance(write, Change) else "a")
-        if conflict and conflict.assignments:
-            self._relation(table.name, "w")
-        query = _evaluated_by(write)
-        if self._reads_target(write, query):
-            self._relation(table.name, "r")
-        self._reads(query, write.target)
-        for each in walk.queries(query)[1:]:
-            self._reads(each)
-        self.defaults(table, _defaulted(write))
-
-    def _reads_target(self, write: Write, query: plan.Query) -> bool:
-        """Return whether a write depends on the values in its table."""
-        if isinstance(write, Insert) and write.conflict and write.conflict.has_target:
-            return True
-        used = [*query.operands, *(x.target for each in walk.children(query) for x in each.outer)]
-        return not {*write.target.fields, *write.returning.is_before}.isdisjoint(used)
 
     def defaults(self, table: TableSchema, columns: Collection[str]) -> None:
         """Check the sequences that the defaults of some columns use. That of an identity is exempt."""
@@ -210,7 +159,7 @@ class Check:
         elif kind in ("table", "view", "index", "sequence", "type", "domain"):
             self._object(tree, verb, kind, names)
             if self._needs_query(tree):
-                self._query(bind(parsed, self._catalog, tree.expression, expands_views=False))
+                self._uses(definition_uses(parsed, self._catalog))
         elif tree.key not in _WITHOUT_EFFECT:
             raise denied(f"for {tag}")
 
@@ -319,45 +268,3 @@ def _found(catalog: Catalog, kind: str, name: str) -> list[Securable]:
     elif (kind == "sequence" or name not in catalog) and (sequence := find_sequence(catalog, name)):
         return [of_sequence(sequence)]
     return [of_entry(catalog[name])] if name in catalog else []
-
-
-def _is_stored(leaf: plan.Leaf) -> TypeGuard[plan.Scan]:
-    return isinstance(leaf, plan.Scan) and not (leaf.is_served or is_system_table(leaf.schema))
-
-
-def _identity_sequences(table: TableSchema) -> list[str]:
-    return [Sequence(table, each).name for each in table.columns if each.has_sequence and not each.is_serial]
-
-
-def _locked(query: plan.Query, clause: RowLock | None) -> Iterator[str]:
-    """Yield the relations to which a locking clause applies, or else all; also in the subqueries of FROM."""
-    for leaf in walk.leaves(query.root):
-        if clause and leaf.fields and not clause.of(leaf.fields[0].label or ""):
-            continue
-        if isinstance(leaf, plan.SetOperation):
-            yield from (name for each in leaf.operands for name in _locked(each, None))
-        elif isinstance(leaf, plan.SubqueryScan) and not leaf.common:
-            yield from _locked(leaf.query, None)
-        elif _is_stored(leaf):
-            yield leaf.schema.name
-
-
-def _evaluated_by(write: Write) -> plan.Query:
-    """Return a query that has all inputs and expressions of a write."""
-    source: plan.Operator = write.input if isinstance(write, Change) else write.target
-    if isinstance(write, Insert) and write.query:
-        source = plan.SubqueryScan.of(write.query)
-    terms = [*write.terms(), *(each.term for each in write.returning.outputs)]
-    return selecting(source, terms, write.location)
-
-
-def _defaulted(write: Write) -> set[str]:
-    """Return the columns to which a write assigns their defaults."""
-    found, assignments = set[str](), write.assignments if isinstance(write, Change) else ()
-    if isinstance(write, Insert):
-        given = [each.name for each in write.targets]
-        found.update(set(write.target.schema.column_names).difference(given))
-        for at in write.computed:
-            found.update(name for name, cell in zip(given, write.rows[at], strict=True) if cell is DEFAULT)
-        assignments = write.conflict.assignments if write.conflict else ()
-    return found | {each.columns[0].name for each in assignments if each.value is None}
