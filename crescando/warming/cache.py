@@ -27,6 +27,9 @@ SOURCES = Path(kernels.__file__).resolve().parent
 FIRST = (
     "comparing",
     "rows",
+    "program_columns",
+    "program_groups",
+    "programs",
     "pipelines",
     "zones",
     "limits",

@@ -18,6 +18,7 @@ from typing import Any
 import numpy as np
 
 from crescando._moved import OldEngineMethods
+from crescando.engine import kernels
 from crescando.engine.base import Cancelled, Engine, Explained, Failed, Lane, Results, TransferChunk
 from crescando.engine.changes import Captured
 from crescando.engine.columns.sort_keys import Mask
@@ -46,6 +47,11 @@ from crescando.engine.scan.match.explain import explain
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.sampling import SampledTable, TableSample
 from crescando.engine.scan.pins import ScanPin, ScanVersion
+from crescando.engine.scan.programs.binding import Resources
+from crescando.engine.scan.programs.cache import Programs, Read
+from crescando.engine.scan.programs.execution import Execution
+from crescando.engine.scan.programs.memos import Memos
+from crescando.engine.scan.programs.states import TableState
 from crescando.engine.scan.read.collector import Collector
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.scan.weights import weight_of_join, weight_of_read
@@ -103,6 +109,8 @@ _COUNTERS = (
     "operations_per_scan_last",
     "dirty_rows",
     "rows_scanned",
+    "program_reads",
+    "program_declines",
 )
 
 
@@ -146,6 +154,8 @@ class ScanEngine(OldEngineMethods):
         self._samples: dict[int, TableSample] = {}
         """By table. Dropped when rows, columns or strings are removed, since it may retain a dictionary."""
         self._generations = Generations(self._tables, long_rows)
+        resources = Resources(self._evaluator, self._joins.indexes, Memos(), self._joins.bytes_max)
+        self._programs = Programs(resources, self._counters)
 
     def set_ranges(self, ranges: Sequence[KeyRange]) -> None:
         """Set the key ranges of this engine; see `Engine.set_ranges`."""
@@ -189,6 +199,7 @@ class ScanEngine(OldEngineMethods):
             raise InvariantError("the shadow engine has not caught up: its tables differ")
         ranges = checked_ranges(sorted((*self._ranges, *other._ranges)))
         self._generations.close_all()
+        self._programs.forget()
         self._versions.adopt(other._versions)
         self._loads.merge(other._loads)
         for table_id, table in self._tables.items():
@@ -233,6 +244,7 @@ class ScanEngine(OldEngineMethods):
     def _before_change(self, tables: Iterable[int] | None = None) -> None:
         """Prepare deferred reads and pins for a change that is not an ordinary write."""
         self._generations.close_all()
+        self._programs.forget()
         self._versions.before_change(tables)
 
     def weigh(self, scope: Scope) -> tuple[int, int]:
@@ -313,6 +325,29 @@ class ScanEngine(OldEngineMethods):
         self._counters["operations"] += rows is not None
         return rows
 
+    def begin_reads(self, reads: Sequence[Read]) -> list[Execution] | None:
+        """Begin some reads on the current state of whole tables, or return None if a cycle must execute them.
+
+        This is quick. `programs.execution.advance` does the work, in any thread and beside later writes.
+        """
+        if kernels.compiled("programs") is None:
+            return None
+        return self._programs.begin(reads, self._tables, self._plan_of_read)
+
+    def _plan_of_read(self, shape: Shape) -> ShapePlan | JoinPlan | None:
+        if shape.kind is not Kind.READ or shape.table not in self._tables:
+            return None
+        if not self._ranges or coverage(self._ranges, FULL_RING) != WHOLE:
+            return None
+        if not isinstance(shape, JoinShape):
+            plan = self._plan(shape, self._tables[shape.table])
+            return None if isinstance(plan, Exception) else plan
+        schemas = {x: self._tables[x].schema for x in shape.tables if x in self._tables}
+        try:
+            return self._joins.plan(shape, schemas) if shape.relation else None
+        except (StaleShape, StatementError):
+            return None
+
     def defers_all(self, operations: Sequence[Entry]) -> bool:
         """Whether `execute_or_defer` would return at once, having deferred every operation."""
         plain: list[Operation] = []
@@ -350,6 +385,8 @@ class ScanEngine(OldEngineMethods):
             return results
         if self._versions.current or self._versions.stamps:
             self._versions.before_executing(operations)
+        if self._programs.states.current or self._programs.states.retired:
+            self._programs.states.before_executing(operations)
         if self._to_compact:
             self._compact_table(self._to_compact.pop())
         slices: Iterable[tuple[Any, _LoadOutcomes]] = (
@@ -423,6 +460,7 @@ class ScanEngine(OldEngineMethods):
     def limit_memory(self, n_bytes: int) -> None:
         """Lower the memory that one pass of joins can hold; 0 changes nothing."""
         self._joins.bytes_max = min(self._joins.bytes_max, n_bytes or self._joins.bytes_max)
+        self._programs.resources = self._programs.resources._replace(bytes_max=self._joins.bytes_max)
 
     def _execute_logged(
         self,
@@ -643,6 +681,7 @@ class ScanEngine(OldEngineMethods):
     def reclaim(self) -> None:
         """Free the memory of deleted rows and unused strings; see `ReclaimingEngine`."""
         self._generations.release_unused()
+        self._programs.forget()
         self._joins.forget()
         for table_id, table in self._tables.items():
             if table.reclaim():
@@ -688,21 +727,23 @@ class ScanEngine(OldEngineMethods):
         """
         tables = list(self._tables.values())
         pins = self._versions.pinned()
-        snapshots = [*pins, *(each() for each in self._range_snapshots), *self._generations.snapshots]
+        ranges, states = [each() for each in self._range_snapshots], self._programs.states.retained()
+        snapshots = [*pins, *ranges, *self._generations.snapshots, *states]
         return {
             "rows": sum(table.n_rows for table in tables),
             "staged_rows": sum(table.n_staged for table in tables),
             "loads": self._loads.n_open,
             "bytes": sum(x.n_bytes for x in tables)
             + self._retained_bytes(snapshots)
-            + self._joins.kept_bytes,
+            + self._joins.kept_bytes
+            + self._programs.resources.memos.n_bytes,
             "pinned_bytes": self._retained_bytes(pins),
             **self._counters,
             "compactions": sum(table.n_compactions for table in tables),
         }
 
     def _retained_bytes(
-        self, snapshots: Iterable[ScanRangeSnapshot | ScanVersion | TableSnapshot | None]
+        self, snapshots: Iterable[ScanRangeSnapshot | ScanVersion | TableSnapshot | TableState | None]
     ) -> int:
         """Return the memory that these snapshots retain and the live tables do not use."""
         kept: dict[int, int] = {}

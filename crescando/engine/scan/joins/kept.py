@@ -233,6 +233,10 @@ class KeptIndexes:
         self._indexes.pop(name, None)
         return None
 
+    def is_changing(self, table: int, columns: tuple[int, ...]) -> bool:
+        """Return whether a pass is building or refreshing an index."""
+        return (table, columns) in self._writers
+
     def _keep(self, name: _Name, index: KeptIndex, bytes_max: int) -> None:
         self._indexes[name] = index
         for other in list(self._indexes):

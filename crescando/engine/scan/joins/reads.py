@@ -78,20 +78,20 @@ class JoinReads:
     def __init__(self, evaluator: Evaluator, workers: Workers) -> None:
         self._evaluator, self._workers = evaluator, workers
         self.bytes_max = BYTES_MAX
-        self._indexes = KeptIndexes()
+        self.indexes = KeptIndexes()
         self._plans: dict[Hashable, JoinPlan] = {}
         self._filters: FilterPlans = {}
         self._copies: OrderedDict[tuple[ProcessId, int], tuple[TableCopy, int]] = OrderedDict()
 
     def forget(self) -> None:
         """Free the copies and the indexes; they are sent or built again when they are needed."""
-        self._indexes.clear()
+        self.indexes.clear()
         self._copies.clear()
 
     @property
     def kept_bytes(self) -> int:
         """The approximate memory of the copies and the indexes. Any thread may read this."""
-        return self._copy_bytes + self._indexes.n_bytes
+        return self._copy_bytes + self.indexes.n_bytes
 
     @property
     def _copy_bytes(self) -> int:
@@ -164,7 +164,7 @@ class JoinReads:
                 Batch(plan, joins[at : at + QUERIES_MAX], copies) for at in range(0, len(joins), QUERIES_MAX)
             ]
         yield from run_passes(
-            run, Resources(self._evaluator, self._workers, self._indexes, self.bytes_max), batches
+            run, Resources(self._evaluator, self._workers, self.indexes, self.bytes_max), batches
         )
 
 

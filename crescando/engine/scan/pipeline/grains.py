@@ -18,7 +18,6 @@ from crescando.engine.expressions.unpacked import unpacked
 from crescando.engine.expressions.values import Value
 from crescando.engine.expressions.wide_scalars import QUOTIENT_DIGITS
 from crescando.engine.functions.time_vectors import spans
-from crescando.engine.scan.pipeline.stages import Pipeline
 from crescando.engine.statement.functions import EXTRACT_FIELDS, TRUNC_UNITS
 from crescando.engine.statement.shape import Apply, ColumnRef, Term
 from crescando.schema import DataType
@@ -37,10 +36,12 @@ class _UnknownError(Exception):
 
 
 class Grains:
-    """The rules, given a function that evaluates an expression if it is a constant of all queries."""
+    """The rules, given the bounds of the columns, and the value of an expression if it is a constant."""
 
-    def __init__(self, pipeline: Pipeline, constant: Callable[[Term], Value | None]) -> None:
-        self._pipeline, self._evaluate = pipeline, constant
+    def __init__(
+        self, bounds: Callable[[ColumnRef], tuple[int, int]], constant: Callable[[Term], Value | None]
+    ) -> None:
+        self._column_bounds, self._evaluate = bounds, constant
 
     def arguments(self, term: Apply, grain: int) -> list[tuple[Term, int]]:
         """Return what an expression depends on, with its grains, if its result is needed at `grain`."""
@@ -117,9 +118,7 @@ class Grains:
             return 0, _CYCLES[term.op] - 1
         if not isinstance(term, ColumnRef) or term.type.is_textual:
             raise _UnknownError
-        operand = self._pipeline.column(term.column)
-        assert operand is not None
-        return operand.low, operand.high
+        return self._column_bounds(term)
 
     def _constant(self, term: Term) -> Value:
         value = self._evaluate(term)

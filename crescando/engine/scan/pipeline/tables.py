@@ -145,7 +145,7 @@ class Tables:
         return None if value is None else Table(value, index, inputs.n_rows, list(variants.values()))
 
     def _digits(self, term: Term) -> dict[Term, Digit] | None:
-        digits, pending, grains = dict[Term, Digit](), [(term, 1)], Grains(self._pipeline, self.constant)
+        digits, pending, grains = dict[Term, Digit](), [(term, 1)], Grains(self._bounds, self.constant)
         while pending:
             node, grain = pending.pop()
             if isinstance(node, ColumnRef):
@@ -161,6 +161,11 @@ class Tables:
                 else:
                     pending += grains.arguments(node, grain)
         return digits
+
+    def _bounds(self, term: ColumnRef) -> tuple[int, int]:
+        operand = self._pipeline.column(term.column)
+        assert operand is not None
+        return operand.low, operand.high
 
     def _evaluated(self, term: Term, inputs: HeldRows, queries: list[int]) -> Value | None:
         if len(queries) > 1:

@@ -1,0 +1,300 @@
+"""Build the instructions of a scan, and lay out its frame; see `kernels.programs`.
+
+Every instruction is a node that is assigned once. Equal nodes are shared, constants and factors are folded,
+and unused nodes are dropped. `keep` and `expand` begin a new *level* of rows; a node of an earlier level is
+carried over only when it is used.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, NamedTuple
+
+import numpy as np
+
+from crescando.engine.columns.sort_keys import I64
+from crescando.engine.kernels import programs as ops
+from crescando.engine.scan.programs.binding import Slots
+from crescando.engine.scan.programs.facts import UnsupportedError
+
+if TYPE_CHECKING:
+    from crescando.engine.scan.programs.scans import Scan
+
+Handler = Callable[["Scan"], None]
+"""Deals with a scan that an instruction has suspended."""
+
+TILE_ROWS, CALLING_TILE_ROWS = 1 << 10, 1 << 13
+"""The registers of the first fit the cache. The second amortizes a call of Python."""
+
+NODES_MAX = 2_000
+
+_CONSTANT, _SCRATCH = -1, -1
+
+_REGION_WORDS = 1 << 13
+"""The initial room of each region. Pages that are never touched cost nothing."""
+
+
+def wrapped(number: int) -> int:
+    """Return the int64 with the same low bits."""
+    return (number + (1 << 63) & (1 << 64) - 1) - (1 << 63)
+
+
+class Linear(NamedTuple):
+    """``node * factor + offset`` for each row."""
+
+    node: int
+    factor: int = 1
+    offset: int = 0
+
+    def times(self, factor: int) -> Linear:
+        """Multiply by a constant."""
+        if factor == 0:
+            return FALSE
+        return Linear(self.node, wrapped(self.factor * factor), wrapped(self.offset * factor))
+
+    def plus(self, offset: int) -> Linear:
+        """Add a constant."""
+        return Linear(self.node, self.factor, wrapped(self.offset + offset))
+
+    def __invert__(self) -> Linear:
+        return self.times(-1).plus(-1)
+
+    @property
+    def is_constant(self) -> bool:
+        """Whether it is `offset` on every row."""
+        return self.node == _CONSTANT
+
+
+def constant(number: int) -> Linear:
+    """Return the same number for every row."""
+    return Linear(_CONSTANT, 0, wrapped(number))
+
+
+TRUE, FALSE, PLACES = constant(-1), constant(0), Linear(ops.PLACES)
+
+
+@dataclass(slots=True)
+class _Node:
+    operation: int
+    level: int
+    inputs: tuple[int, ...] = ()
+    immediates: tuple[int | Slots, ...] = (0, 0, 0)
+    handler: Handler | None = None
+
+
+@dataclass(slots=True)
+class Code:
+    """An assembled scan. `slots` yields its arguments; `handlers` is by the position of the instruction."""
+
+    template: I64
+    n_words: int
+    slots: list[Slots]
+    handlers: dict[int, Handler]
+    has_calls: bool
+
+
+@dataclass(slots=True)
+class Output:
+    """What the frame must know about the instructions with effects."""
+
+    n_keys: int = 0
+    initial_group: list[int] = field(default_factory=list)
+    n_regions: int = ops.LISTS
+    is_backward: bool = False
+
+
+class Assembler:
+    """The instructions of one scan."""
+
+    def __init__(self) -> None:
+        self.output = Output()
+        self.has_expanded = False
+        self._nodes = [_Node(_SCRATCH, 0)]
+        self._known: dict[Hashable, int] = {}
+        self._positions = [ops.PLACES]
+        """By level, the node that has each row's position in the level before."""
+
+    def emit(
+        self,
+        operation: int,
+        *inputs: Linear,
+        x: int | Slots = 0,
+        y: int | Slots = 0,
+        z: int = 0,
+        handler: Handler | None = None,
+    ) -> Linear:
+        """Add an instruction, unless it has no effect and an equal one exists."""
+        key = operation, inputs, x, y, z
+        if operation >= ops.KEEP or key not in self._known:
+            self._known[key] = self._add(operation, tuple(map(self._register, inputs)), (x, y, z), handler)
+        return Linear(self._known[key])
+
+    def scratch(self) -> Linear:
+        """Return a register that the instruction which receives it will write."""
+        return Linear(self._add(_SCRATCH, ()))
+
+    def add(self, a: Linear, b: Linear) -> Linear:
+        """Return the sum."""
+        if a.is_constant or b.is_constant:
+            return b.plus(a.offset) if a.is_constant else a.plus(b.offset)
+        a, b = (b, a) if a.factor == 1 else (a, b)
+        total = self.emit(ops.LINEAR, Linear(a.node), Linear(b.node), x=a.factor, y=b.factor)
+        return total.plus(a.offset + b.offset)
+
+    def multiply(self, a: Linear, b: Linear) -> Linear:
+        """Return the product."""
+        if a.is_constant or b.is_constant:
+            return b.times(a.offset) if a.is_constant else a.times(b.offset)
+        return self.emit(ops.MULTIPLY, a, b)
+
+    def divide(self, a: Linear, divisor: int) -> Linear:
+        """Return the quotient of a number without a sign."""
+        if divisor == 1:
+            return a
+        if a.is_constant:
+            return constant(a.offset % (1 << 64) // divisor)
+        return self.emit(ops.DIVIDE, Linear(a.node, a.factor), x=a.offset, y=divisor)
+
+    def both(self, a: Linear, b: Linear) -> Linear:
+        """Return the bitwise AND."""
+        if FALSE in (a, b):
+            return FALSE
+        if a in (TRUE, b):
+            return b
+        return a if b == TRUE else self.emit(ops.AND, a, b)
+
+    def either(self, a: Linear, b: Linear) -> Linear:
+        """Return the bitwise OR."""
+        if TRUE in (a, b) or a == ~b:
+            return TRUE
+        if a in (FALSE, b):
+            return b
+        return a if b == FALSE else self.emit(ops.OR, a, b)
+
+    def choose(self, mask: Linear, chosen: Linear, other: Linear) -> Linear:
+        """Return `chosen` where a mask is set, and `other` elsewhere."""
+        if mask == TRUE or chosen == other:
+            return chosen
+        return self.both(mask, chosen) if other == FALSE else self.emit(ops.CHOOSE, mask, chosen, other)
+
+    def within(self, a: Linear, low: int, high: int) -> Linear:
+        """Return the mask of the rows on which a number lies in a closed interval."""
+        return self.emit(ops.WITHIN, a, x=Slots(2, lambda _: (low, high)))
+
+    def keep(self, mask: Linear) -> None:
+        """Drop the rows outside a mask."""
+        if mask != TRUE:
+            self._begin_level(self.emit(ops.KEEP, mask))
+
+    def expand(self, first: Linear, end: Linear) -> Linear:
+        """Repeat each row for the numbers of its range, and return those."""
+        if sum([each.operation == ops.EXPAND for each in self._nodes]) == ops.DEPTH_MAX:
+            raise UnsupportedError
+        numbers = self.scratch()
+        self._begin_level(self.emit(ops.EXPAND, first, end, self.scratch(), numbers))
+        self._nodes[numbers.node].level += 1
+        self.has_expanded = True
+        return numbers
+
+    def _begin_level(self, positions: Linear) -> None:
+        self._nodes[positions.node].level += 1
+        self._positions.append(positions.node)
+
+    def _add(
+        self,
+        operation: int,
+        inputs: tuple[int, ...],
+        immediates: tuple[int | Slots, ...] = (0, 0, 0),
+        handler: Handler | None = None,
+    ) -> int:
+        if len(self._nodes) == NODES_MAX:
+            raise UnsupportedError
+        self._nodes.append(_Node(operation, len(self._positions) - 1, inputs, immediates, handler))
+        return len(self._nodes) - 1
+
+    def _register(self, number: Linear) -> int:
+        """Return a node of the current level that has a number."""
+        key = number, len(self._positions)
+        if key not in self._known:
+            if number.is_constant:
+                node = self._add(ops.LINEAR, (), (0, 0, number.offset))
+            elif number != Linear(number.node):
+                plain = self._register(Linear(number.node))
+                node = self._add(ops.LINEAR, (plain,), (number.factor, 0, number.offset))
+            elif (level := self._nodes[number.node].level) + 1 < len(self._positions):
+                positions = self._register(Linear(self._positions[level + 1]))
+                node = self._add(ops.TAKE, (number.node, positions))
+            else:
+                node = number.node
+            self._known[key] = node
+        return self._known[key]
+
+    def _last_uses(self) -> dict[int, int]:
+        """Return the last reader of each node that contributes to an effect."""
+        last_uses, n_nodes = {ops.PLACES: 0}, len(self._nodes)
+        for index in reversed(range(n_nodes)):
+            node = self._nodes[index]
+            if node.operation >= ops.KEEP or index in last_uses:
+                last_uses.setdefault(index, index)
+                for each in node.inputs:
+                    last_uses[each] = max(last_uses.get(each, 0), index)
+        for index, node in enumerate(self._nodes):
+            if node.operation == ops.EXPAND:  # All that follows it runs again.
+                last_uses |= {each: n_nodes for each, last in last_uses.items() if each < index <= last}
+        return last_uses
+
+    def assemble(self, head: Slots, tests: Sequence[Slots], table: int) -> Code:
+        """Return the code of a scan, given its fixed arguments and its tests."""
+        last_uses = self._last_uses()
+        registers, free, n_registers = dict[int, int](), list[int](), 0
+        words, handlers = list[int](), dict[int, Handler]()
+        slots, n_arguments = {head: 0}, ops.FIXED_SLOTS
+        for index in sorted(last_uses):
+            node = self._nodes[index]
+            registers[index] = free.pop() if free else n_registers
+            n_registers = max(n_registers, registers[index] + 1)
+            if node.operation == _SCRATCH:
+                continue
+            if node.handler is not None:
+                handlers[len(words)] = node.handler
+            words += node.operation, ops.INPUTS + len(node.inputs), registers[index]
+            for each in node.immediates:
+                if isinstance(each, Slots) and each not in slots:
+                    slots[each], n_arguments = n_arguments, n_arguments + each.n_words
+                words.append(slots[each] if isinstance(each, Slots) else each)
+            words += [registers[each] for each in node.inputs]
+            free += [registers[each] for each in {index, *node.inputs} if last_uses[each] == index]
+        has_calls = any(each.operation == ops.CALL for each in self._nodes)
+        header = self._header(CALLING_TILE_ROWS if has_calls else TILE_ROWS, table)
+        header[ops.CODE_WORDS], header[ops.N_TESTS] = len(words), len(tests)
+        header[ops.N_ARGUMENTS] = n_arguments + ops.TEST_WORDS * len(tests)
+        n_words = self._place_arrays(header, n_registers)
+        template = np.array([*header, *words, *self.output.initial_group], np.int64)
+        return Code(template, n_words, [*slots, *tests], handlers, has_calls)
+
+    def _header(self, tile_rows: int, table: int) -> list[int]:
+        output = self.output
+        header = [0] * (ops.REGIONS + ops.REGION_WORDS * output.n_regions)
+        header[ops.TILE_ROWS], header[ops.TABLE_ID] = tile_rows, table
+        header[ops.IS_BACKWARD], header[ops.N_REGIONS] = output.is_backward, output.n_regions
+        header[ops.N_KEYS], header[ops.GROUP_WORDS] = output.n_keys, len(output.initial_group)
+        return header
+
+    def _place_arrays(self, header: list[int], n_registers: int) -> int:
+        """Enter the offsets of the arrays that follow the header, and return the size of the frame."""
+        tile_words = header[ops.TILE_ROWS] + ops.PADDING
+        sizes = {
+            ops.CODE: header[ops.CODE_WORDS],
+            ops.INITIAL_GROUP: header[ops.GROUP_WORDS],
+            ops.ARGUMENTS: header[ops.N_ARGUMENTS],
+            ops.SCRATCH: ops.SCRATCH_WORDS,
+            ops.PENDING: tile_words + ops.ZONE_ROWS,
+            ops.REGISTERS: tile_words * n_registers,
+        }
+        for first in range(ops.REGIONS, len(header), ops.REGION_WORDS):
+            sizes[first + ops.ADDRESS] = header[first + ops.ROOM] = _REGION_WORDS
+        offset = len(header)
+        for word, size in sizes.items():
+            header[word], offset = offset, offset + size
+        return offset

@@ -1,0 +1,96 @@
+"""Leave an expression to the evaluator, which receives the registers of its columns for each tile."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import numpy as np
+
+from crescando.engine.columns import limbs
+from crescando.engine.columns.dictionary import Dictionary
+from crescando.engine.columns.scaled import UNITS_MAX
+from crescando.engine.columns.sort_keys import I64
+from crescando.engine.expressions.arithmetic import magnitude
+from crescando.engine.expressions.unpacked import unpacked
+from crescando.engine.expressions.values import Value, new_dictionary, recode
+from crescando.engine.kernels import programs as ops
+from crescando.engine.scan.programs.assembler import Assembler
+from crescando.engine.scan.programs.binding import Binding
+from crescando.engine.scan.programs.facts import DeclinedError, Facts, OutdatedError
+from crescando.engine.scan.programs.parts import Form, Operand, plain_numbers, plain_operand
+from crescando.engine.scan.programs.scans import Scan
+from crescando.engine.statement.shape import Term
+
+
+def single_units(value: Value, scale: int) -> tuple[I64, I64] | None:
+    """Return decimals in units of a scale, rounded down, and their own scales; None if one is too long."""
+    numbers = unpacked(value)
+    if numbers is None:
+        return None
+    known = value.known()
+    *lower, units = (np.where(known, each, 0) for each in numbers.at_scale(scale))
+    for limb in reversed(lower):
+        if magnitude(units) > UNITS_MAX // limbs.BASE:
+            return None
+        units = units * limbs.BASE + limb
+    if magnitude(units) > UNITS_MAX:
+        return None
+    return units, np.where(known, numbers.row_scales, 0).astype(np.int64)
+
+
+class Call:
+    """An expression on some columns. With a `scale`, it is a summand, and wide decimals become units."""
+
+    def __init__(self, term: Term, columns: Mapping[int, Operand], scale: int | None, facts: Facts) -> None:
+        self._term, self._columns, self._scale, self._facts = term, columns, scale, facts
+
+    def emit(self, assembler: Assembler) -> Operand:
+        """Return the result of each row."""
+        inputs = [register for each in self._columns.values() for register in (each.numbers, each.valid)]
+        numbers, valid, scales = assembler.scratch(), assembler.scratch(), assembler.scratch()
+        assembler.emit(ops.CALL, numbers, valid, scales, *inputs, handler=self._run)
+        kind = self._term.type
+        if self._scale is not None:
+            return Operand(numbers, valid, kind, -UNITS_MAX, UNITS_MAX, self._scale, scales=scales)
+        if kind.is_textual:
+            return Operand(numbers, valid, kind, form=Form.CODE, strings=self._dictionary)
+        return plain_operand(numbers, valid, kind)
+
+    def _dictionary(self, binding: Binding) -> Dictionary:
+        if self not in binding.products:
+            binding.products[self] = new_dictionary(self._term.type)
+        found: Dictionary = binding.products[self]
+        return found
+
+    def _run(self, scan: Scan) -> None:
+        binding, (_, numbers, valid, scales, *inputs) = scan.binding, scan.registers()
+        columns = {}
+        for (column, operand), own, mask in zip(
+            self._columns.items(), inputs[::2], inputs[1::2], strict=True
+        ):
+            columns[column] = operand.value(binding, own, mask != 0 if operand.is_nullable else None)
+        value = binding.evaluate(self._term, columns, len(numbers))
+        if value.error is not None and value.error.any():
+            raise DeclinedError
+        if self._scale is not None:
+            numbers[:], scales[:] = self._summands(value, self._scale)
+        elif value.type.is_textual:
+            dictionary = self._dictionary(binding)
+            n_bytes = dictionary.n_bytes
+            numbers[:] = recode(value, dictionary).data
+            binding.charge(dictionary.n_bytes - n_bytes)
+        else:
+            numbers[:] = plain_numbers(value)
+        valid[:] = -1 if value.valid is None else -value.valid.astype(np.int64)
+        scan.count_evaluated(len(numbers))
+        scan.skip()
+
+    def _summands(self, value: Value, scale: int) -> tuple[I64, I64]:
+        found = single_units(value, scale)
+        if found is None:
+            self._facts.irregular.add(self._term)
+            raise OutdatedError
+        if (greatest := int(found[1].max())) > scale:
+            self._facts.scales[self._term] = greatest
+            raise OutdatedError
+        return found

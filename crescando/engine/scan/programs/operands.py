@@ -1,0 +1,405 @@
+"""Translate expressions: exact arithmetic and logic into instructions, the rest into `memos` or `calls`.
+
+Instructions are used only where they cannot fail on any row within the guarded bounds.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from functools import partial, reduce
+from math import gcd
+from typing import NamedTuple
+
+from crescando.engine.columns.scaled import UNITS_MAX
+from crescando.engine.columns.sort_keys import KEY_MAX, KEY_MIN
+from crescando.engine.expressions.unpacked import unpacked
+from crescando.engine.expressions.values import Value
+from crescando.engine.join_plan import indexes_in
+from crescando.engine.join_rules import all_of
+from crescando.engine.kernels import programs as ops
+from crescando.engine.plan import n_nodes
+from crescando.engine.scan.pipeline.grains import Grains
+from crescando.engine.scan.programs import arithmetic
+from crescando.engine.scan.programs.assembler import FALSE, TRUE, Assembler, Linear, constant
+from crescando.engine.scan.programs.binding import Binding, Slots
+from crescando.engine.scan.programs.calls import Call, single_units
+from crescando.engine.scan.programs.facts import DeclinedError, Facts, OutdatedError, with_room
+from crescando.engine.scan.programs.intervals import are_comparable, interval_of, listed_keys
+from crescando.engine.scan.programs.memos import Digit, Lookup, can_be_memoized
+from crescando.engine.scan.programs.parts import Form, Operand, Part, plain_operand
+from crescando.engine.scan.programs.scans import Scan
+from crescando.engine.statement.relations import split_id
+from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
+from crescando.engine.validate import columns_of
+from crescando.schema import DataType
+
+NODES_MAX = 100
+"""Larger expressions are left to the evaluator, since their translation can take quadratic time."""
+
+_ARITHMETIC = "+", "-", "*", "%", "div", "floordiv", "neg", "cast", "widen"
+
+_FLIPPED = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
+
+_DIFFERENCES = {"=": (0, 0), "<": (KEY_MIN, -1), "<=": (KEY_MIN, 0), ">": (1, KEY_MAX), ">=": (0, KEY_MAX)}
+"""The interval in which the difference of two numbers satisfies a comparison."""
+
+_GUESSED_BOUNDS = 0, (1 << 16) - 1
+"""Those of a number that is not stored, until a row exceeds them."""
+
+_GRAINED_MAX = 1 << 61
+
+
+class Truth(NamedTuple):
+    """The masks of the rows on which a predicate is true, and on which it is false."""
+
+    true: Linear
+    false: Linear
+
+
+class Translator:
+    """Translates the expressions of one scan.
+
+    `sample` is the execution that has caused the compilation. The parameters whose values become part of the
+    code are added to `pinned`.
+    """
+
+    def __init__(self, sample: Binding, facts: Facts, pinned: set[int]) -> None:
+        self.assembler, self.facts = Assembler(), facts
+        self.parts: dict[int, Part] = {}
+        """By the number of the relation. -1 is the scanned table under its own column ids."""
+        self._sample, self._pinned = sample, pinned
+        self._memoized: dict[tuple[Term, bool], Operand | None] = {}
+        self._called: dict[tuple[Term, int | None], Operand] = {}
+        self._bounded: dict[tuple[Linear, Linear], tuple[Linear, int, int]] = {}
+
+    def column(self, term: ColumnRef) -> Operand:
+        """Return a column in its stored form."""
+        number, column = split_id(term.column)
+        return self.parts[number].column(self.assembler, column, term.type)
+
+    def operand(self, term: Term) -> Operand:
+        """Return any expression. Unless it is a column, equal numbers stand for identical values."""
+        if isinstance(term, ColumnRef):
+            return self.column(term)
+        found = None
+        if n_nodes(term) <= NODES_MAX:
+            found = self._computed(term) or self._memo(term, as_units=False)
+        return found or self._call(term, None)
+
+    def key(self, term: Term) -> Operand:
+        """Like `operand`, also for a column."""
+        found = self.operand(term)
+        return self._call(term, None) if found.form is Form.ROW else found
+
+    def summand(self, term: Term) -> Operand:
+        """Return an exact number as units."""
+        found = self.number(term) if n_nodes(term) <= NODES_MAX else None
+        scale = self.facts.scales.get(term, term.type.scale) if term.type.is_wide_decimal else None
+        return found or self._call(term, scale)
+
+    def keep(self, conjuncts: Iterable[Term]) -> None:
+        """Drop the rows on which a conjunct is not true. Those that need the evaluator come last."""
+        left = []
+        for term in _flattened(conjuncts):
+            if n_nodes(term) <= NODES_MAX and (truth := self._truth(term)):
+                self.assembler.keep(truth.true)
+            else:
+                left.append(term)
+        if (rest := all_of(left)) is not None:
+            self.assembler.keep(self._truth_of(self._call(rest, None)).true)
+
+    def number(self, term: Term) -> Operand | None:
+        """Return an expression as units, if that needs no call."""
+        kind = term.type
+        if kind.is_float or (kind.is_textual and not kind.is_wide_decimal):
+            return None
+        if isinstance(term, ColumnRef) and not kind.is_textual:
+            return self.column(term)
+        return self._computed(term) or self._memo(term, as_units=kind.is_wide_decimal)
+
+    def bounded(self, term: Term, operand: Operand) -> Operand:
+        """Return an operand with bounds that are close to the data, and that a guard checks."""
+        if operand.numbers.is_constant or operand.high - operand.low < 1 << 8:
+            return operand
+        if (known := self._bounded.get(name := (operand.numbers, operand.valid))) is None:
+            if operand.origin is None:
+                low, high = self.facts.bounds.get(term, _GUESSED_BOUNDS)
+            else:
+                low, high = with_room(*self._sample.states[operand.origin[0]].bounds(operand.origin[1]))
+            inputs = name if operand.is_nullable else name[:1]
+            handler = partial(_widen, self.facts, term, low, high)
+            guarded = self.assembler.emit(ops.GUARD, *inputs, x=low, y=high, handler=handler)
+            known = self._bounded[name] = guarded, max(low, operand.low), min(high, operand.high)
+        return operand._replace(numbers=known[0], low=known[1], high=known[2])
+
+    def _call(self, term: Term, scale: int | None) -> Operand:
+        if (term, scale) not in self._called:
+            columns = {each.column: self.column(each) for each in _references(term)}
+            self._called[term, scale] = Call(term, columns, scale, self.facts).emit(self.assembler)
+        return self._called[term, scale]
+
+    def _computed(self, term: Term) -> Operand | None:
+        """Return a constant, a test or a sum that needs only instructions and the memos of its arguments."""
+        kind = term.type
+        if kind.is_float or (kind.is_textual and not kind.is_wide_decimal):
+            return None
+        if not columns_of(term):
+            return self._constant_number(term)
+        if not isinstance(term, Apply):
+            return None
+        if kind is DataType.BOOL:
+            return self._boolean(self._truth(term))
+        return arithmetic.fitted(self._arithmetic(term), kind) if kind.is_numeric else None
+
+    def _constant(self, term: Term) -> Value | None:
+        """Return the value of an expression without columns, unless it fails, and pin its parameters."""
+        if columns_of(term):
+            return None
+        self._pinned.update(indexes_in([term]))
+        value = self._sample.evaluate(term, {}, 1)
+        return None if value.error is not None and value.error.any() else value
+
+    def _constant_number(self, term: Term) -> Operand | None:
+        kind = term.type
+        if not kind.is_textual and not self.facts.varying.isdisjoint(indexes_in([term])):
+            slots = Slots(1, partial(_argument, term))
+            return plain_operand(self.assembler.emit(ops.ARGUMENT, x=slots), TRUE, kind)
+        if (value := self._constant(term)) is None:
+            return None
+        if not value.known()[0]:
+            return Operand(FALSE, FALSE, kind, 0, 0, kind.scale)
+        number, scale = int(value.data[0]), kind.scale
+        if kind.is_wide_decimal:
+            decimal = unpacked(value)
+            scale = 0 if decimal is None else int(decimal.row_scales[0])
+            if (found := single_units(value, scale)) is None:
+                return None
+            number = int(found[0][0])
+        return Operand(constant(number), TRUE, kind, number, number, scale)
+
+    def _numbers(self, terms: Sequence[Term]) -> list[Operand] | None:
+        found = []
+        for term in terms:
+            if (operand := self.number(term)) is None:
+                return None
+            if operand.low < -(1 << 14) and not self._is_calculated(term, operand):
+                operand = self.bounded(term, operand)
+            if operand.magnitude > UNITS_MAX:
+                return None
+            found.append(operand)
+        return found
+
+    def _is_calculated(self, term: Term, operand: Operand) -> bool:
+        """Return whether the bounds of an operand follow from guarded ones, rather than from its type."""
+        return isinstance(term, Apply) and operand.low != -operand.high - 1
+
+    def _arithmetic(self, term: Apply) -> Operand | None:
+        op, assembler = term.op, self.assembler
+        if op in ("case", "coalesce"):
+            return self._choice(term)
+        if op in ("date_diff", "micros_between"):
+            op = "-"
+        elif op not in _ARITHMETIC or not all(each.type.is_numeric for each in term.args):
+            return None
+        if op in ("%", "div", "floordiv") and not (term.type.is_integer and self._constant(term.args[1])):
+            return None
+        if (operands := self._numbers(term.args)) is None:
+            return None
+        if len(operands) == 1:
+            return arithmetic.negated(operands[0]) if op == "neg" else operands[0]
+        a, b = operands
+        if op == "*":
+            return arithmetic.product_of(assembler, a, b)
+        if op in ("+", "-"):
+            return arithmetic.sum_of(assembler, a, b if op == "+" else arithmetic.negated(b))
+        return arithmetic.quotient_of(assembler, a, b, is_remainder=op == "%")
+
+    def _choice(self, term: Apply) -> Operand | None:
+        """Translate CASE or COALESCE."""
+        args, assembler = term.args, self.assembler
+        operands = self._numbers([*args[1::2], args[-1]] if term.op == "case" else args) or []
+        branches = [fitted for each in operands if (fitted := arithmetic.fitted(each, term.type))]
+        scales = {each.scale for each in branches if each.valid != FALSE}
+        if len(scales) != 1 or len(branches) < len(operands):
+            return None
+        numbers, valid = branches[-1].numbers, branches[-1].valid
+        for index, branch in reversed(list(enumerate(branches[:-1]))):
+            truth = self._truth(args[2 * index]) if term.op == "case" else Truth(branch.valid, ~branch.valid)
+            if truth is None:
+                return None
+            numbers = assembler.choose(truth.true, branch.numbers, numbers)
+            valid = assembler.choose(truth.true, branch.valid, valid)
+        low, high = min(each.low for each in branches), max(each.high for each in branches)
+        return Operand(numbers, valid, term.type, low, high, scales.pop())
+
+    def _truth(self, term: Term) -> Truth | None:
+        if isinstance(term, ColumnRef):
+            return self._truth_of(self.column(term))
+        if not columns_of(term):
+            return self._truth_of(found) if (found := self._constant_number(term)) else None
+        assert isinstance(term, Apply)
+        if term.op in ("and", "or", "not"):
+            return self._junction(term)
+        if truth := self._test(term, is_plain=True):
+            return truth
+        if found := self._memo(term, as_units=False):
+            return self._truth_of(found)
+        return self._test(term, is_plain=False)
+
+    def _truth_of(self, boolean: Operand) -> Truth:
+        return self._where_valid(boolean.numbers.times(-1), boolean.valid)
+
+    def _where_valid(self, holds: Linear, valid: Linear) -> Truth:
+        return Truth(self.assembler.both(holds, valid), self.assembler.both(~holds, valid))
+
+    def _boolean(self, truth: Truth | None) -> Operand | None:
+        if truth is None:
+            return None
+        return Operand(truth.true.times(-1), self.assembler.either(*truth), DataType.BOOL, 0, 1)
+
+    def _junction(self, term: Apply) -> Truth | None:
+        trues, falses = [], []
+        for each in term.args:
+            if (found := self._truth(each)) is None:
+                return None
+            trues.append(found.true)
+            falses.append(found.false)
+        both, either = self.assembler.both, self.assembler.either
+        if term.op == "and":
+            return Truth(reduce(both, trues), reduce(either, falses))
+        if term.op == "or":
+            return Truth(reduce(either, trues), reduce(both, falses))
+        return Truth(falses[0], trues[0])
+
+    def _test(self, term: Apply, *, is_plain: bool) -> Truth | None:
+        """Translate a comparison, IN or IS NULL; if it `is_plain`, only one of columns and constants."""
+        op, args = term.op, term.args
+        if op not in (*_FLIPPED, "in", "is_null"):
+            return None
+        if is_plain and any(isinstance(each, Apply) and columns_of(each) for each in args):
+            return None
+        if op in _FLIPPED and not columns_of(args[0]):
+            op, args = _FLIPPED[op], args[::-1]
+        left = self.column(args[0]) if isinstance(args[0], ColumnRef) else self.number(args[0])
+        if left is None:
+            return None
+        if op == "is_null":
+            return Truth(~left.valid, left.valid)
+        valid = left.valid
+        if columns_of(args[1]):
+            holds, valid = self._compared("=" if op == "<>" else op, args)
+        else:
+            holds = self._compared_with_constant("=" if op == "<>" else op, left, args[1])
+        return None if holds is None else self._where_valid(~holds if op == "<>" else holds, valid)
+
+    def _compared(self, op: str, args: Sequence[Term]) -> tuple[Linear | None, Linear]:
+        # Wide decimals are compared by their stored form, which includes the scale.
+        operands = None if any(each.type.is_textual for each in args) else self._numbers(args)
+        if operands is None:
+            return None, FALSE
+        difference = arithmetic.sum_of(self.assembler, operands[0], arithmetic.negated(operands[1]))
+        if difference is None:
+            return None, FALSE
+        return self.assembler.within(difference.numbers, *_DIFFERENCES[op]), difference.valid
+
+    def _compared_with_constant(self, op: str, left: Operand, right: Term) -> Linear | None:
+        assembler, keys, strings = self.assembler, left.numbers, left.strings
+        if not are_comparable(left.type, right.type):
+            return None
+        if left.type.is_textual and (strings is None or op not in ("=", "in")):
+            return None
+        if op == "in":
+            if left.type.is_float or (left.type.scale != right.type.scale and strings is None):
+                return None
+            assert isinstance(right, Parameter)
+
+            def members(binding: Binding) -> tuple[int, int]:
+                listed = listed_keys(binding, right, strings)
+                return binding.address(listed), len(listed)
+
+            return assembler.emit(ops.MEMBER, keys, x=Slots(2, members))
+        if left.form is Form.FLOAT:
+            keys = assembler.emit(ops.FLOAT_KEY, keys)
+        return assembler.emit(ops.WITHIN, keys, x=Slots(2, interval_of([(op, right)], left.scale, strings)))
+
+    def _memo(self, term: Term, *, as_units: bool) -> Operand | None:
+        if (term, as_units) not in self._memoized:
+            found, digits = None, None if term in self.facts.unmemoized else self._digits(term)
+            if digits is not None and can_be_memoized(list(digits.values())):
+                on_digits = _substituted(term, {x: ColumnRef(n, x.type) for n, x in enumerate(digits)})
+                scale = self.facts.scales.get(term, term.type.scale) if as_units else None
+                lookup = Lookup(term, on_digits, list(digits.values()), scale, self.facts)
+                found = lookup.emit(self.assembler)
+            self._memoized[term, as_units] = found
+        return self._memoized[term, as_units]
+
+    def _digits(self, term: Term) -> dict[Term, Digit] | None:
+        """Return the inputs of a memo. A constant has a single entry, which its first digit selects."""
+        digits, pending, grains = (
+            dict[Term, Digit](),
+            [(term, 1)],
+            Grains(self._column_bounds, self._constant),
+        )
+        if not columns_of(term):
+            return {ColumnRef(0, DataType.BOOL): Digit(Operand(FALSE, TRUE, DataType.BOOL, 0, 0))}
+        while pending:
+            node, grain = pending.pop()
+            if isinstance(node, ColumnRef):
+                operand = self.column(node)
+                if operand.form is not Form.UNITS and (operand.strings is None or operand.origin is None):
+                    return None
+                operand = self.bounded(node, operand)
+                if operand.magnitude + 2 * grain >= _GRAINED_MAX:
+                    return None
+                digits[node] = Digit(operand, gcd(grain, digits[node].grain) if node in digits else grain)
+            elif isinstance(node, Apply) and columns_of(node):
+                if node is not term and (test := self._boolean(self._test(node, is_plain=True))):
+                    digits[node] = Digit(test)
+                else:
+                    pending += grains.arguments(node, grain)
+        return digits
+
+    def _column_bounds(self, term: ColumnRef) -> tuple[int, int]:
+        operand = self.bounded(term, self.column(term))
+        return operand.low, operand.high
+
+
+def _argument(term: Term, binding: Binding) -> tuple[int]:
+    if (value := binding.scalar(term)) is None:
+        raise DeclinedError
+    return (int(value),)
+
+
+def _widen(facts: Facts, term: Term, low: int, high: int, scan: Scan) -> None:
+    """Handle a failed guard. The bounds grow faster than the data, so that they soon stop failing."""
+    numbers = scan.registers()[0]
+    least, greatest = int(numbers.min()), int(numbers.max())
+    room = 4 * (max(greatest, high) - min(least, low))
+    low = max(least - room, KEY_MIN) if least < low else low
+    facts.bounds[term] = low, min(greatest + room, KEY_MAX) if greatest > high else high
+    raise OutdatedError
+
+
+def _flattened(terms: Iterable[Term]) -> list[Term]:
+    found: list[Term] = []
+    for term in terms:
+        found += _flattened(term.args) if isinstance(term, Apply) and term.op == "and" else [term]
+    return found
+
+
+def _references(term: Term) -> list[ColumnRef]:
+    found, pending = dict[ColumnRef, None](), [term]
+    while pending:
+        if isinstance(node := pending.pop(), ColumnRef):
+            found[node] = None
+        elif isinstance(node, Apply):
+            pending += node.args
+    return list(found)
+
+
+def _substituted(term: Term, replacements: Mapping[Term, Term]) -> Term:
+    if term in replacements:
+        return replacements[term]
+    if not isinstance(term, Apply):
+        return term
+    return Apply(term.op, tuple([_substituted(each, replacements) for each in term.args]), term.type)

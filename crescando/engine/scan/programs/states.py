@@ -1,0 +1,187 @@
+"""The state of a table between two writes, which all reads that begin meanwhile share.
+
+A state is a copy-on-write snapshot. It is closed before the next write unless a read still uses it, so reads
+that have finished never make a writer copy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from functools import cached_property
+from typing import Any
+from weakref import ref
+
+import numpy as np
+
+from crescando.engine import kernels
+from crescando.engine.columns.dictionary import Dictionary
+from crescando.engine.columns.dictionary_view import DictionaryView
+from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
+from crescando.engine.kernels.rows import CAPACITY
+from crescando.engine.scan.joins.kept import KeptIndex
+from crescando.engine.scan.match.extents import ZoneMap
+from crescando.engine.scan.match.sampling import TableSample
+from crescando.engine.statement.operations import Entry, Operations
+from crescando.engine.statement.shape import Kind, Operation
+from crescando.engine.storage.table import ScanTable
+from crescando.engine.storage.zones import STRAYS_MAX, ZONE_ROWS
+
+_OVERLAP_MAX = 4
+"""If the zones of a clustered column cover its range more often than this, it has stray rows."""
+
+
+class Lease:
+    """Keeps states open for as long as it exists."""
+
+    __slots__ = ("__weakref__",)
+
+
+class TableState:
+    """A snapshot with its layout for the kernel.
+
+    The constructor, `freeze` and `close` need exclusive access to the engine. The states of a table share
+    `depths`; it has the depth of the zone ends of each column, or 0 if they exclude nothing.
+    """
+
+    def __init__(self, live: ScanTable, depths: dict[int, int]) -> None:
+        self.table, self._snapshots = live.snapshot()
+        self.leases: set[ref[Lease]] = set()
+        """Those of the reads that have not finished. Each removes itself."""
+        self.indexes: dict[tuple[int, ...], tuple[KeptIndex, tuple[int, ...], I64]] = {}
+        """By their columns, the kept indexes that cover it; see `joins.InPlace`."""
+        self.dictionaries: dict[int, Dictionary] = {}
+        """The frozen ones."""
+        self.segments = [each for segments in self.table.segments for each in segments]
+        self.nullable: set[int] = set()
+        self.n_rows = 0
+        self._depths = depths
+        self._zones: dict[int, int] = {}
+        self._held: list[Any] = []
+        words = [len(self.segments), 0]
+        for segments in live.segments:
+            for segment in segments:
+                if not segment.n_rows:
+                    continue
+                if not segment.descriptor.is_filled:
+                    segment.describe()
+                described = segment.descriptor.words.tolist()
+                described[CAPACITY], words[1] = segment.n_rows, len(described)
+                words += described
+                self._held += (segment.descriptor.handle,)
+                self.nullable |= segment.valid.keys()
+                self.n_rows += segment.n_rows
+        self._layout = np.array(words, np.int64)
+        self.layout: int = kernels.compiled("program_columns").complete_layout(self._layout)
+
+    def freeze(self, columns: Iterable[int]) -> None:
+        """Make the dictionaries of some string columns readable in any thread."""
+        for column in columns:
+            if column not in self.dictionaries:
+                self.dictionaries[column] = DictionaryView(self.table.dictionaries[column])
+
+    def close(self) -> None:
+        """Release the arrays, so that writes no longer copy them."""
+        for view in self.dictionaries.values():
+            assert isinstance(view, DictionaryView)
+            view.close()
+        for snapshot in self._snapshots:
+            snapshot.close()
+
+    def array_bytes(self) -> dict[int, int]:
+        """Return the size of each retained array, by its id."""
+        return {key: n_bytes for each in self._snapshots for key, n_bytes in each.array_bytes().items()}
+
+    @cached_property
+    def zone_map(self) -> ZoneMap:
+        """The bounds of the columns."""
+        return ZoneMap(self.table, TableSample(self.table))
+
+    def bounds(self, column: int) -> tuple[int, int]:
+        """Return the least and the greatest number or code of a column; zeros if it has none."""
+        if column in self.dictionaries:
+            return 0, len(self.dictionaries[column])
+        lows, highs = self.zone_map.bounds(column)
+        low, high = int(lows.min(initial=KEY_MAX)), int(highs.max(initial=KEY_MIN))
+        return (low, high) if low <= high else (0, 0)
+
+    def zones(self, column: int) -> int:
+        """Return the word `ZONES` of a test of a column."""
+        if column in self._zones:
+            return self._zones[column]
+        if column not in self._depths:
+            self._depths[column] = self._depth(column)
+        depth, address = self._depths[column], 0
+        if depth:
+            words: list[int] = []
+            for each in self.segments:
+                # The last zone is omitted while it is not full, since every insert would change its ends.
+                version, n_rows = each.versions.get(column, 0), each.n_rows // ZONE_ROWS * ZONE_ROWS
+                ends = each.zones.ends(
+                    column, depth, version, each.data[column], each.valid.get(column), n_rows
+                )
+                words += ends.ctypes.data, n_rows // ZONE_ROWS, depth
+                self._held += (ends,)
+            self._held += (array := np.array(words, np.int64),)
+            address = array.ctypes.data
+        self._zones[column] = address
+        return address
+
+    def _depth(self, column: int) -> int:
+        if not self.zone_map.is_selective(column):
+            return 0
+        lows, highs = self.zone_map.bounds(column).astype(np.float64)
+        covered = np.maximum(highs - lows, 0).sum()
+        return STRAYS_MAX if covered > _OVERLAP_MAX * (highs.max() - lows.min()) else 1
+
+
+class States:
+    """The states of an engine's tables. All methods but `retained` need exclusive access to the engine."""
+
+    def __init__(self) -> None:
+        self.current: dict[int, TableState] = {}
+        self.retired: list[TableState] = []
+        """Those that a write has outdated while a read used them."""
+        self._depths: dict[int, tuple[int, dict[int, int]]] = {}
+        """By table, with the order of magnitude of its size, whose change makes them obsolete."""
+
+    def open(self, live: ScanTable) -> TableState:
+        """Create the current state of a table."""
+        table, size = live.schema.id, live.n_stored.bit_length()
+        if table not in self._depths or self._depths[table][0] != size:
+            self._depths[table] = size, {}
+        state = self.current[table] = TableState(live, self._depths[table][1])
+        return state
+
+    def before_executing(self, entries: Iterable[Entry]) -> None:
+        """Retire the states of the tables that a batch may change."""
+        for entry in entries:
+            if not isinstance(entry, (Operation, Operations)):
+                self.retired += self.current.values()
+                self.current = {}
+            elif entry.shape.kind is not Kind.READ and entry.shape.table in self.current:
+                self.retired += (self.current.pop(entry.shape.table),)
+        if self.retired:
+            self.close_unused()
+
+    def before_change(self) -> None:
+        """Retire all states, before a change that is not an ordinary write."""
+        self.retired += self.current.values()
+        self.current, self._depths = {}, {}
+        self.close_unused()
+
+    def close_unused(self) -> None:
+        """Close the retired states whose reads have finished."""
+        used = []
+        for state in self.retired:
+            if state.leases:
+                used.append(state)
+            else:
+                state.close()
+        self.retired = used
+
+    def retained(self) -> list[TableState]:
+        """Return the states that are open."""
+        return [*self.current.copy().values(), *self.retired]
+
+
+TableStates = Mapping[int, TableState]

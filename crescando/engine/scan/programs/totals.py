@@ -1,0 +1,241 @@
+"""End a scan with GROUP BY, and turn its groups into keys and partial states.
+
+A group is a row of words, which sums, counts and extremes update in place. Any other aggregate has its
+arguments listed, and an `Accumulator` receives them at the end.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import NamedTuple
+
+import numpy as np
+
+from crescando.datatypes.vardecimal import VARDECIMAL
+from crescando.engine import kernels
+from crescando.engine.columns import limbs
+from crescando.engine.columns.scaled import UNITS_MAX
+from crescando.engine.columns.sort_keys import I64, KEY_MAX, Mask, key_floats
+from crescando.engine.expressions.aggregate import Accumulator, accumulator_of
+from crescando.engine.expressions.values import Value
+from crescando.engine.expressions.wide_sums import POINT
+from crescando.engine.kernels import programs as ops
+from crescando.engine.scan.programs.assembler import TRUE, Handler, Linear, constant, wrapped
+from crescando.engine.scan.programs.binding import Binding, Slots
+from crescando.engine.scan.programs.facts import DeclinedError, Facts, OutdatedError, UnsupportedError
+from crescando.engine.scan.programs.operands import Translator
+from crescando.engine.scan.programs.parts import Form, Operand
+from crescando.engine.scan.programs.scans import Scan
+from crescando.engine.statement.functions import SUMS
+from crescando.engine.statement.shape import Aggregate, ColumnRef, Term
+
+ROWS_MAX = 1 << 27
+"""The rows that a scan can aggregate. More could overflow a sum of 32-bit digits."""
+
+_SINGLE_WORD_MAX = 1 << 36
+"""Greater summands are split into two digits."""
+
+_BITMAP_VALUES_MAX = 1 << 24
+
+
+class Groups(NamedTuple):
+    """The result of a scan. `words` has a row for each word of a group."""
+
+    scan: Scan
+    words: I64
+    n_groups: int
+
+
+Total = I64 | Accumulator
+"""The counts of the groups, or the states of another aggregate."""
+
+
+def order_key(translator: Translator, operand: Operand) -> Linear:
+    """Return integers that are equal where the values are, and sort like them unless they are codes."""
+    if operand.form is Form.FLOAT:
+        return translator.assembler.emit(ops.FLOAT_KEY, operand.numbers)
+    return operand.numbers
+
+
+def _value_of_keys(operand: Operand, binding: Binding, keys: I64, valid: Mask | None) -> Value:
+    return operand.value(
+        binding, key_floats(keys).view(np.int64) if operand.form is Form.FLOAT else keys, valid
+    )
+
+
+class Totals:
+    """The instructions that group the rows of a scan, and the functions that read their results."""
+
+    def __init__(self, translator: Translator, keys: Sequence[Term], aggregates: Sequence[Aggregate]) -> None:
+        assembler = translator.assembler
+        self._keys: list[tuple[Operand, int]] = []
+        """Each with its word. The next has its validity if it can be NULL."""
+        inputs: list[Linear] = []
+        for term in keys:
+            operand = translator.key(term)
+            self._keys.append((operand, len(inputs)))
+            inputs.append(assembler.both(order_key(translator, operand), operand.valid))
+            inputs += [operand.valid] * operand.is_nullable
+        if len(inputs) > ops.KEYS_MAX:
+            raise UnsupportedError
+        assembler.output.n_keys, assembler.output.initial_group = len(inputs), [0] * (len(inputs) + 1)
+        emitter = _Emitter(translator, assembler.emit(ops.NUMBER, *inputs))
+        self._totals = list(map(emitter.aggregate, aggregates))
+        self._initial = np.array(assembler.output.initial_group, np.int64)[:, None]
+
+    def finish(self, scan: Scan) -> tuple[int, list[Value], list[Total]]:
+        """Return the number of groups, their keys and their totals."""
+        words = scan.region(ops.GROUPS).reshape(-1, len(self._initial)).T.copy()
+        if scan.frame[ops.N_NUMBERED] > ROWS_MAX:
+            raise DeclinedError
+        if not (words.size or self._keys):
+            words = self._initial.copy()
+        groups, keys = Groups(scan, words, words.shape[1]), list[Value]()
+        for operand, word in self._keys:
+            valid = words[word + 1] != 0 if operand.is_nullable else None
+            keys += (_value_of_keys(operand, scan.binding, words[word], valid),)
+        return groups.n_groups, keys, [each(groups) for each in self._totals]
+
+
+class _Emitter:
+    """Emits the aggregates. Each method returns the function that computes the total."""
+
+    def __init__(self, translator: Translator, group: Linear) -> None:
+        self._translator, self._assembler, self._group = translator, translator.assembler, group
+        self._output = translator.assembler.output
+        self._words: dict[tuple[int, Linear], int] = {(ops.ADD, constant(1)): self._output.n_keys}
+
+    def aggregate(self, aggregate: Aggregate) -> Callable[[Groups], Total]:
+        translator, function, term = self._translator, aggregate.function, aggregate.term
+        if term is None or function == "count":
+            word = self._count(TRUE if term is None else translator.operand(term).valid)
+            return lambda groups: groups.words[word]
+        if function == "count_distinct":
+            return self._distinct_count(term, translator.key(term))
+        if function in SUMS and term not in translator.facts.irregular:
+            return self._float_sum(aggregate, term) if term.type.is_float else self._sum(aggregate, term)
+        operand = translator.operand(term)
+        if function in ("min", "max") and operand.form in (Form.UNITS, Form.FLOAT):
+            return self._extreme(aggregate, operand)
+        return partial(_accumulated, aggregate, operand, self._list(operand.numbers, operand.valid))
+
+    def _word(
+        self, operation: int, numbers: Linear, initial: Sequence[int], handler: Handler | None = None
+    ) -> int:
+        if (operation, numbers) not in self._words:
+            word = self._words[operation, numbers] = len(self._output.initial_group)
+            self._output.initial_group += initial
+            self._assembler.emit(operation, self._group, numbers, x=word, handler=handler)
+        return self._words[operation, numbers]
+
+    def _added(self, numbers: Linear, valid: Linear) -> int:
+        return self._word(ops.ADD, self._assembler.both(numbers, valid), [0])
+
+    def _least(self, keys: Linear, valid: Linear) -> int:
+        return self._word(ops.LEAST, self._assembler.choose(valid, keys, constant(KEY_MAX)), [KEY_MAX])
+
+    def _count(self, valid: Linear) -> int:
+        return self._added(valid.times(-1), TRUE)
+
+    def _sum(self, aggregate: Aggregate, term: Term) -> Callable[[Groups], Total]:
+        operand, kind = self._translator.summand(term), term.type
+        if operand.magnitude > _SINGLE_WORD_MAX and (isinstance(term, ColumnRef) or kind.is_wide_decimal):
+            operand = self._translator.bounded(term, operand)
+        if kind.is_wide_decimal and operand.magnitude > UNITS_MAX:
+            self._translator.facts.irregular.add(term)
+            raise OutdatedError
+        place, step, base = (POINT - operand.scale, limbs.DIGITS, limbs.BASE)
+        if not kind.is_wide_decimal:
+            place, step, base = 0, 1, 1 << 32
+        count, whole = self._count(operand.valid), self._added(operand.numbers, operand.valid)
+        bias, upper, scale = -(operand.low // base), None, None
+        if operand.magnitude > _SINGLE_WORD_MAX:
+            upper = self._added(
+                self._assembler.divide(operand.numbers.plus(bias * base), base), operand.valid
+            )
+        if operand.scales is not None:
+            scale = self._least(~operand.scales, operand.valid)
+
+        def total(groups: Groups) -> Total:
+            words, accumulator = groups.words, accumulator_of(aggregate)
+            sums, scales = {place: words[whole]}, None
+            if upper is not None:  # The whole sum may have wrapped around, but the rest of it cannot.
+                high = words[upper] - wrapped(bias) * words[count]
+                sums = {place: words[whole] - high * base, place + step: high}
+            elif int(groups.scan.frame[ops.N_NUMBERED]) * operand.magnitude > UNITS_MAX:
+                raise DeclinedError
+            if kind is VARDECIMAL:
+                scales = np.where(words[count] > 0, operand.scale if scale is None else ~words[scale], 0)
+            accumulator.add_totals(words[count], sums, scales)
+            return accumulator
+
+        return total
+
+    def _float_sum(self, aggregate: Aggregate, term: Term) -> Callable[[Groups], Total]:
+        operand = self._translator.operand(term)
+        numbers, handler = (
+            self._assembler.both(operand.numbers, operand.valid),
+            partial(_demote, self._translator.facts, term),
+        )
+        count, first = (
+            self._count(operand.valid),
+            self._word(ops.ADD_FLOAT, numbers, [0] * len(ops.FLOAT_LIMBS), handler),
+        )
+
+        def total(groups: Groups) -> Total:
+            digits, accumulator = (
+                groups.words[first : first + len(ops.FLOAT_LIMBS)],
+                accumulator_of(aggregate),
+            )
+            sums = {ops.FLOAT_LIMBS[each]: digits[each] for each in np.flatnonzero(digits.any(axis=1))}
+            accumulator.add_totals(groups.words[count], sums, None)
+            return accumulator
+
+        return total
+
+    def _extreme(self, aggregate: Aggregate, operand: Operand) -> Callable[[Groups], Total]:
+        keys, flip = order_key(self._translator, operand), -(aggregate.function == "max")
+        count, word = self._count(operand.valid), self._least(~keys if flip else keys, operand.valid)
+
+        def total(groups: Groups) -> Total:
+            accumulator, present = accumulator_of(aggregate), groups.words[count].nonzero()[0]
+            extremes = _value_of_keys(operand, groups.scan.binding, groups.words[word][present] ^ flip, None)
+            accumulator.set_entries(present, extremes)
+            return accumulator
+
+        return total
+
+    def _list(self, numbers: Linear, valid: Linear, n_values: Callable[[Binding], int] | None = None) -> int:
+        region, self._output.n_regions = self._output.n_regions, self._output.n_regions + 2
+        slots = Slots(1, lambda binding: (0 if n_values is None else n_values(binding),))
+        masks = [] if valid == TRUE else [valid]
+        self._assembler.emit(ops.LIST, self._group, numbers, *masks, x=region, y=slots)
+        return region
+
+    def _distinct_count(self, term: Term, operand: Operand) -> Callable[[Groups], Total]:
+        if operand.origin is not None and operand.form is not Form.FLOAT:
+            operand = self._translator.bounded(term, operand)
+        keys, size = order_key(self._translator, operand), operand.high - operand.low + 1
+        if size <= _BITMAP_VALUES_MAX:
+            region = self._list(keys.plus(-operand.low), operand.valid, lambda _: size)
+        else:
+            region = self._list(keys, operand.valid)
+
+        def total(groups: Groups) -> Total:
+            counts: I64 = kernels.compiled("program_groups").count_distinct(groups.scan.address, region)
+            return counts if len(counts) else np.zeros(groups.n_groups, np.int64)
+
+        return total
+
+
+def _accumulated(aggregate: Aggregate, operand: Operand, region: int, groups: Groups) -> Total:
+    owners, numbers = groups.scan.region(region).reshape(-1, 2).T.copy()
+    accumulator = accumulator_of(aggregate)
+    accumulator.add(owners, groups.n_groups, operand.value(groups.scan.binding, numbers, None))
+    return accumulator.completed(groups.n_groups)
+
+
+def _demote(facts: Facts, term: Term, scan: Scan) -> None:
+    facts.irregular.add(term)
+    raise OutdatedError
