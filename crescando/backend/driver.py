@@ -16,9 +16,11 @@ from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from itertools import repeat
+from operator import attrgetter
 from typing import Any
 
 from crescando.backend.queue import SubmissionQueue
+from crescando.client.execution.direct import DirectScan, Reads
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import fail, resolve
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT
@@ -34,6 +36,8 @@ from crescando.transport.base import Transport
 Callback = Callable[[Completion], None]
 """Receives the end of a control request, that is, any request other than a data operation."""
 
+_IS_CONCURRENT = attrgetter("is_concurrent")
+
 
 class PendingOperations(dict[int, Pending]):
     """The data operations that have no result yet, by token.
@@ -45,6 +49,10 @@ class PendingOperations(dict[int, Pending]):
         """Return the operation that was submitted first."""
         # One call that allocates nothing, so that no other thread changes the dict meanwhile.
         return self.get(min(self, default=0))
+
+    def are_concurrent(self) -> bool:
+        """Return whether a new scan need follow none; otherwise, threads would keep each other in the log."""
+        return not self or all(map(_IS_CONCURRENT, list(self.values())))
 
     def settle(self, executed: ExecutedBatch) -> list[Pending]:
         """Store outcomes, and return the operations that have waiters to notify."""
@@ -86,6 +94,8 @@ class ClientDriver:
         """Returns why the embedded store cannot work, or an empty string."""
         self.read_directly: Callable[[Shape, Any], tuple[int, list[tuple[Any, ...]]] | None] | None = None
         """The `SoleReplica.read` of an embedded store."""
+        self.scan_directly: Callable[[Reads], DirectScan | None] | None = None
+        """Its `SoleReplica.scan`."""
         self.on_change: dict[int, Callable[[], None]] = {}  # By table id; wakes the table's change feed.
         self._on_closed = ended
         self._loop = loop
@@ -198,6 +208,14 @@ class ClientDriver:
         else:
             is_early = after > 0 and min(self._operations, default=after + 1) <= after
         return None if is_early else self.read_directly(shape, parameters)
+
+    def scan_now(self, reads: Reads, is_ordered: bool) -> DirectScan | None:
+        """Start reads without the log, if that is possible."""
+        if self.scan_directly is None or self._closed:
+            return None
+        if is_ordered and (self._futures or not self._operations.are_concurrent()):
+            return None
+        return self.scan_directly(reads)
 
     def throttle(self) -> None:
         """Block a thread that is far ahead of the loop."""

@@ -33,6 +33,7 @@ from crescando.composition.assembly import Assembly
 from crescando.composition.components import Components
 from crescando.composition.durable import LocalStore
 from crescando.composition.hosting import Processes
+from crescando.composition.readers import Readers
 from crescando.composition.sole_replica import SoleReplica
 from crescando.consensus.base import ReadRounds
 from crescando.dashboard import PORT
@@ -113,8 +114,9 @@ class Cluster(Administration):
             self._scanner = ScanThreads(1, n_background=spec.scan_threads)  # They scan with `_team`.
             undo.callback(self._scanner.close, timeout_s)
             self._processes = Processes(self._loop, self._transport, self._scanner)
+            self._readers = Readers(spec.scan_threads, self._processes.on_direct_fault)
             if spec.routers == spec.storages == 1:
-                self._processes.sole_replica = SoleReplica()
+                self._processes.sole_replica = SoleReplica(self._readers)
             undo.callback(self._loop.call, self._stop)
             self._monitor = MonitoringServer.embedded(self._loop, self._processes)
             self._dashboard = Dashboard(self._health)
@@ -139,6 +141,8 @@ class Cluster(Administration):
 
     def _stop(self) -> None:
         self._stop_serving()
+        if self._processes.sole_replica is not None:
+            self._processes.sole_replica.fail()
         for process in self._processes.values():
             if process.pump is not None:
                 process.pump.stop()
@@ -162,7 +166,7 @@ class Cluster(Administration):
         backend.read_refusal, backend.reserves = self._read_refusal, self._reserves
         backend.store_failure = self._failure
         if (replica := self._processes.sole_replica) is not None:
-            backend.read_directly = replica.read
+            backend.read_directly, backend.scan_directly = replica.read, replica.scan
         self._backends[core.me] = backend
         return backend
 
@@ -430,6 +434,7 @@ class Cluster(Administration):
             self._loop.call(self._stop, max(0.1, deadline_s - time.monotonic()))
         except CrescandoError as error:
             logger.warning("the store's event loop is not responding: %s", error)
+        self._readers.close(max(0.1, deadline_s - time.monotonic()))
         self._scanner.close(max(0.1, deadline_s - time.monotonic()))
         self._team.close(max(0.1, deadline_s - time.monotonic()))
         self._loop.stop(max(0.1, deadline_s - time.monotonic()))

@@ -4,7 +4,7 @@ All of them share one event loop. Scan cycles run in a scan thread and return th
 that thread is idle, a brief cycle runs in the loop itself, which saves two thread switches. Deferred scans
 (long reads that run in slices, apart from the cycles) have their own thread.
 
-Except for `identify` and `checkpoint`, methods must be called in the loop's thread.
+Except for `identify`, `checkpoint` and `on_direct_fault`, methods must be called in the loop's thread.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ from crescando.types import ProcessId
 logger = logging.getLogger(__name__)
 
 SURVIVES_SCAN_FAULTS = True
-"""Whether an exception in a deferred scan fails only a read."""
+"""Whether an exception in a deferred or direct scan fails only a read."""
 
 
 def log_scan_fault(error: Exception) -> None:
@@ -248,7 +248,7 @@ class Processes:
                 )
                 return
             if replica is not None:
-                replica.close()
+                replica.close(for_cycle=True)
             engine = hosted.engine
             is_light = work.is_light and runs_inline(work)
             is_inline = is_light or (
@@ -300,6 +300,14 @@ class Processes:
             return self._precedence.run(run)
         self._heap.make_room_for(getattr(work.scan, "working_bytes", 0))
         return run(give_way=self._precedence.give_way)
+
+    def on_direct_fault(self, error: Exception) -> None:
+        """Handle the exception of a scan that has skipped the log, in any thread."""
+        log_scan_fault(error)
+        if not SURVIVES_SCAN_FAULTS:
+            reason = f"{type(error).__name__}: {error}"
+            with suppress(CrescandoError):
+                self._loop.call_threadsafe(lambda: self.stop(self.of_role("storage")[0], reason))
 
     def _track_budget(self, memory: MemoryGauge) -> None:
         """Recompute a default memory limit periodically until its process stops."""

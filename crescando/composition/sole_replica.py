@@ -1,10 +1,12 @@
-"""Serve reads by key in the caller's thread, if this process has the only copy of all data.
+"""Serve reads without the log, if this process has the only copy of all data.
 
-Such a read needs no place in the log. While the only storage process has executed and logged everything that
-it has received, its engine reflects every acknowledged write and nothing that a crash could undo.
+While the only storage process has executed and logged everything that it has received, its engine reflects
+every acknowledged write and nothing that a crash could undo.
 
 The replica is closed before the engine changes and before the process confirms a delivery, and opened again
-after the turn in which the process becomes idle. A read that finds it closed takes the log.
+after the turn in which the process becomes idle. A scan takes its snapshot while the replica is open, and
+then runs in `readers`. If it arrives during a cycle, it waits for that one. Any other read that finds the
+replica closed takes the log.
 """
 
 from __future__ import annotations
@@ -14,22 +16,28 @@ from collections.abc import Callable
 from time import perf_counter
 from typing import Any
 
+from crescando.client.execution.direct import Reads
+from crescando.client.execution.local_rows import outcome_of
+from crescando.composition.readers import Readers, Scan, decline_all
 from crescando.engine.base import Engine
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.statement.shape import Shape
 from crescando.roles.storage.core import Storage
 from crescando.roles.storage.cycles import CycleResult, Execution
 from crescando.routing.rubberband.config import Rubberband
-from crescando.types import FULL_RING
+from crescando.types import FULL_RING, Position
 
 INLINE_S = 0.02
 """After a cycle that took longer, as on a slow disk, the next one runs in the scan thread."""
 
 
 class SoleReplica:
-    """Any thread may call `read`; the other methods belong to the store's loop."""
+    """Any thread may call `read` and `scan`; the other methods belong to the store's loop."""
 
-    def __init__(self) -> None:
+    def __init__(self, readers: Readers) -> None:
+        self._readers = readers
+        self._postponed: list[Scan] | None = None
+        """The scans that wait for the running cycle; None unless the replica was open before that."""
         self._lock = threading.Lock()
         self._engine: ScanEngine | None = None
         self._position = 0
@@ -45,6 +53,34 @@ class SoleReplica:
             rows = None if self._engine is None else self._engine.read_keys(shape, parameters)
             return None if rows is None else (self._position, rows)
 
+    def scan(self, reads: Reads) -> Scan | None:
+        """Start reads of one state; see `Backend.scan_now`."""
+        if self._readers.is_crowded(reads[0][0]):
+            return None
+        scan = Scan(reads=reads)
+        with self._lock:
+            if self._engine is None:
+                if self._postponed is None:
+                    return None
+                self._postponed.append(scan)
+                return scan
+            self._begin(scan, self._engine)
+        if not scan._is_done:
+            self._readers.run(scan)
+        return scan
+
+    def _begin(self, scan: Scan, engine: ScanEngine) -> None:
+        """Give a scan its snapshot or its result, without notifying the waiter."""
+        scan.position = Position(self._position + 1)
+        shape, parameters = scan.reads[0]
+        is_plain = type(shape) is Shape and not scan.reads[1:]
+        if is_plain and (rows := engine.read_keys(shape, parameters)) is not None:
+            scan.fulfil([outcome_of(shape, rows, scan.position)])
+        elif (executions := engine.begin_reads(scan.reads)) is not None:
+            scan.executions = executions
+        else:
+            scan.fulfil(None)
+
     def runs_inline(self, work: Execution, engine: Engine) -> bool:
         """Return whether a cycle should run in the loop, flush included. No other process waits for that."""
         is_quick = self._is_sole and work.is_small and self._cycle_s < INLINE_S
@@ -56,21 +92,30 @@ class SoleReplica:
         self._cycle_s = perf_counter() - began_s
         return result
 
-    def close(self) -> None:
-        """Wait for the read in progress, and refuse further ones."""
-        if self._engine is not None:
+    def close(self, *, for_cycle: bool = False) -> None:
+        """Wait for the read in progress, and refuse further ones.
+
+        Scans wait for at most one cycle, since a busy process might never become idle.
+        """
+        if self._engine is not None or self._postponed is not None:
             with self._lock:
+                postponed = self._postponed
+                self._postponed = [] if for_cycle and self._engine is not None else None
                 self._engine = None
+            if postponed:
+                decline_all(postponed)
 
     def fail(self) -> None:
         """Close for good, because a process has stopped. Reads must then report an outage as writes do."""
         self._has_failed = True
         self.close()
+        self._readers.stop()
 
     def update(self, storage: Storage, engine: Engine | None) -> None:
         """Open or close after a turn of a storage process."""
         if not storage.is_current or self._has_failed or type(engine) is not ScanEngine:
-            self.close()
+            if self._postponed is None or not storage.is_busy:
+                self.close()
             return
         if (config := storage.config) is not self._config:
             self._config = config
@@ -80,7 +125,22 @@ class SoleReplica:
                 and config.storages == {storage.me}
                 and config.owned_arcs(storage.me) == (FULL_RING,)
             )
-        if self._is_sole:
+        if not self._is_sole:
+            self.close()
+        elif self._postponed is None:
             self._position, self._engine = storage.multicast.delivered, engine
         else:
-            self.close()
+            self._reopen(storage.multicast.delivered, engine)
+
+    def _reopen(self, position: int, engine: ScanEngine) -> None:
+        """Open after a cycle, and start the scans that have waited for it."""
+        with self._lock:
+            self._position, self._engine = position, engine
+            scans = self._postponed or []
+            for each in scans:  # If one raises, `fail` declines them all.
+                self._begin(each, engine)
+            self._postponed = None
+        if started := scans and [each for each in scans if each.executions]:
+            self._readers.submit(started)
+        if scans:
+            Scan.notify_all([each for each in scans if each._is_done])

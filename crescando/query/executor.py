@@ -21,6 +21,7 @@ from typing import Any, NoReturn
 import msgspec
 
 from crescando.client.execution.current_values import CurrentValues
+from crescando.client.execution.direct import DirectScan
 from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.locks import UNLOCK_TIMEOUT_S
@@ -40,7 +41,7 @@ from crescando.errors import (
 from crescando.expressions.binder.normalize import KEY_LENGTH_MAX
 from crescando.expressions.binder.template import Params
 from crescando.expressions.parameters import by_key
-from crescando.protocol.requests import ReadInterruptedError
+from crescando.protocol.requests import ReadInterruptedError, ReadOutcome
 from crescando.query.bind.binder import QueryBinder
 from crescando.query.bind.translate import UNKNOWN_SCHEMA
 from crescando.query.cut import CutPlan, plan_select
@@ -48,8 +49,10 @@ from crescando.query.ddl.statements import Definition, plan_ddl
 from crescando.query.ddl.waiting import running_ddl
 from crescando.query.describe import ParameterTypes, describe, given_types, parameter_keys
 from crescando.query.description import Description
+from crescando.query.execute.direct import DirectHandle, wait_for
 from crescando.query.execute.joins import JoinScheduler, SharedJoin
-from crescando.query.execute.plans import PlanContext, RequestPlan, SqlPlan
+from crescando.query.execute.joins.plan import FALLBACK_ERRORS
+from crescando.query.execute.plans import DirectReads, PlanContext, RequestPlan, SqlPlan
 from crescando.query.execute.running import (
     COMPLETED,
     CommitHandle,
@@ -66,7 +69,7 @@ from crescando.query.set_constraints import set_constraints
 from crescando.query.writes import JoinedWrite, RandomChange, WritePlan, plan_write
 from crescando.schema import TableSchema
 from crescando.sql.bound import Bound, Source, parsed_from
-from crescando.sql.clock import carried
+from crescando.sql.clock import CLOCK, carried
 from crescando.sql.parser.control import Control, parse_control
 from crescando.sql.recent import Probation
 from crescando.sql.routines import is_urgent
@@ -144,10 +147,11 @@ class _LiftedPlan(SqlPlan):
     """A shared plan with the literals of one statement as its parameters."""
 
     has_recurred = False
+    has_run = True
 
     def __init__(self, plan: SqlPlan, text: Source, literals: tuple[Any, ...], catalog: Catalog) -> None:
         self.catalog, self.keys, self.is_write, self.is_exact = catalog, (), plan.is_write, plan.is_exact
-        self.is_immediate = plan.is_immediate
+        self.is_immediate, self.may_scan = plan.is_immediate, plan.may_scan
         self.shared, self._text, self._literals = plan, text, literals
 
     def as_written(self, dispatcher: Dispatcher) -> SqlPlan:
@@ -171,6 +175,9 @@ class _LiftedPlan(SqlPlan):
             return None if params else self.shared.try_submit(dispatcher, self._literals)
         return None
 
+    def direct_reads(self, dispatcher: Dispatcher, params: Any) -> DirectReads | None:
+        return None if params else self.shared.direct_reads(dispatcher, self._literals)
+
     def run(self, run: StatementRun, params: Any) -> Any:
         if self.is_immediate and not (run.is_atomic and self.is_write):
             return super().run(run, params)
@@ -193,14 +200,31 @@ def _keep_plan(
     text: Bound, plan: SqlPlan, catalog: Catalog, planned_for: PlannedFor | None, dispatcher: Dispatcher
 ) -> None:
     """Let the next execution of a statement, or of one with other literals, skip the lookup of its plan."""
-    if isinstance(plan, _LiftedPlan) and text.lifted is not None:
+    if isinstance(plan, _LiftedPlan | SharedJoin) and plan.shared is not None and text.lifted is not None:
         if not plan.has_recurred:  # A kept plan and its statement form a reference cycle.
             return
         text.planned, text, plan = None, text.lifted[0], plan.shared
     elif not (plan.keys or len(text) <= KEY_LENGTH_MAX):
         return
-    if plan.is_immediate or isinstance(plan, LockingQuery):
+    elif plan.may_scan and not (plan.is_immediate or plan.has_run):
+        plan.has_run = True
+        return
+    if plan.is_immediate or plan.may_scan or isinstance(plan, LockingQuery):
         text.planned = _KeptPlan(plan, catalog, planned_for, dispatcher.statements)
+
+
+_DECLINED = (*FALLBACK_ERRORS, RecursionError)
+"""Errors after which a query that began without the log starts again in the usual way."""
+
+
+def _begin_directly(plan: SqlPlan, session: Dispatcher, params: Any) -> tuple[DirectReads, DirectScan] | None:
+    """Start a query's reads without the log, if that is possible; see `execute.direct`."""
+    try:
+        direct = plan.direct_reads(session, params)
+    except _DECLINED:
+        return None
+    scan = None if direct is None else session.scan_now(direct.reads)
+    return None if direct is None or scan is None else (direct, scan)
 
 
 _Pending = dict[Waitable, StatementRun | TransactionDispatcher]
@@ -461,12 +485,46 @@ class Executor:
                 and kept.planned_for is planned_for
                 and kept.cache is dispatcher.statements
             ):
+                may_scan = kept.plan.may_scan and dispatcher.party is not None and dispatcher.has_replica
+                if may_scan and (begun := _begin_directly(kept.plan, dispatcher, values)) is not None:
+                    direct, scan = begun
+                    if not scan._is_done:
+                        resume = partial(CLOCK.get().run, self._resume, direct, text, params, planned_for)
+                        return DirectHandle(dispatcher, scan, resume)
+                    if scan._value is not None:
+                        return self._resume(direct, text, params, planned_for, scan._value)
                 try:
                     if (started := kept.plan.run_or_submit(dispatcher, values)) is not None:
                         return started
                 except StatementError:
                     pass  # It had no effect. `submit` checks the catalog, and quotes the user's constants.
         return self.submit(text, params, planned_for)
+
+    def _resume(
+        self,
+        direct: DirectReads,
+        text: Source,
+        params: Params,
+        planned_for: PlannedFor | None,
+        outcomes: Sequence[ReadOutcome] | None,
+    ) -> Any:
+        """After the scan of a query, return its result or a handle, without blocking."""
+        try:
+            answer = None if outcomes is None else direct.answer(outcomes, None)
+        except _DECLINED:
+            outcomes = None
+        if outcomes is None:
+            return self.submit(text, params, planned_for)
+        if answer is not None:
+            return answer
+
+        def finish(run: StatementRun) -> Any:
+            run.duckdb_workers = self._workers.readers
+            with suppress(*_DECLINED):
+                return direct.answer(outcomes, run)
+            return self._retrying(text, run, lambda plan: plan.run(run, params))
+
+        return self._defer(self._dispatcher, self._workers.waiters, self._reading, finish, planned_for)
 
     def submit(
         self, text: Source, params: Params, planned_for: PlannedFor | None = None, or_enqueue: bool = True
@@ -599,12 +657,12 @@ class Executor:
             entry.is_planned = True
         if entry.plan is None:
             return None
-        plan: SqlPlan
+        plan: SharedJoin | _LiftedPlan
         if isinstance(entry.plan, SharedJoin):
             plan = entry.plan.with_literals(text, lifted[1])
         else:
             plan = _LiftedPlan(entry.plan, text, lifted[1], catalog)
-            plan.has_recurred = bool(entry.recent)
+        plan.has_recurred = bool(entry.recent)
         if hash(own := _key(text, is_exact)) in entry.recent.copy():
             self._cache(own, plan)
         entry.recent.append(hash(own))
@@ -659,7 +717,27 @@ class Executor:
             return self._execute(run, params, plan)
         return run.track(self._query(run.dispatcher, text, params, plan, run.planned_for))
 
+    def _run_directly(self, run: StatementRun, params: Params, plan: SqlPlan) -> Any:
+        """Execute a query without the log; return None if it needs that."""
+        run.check(is_change=False)
+        if (begun := _begin_directly(plan, run.dispatcher, params)) is None:
+            return None
+        direct, scan = begun
+        self._reading[scan] = run  # `close` waits for it, as for a read in the log.
+        try:
+            outcomes = wait_for(run, scan)
+        finally:
+            del self._reading[scan]
+        try:
+            return None if outcomes is None else direct.answer(outcomes, run)
+        except _DECLINED:
+            return None
+
     def _execute(self, run: StatementRun, params: Params, plan: SqlPlan) -> Any:
+        if plan.may_scan and run.dispatcher is self._home and run.dispatcher.has_replica:
+            if plan.has_run and (answer := self._run_directly(run, params, plan)) is not None:
+                return answer
+            plan.has_run = True
         if plan.is_immediate:
             return plan.run(run, params)
         if isinstance(plan, SharedJoin):

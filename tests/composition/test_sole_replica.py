@@ -11,6 +11,7 @@ import pytest
 import crescando
 from crescando.errors import OperationError, ReadFailedError
 from crescando.roles.storage.core import Storage
+from tests.composition.direct_scans import through_the_log
 
 ROW = (1, "a", Decimal("1.50"), dt.date(2020, 1, 2), None, 0.5, b"\xff")
 
@@ -30,6 +31,7 @@ def is_direct(store, query="SELECT * FROM t WHERE k = 1"):
     return any(store.sql(query).position == store.sql(query).position for _ in range(50))
 
 
+@through_the_log()
 def test_only_a_read_by_key_bypasses_the_log_and_it_has_the_same_result(store):
     assert is_direct(store)
     assert is_direct(store, "SELECT n + 1 FROM t WHERE k IN (1, 2) AND s = 'a' LIMIT 21")
@@ -101,6 +103,7 @@ def test_reads_take_the_log_once_there_is_another_storage_process_or_a_failure(s
         assert not is_direct(larger)
 
 
+@through_the_log()
 def test_random_reads_of_keys_and_intervals_equal_those_of_a_scan(store):
     rng = random.Random(0)
     rows = [

@@ -129,6 +129,8 @@ class _Recorder:
             return call
 
         stack.enter_context(patch.object(ClientDriver, "submit_batch", submit))
+        # A scan that skipped the log would not be recorded.
+        stack.enter_context(patch.object(ClientDriver, "scan_now", lambda *_: None, create=True))
         for name in ("sql", "execute"):
             method = noting(getattr(duckdb.DuckDBPyConnection, name))
             stack.enter_context(patch.object(duckdb.DuckDBPyConnection, name, method))

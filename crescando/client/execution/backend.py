@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from typing import Any, Protocol
 
+from crescando.client.execution.direct import DirectScan, Reads
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
@@ -105,6 +106,14 @@ class Backend(Protocol):
 
         Return None if the read needs the log, or if a request that it must follow is in flight: any one, or
         an operation up to the number `after`.
+        """
+        ...
+
+    def scan_now(self, reads: Reads, is_ordered: bool) -> DirectScan | None:
+        """Start sequential reads of one state in this process; they may run in this thread for a millisecond.
+
+        Return None if they need the log, or if they must follow (`is_ordered`) a request that is in flight.
+        Their aggregates are final, and cannot be merged with others.
         """
         ...
 

@@ -33,6 +33,7 @@ from crescando.client.execution.batches import BatchSource, combine_writes
 from crescando.client.execution.batches import Catalog as Catalog
 from crescando.client.execution.batches import Rebindable as Rebindable
 from crescando.client.execution.current_values import CurrentValues
+from crescando.client.execution.direct import DirectScan, Reads
 from crescando.client.execution.local_rows import outcome_of
 from crescando.client.execution.merge import Finish, Resent
 from crescando.client.execution.together import ConsistentReads
@@ -420,6 +421,12 @@ class Dispatcher:
             return None
         found = self.backend.read_now(shape, parameters, None if self.party is None else 0)
         return None if found is None else outcome_of(shape, found[1], Position(found[0] + 1))
+
+    def scan_now(self, reads: Reads) -> DirectScan | None:
+        """On a `home` that `has_replica`, start reads there; return None if they must be sent."""
+        if self._is_closed or self._generation != _forks.generation:
+            return None
+        return self.backend.scan_now(reads, self.party is None)
 
     def send_together(self, requests: Sequence[Request]) -> Any:
         """Return a `ConsistentReads` for reads that must see one state; see `handles.read_together`."""

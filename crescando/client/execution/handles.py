@@ -229,7 +229,14 @@ class ReadHandle(_Handle[T], msgspec.Struct, Generic[T], gc=False, eq=False):
         self._dispatcher.check_process()
         operation = self._operation
         if operation._value is None or timeout_s is not None:
-            timeout_s = self._block_on(operation, timeout_s)
+            is_sent = type(operation) is SentOperation
+            try:
+                if is_sent:
+                    operation.is_concurrent = True
+                timeout_s = self._block_on(operation, timeout_s)
+            finally:
+                if is_sent:
+                    operation.is_concurrent = False
         outcome = operation.peek()
         return super().result(timeout_s) if outcome is None else self._finish(outcome)
 

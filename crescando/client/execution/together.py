@@ -55,7 +55,7 @@ class ConsistentReads:
         Return their outcomes, or raise `ConflictError` after `ATTEMPTS` attempts.
         """
         for _ in range(ATTEMPTS):
-            sent = tuple(Pending(sessions=self._sessions) for _ in self._requests)
+            sent = tuple(Pending(sessions=self._sessions, is_concurrent=True) for _ in self._requests)
             self._backend.submit_batch(self._requests, sent)
             self._sent = sent
             if self._is_cancelled:

@@ -20,12 +20,16 @@ class Pending(Promise[Any], gc=False, eq=False, kw_only=True):
         What is needed to resend it; released when it succeeds.
     sessions : tuple of int
         The `Dispatcher.sessions` on whose behalf it is sent; empty if they are unknown.
+    is_concurrent : bool
+        Whether it is a read that the session's later scans need not follow: a thread is blocked on it, or it
+        belongs to a query that has no place in the session's order.
     """
 
     number: int = 0
     source: Any = None
     inputs: Any = None
     sessions: tuple[int, ...] = ()
+    is_concurrent: bool = False
     _is_stable: bool = False
     _stable: Promise[None] | None = None
 

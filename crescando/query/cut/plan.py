@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Hashable, Iterator
+from collections.abc import Hashable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager, nullcontext, suppress
 from decimal import Decimal
@@ -11,12 +11,14 @@ from typing import NamedTuple
 
 from crescando.catalog.sources import require_one_state
 from crescando.client.data.answer import Answer
-from crescando.client.execution.dispatcher import Catalog
+from crescando.client.execution.dispatcher import Catalog, Dispatcher
+from crescando.client.futures.waiting import TIMEOUT_S_MAX
 from crescando.errors import ReadFailedError, StatementError, counted
 from crescando.expressions.binder.template import PLANS_MAX, Params
 from crescando.expressions.draws import DRAWS
 from crescando.expressions.expression import CLOCKS
 from crescando.expressions.parameters import NOW
+from crescando.protocol.requests import ReadOutcome
 from crescando.query.cut.cutter import Cutter
 from crescando.query.cut.forecast import is_interpreted
 from crescando.query.cut.fragments import Fragment
@@ -27,20 +29,25 @@ from crescando.query.execute.analytic.extracts import TableExtract
 from crescando.query.execute.joins.binding import JoinTemplate
 from crescando.query.execute.joins.plan import FALLBACK_ERRORS, SharedJoin, has_duckdb, join_lines
 from crescando.query.execute.joins.query import JoinQuery, UnshareableError
+from crescando.query.execute.joins.rounds import Statistics
 from crescando.query.execute.merging import UnmergeableError
-from crescando.query.execute.plans import ParamValues, PlanContext, SqlPlan, indented, measured
+from crescando.query.execute.plans import DirectReads, ParamValues, PlanContext, SqlPlan, indented, measured
+from crescando.query.execute.query_handle import n_rows_of
 from crescando.query.execute.running import StatementRun
 from crescando.query.execute.select import AnalyticPlan, plan_query
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import relation_names
 from crescando.query.logical.copying import copied
 from crescando.query.typer import Typing
-from crescando.sql.clock import CLOCK, current_time
+from crescando.sql.clock import CLOCK, Clock, current_time
 from crescando.sql.constant import Numeral
 from crescando.sql.information_schema import is_system_table
 from crescando.transactions.dispatcher import TransactionDispatcher
 
 _OUT_OF_MEMORY = "53200"
+
+INLINE_ROWS_MAX = 1_024
+"""An event loop interprets a remainder itself if the fragments have at most this many rows."""
 
 _REPEATABLE = {*CLOCKS, *DRAWS, "unnest"}
 """The invocations that have no effect, so that a query can start again after its cut has failed."""
@@ -87,6 +94,41 @@ class _Cut:
         read = {schema.name for each in self.fragments.values() for schema in each.schemas}
         self.reveals_ddl = read >= relation_names(query) and not self.remainder.has_extracts
         """Whether storage refuses a fragment if any relation of the query has changed."""
+        self.is_direct = (
+            self.reveals_ddl
+            and bool(self.fragments)
+            and not any(x.key_lists for x in self.fragments.values())
+        )
+        """Whether its reads can all start at once, and nothing else needs the log."""
+
+
+class _DirectCut(DirectReads):
+    """The fragments of one execution, and what its remainder needs."""
+
+    cut: _Cut
+    values: ParamValues
+    dispatcher: Dispatcher
+    clock: Clock
+
+    def answer(self, outcomes: Sequence[ReadOutcome], run: StatementRun | None) -> Answer | None:
+        """See `DirectReads.answer`."""
+        is_quick = self.cut.remainder.may_interpret and sum(map(n_rows_of, outcomes)) <= INLINE_ROWS_MAX
+        return self.clock.run(self._answer, outcomes, run) if is_quick or run is not None else None
+
+    def _answer(self, outcomes: Sequence[ReadOutcome], run: StatementRun | None) -> Answer | None:
+        remainder, parts = (
+            self.cut.remainder,
+            zip(self.cut.fragments.values(), self.finishers, outcomes, strict=True),
+        )
+        answers: dict[Part, Answer] = {x: x.conformed(finish(outcome)) for x, finish, outcome in parts}
+        prepared = remainder.prepare(self.values)
+        if run is not None:
+            return _remainder(run, _Execution(self.cut, prepared, self.values), answers)[0]
+        if not isinstance(prepared, Typing):
+            return None
+        return remainder.interpreted(
+            StatementRun(self.dispatcher, TIMEOUT_S_MAX), prepared, [*answers.values()]
+        )
 
 
 class _Execution(NamedTuple):
@@ -112,7 +154,7 @@ class CutPlan(SqlPlan):
     limit. The query then runs `uncut`, which also reports its errors in the user's terms.
     """
 
-    needs_duckdb = True
+    needs_duckdb = may_scan = True
     has_only_fragments = False
     """Whether an execution has shown that it copies no tables."""
 
@@ -120,6 +162,29 @@ class CutPlan(SqlPlan):
         super().__init__(context)
         self._context, self.uncut = context, uncut
         self._cuts: dict[Hashable, _Cut] = {}
+        self._statistics = Statistics.of(context.dispatcher)
+
+    def direct_reads(self, dispatcher: Dispatcher, params: Params) -> DirectReads | None:
+        """See `SqlPlan.direct_reads`. An earlier execution must have made the cut."""
+        clock = CLOCK.get()
+        if not clock.start_s:
+            return clock.started().run(self.direct_reads, dispatcher, params)
+        values = ParamValues({**self.values(params), NOW.key: current_time()})
+        cut = self._cuts.get(tuple(map(_type_key, values.values())))
+        if cut is None or not cut.is_direct:
+            return None
+        reads, finishers = [], []
+        for fragment in cut.fragments.values():
+            if not isinstance(read := fragment.read, JoinTemplate):
+                request, finish = read.bind(ParamValues(values))
+                reads.append((request.shape, request.parameters))
+            elif (sizes := self._statistics.known_sizes(read.schemas)) is not None:
+                bound, parameters, finish = read.bind(ParamValues(values), sizes)
+                reads.append((bound.shape, parameters))
+            else:
+                return None
+            finishers.append(finish)
+        return _DirectCut(reads, finishers, cut, values, dispatcher, clock)
 
     def run(self, run: StatementRun, params: Params) -> Answer:
         """See `SqlPlan.run`."""
@@ -132,7 +197,7 @@ class CutPlan(SqlPlan):
             is_checked = execution.cut.reveals_ddl and run.dispatcher.home is run.dispatcher
             with nullcontext() if is_checked else self._on_current_catalog(run):
                 reading = _read(run, execution, is_timed=False)
-            return _remainder(run, execution, reading)[0]
+            return _remainder(run, execution, reading.answers)[0]
         except (*FALLBACK_ERRORS, RecursionError) as error:
             if reading and isinstance(error, ReadFailedError) and error.sqlstate == _OUT_OF_MEMORY:
                 raise  # Whole tables would need more.
@@ -191,7 +256,7 @@ class CutPlan(SqlPlan):
         with suppress(*FALLBACK_ERRORS, RecursionError), self._on_current_catalog(run):
             execution = self._prepare(params)
             reading, read_at = _read(run, execution, is_timed=True), time.perf_counter()
-            (answer, executor), ended = _remainder(run, execution, reading), time.perf_counter()
+            (answer, executor), ended = _remainder(run, execution, reading.answers), time.perf_counter()
             notes = {x: measured(reading.answers[x], reading.seconds[x]) for x in execution.parts}
             return [
                 *_described(run, execution, notes, interprets=executor != "DuckDB"),
@@ -210,8 +275,8 @@ def _read(run: StatementRun, execution: _Execution, *, is_timed: bool) -> Readin
     return reading
 
 
-def _remainder(run: StatementRun, execution: _Execution, reading: Reading) -> tuple[Answer, str]:
-    inputs = [reading.answers[each] for each in execution.parts]
+def _remainder(run: StatementRun, execution: _Execution, answers: dict[Part, Answer]) -> tuple[Answer, str]:
+    inputs = [answers[each] for each in execution.parts]
     return execution.cut.remainder.run(run, execution.prepared, execution.values, inputs)
 
 

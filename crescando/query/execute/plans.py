@@ -6,9 +6,12 @@ from collections.abc import Sequence, Sized
 from dataclasses import dataclass
 from typing import Any, Self
 
+import msgspec
 import numpy as np
 
+from crescando.client.data.answer import Answer
 from crescando.client.execution.clauses import BoundTerms, RowEvaluator
+from crescando.client.execution.direct import Reads
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.merge import Finish
 from crescando.client.prepared import shared_plan
@@ -19,6 +22,7 @@ from crescando.expressions.binder.template import Params, Prepared, Template
 from crescando.expressions.expression import Expr, Literal, Placeholder
 from crescando.expressions.parameters import bindings
 from crescando.protocol.requests import Explanations, ReadOutcome, Request
+from crescando.query.execute.query_handle import is_large
 from crescando.query.execute.running import StatementRun
 from crescando.schema import DataType, TableSchema
 from crescando.sql.bound import parsed_from
@@ -50,6 +54,17 @@ class ParamValues(dict[int | str, Any]):
     """Checked parameter values by key, and the results of a statement's earlier steps."""
 
 
+class DirectReads(msgspec.Struct):
+    """The reads of one execution that may skip the log (see `direct`), and what builds the result of each."""
+
+    reads: Reads
+    finishers: Sequence[Finish[Answer]]
+
+    def answer(self, outcomes: Sequence[ReadOutcome], run: StatementRun | None) -> Answer | None:
+        """Return the query's result. Without a `run`, return None instead of taking long."""
+        return None if run is None and is_large(outcomes[0]) else self.finishers[0](outcomes[0])
+
+
 class SqlPlan:
     """A planned statement.
 
@@ -61,11 +76,17 @@ class SqlPlan:
         Whether it changes rows or tables.
     needs_duckdb : bool
         Whether it is a query that only DuckDB can run.
+    may_scan : bool
+        Whether it is a query that `direct_reads` may accept.
+    has_run : bool
+        Whether it is known to recur. Preparing a shape in the engine does not pay for one execution.
     """
 
     is_immediate = False
     is_write = False
     needs_duckdb = False
+    may_scan = False
+    has_run = False
 
     def __init__(self, context: PlanContext) -> None:
         self.catalog, self.is_exact = context.catalog, context.is_exact
@@ -93,6 +114,10 @@ class SqlPlan:
         """Execute the statement and return its result."""
         run.check(is_change=self.is_write)
         return run.track(self.submit(run.dispatcher, params)).result(run.left_s)
+
+    def direct_reads(self, dispatcher: Dispatcher, params: Any) -> DirectReads | None:
+        """Bind a query without blocking; return None or raise `StatementError` if it needs the log."""
+        return None
 
     def guard_names(self) -> Self:
         """Make requests stale when a new column could take over one of the statement's names."""

@@ -19,13 +19,19 @@ INLINE_ROWS_MAX = 8_192
 """An event loop merges and sorts up to this many rows or groups itself."""
 
 
-def _is_large(outcome: ReadOutcome) -> bool:
+def is_large(outcome: ReadOutcome) -> bool:
+    """Return whether an event loop must leave a result to a worker."""
+    return n_rows_of(outcome) > INLINE_ROWS_MAX
+
+
+def n_rows_of(outcome: ReadOutcome) -> int:
+    """Return the number of rows or groups that are still to be merged."""
     n_rows = sum(map(len, outcome.pages))
     for each in outcome.groups:
         if not isinstance(each.block, LocalGroups):
             offsets = each.block.partials.offsets
             n_rows += offsets.item(each.index + 1) - offsets.item(each.index)
-    return n_rows > INLINE_ROWS_MAX
+    return n_rows
 
 
 class QueryHandle(ReadHandle[Answer], gc=False, eq=False):
@@ -35,11 +41,11 @@ class QueryHandle(ReadHandle[Answer], gc=False, eq=False):
 
     def _peek(self) -> Any:
         outcome = self._operation.peek()
-        return PENDING if outcome is None or _is_large(outcome) else self._finish(outcome)
+        return PENDING if outcome is None or is_large(outcome) else self._finish(outcome)
 
     def _steps(self) -> Steps[Answer]:
         outcome = yield from self._operation.outcome_steps()
-        if _get_running_loop() is None or not _is_large(outcome):
+        if _get_running_loop() is None or not is_large(outcome):
             return self._finish(outcome)
         if self._finished is None:
             self._finished = Future()

@@ -27,10 +27,14 @@ from crescando.errors import TableChangedError
 from crescando.expressions.binder.arguments import with_sort_keys
 from crescando.expressions.binder.template import AggregateCall, Params, Template
 from crescando.expressions.expression import (
+    Call,
+    ColumnName,
     Expr,
+    InList,
     Literal,
     Placeholder,
     call,
+    conjuncts,
 )
 from crescando.expressions.parameters import placeholders
 from crescando.protocol.requests import Request
@@ -47,6 +51,7 @@ from crescando.query.execute.merging import (
 )
 from crescando.query.execute.plans import (
     ONE_ROW,
+    DirectReads,
     ParamValues,
     PlanContext,
     RequestPlan,
@@ -135,6 +140,7 @@ class TableQuery(RequestPlan):
         super().__init__(context)
         self.schema, self._bounds = select.schema, select.bounds
         self._names = select.query.column_names
+        self.may_scan = not _names_keys(select)
         self._groups = groups = GroupClauses(select) if select.is_grouped or select.is_distinct else None
         is_fixed = all(isinstance(term, Literal) for term in select.bounds)
         offset, limit = row_bounds(select.bounds, ParamValues()) if is_fixed else (0, None)
@@ -193,6 +199,10 @@ class TableQuery(RequestPlan):
         values[_LIMIT.key] = rows_needed(offset, limit)
         return self._binding.request(values), self._finisher(values, offset, limit)
 
+    def direct_reads(self, dispatcher: Dispatcher, params: Params) -> DirectReads:
+        request, finish = self.bind(params)
+        return DirectReads(((request.shape, request.parameters),), (finish,))
+
     def submit(self, dispatcher: Dispatcher, params: Params) -> ReadHandle[Answer]:
         request, finish = self.bind(params)
         return dispatcher.track(QueryHandle(self._home, finish, dispatcher.send_one(request, self, params)))  # type: ignore[arg-type]
@@ -229,6 +239,16 @@ class TableQuery(RequestPlan):
     def explain(self, run: StatementRun, params: Params | ParamValues) -> list[str]:
         what = "Read" if self._groups is None else "Aggregate"
         return [f"{what} {self.schema.name} (native, shared scan)", *access_paths(run, self.bind(params)[0])]
+
+
+def _names_keys(select: Select) -> bool:
+    """Return whether a query lists the primary keys of its rows, so that it needs no scan."""
+    named: set[str] = set()
+    for each in () if select.where is None else conjuncts(select.where):
+        if isinstance(each, InList) or (isinstance(each, Call) and each.op == "="):
+            columns = [x.name for x in each.children() if isinstance(x, ColumnName)]
+            named.update(columns if len(columns) == 1 else ())
+    return bool(select.schema.primary_key) and named.issuperset(select.schema.primary_key)
 
 
 def rows_needed(offset: int, limit: int | None) -> int:

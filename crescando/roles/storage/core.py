@@ -234,6 +234,11 @@ class Storage:
         return not (self._is_busy or self.waiting.n or self.certifier.held) and self.follower.is_joined
 
     @property
+    def is_busy(self) -> bool:
+        """Whether a cycle is running."""
+        return self._is_busy
+
+    @property
     def held(self) -> Scope:
         """The ranges in the engine; valid only while idle."""
         return self._transfer_worker.held

@@ -160,6 +160,9 @@ class SessionOrder:
     def read_now(self, *_: object) -> None:
         """See `Backend.read_now`. No read overtakes what is held."""
 
+    def scan_now(self, *_: object) -> None:
+        """See `Backend.scan_now`."""
+
     def cancel(self, pendings: tuple[Pending, ...]) -> None:
         """See `Backend.cancel`. A held read is cancelled once it has been sent, a held write at its turn."""
         if (running := self._running) is not None:

@@ -14,6 +14,7 @@ from postgres_killable import serving
 
 import crescando
 from crescando.query.cut.reading import Reading
+from tests.composition.direct_scans import through_the_log
 from tests.scale import scaled
 
 psycopg = pytest.importorskip("psycopg")
@@ -103,7 +104,7 @@ def shipping_before_each_fragment(shipper, writer):
         return values_of(*arguments)
 
     before = shipper.acknowledged
-    with patch.object(Reading, "_values_of", after_a_commit):
+    with through_the_log(), patch.object(Reading, "_values_of", after_a_commit):
         yield
     assert shipper.acknowledged >= before + 2
 

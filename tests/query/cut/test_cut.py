@@ -12,6 +12,7 @@ from crescando.errors import CrescandoError
 from crescando.query.cut.reading import Reading
 from crescando.query.execute.analytic.compiler import QueryCompiler
 from crescando.query.executor import READERS
+from tests.composition.direct_scans import through_the_log
 from tests.scale import scaled
 from tests.sql.paths import in_duckdb, with_cut
 
@@ -237,11 +238,12 @@ def test_fragments_read_one_state(store, writer, query, monkeypatch):
         while not writing.done():
             assert with_cut(store, query).rows() == [(0,)]
         writing.result()
-    monkeypatch.setattr(Reading, "_values_of", after_a_write)
-    assert with_cut(store, query).rows() == [(0,)]
+    with through_the_log():
+        monkeypatch.setattr(Reading, "_values_of", after_a_write)
+        assert with_cut(store, query).rows() == [(0,)]
 
-    monkeypatch.setattr(Reading, "read", lambda self, is_timed: self._in_turn(self._run.dispatcher))
-    assert with_cut(store, query).rows() != [(0,)], "the planted bug went unnoticed"
+        monkeypatch.setattr(Reading, "read", lambda self, is_timed: self._in_turn(self._run.dispatcher))
+        assert with_cut(store, query).rows() != [(0,)], "the planted bug went unnoticed"
 
 
 @pytest.mark.parametrize("query", BALANCES)

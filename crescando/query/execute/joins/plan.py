@@ -7,6 +7,7 @@ from contextlib import suppress
 from copy import copy
 from typing import Any
 
+from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import wait
 from crescando.errors import (
     PluginError,
@@ -28,7 +29,7 @@ from crescando.query.execute.joins.query import Body, JoinQuery, UnshareableErro
 from crescando.query.execute.joins.reader import Reader
 from crescando.query.execute.joins.rounds import Statistics
 from crescando.query.execute.joins.tree import Branch
-from crescando.query.execute.plans import ParamValues, PlanContext, SqlPlan, indented
+from crescando.query.execute.plans import DirectReads, ParamValues, PlanContext, SqlPlan, indented
 from crescando.query.execute.running import StatementRun
 from crescando.query.execute.select import AnalyticPlan
 from crescando.query.extras import has_duckdb as has_duckdb
@@ -51,17 +52,24 @@ FALLBACK_ERRORS = (
 class SharedJoin(SqlPlan):
     """A query that a `JoinScheduler` can execute. Its own `run` is the fallback."""
 
+    may_scan = True
+    shared: SharedJoin | None = None
+    """The plan that `with_literals` has made this one from."""
+    has_recurred = False
+
     def __init__(self, context: PlanContext, template: JoinTemplate, fallback: SqlPlan) -> None:
         super().__init__(context)
         self.template, self.query = template, template.query
         self._home, self._source = context.dispatcher, context.parsed.source or context.parsed.text
         self._literals: tuple[Any, ...] | None = None
         self._analytic: SqlPlan | None = fallback
+        self._statistics = Statistics.of(context.dispatcher)
 
     def with_literals(self, source: Source, literals: tuple[Any, ...]) -> SharedJoin:
         """Return the plan of the statement `source`, whose lifted literals are this plan's parameters."""
         plan = copy(self)
         plan._source, plan._literals, plan._analytic = source, literals, None
+        plan.shared, plan.has_run = self, True
         return plan
 
     def values(self, params: Params | ParamValues) -> ParamValues:
@@ -69,6 +77,13 @@ class SharedJoin(SqlPlan):
         if self._literals is not None and params:
             raise UnshareableError
         return ParamValues({NOW.key: current_time(), **super().values(self._literals or params)})
+
+    def direct_reads(self, dispatcher: Dispatcher, params: Params) -> DirectReads | None:
+        """See `SqlPlan.direct_reads`."""
+        if (sizes := self._statistics.known_sizes(self.template.schemas)) is None:
+            return None
+        bound, parameters, finish = self.template.bind(self.values(params), sizes)
+        return DirectReads(((bound.shape, parameters),), (finish,))
 
     def _as_written(self) -> SqlPlan:
         if self._analytic is None:

@@ -41,7 +41,7 @@ class Reader:
 
     def send(self, requests: Sequence[Request]) -> Sequence[Pending]:
         """Send reads as one batch."""
-        sent = [Pending() for _ in requests]
+        sent = [Pending(is_concurrent=True) for _ in requests]
         if sent:
             (self._snapshot.submit if self._snapshot else self.backend.submit_batch)(requests, sent)
         self._sent = sent

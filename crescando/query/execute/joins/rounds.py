@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from crescando.client.data.answer import Answer
+from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.merge import Finish, count_answer
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
@@ -45,6 +46,13 @@ class Statistics:
         self._sizes: dict[int, tuple[int, float]] = {}
         self._refusal = "", 0.0
 
+    @staticmethod
+    def of(session: Dispatcher) -> Statistics:
+        """Return the instance that a session uses."""
+        shared = session.root.shared
+        found: Statistics = shared.get(Statistics) or shared.setdefault(Statistics, Statistics())
+        return found
+
     def sizes(self, reader: Reader, schemas: Iterable[TableSchema]) -> Steps[dict[int, int]]:
         """Return the recent row counts of tables, by id."""
         now_s = time.monotonic()
@@ -59,6 +67,15 @@ class Statistics:
                 known[schema.id] = count_answer(each.result()), now_s + CHOICE_S
             self._sizes = known
         return {table: size for table, (size, _) in known.items()}
+
+    def known_sizes(self, tables: Iterable[int]) -> dict[int, int] | None:
+        """Like `sizes`, but return None instead of reading."""
+        now_s, known, sizes = time.monotonic(), self._sizes, {}
+        for table in tables:
+            if table not in known or now_s >= known[table][1]:
+                return None
+            sizes[table] = known[table][0]
+        return sizes
 
     def note_refusal(self, reason: str) -> None:
         """Remember why a storage process has refused a join."""

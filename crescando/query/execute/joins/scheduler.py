@@ -150,9 +150,9 @@ class JoinHandle(_Handle[Answer]):
 class JoinScheduler:
     """Runs the shared joins of a session and its subsessions. It is thread-safe."""
 
-    def __init__(self) -> None:
+    def __init__(self, statistics: Statistics) -> None:
         self.lock = threading.RLock()
-        self._statistics = Statistics()
+        self._statistics = statistics
         self._workers = WorkerPool(WORKERS, "crescando-sql-join", is_daemon=True)
         self._lanes: dict[Hashable, _Lane] = {}
         self._handles: dict[JoinStatement, JoinHandle] = {}
@@ -162,7 +162,9 @@ class JoinScheduler:
     def of(session: Dispatcher) -> JoinScheduler:
         """Return the instance that a session uses."""
         shared = session.root.shared
-        found: JoinScheduler = shared.get(JoinScheduler) or shared.setdefault(JoinScheduler, JoinScheduler())
+        found: JoinScheduler = shared.get(JoinScheduler) or shared.setdefault(
+            JoinScheduler, JoinScheduler(Statistics.of(session))
+        )
         return found
 
     def run(self, plan: SharedJoin, run: StatementRun, params: Params) -> Any:

@@ -1,0 +1,24 @@
+"""The promise of reads that the only replica executes without the log; see `Backend.scan_now`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from crescando.client.futures.pending import Pending
+from crescando.engine.statement.shape import Shape
+
+Reads = Sequence[tuple[Shape, tuple[Any, ...]]]
+"""The shape and parameters of each read."""
+
+
+class DirectScan(Pending, gc=False, eq=False, kw_only=True):
+    """Yields the `ReadOutcome` of each read, or None if they must all take the log. It never fails."""
+
+    is_cancelled: bool = False
+
+    def cancel(self) -> None:
+        """Yield None at once, unless the scan is done. Any thread may call this."""
+        if not self._is_done:
+            self.is_cancelled = True
+            self.set_result(None)

@@ -1,0 +1,239 @@
+"""Run the scans that skip the log; see `sole_replica`.
+
+A scan runs in slices, each of which is one kernel call for a batch of scans. Those that have used the least
+work go first, so a cheap query waits for at most one slice of the long ones. Work is counted in the engine's
+units of about a nanosecond.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Sequence
+from operator import attrgetter
+from typing import Any
+
+from crescando.client.execution.direct import DirectScan, Reads
+from crescando.client.futures.pending import Pending
+from crescando.engine.base import Partials, Rows
+from crescando.engine.scan.programs.execution import Execution, advance
+from crescando.protocol.requests import (
+    GroupBlock,
+    GroupsPage,
+    MultiPartRead,
+    ReadOutcome,
+    ResultBlock,
+    ResultPage,
+    SinglePageRead,
+)
+from crescando.types import FULL_RING, Position
+
+INLINE_WORK = 1_000_000
+"""What a lone scan may use in the caller's thread, which can be a server's event loop."""
+
+FIRST_WORK, SLICE_WORK, BATCH_WORK = 1_000_000, 4_000_000, 8_000_000
+"""The least and the most that a slice gives one scan, and the most that it gives all."""
+
+FAIR_TURN = 4
+"""One in this many slices goes to the scans that have waited longest, so that none starves."""
+
+CROWD = 64
+"""Beyond this many waiting scans of a shape, the log is faster, because it indexes their constants."""
+
+_SCOPE = (FULL_RING,)
+_WORK, _TURN, _IS_PREPARED = attrgetter("work"), attrgetter("turn"), attrgetter("is_prepared")
+
+
+class Scan(DirectScan, gc=False, eq=False, kw_only=True):
+    """The reads of one statement.
+
+    Attributes
+    ----------
+    executions : sequence of Execution
+        One for each read, once they have their snapshot.
+    work : int
+        The work that they have used.
+    turn : int
+        The number of its latest slice, or of the one before its arrival.
+    """
+
+    reads: Reads = ()
+    position: Position = Position(0)
+    executions: Sequence[Execution] = ()
+    work: int = 0
+    turn: int = 0
+
+    def is_prepared(self) -> bool:
+        """Return whether its next slice takes no longer than its budget."""
+        return self.work > 0 or all(map(_IS_PREPARED, self.executions))
+
+    def settle(self) -> bool:
+        """After a slice, store the result if there is one, without notifying the waiter."""
+        work, is_done = 0, True
+        for each in self.executions:
+            if each.is_done and each.pages is None:
+                self.decline()
+                return True
+            work, is_done = work + each.work, is_done and each.is_done
+        self.work = work
+        if is_done:
+            self.fulfil([_outcome(each.pages, self.position) for each in self.executions])
+            self.executions = ()
+        return is_done
+
+    def decline(self) -> None:
+        """Abandon the executions and leave the reads to the log, without notifying the waiter."""
+        executions, self.executions = self.executions, ()
+        for each in executions:
+            each.cancel()
+        self.fulfil(None)
+
+
+def _outcome(pages: Any, position: Position) -> ReadOutcome:
+    first: Rows | Partials = pages[0]
+    if type(first) is Partials:
+        if not pages[1:]:
+            return GroupsPage(_SCOPE, GroupBlock(first), 0, position)
+        return MultiPartRead(
+            position, (), tuple(GroupsPage(_SCOPE, GroupBlock(x), 0, position) for x in pages)
+        )
+    if not pages[1:]:
+        block = ResultBlock(pages[0].names, pages[0].columns)
+        return SinglePageRead(_SCOPE, block, 0, len(block), position)
+    return MultiPartRead(position, tuple(ResultPage.of(_SCOPE, x.names, x.columns) for x in pages))
+
+
+class Readers:
+    """Up to `n_threads` threads, which start on demand. It is thread-safe.
+
+    `on_fault` receives an unexpected exception of a slice, whose scans then take the log.
+    """
+
+    def __init__(self, n_threads: int, on_fault: Callable[[Exception], None]) -> None:
+        self._n_threads, self._on_fault = n_threads, on_fault
+        self._threads: list[threading.Thread] = []
+        self._lock = threading.Lock()
+        self._has_work = threading.Condition(self._lock)
+        self._waiting: list[Scan] = []
+        self._n_running = self._n_idle = self._turn = 0
+        self._is_stopped = False
+
+    def is_crowded(self, shape: object) -> bool:
+        """Return whether another scan of a shape should take the log."""
+        return bool(self._waiting[CROWD:]) and sum(x.reads[0][0] is shape for x in self._waiting[:]) > CROWD
+
+    def run(self, scan: Scan) -> None:
+        """Start a scan that has no waiter yet. If no other competes, its first slice runs in this thread."""
+        if not (self._waiting or self._n_running) and scan.is_prepared():
+            try:
+                advance(scan.executions, INLINE_WORK)
+                if scan.settle():
+                    return
+            except Exception as error:  # noqa: BLE001  # The log's path can still answer.
+                scan.decline()
+                self._on_fault(error)
+                return
+        self.submit([scan])
+
+    def submit(self, scans: Sequence[Scan]) -> None:
+        """Pass scans to the threads."""
+        with self._lock:
+            if not self._is_stopped and self._wake():
+                for each in scans:
+                    each.turn = self._turn
+                self._waiting += scans
+                return
+        decline_all(scans)
+
+    def _wake(self) -> bool:
+        """Have one more thread look for work; return False if there is none at all."""
+        if self._n_idle:
+            self._n_idle -= 1
+            self._has_work.notify()
+        elif len(self._threads) < self._n_threads:
+            name = f"crescando-scan-reader-{len(self._threads)}"
+            thread = threading.Thread(target=self._work, name=name, daemon=True)
+            try:
+                thread.start()
+            except RuntimeError:  # From Python 3.12, an exit handler cannot start threads.
+                return bool(self._threads)
+            self._threads.append(thread)
+        return True
+
+    def stop(self) -> None:
+        """Decline all scans, now and later. A running slice ends first."""
+        with self._lock:
+            self._is_stopped, waiting, self._waiting = True, self._waiting, []
+            self._has_work.notify_all()
+        decline_all(waiting)
+
+    def close(self, timeout_s: float) -> None:
+        """Stop, and wait for the threads."""
+        self.stop()
+        end_s = time.monotonic() + timeout_s
+        for thread in self._threads:
+            thread.join(max(0.0, end_s - time.monotonic()))
+
+    def _work(self) -> None:
+        unfinished: list[Scan] = []
+        while (taken := self._next_slice(unfinished)) is not None:
+            try:
+                unfinished = _run_slice(*taken)
+            except Exception as error:  # noqa: BLE001  # The log's path can still answer.
+                self._on_fault(error)
+                decline_all(taken[0])
+            del taken  # An idle thread must not keep results alive.
+
+    def _next_slice(self, unfinished: list[Scan]) -> tuple[list[Scan], int] | None:
+        """Queue what the last slice has left, and wait for the next; return None at the end."""
+        with self._lock:
+            if not self._is_stopped:
+                self._waiting += unfinished
+                unfinished.clear()
+            while not self._is_stopped:
+                if self._waiting:
+                    return self._take()
+                self._n_idle += 1
+                self._n_running = len(self._threads) - self._n_idle
+                self._has_work.wait()
+        decline_all(unfinished)
+        return None
+
+    def _take(self) -> tuple[list[Scan], int]:
+        """Remove the scans of the next slice from the queue; return them and the budget of each."""
+        self._turn += 1
+        self._n_running = len(self._threads) - self._n_idle
+        waiting = sorted(self._waiting, key=_WORK if self._turn % FAIR_TURN else _TURN)
+        budget = min(max(waiting[0].work, FIRST_WORK), SLICE_WORK)
+        share = -(-len(waiting) // (self._n_threads - self._n_running + 1))
+        batch = waiting[:1]
+        # A preparation can take long, so nothing else waits for it.
+        for each in waiting[1 : min(BATCH_WORK // budget, share)] if batch[0].is_prepared() else ():
+            if each.work >= 2 * batch[0].work + FIRST_WORK or not each.is_prepared():
+                break
+            batch.append(each)
+        for each in batch:
+            each.turn = self._turn
+        self._waiting = waiting[len(batch) :]
+        if self._waiting:
+            self._wake()
+        return batch, budget
+
+
+def _run_slice(batch: list[Scan], budget: int) -> list[Scan]:
+    """Advance scans and deliver the results; return the unfinished scans."""
+    for each in batch:
+        if each._is_done:  # It was cancelled.
+            each.decline()
+    if executions := [x for each in batch for x in each.executions if not x.is_done]:
+        advance(executions, budget)
+    if ended := [each for each in batch if not each._is_done and each.settle()]:
+        Pending.notify_all(ended)
+    return [each for each in batch if each.executions]
+
+
+def decline_all(scans: Sequence[Scan]) -> None:
+    """Leave scans to the log, and notify their waiters."""
+    for each in scans:
+        each.decline()
+    Pending.notify_all(scans)

@@ -1,0 +1,261 @@
+"""Scans that skip the log see every acknowledged write, nothing unlogged, and one state."""
+
+import threading
+from concurrent.futures import ThreadPoolExecutor, wait
+from functools import partial
+
+import pytest
+
+import crescando
+from crescando.composition import hosting, readers
+from crescando.composition.sole_replica import SoleReplica
+from crescando.engine.scan import ScanEngine
+from crescando.errors import DeadlineError, OperationError, ReadFailedError, StatementError
+from crescando.roles.storage.core import Storage
+from crescando.roles.storage.cycles import Execution
+from tests.composition.direct_scans import QUERIES, SHIP, TABLES, WAIT_S, scans  # noqa: F401
+from tests.nodes.clusters import until
+from tests.scale import scaled
+
+each_query = pytest.mark.parametrize("query", QUERIES.values(), ids=QUERIES)
+
+
+@pytest.fixture
+def store(request, tmp_path, observer):
+    """A store in memory or, with a true parameter, a durable one."""
+    options = {"path": tmp_path / "db", "sync": "os"} if getattr(request, "param", False) else {}
+    with crescando.open(**options, timeout_s=WAIT_S) as store:
+        for each in TABLES:
+            store.sql(each)
+        yield store
+
+
+@pytest.fixture
+def observer(scans):  # noqa: F811
+    return scans
+
+
+@pytest.fixture
+def pool(observer):
+    with ThreadPoolExecutor(4) as pool:
+        yield pool
+        observer.is_held = False
+
+
+def reader(store, observer, query, **options):
+    """Return a function that runs a query, without the log, in a session of its own."""
+    session = store.session("reader")
+    observer.warm(partial(session.sql, query))
+    return lambda: session.sql(query, **options).rows()
+
+
+def ship(store):
+    for each in ("BEGIN", *SHIP, "COMMIT"):
+        store.sql(each)
+
+
+def test_scans_beside_a_writer_and_ddl_are_linearizable(store, observer, pool):
+    begun, acknowledged, is_over = [0], [0], threading.Event()
+
+    def check(read):
+        while not is_over.wait(0.0005):
+            floor = acknowledged[0]
+            [(first, second)] = read()
+            assert floor <= first == second <= begun[0]
+
+    reads = [reader(store, observer, each) for each in QUERIES.values()]
+    checks, before = [pool.submit(check, each) for each in reads], observer.n_answered
+    try:
+        for n in range(1, scaled(60, 1000)):
+            begun[0] = n
+            ship(store)
+            acknowledged[0] = n
+            if n % 20 == 0:
+                store.sql(f"ALTER TABLE stock {'ADD extra int' if n % 40 else 'DROP extra'}")
+            is_over.wait(0.003)
+    finally:
+        is_over.set()
+    for each in checks:
+        each.result()
+    assert observer.n_answered > before
+
+
+@pytest.mark.parametrize("has_bug", [False, True])
+def test_a_scan_does_not_overtake_a_stable_write(store, observer, pool, monkeypatch, has_bug):
+    read = reader(store, observer, QUERIES["read"])
+    if has_bug:
+        monkeypatch.setattr(Storage, "is_current", property(lambda storage: not storage.is_busy))
+    with monkeypatch.context() as stalled:
+        stalled.setattr(Storage, "_start_cycle", lambda *_: None)
+        store.table("stock").update("id = 1", {"taken": 7}).stable()
+        wait([future := pool.submit(read)], WAIT_S if has_bug else 0.1)
+    store.table("stock").count()
+    assert future.result() == [(0, 0) if has_bug else (7, 7)]
+
+
+@pytest.mark.parametrize("store", [True], indirect=True)
+@pytest.mark.parametrize("has_bug", [False, True])
+def test_a_scan_waits_for_the_cycle_that_logs_a_write(store, observer, pool, monkeypatch, has_bug):
+    read = reader(store, observer, QUERIES["read"])
+    has_run, may_end, run = threading.Event(), threading.Event(), Execution.run
+
+    def slowly_logged(*arguments):
+        result = run(*arguments)
+        has_run.set()
+        may_end.wait(WAIT_S)
+        return result
+
+    if has_bug:
+        monkeypatch.setattr(SoleReplica, "close", lambda *_, **__: None)
+    monkeypatch.setattr(Execution, "run", slowly_logged)
+    store.table("stock").update("id = 1", {"taken": 7})
+    has_run.wait(WAIT_S)
+    before, replica = observer.n_answered, store.cluster._processes.sole_replica
+    future = pool.submit(read)
+    until(lambda: future.done() or replica._postponed, "the scan arrives")
+    is_early = future.done()
+    may_end.set()
+    assert (future.result(), is_early, observer.n_answered) == ([(7, 7)], has_bug, before + 1)
+
+
+def test_a_scan_follows_the_writes_of_its_session_that_are_in_flight(store, observer):
+    observer.warm(partial(store.sql, QUERIES["read"]))
+    for n in range(30):
+        store.table("stock").update("id = 1", {"taken": n})
+        assert store.sql(QUERIES["read"]).rows() == [(n, n)]
+
+
+@each_query
+def test_a_running_scan_keeps_its_state_across_writes_and_an_expansion(store, observer, pool, query):
+    read = reader(store, observer, query)
+    future = observer.hold(pool, read)
+    ship(store)
+    store.cluster.start_storage()
+    store.cluster.expand().result(WAIT_S)
+    observer.is_held = False
+    assert future.result() == [(0, 0)]
+    ship(store)
+    before = observer.n_answered
+    assert (read(), observer.n_answered) == ([(2, 2)], before)
+
+
+@each_query
+def test_a_scan_that_is_declined_late_takes_the_log(store, observer, pool, query, monkeypatch):
+    read, begun, begin = reader(store, observer, query), [], ScanEngine.begin_reads
+    monkeypatch.setattr(ScanEngine, "begin_reads", lambda *x: begun.append(begin(*x)) or begun[-1])
+    future = observer.hold(pool, read)
+    ship(store)
+    begun[-1][-1].cancel()
+    observer.is_held = False
+    assert future.result() == [(1, 1)]
+
+
+def test_errors_and_schema_changes_are_reported_as_through_the_log(store, observer):
+    query = "SELECT sum(10 / (1 - taken)) FROM stock WHERE depot >= 0"
+    observer.warm(partial(store.sql, query))
+    ship(store)
+    with pytest.raises(ReadFailedError, match="division by zero"):
+        store.sql(query)
+    read = reader(store, observer, QUERIES["read"])
+    store.sql("ALTER TABLE stock DROP taken")
+    with pytest.raises(StatementError, match="taken"):
+        read()
+
+
+def test_a_fault_in_a_slice_leaves_the_scan_to_the_log(store, observer, pool, monkeypatch, caplog):
+    read = reader(store, observer, QUERIES["read"])
+    future = observer.hold(pool, read)
+    monkeypatch.setattr(hosting, "SURVIVES_SCAN_FAULTS", True)
+    monkeypatch.setattr(readers, "advance", lambda *_: 1 / 0)
+    assert future.result() == read() == [(0, 0)]
+    assert "a scan failed: ZeroDivisionError" in caplog.text
+
+
+def test_a_timeout_ends_a_scan(store, observer, pool):
+    future = observer.hold(pool, reader(store, observer, QUERIES["join"], timeout_s=0.3))
+    with pytest.raises(DeadlineError, match="had no effect"):
+        future.result()
+    threads = store.cluster._readers
+    until(lambda: not (threads._waiting or threads._n_running), "the scan ends")
+
+
+def test_scans_report_an_outage_once_the_storage_process_is_killed(store, observer, pool):
+    read = reader(store, observer, QUERIES["read"], timeout_s=0.5)
+    future = observer.hold(pool, read)
+    store.cluster.kill(store.cluster._processes.of_role("storage")[0])
+    assert isinstance(future.exception(), OperationError)
+    observer.is_held = False
+    with pytest.raises(OperationError):
+        read()
+
+
+def test_closing_waits_for_a_scan(store, observer, pool):
+    observer.warm(run := partial(store.sql, QUERIES["read"]))
+    future = observer.hold(pool, run)
+    until(lambda: store.sql_runner()._reading, "the caller waits")
+    closed = pool.submit(store.close)
+    assert not wait([closed], 0.1).done
+    observer.is_held = False
+    assert (future.result().rows(), closed.result()) == ([(0, 0)], None)
+    assert not any(each.is_alive() for each in store.cluster._readers._threads)
+
+
+def test_transactions_and_duckdb_sessions_keep_their_paths(store, observer):
+    observer.warm(partial(store.sql, QUERIES["read"]))
+    before = observer.n_answered
+    with store.subsession() as transaction, store.subsession(execution="duckdb") as other:
+        transaction.sql("BEGIN")
+        transaction.sql(SHIP[0])
+        for _ in range(3):
+            assert transaction.sql(QUERIES["read"]).rows() == [(1, 1)]
+            assert other.sql(QUERIES["read"]).rows() == [(0, 0)]
+    assert observer.n_answered == before
+
+
+class Work:
+    """An execution that needs `total` units."""
+
+    is_prepared, is_done, work, pages = True, False, 0, None
+
+    def __init__(self, total):
+        self.total = total
+
+    def cancel(self):
+        pass
+
+
+def slices_until_done(monkeypatch, costs, arrivals):
+    """Return the slice in which each scan ends, while a further one arrives in every slice."""
+
+    def advance(executions, budget):
+        for each in executions:
+            each.work = min(each.work + budget, each.total)
+            each.is_done = each.work == each.total
+
+    monkeypatch.setattr(readers, "advance", advance)
+    threads, ended = readers.Readers(1, pytest.fail), {}
+    monkeypatch.setattr(threads, "_wake", lambda: True)
+    observed = [readers.Scan(executions=[Work(each)]) for each in costs]
+    threads.submit(observed)
+    left = []
+    for n in range(200):
+        threads.submit([readers.Scan(executions=[Work(arrivals)])])
+        left = readers._run_slice(*threads._next_slice(left))
+        ended = {at: n for at, each in enumerate(observed) if each.done()} | ended
+    return [ended.get(at) for at in range(len(costs))]
+
+
+def test_cheap_scans_go_first_and_long_ones_still_end(monkeypatch):
+    costs = [40 * readers.FIRST_WORK] * 3 + [1000]
+    *long, cheap = slices_until_done(monkeypatch, costs, readers.FIRST_WORK)
+    assert cheap <= 1
+    assert None not in long
+    monkeypatch.setattr(readers, "FAIR_TURN", 1000)
+    assert None in slices_until_done(monkeypatch, costs, readers.FIRST_WORK)
+
+
+def test_a_crowd_of_one_shape_takes_the_log(monkeypatch):
+    threads, shape = readers.Readers(1, pytest.fail), object()
+    monkeypatch.setattr(threads, "_wake", lambda: True)
+    threads.submit([readers.Scan(reads=[(shape, ())]) for _ in range(readers.CROWD + 1)])
+    assert (threads.is_crowded(shape), threads.is_crowded(object())) == (True, False)
