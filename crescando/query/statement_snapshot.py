@@ -11,5 +11,7 @@ class StatementSnapshot(PinnedDispatcher):
     """Reads a snapshot for a statement, whose sequence functions still use its `outer` dispatcher."""
 
     def __init__(self, outer: Dispatcher, snapshot: Snapshot) -> None:
-        super().__init__(outer.home, snapshot)
+        # The snapshot lacks the sequences, views and types that the statement's transaction has created.
+        without_rows = [each for each in outer.catalog().values() if each.kind not in ("table", "mirror")]
+        super().__init__(outer.home, snapshot, without_rows)
         self.outer = outer
