@@ -26,6 +26,7 @@ from crescando.query.logical.plan import (
     Reference,
     Subquery,
 )
+from crescando.query.logical.volatility import is_volatile
 from crescando.query.sequence_functions import is_sequence_call, routine_of
 from crescando.sql.aggregates import AGGREGATES, ARRAY_OF_ROWS, SIGNATURES
 from crescando.sql.tree import COMPARISONS, GROUPINGS, QUERIES, Node, Parsed
@@ -64,6 +65,22 @@ class Use(Struct, eq=False):
     reference: Reference
 
 
+class _BoundSubquery(Struct, eq=False):
+    """A subquery of an expression, as it is written and as it is bound."""
+
+    form: str
+    node: Node
+    tested: Node | None
+    query: Query
+    reference: Reference
+
+    def has_test(self, form: str, tested: Node | None) -> bool:
+        """Return whether the subquery has this form, and this left operand if it has any."""
+        if self.tested is None or tested is None:
+            return self.form == form
+        return self.form == form and is_copy(self.tested, tested)
+
+
 def session_key(node: Node) -> int | str | None:
     """Return the parameter that has the session of a server's routine or relation."""
     placeholder = node.args.get("session")
@@ -94,7 +111,7 @@ class ExpressionBinder(StatementTranslator):
         self.scope, self._query = scope, query
         self._uses, self._column_names = uses, column_names
         self.calls: list[Aggregation] = []
-        self._subqueries: list[tuple[Node, Query]] = []
+        self._subqueries: list[_BoundSubquery] = []
 
     def _reference(self, target: Operand, node: Node) -> Reference:
         return Reference(target, NodeLocation(self.parsed, node))
@@ -194,11 +211,15 @@ class ExpressionBinder(StatementTranslator):
         query, width = self._query(node, self.scope), len(operands) if tested else 1
         if form != "EXISTS" and len(query.names) != width:
             raise self._error(node, f"the subquery must return {counted(width, 'column')}")
-        for other, earlier in self._subqueries:
-            if is_copy(node, other):
-                query.location = earlier.location
-        self._subqueries.append((node, query))
-        return self._reference(Subquery(form, query, operands), node)
+        for earlier in self._subqueries:
+            if is_copy(node, earlier.node):
+                query.location = earlier.query.location
+                # One operand stands for all copies, so that `single_evaluation` finds its repeated uses.
+                if earlier.has_test(form, tested) and is_volatile(earlier.query):
+                    return earlier.reference
+        reference = self._reference(Subquery(form, query, operands), node)
+        self._subqueries.append(_BoundSubquery(form, node, tested, query, reference))
+        return reference
 
     def _call(self, node: Node) -> Expr:
         name = node.this

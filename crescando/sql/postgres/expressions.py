@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from crescando.datatypes.collations import ASCII
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
+from crescando.sql.aggregates import SIGNATURES
 from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.postgres import arrays, locales, meanings, operators, overloads, rules, values
 from crescando.sql.postgres.bound_values import Meaning, Strength, is_draw
@@ -19,6 +20,7 @@ from crescando.sql.postgres.operators import predicate
 from crescando.sql.postgres.quantifiers import quantified
 from crescando.sql.postgres.resolver import Resolver
 from crescando.sql.postgres.scope import FIELD, Query, Scope, position_of, selected_from
+from crescando.sql.postgres.stages import has_draw_or_nextval
 from crescando.sql.postgres.system import SystemCatalog
 from crescando.sql.postgres.types import BOOL, BPCHAR, BY_OID, INT8, NUMERIC, RECORD, TEXT, UNKNOWN
 from crescando.sql.postgres.user_types import cast_to_defined, declared_parameters
@@ -159,6 +161,8 @@ class Expressions(ABC):
                 return self.expression(node.this)
             case "function":
                 self.scope.has_draws |= is_draw(node) or node.this == "nextval"
+                if node.this in SIGNATURES:  # The calls in the subqueries of an aggregate count too.
+                    self.scope.has_draws |= has_draw_or_nextval(node)
                 return self.call(node)
             case "cast":
                 return self._cast(node)

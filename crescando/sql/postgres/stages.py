@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Container, Mapping, Sequence
 from functools import cache
 from typing import Any
@@ -124,8 +125,9 @@ def with_early_values(select: Node, scope: Scope, keys: Mapping[Node, Node]) -> 
         windows = [each for each in calls if each.args.get("over")]
         if per_group := _volatile_arguments(windows) - _own_parts(aggregates):
             return _with_late_windows(select, scope, keys, per_group)
-    arguments = _own_parts(aggregates if is_grouped else calls)
-    early = {each: each for each in _volatile_arguments(aggregates if is_grouped else calls)}
+    per_row = aggregates if is_grouped else calls
+    arguments = _own_parts(per_row)
+    early = {each: each for each in _volatile_arguments(per_row) | _volatile_subqueries(per_row)}
     if keys:
         grouped = parts - arguments - set(aggregates)
         operands = [x for each in grouped for x in _children(each) if not _is_set_operand(x, each)]
@@ -246,6 +248,33 @@ def _volatile_arguments(calls: Sequence[Node]) -> set[Node]:
     certain = _own_parts(unfiltered, _certain_children)
     numbers = {each for each in certain if each.key == "function" and each.this == "nextval"}
     return numbers.union(filter(is_draw, _own_parts(calls)))
+
+
+def _volatile_subqueries(calls: Sequence[Node]) -> set[Node]:
+    """Return the volatile subqueries that several aggregates share, as those of an expanded variance do.
+
+    The binder recognizes such copies by their offsets, which the stored definition of a view does not keep.
+    """
+    unfiltered = [each for each in calls if not each.args.get("filter")]
+    uses = Counter(subquery for call in unfiltered for subquery in _certain_subqueries(call))
+    return {each for each, n_uses in uses.items() if n_uses > 1 and has_draw_or_nextval(each)}
+
+
+def _certain_subqueries(call: Node) -> set[Node]:
+    """Return the scalar subqueries and EXISTS tests that are evaluated whenever a call is."""
+    found = set[Node]()
+    for node in {call, *_own_parts([call], _certain_children)}:
+        if node.key == "exists":
+            found.add(node)
+        else:
+            subqueries = (each for each in _certain_children(node) if each.key == "subquery")
+            found.update(each for each in subqueries if not _is_set_operand(each, node))
+    return found
+
+
+def has_draw_or_nextval(node: Node) -> bool:
+    """Return whether an expression draws a random value or advances a sequence, at any depth."""
+    return any(is_draw(each) or (each.key == "function" and each.this == "nextval") for each in node.parts())
 
 
 def _certain_children(node: Node) -> list[Node]:

@@ -41,6 +41,22 @@ CONDITIONAL = [
     "SELECT avg((SELECT nextval('s') + k)) FROM keys",
     "SELECT sum(n) FROM (SELECT nullif((SELECT nextval('s') + k), 0) AS n FROM keys) q",
 ]
+SUBQUERIES = [
+    "(SELECT random() * 1000 FROM pairs LIMIT 1)::integer",
+    "(SELECT random() * 1000 + k FROM pairs LIMIT 1)::integer",
+    "(SELECT nextval('s') FROM pairs LIMIT 1)",
+    "(SELECT nextval('s') + k FROM pairs LIMIT 1)",
+    "(EXISTS (SELECT FROM pairs WHERE x = 1 AND random() < 0.5 + k - k))::integer",
+]
+# Each group or partition has one row, so its variance is 0 unless the copies of the argument differ.
+VARIANCES = [
+    "SELECT var_pop(k * 1.5 + {}) = 0 FROM keys GROUP BY k",
+    "SELECT stddev_pop(k + {}) OVER (PARTITION BY k) = 0 FROM keys",
+    "SELECT k FROM keys GROUP BY k HAVING var_pop(DISTINCT k + {}) = 0",
+    "SELECT var_pop(k + {}) FILTER (WHERE k > 0) = 0 FROM keys GROUP BY k",
+    "SELECT var_pop(sum(k) + {}) OVER (PARTITION BY k) = 0 FROM keys GROUP BY k",
+    "CREATE VIEW spread AS SELECT var_pop(k * 1.5 + {}) = 0 FROM keys GROUP BY k; TABLE spread",
+]
 REPEATING = [
     "nullif({}, k) IS NULL",
     "{} IS DISTINCT FROM k",
@@ -80,6 +96,17 @@ def test_a_row_of_nulls_is_not_a_missing_row(ours, referee):  # noqa: F811
 def test_a_volatile_subquery_is_evaluated_once(ours, referee):  # noqa: F811
     scripts = [x.format(y.format("(SELECT nextval('s'))")) for x, y in product(PLACES, REPEATING)]
     assert_same((ours, referee), [f"CREATE SEQUENCE s; {each}; SELECT nextval('s')" for each in scripts])
+
+
+def test_a_variance_evaluates_a_volatile_subquery_once(ours, referee):  # noqa: F811
+    scripts = [query.format(subquery) for query, subquery in product(VARIANCES, SUBQUERIES)]
+    scripts.append(f"SELECT round(stddev(k * 1.5 + {SUBQUERIES[0]}), 6) FROM keys")
+    assert_same((ours, referee), [f"CREATE SEQUENCE s; {each}; SELECT nextval('s')" for each in scripts])
+
+
+def test_a_subquery_can_use_a_sequence_that_its_transaction_has_created(ours, referee):  # noqa: F811
+    query = "SELECT k, (SELECT nextval('s') FROM pairs LIMIT 1) FROM keys"
+    assert_same((ours, referee), [f"CREATE SEQUENCE s; {query}"])
 
 
 def test_a_grouped_interval_of_several_parts_can_be_an_operand(ours, referee):  # noqa: F811
