@@ -279,6 +279,7 @@ class Processes:
         replica = take_work = after_turn = None
         if self.sole_replica is not None and isinstance(core, Storage) and not self.of_role("storage"):
             replica, after_turn = self.sole_replica, partial(self.sole_replica.update, core, engine)
+            core.deferred.engine_access = replica.lock
             take_work = core.take_work  # Its peers share the loop, so they cannot run during a cycle anyway.
         scheduler = self._loop.scheduler
         pump = Pump(

@@ -38,7 +38,8 @@ class SoleReplica:
         self._readers = readers
         self._postponed: list[Scan] | None = None
         """The scans that wait for the running cycle; None unless the replica was open before that."""
-        self._lock = threading.Lock()
+        self.lock = threading.Lock()
+        """Held to use the engine while the replica is open."""
         self._engine: ScanEngine | None = None
         self._position = 0
         self._cycle_s = 0.0
@@ -49,7 +50,7 @@ class SoleReplica:
         """Return the last position that the rows reflect, and their physical values."""
         if self._engine is None:
             return None
-        with self._lock:
+        with self.lock:
             rows = None if self._engine is None else self._engine.read_keys(shape, parameters)
             return None if rows is None else (self._position, rows)
 
@@ -58,7 +59,7 @@ class SoleReplica:
         if self._readers.is_crowded(reads[0][0]):
             return None
         scan = Scan(reads=reads)
-        with self._lock:
+        with self.lock:
             if self._engine is None:
                 if self._postponed is None:
                     return None
@@ -98,7 +99,7 @@ class SoleReplica:
         Scans wait for at most one cycle, since a busy process might never become idle.
         """
         if self._engine is not None or self._postponed is not None:
-            with self._lock:
+            with self.lock:
                 postponed = self._postponed
                 self._postponed = [] if for_cycle and self._engine is not None else None
                 self._engine = None
@@ -134,7 +135,7 @@ class SoleReplica:
 
     def _reopen(self, position: int, engine: ScanEngine) -> None:
         """Open after a cycle, and start the scans that have waited for it."""
-        with self._lock:
+        with self.lock:
             self._position, self._engine = position, engine
             scans = self._postponed or []
             for each in scans:  # If one raises, `fail` declines them all.

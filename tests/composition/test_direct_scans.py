@@ -10,6 +10,7 @@ import crescando
 from crescando.composition import hosting, readers
 from crescando.composition.sole_replica import SoleReplica
 from crescando.engine.scan import ScanEngine
+from crescando.engine.scan.generations import Generation
 from crescando.errors import DeadlineError, OperationError, ReadFailedError, StatementError
 from crescando.roles.storage.core import Storage
 from crescando.roles.storage.cycles import Execution
@@ -148,6 +149,23 @@ def test_a_scan_that_is_declined_late_takes_the_log(store, observer, pool, query
     begun[-1][-1].cancel()
     observer.is_held = False
     assert future.result() == [(1, 1)]
+
+
+def test_no_scan_begins_while_the_loop_starts_or_releases_one_from_the_log(store, monkeypatch):
+    lock, was_locked = store.cluster._processes.sole_replica.lock, {}
+
+    def noting(method):
+        def noted(scan):
+            was_locked[method.__name__] = lock.locked()
+            method(scan)
+
+        return noted
+
+    for name in ("start", "release"):
+        monkeypatch.setattr(Generation, name, noting(getattr(Generation, name)))
+    assert store.sql_nowait(QUERIES["join"]).result().rows() == [(0, 0)]
+    until(lambda: "release" in was_locked, "the scan is released")
+    assert was_locked == {"start": True, "release": True}
 
 
 def test_errors_and_schema_changes_are_reported_as_through_the_log(store, observer):

@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Hashable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from itertools import count
 
@@ -153,6 +154,8 @@ class DeferredScans:
     ----------
     n_threads : int
         The threads that the driver has for slices, apart from the express one.
+    engine_access : context manager
+        Held to start or release a scan, which changes the engine while the driver may let others use it.
     n_bytes : int
         The estimated size of the requests that read live tables.
     pinned_bytes : int
@@ -161,6 +164,7 @@ class DeferredScans:
 
     def __init__(self) -> None:
         self.n_threads = 1
+        self.engine_access: AbstractContextManager[object] = nullcontext()
         self.n_bytes = self.pinned_bytes = 0
         self._tracked: dict[DeferredScan, _Tracked] = {}
         """Every scan that is not released, oldest first."""
@@ -242,7 +246,8 @@ class DeferredScans:
         fresh = [each for each in self._runnable() if each.allowance_left_s > 0]
         for each in waiting:
             if self._may_start(each, fresh, is_last=last[each.lane] is each):
-                each.scan.start()
+                with self.engine_access:
+                    each.scan.start()
                 self._started.append(each)
                 fresh.append(each)
                 self._n_gathering = 0
@@ -268,7 +273,8 @@ class DeferredScans:
             self._started.remove(tracked)
         self._count(tracked, -tracked.n_bytes)
         del self._tracked[tracked.scan]
-        tracked.scan.release()
+        with self.engine_access:
+            tracked.scan.release()
 
     @property
     def has_slice(self) -> bool:
