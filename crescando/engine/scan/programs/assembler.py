@@ -231,11 +231,11 @@ class Assembler:
         return self._known[key]
 
     def _last_uses(self) -> dict[int, int]:
-        """Return the last reader of each node that contributes to an effect."""
+        """Return the last reader of each node that contributes to an effect, or may detect an error."""
         last_uses, n_nodes = {ops.PLACES: 0}, len(self._nodes)
         for index in reversed(range(n_nodes)):
             node = self._nodes[index]
-            if node.operation >= ops.KEEP or index in last_uses:
+            if node.operation >= ops.KEEP or node.handler is not None or index in last_uses:
                 last_uses.setdefault(index, index)
                 for each in node.inputs:
                     last_uses[each] = max(last_uses.get(each, 0), index)
