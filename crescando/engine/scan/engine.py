@@ -736,7 +736,7 @@ class ScanEngine(OldEngineMethods):
             "bytes": sum(x.n_bytes for x in tables)
             + self._retained_bytes(snapshots)
             + self._joins.kept_bytes
-            + self._programs.resources.memos.n_bytes,
+            + self._programs.n_bytes,
             "pinned_bytes": self._retained_bytes(pins),
             **self._counters,
             "compactions": sum(table.n_compactions for table in tables),

@@ -31,6 +31,8 @@ NODES_MAX = 2_000
 
 _CONSTANT, _SCRATCH = -1, -1
 
+_OBJECT_BYTES = 2 << 10
+
 _REGION_WORDS = 1 << 13
 """The initial room of each region. Pages that are never touched cost nothing."""
 
@@ -92,6 +94,11 @@ class Code:
     slots: list[Slots]
     handlers: dict[int, Handler]
     has_calls: bool
+
+    @property
+    def n_bytes(self) -> int:
+        """Its approximate memory, with the objects that bind and resume it."""
+        return self.template.nbytes + _OBJECT_BYTES * (len(self.slots) + len(self.handlers))
 
 
 @dataclass(slots=True)

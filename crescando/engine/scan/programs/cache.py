@@ -22,12 +22,18 @@ Read = tuple[Shape, tuple[Any, ...]]
 
 
 class Programs:
-    """Its methods need exclusive access to the engine."""
+    """Its methods, except `n_bytes`, need exclusive access to the engine."""
 
     def __init__(self, resources: Resources, counters: dict[str, int]) -> None:
         self.states, self.resources, self._counters = States(), resources, counters
         self._by_encoding: dict[bytes, Prepared] = {}
         self._by_id: dict[int, tuple[Shape, Prepared]] = {}
+
+    @property
+    def n_bytes(self) -> int:
+        """The approximate memory of the programs and the memos. Any thread may read this."""
+        programs = [program for each in self._by_encoding.copy().values() for program in each.programs]
+        return self.resources.memos.n_bytes + sum([each.n_bytes for each in programs])
 
     def begin(
         self,
@@ -76,7 +82,8 @@ class Programs:
             if (found := plan(shape)) is None:
                 return None
             if len(self._by_encoding) >= PREPARED_MAX:
-                del self._by_encoding[next(iter(self._by_encoding))]
+                evicted = self._by_encoding.pop(next(iter(self._by_encoding)))
+                self._by_id = {key: each for key, each in self._by_id.items() if each[1] is not evicted}
             prepared = self._by_encoding[encoding] = Prepared(found, tables)
         if len(self._by_id) >= PREPARED_MAX:
             del self._by_id[next(iter(self._by_id))]

@@ -60,6 +60,7 @@ class Program:
     words_max: int
     finish: Callable[[Scan], Page]
     has_calls: bool
+    n_bytes: int
     in_place: frozenset[int]
     not_null: dict[int, set[int]]
     pinned: dict[int, Any]
@@ -101,7 +102,7 @@ class Compiler:
         self._tables = {table: StoredTable(state) for table, state in sample.states.items()}
         self._pinned: set[int] = set()
         self._preparations: list[Callable[[Binding], Steps[None]]] = []
-        self._has_calls = False
+        self._codes: list[Code] = []
 
     def compile(self, root: Relation, output: Shape) -> Program:
         """Return the program of a relation with some output clauses."""
@@ -122,7 +123,8 @@ class Compiler:
             code=code,
             words_max=words_max,
             finish=finish,
-            has_calls=self._has_calls,
+            has_calls=any(each.has_calls for each in self._codes),
+            n_bytes=sum([each.n_bytes for each in self._codes]),
             in_place=self._strategy.in_place,
             not_null={table: each.not_null for table, each in self._tables.items()},
             pinned={each: self._sample.parameters[each] for each in sorted(self._pinned)},
@@ -177,24 +179,18 @@ class Compiler:
         step = Scanned(join, inner.translator)
         self._preparations.append(partial(_run, self._assemble(inner), step.finish))
         step.emit(rows.translator)
-        if not (join.needs_match and isinstance(rows.source, StoredTable)):
+        is_required = join.needs_match and any(each is join for each in rows.relation.joins)
+        if not (is_required and isinstance(rows.source, StoredTable)):
             return
         # The zones of the scanned table that lie outside the keys have no partner.
         table = self._sample.states[rows.source.id].table
         for index, (probe, key) in enumerate(zip(join.probes, step.keys, strict=True)):
-            if (
-                isinstance(probe, ColumnRef)
-                and key.form is Form.UNITS
-                and self._is_required(rows.relation, join)
-            ):
-                number, column = split_id(probe.column)
-                if number == rows.relation.number:
-                    rows.tests.append(
-                        slots_of_test(table, column, partial(step.key_range, index), needs_zones=True)
-                    )
-
-    def _is_required(self, relation: Relation, join: Join) -> bool:
-        return any(each is join for each in relation.joins)
+            if not (isinstance(probe, ColumnRef) and key.form is Form.UNITS):
+                continue
+            number, column = split_id(probe.column)
+            if number == rows.relation.number:
+                keys = partial(step.key_range, index)
+                rows.tests.append(slots_of_test(table, column, keys, needs_zones=True))
 
     def _group(self, grouped: Grouped) -> HeldGroups:
         rows, held = self._scan(grouped.relation), HeldGroups()
@@ -214,7 +210,7 @@ class Compiler:
         code = rows.translator.assembler.assemble(
             Slots(ops.FIXED_SLOTS, head), rows.tests, rows.relation.table
         )
-        self._has_calls |= code.has_calls
+        self._codes.append(code)
         return code
 
 

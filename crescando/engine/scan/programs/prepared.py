@@ -72,7 +72,7 @@ class Prepared:
             raise DeclinedError  # A cycle derives the zones from such a predicate.
         if self._has_joins:
             strategy, n_rows, n_passing = self._strategy(binding)
-        elif n_rows > SCANNED_ROWS_MAX and self._output.limit is None:
+        elif n_rows > SCANNED_ROWS_MAX:
             n_rows, n_passing = self._filters[self._root.driving.number].estimate(binding)
         if n_rows > SCANNED_ROWS_MAX:
             raise DeclinedError

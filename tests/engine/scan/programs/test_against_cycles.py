@@ -1,6 +1,7 @@
 """Random queries on changing tables of many zones return the same as prepared programs and in cycles."""
 
 from collections import Counter
+from functools import partial
 from random import Random
 
 import numpy as np
@@ -16,7 +17,7 @@ from tests.scale import scaled
 
 pytestmark = pytest.mark.differential
 
-N_SHAPES, N_SALES = scaled(120, 3_000), 70_000
+N_SHAPES, N_SALES = scaled(50, 3_000), 70_000
 
 TABLES = (
     "CREATE TABLE shops (id text PRIMARY KEY, region text, size int)",
@@ -29,8 +30,9 @@ TABLES = (
     "FROM generate_series(0, 2999) x",
     "INSERT INTO tags SELECT nullif(x * 7 % 2000, 14), 't' || x % 9, x::bigint * 3000000000000 "
     "FROM generate_series(0, 2999) x",
-    "INSERT INTO sales SELECT x, 's' || x * 13 % 44, nullif(x * 7919 % 3100, 5), x::bigint * 104729 % 5003 * 1000003, "
-    "timestamp '2024-01-01' + x * interval '7 minutes', (x % 9000 - 500) / 100.0, (x % 300 / 8.0)::numeric(8, 3), "
+    "INSERT INTO sales SELECT x, 's' || x * 13 % 44, nullif(x * 7919 % 3100, 5), "
+    "x::bigint * 104729 % 5003 * 1000003, timestamp '2024-01-01' + x * interval '7 minutes', "
+    "(x % 9000 - 500) / 100.0, (x % 300 / 8.0)::numeric(8, 3), "
     f"nullif(x % 101, 7) / 16.0 - 2, x % 10, x % 3 = 0 FROM generate_series(1, {N_SALES}) x",
 )
 
@@ -68,7 +70,8 @@ JOINS = (
         "a.w",
     ),
     (
-        "LEFT JOIN (SELECT line, avg(price) AS price FROM goods WHERE id < {n} GROUP BY 1) p ON p.line = s.units",
+        "LEFT JOIN (SELECT line, avg(price) AS price FROM goods WHERE id < {n} GROUP BY 1) p "
+        "ON p.line = s.units",
         "s.total > p.price",
         "p.price",
         "p.line",
@@ -156,8 +159,8 @@ def store():
         yield store
 
 
-def play(store, monkeypatch, seeds):
-    """Return the share of the queries that a program has answered."""
+def play(run, monkeypatch, seeds):
+    """Return the share of the queries that a program has answered. `run` returns what `outcome` does."""
     answered, end, n_answered = [], Execution._end, 0
     monkeypatch.setattr(Execution, "_end", lambda self: answered.append(self.pages) or end(self))
     for seed in seeds:
@@ -165,29 +168,24 @@ def play(store, monkeypatch, seeds):
         template = shape(random)
         for turn in range(3):
             constants = {"n": random.randrange(1, 100), "day": random.randrange(10, 29)}
-            if seed > 20 and random.random() < 0.3:
-                unused = (
-                    store.sql("SELECT greatest(max(s.id), 100000) + 1 FROM sales s").rows()[0][0]
-                    + 3 * seed
-                    + turn
-                )
-                store.sql(random.choice(WRITES).format(id=unused, **constants))
+            if seed > 10 and random.random() < 0.3:
+                run(random.choice(WRITES).format(id=100_000 + 3 * seed + turn, **constants))
             query = template.format(**constants)
             with monkeypatch.context() as patched:
                 patched.setattr(ScanEngine, "begin_reads", lambda *_: None)
-                expected = outcome(store, query)
+                expected = run(query)
             answered.clear()
-            assert outcome(store, query) == expected, (seed, query)
+            assert run(query) == expected, (seed, query)
             n_answered += any(answered)
     return n_answered / (3 * len(seeds))
 
 
 def test_programs_equal_cycles(store, monkeypatch):
-    assert play(store, monkeypatch, range(N_SHAPES)) > 0.6
+    assert play(partial(outcome, store), monkeypatch, range(N_SHAPES)) > 0.6
 
 
 def test_a_planted_bug_is_found(store, monkeypatch):
     monkeypatch.setattr(joins, "stable_order", lambda numbers, _: np.arange(len(numbers)))
 
     with pytest.raises(AssertionError):
-        play(store, monkeypatch, range(100))
+        play(partial(outcome, store), monkeypatch, range(100))

@@ -1,0 +1,125 @@
+"""A program notices each change that breaks one of its assumptions, and no other makes it compile again."""
+
+import pytest
+
+import crescando
+from crescando.engine.scan import ScanEngine
+from crescando.engine.scan.programs import cache
+from crescando.engine.scan.programs.compiler import Compiler
+from crescando.engine.scan.programs.execution import Execution
+from tests.engine.compiled import using
+from tests.engine.scan.programs.test_against_cycles import outcome
+
+TABLES = (
+    "CREATE TABLE t (id int PRIMARY KEY, n bigint, s text, d vardecimal, f double precision)",
+    "INSERT INTO t SELECT x, x % 50, 's' || x % 7, x % 9 + 0.25, x / 4.0 FROM generate_series(1, 5000) x",
+    "CREATE TABLE u (id int PRIMARY KEY, k int, label text)",
+    "INSERT INTO u SELECT x, x, 'u' || x FROM generate_series(0, 59) x",
+)
+JOIN = "SELECT label, count(*) FROM t JOIN u ON u.k = t.n {} GROUP BY 1"
+
+CHANGES = {
+    "bounds": ("SELECT max(n * n) FROM t", "UPDATE t SET n = 4000000000 WHERE id = 1"),
+    "bounds of a sum": ("SELECT sum(n) FROM t", "UPDATE t SET n = 9000000000000000000 WHERE id < 3"),
+    "dictionary": (
+        "SELECT upper(s), count(*) FROM t GROUP BY 1",
+        "UPDATE t SET s = 'n' || id WHERE id < 900",
+    ),
+    "first NULL": ("SELECT count(n), min(n + 1) FROM t", "UPDATE t SET n = NULL WHERE id = 1"),
+    "NULL in a memo": ("SELECT count(nullif(s, 'x')) FROM t", "UPDATE t SET s = 'x' WHERE id = 1"),
+    "error in a memo": ("SELECT count(1 / (n - 51)) FROM t", "UPDATE t SET n = 51 WHERE id = 1"),
+    "scale": ("SELECT sum(d) FROM t", "UPDATE t SET d = 0.125 WHERE id = 1"),
+    "long decimal": ("SELECT sum(d) FROM t", "UPDATE t SET d = 1e30 WHERE id = 1"),
+    "huge float": ("SELECT sum(f) FROM t", "UPDATE t SET f = 1e300 WHERE id = 1"),
+    "duplicate in place": (JOIN.format(""), "INSERT INTO u VALUES (100, 1, 'twice')"),
+    "duplicate in a scan": (JOIN.format("WHERE u.id <> 7"), "INSERT INTO u VALUES (-1, 1, 'twice')"),
+    "updated key": (JOIN.format(""), "UPDATE u SET k = 70 WHERE id = 1"),
+    "deleted partner": (JOIN.format(""), "DELETE FROM u WHERE id = 1"),
+    "compaction": ("SELECT s, sum(n) FROM t GROUP BY 1", "DELETE FROM t WHERE id % 7 > 1"),
+    "altered table": ("SELECT max(f) FROM t", "ALTER TABLE t DROP COLUMN n"),
+}
+
+
+@pytest.fixture
+def store():
+    with using("numba"), crescando.open() as store:
+        for statement in TABLES:
+            store.sql(statement)
+        yield store
+
+
+@pytest.fixture
+def run(store, monkeypatch):
+    """Repeats a query until a program has ended, and compares each result with that of a cycle."""
+    ended, end = [], Execution._end
+    monkeypatch.setattr(Execution, "_end", lambda self: ended.append(self) or end(self))
+
+    def run(query):
+        with monkeypatch.context() as patched:
+            patched.setattr(ScanEngine, "begin_reads", lambda *_: None)
+            expected = outcome(store, query)
+        ended.clear()
+        for _ in range(50):
+            assert outcome(store, query) == expected
+            if ended:
+                return
+        raise AssertionError("the query has no program")
+
+    return run
+
+
+@pytest.fixture
+def compiled(monkeypatch):
+    """The programs that are compiled."""
+    programs, original = [], Compiler.compile
+    monkeypatch.setattr(Compiler, "compile", lambda *x: programs.append(original(*x)) or programs[-1])
+    return programs
+
+
+@pytest.mark.parametrize(("query", "change"), CHANGES.values(), ids=CHANGES)
+def test_a_change_of_the_data_never_changes_an_answer(store, run, query, change):
+    run(query)
+
+    store.sql(change)
+
+    run(query)
+
+
+def test_a_constant_in_the_code_is_not_reused_for_another(run, compiled):
+    for factor in range(2, 30):
+        run(f"SELECT sum(n * {factor}) FROM t")
+
+    assert 2 <= len(compiled) <= 4
+
+
+def test_ordinary_writes_and_new_constants_compile_nothing(store, run, compiled):
+    query = "SELECT upper(label), sum(n * 2) FROM t JOIN u ON u.id = t.n WHERE t.id > {} GROUP BY 1"
+    run(query.format(0))
+    assert compiled
+    compiled.clear()
+
+    for number in range(1, 20):
+        store.sql(f"INSERT INTO t VALUES ({5000 + number}, {number}, 's1', 1.25, 1)")
+        store.sql(f"DELETE FROM t WHERE id = {number}")
+        run(query.format(number))
+
+    assert not compiled
+
+
+def test_kept_programs_are_bounded_and_count_as_memory(store, run, monkeypatch):
+    engines, begin = [], ScanEngine.begin_reads
+    monkeypatch.setattr(ScanEngine, "begin_reads", lambda *x: engines.append(x[0]) or begin(*x))
+    monkeypatch.setattr(cache, "PREPARED_MAX", 3)
+    run("SELECT count(*) FROM t WHERE f > 1")
+    before = engines[0].statistics()["bytes"]
+
+    for n_terms in range(1, 9):
+        run(f"SELECT max({' + '.join(['n'] * n_terms)}) FROM t")
+
+    programs = engines[0]._programs
+    assert len(programs._by_encoding) == len(programs._by_id) == 3
+    assert programs.n_bytes > 0
+    used = engines[0].statistics()["bytes"]
+    assert used > before
+    programs.forget()
+    assert engines[0].statistics()["bytes"] < used
