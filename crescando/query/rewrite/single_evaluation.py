@@ -207,7 +207,7 @@ def _identity(operand: plan.Operand) -> object | None:
     """Return a key for the copies of a call or subquery that has a volatile value for each row."""
     if isinstance(operand, plan.Subquery) and operand.query.outer and is_volatile(operand.query):
         return operand
-    if isinstance(operand, plan.Invocation) and operand.name in _VOLATILE:
+    if isinstance(operand, plan.Invocation) and (operand.name in _VOLATILE or is_effect(operand)):
         return call_identity(operand)
     return None
 

@@ -109,6 +109,12 @@ def test_a_subquery_can_use_a_sequence_that_its_transaction_has_created(ours, re
     assert_same((ours, referee), [f"CREATE SEQUENCE s; {query}"])
 
 
+def test_a_variance_calls_a_routine_with_an_effect_once(ours, referee):  # noqa: F811
+    query = "SELECT var_pop(k + pg_try_advisory_lock(k)::integer) = 0 FROM keys GROUP BY k"
+    unlock = "SELECT pg_advisory_unlock(1)"
+    assert_same((ours, referee), [f"{query}; {unlock}; {unlock}; SELECT pg_advisory_unlock_all()"])
+
+
 def test_a_grouped_interval_of_several_parts_can_be_an_operand(ours, referee):  # noqa: F811
     keys = ["k % 2 * interval '1 month 2 days 1 hour'", "k * interval '1 day' + x * interval '1 month'"]
     uses = ["date '2024-01-31' - ({})", "({}) > interval '32 days'", "(sum({}) OVER ())::text"]
