@@ -5,8 +5,8 @@ every acknowledged write and nothing that a crash could undo.
 
 The replica is closed before the engine changes and before the process confirms a delivery, and opened again
 after the turn in which the process becomes idle. A scan takes its snapshot while the replica is open, and
-then runs in `readers`. If it arrives during a cycle, it waits for that one. Any other read that finds the
-replica closed takes the log.
+then runs in `readers`. If it arrives during a cycle, it waits for the replica to open. Any other read that
+finds the replica closed takes the log.
 """
 
 from __future__ import annotations
@@ -30,6 +30,9 @@ from crescando.types import FULL_RING, Position
 INLINE_S = 0.02
 """After a cycle that took longer, as on a slow disk, the next one runs in the scan thread."""
 
+CYCLES_MAX = 3
+"""Scans wait for at most this many cycles in a row, since a busy process might never become idle."""
+
 
 class SoleReplica:
     """Any thread may call `read` and `scan`; the other methods belong to the store's loop."""
@@ -37,7 +40,9 @@ class SoleReplica:
     def __init__(self, readers: Readers) -> None:
         self._readers = readers
         self._postponed: list[Scan] | None = None
-        """The scans that wait for the running cycle; None unless the replica was open before that."""
+        """The scans that wait for the replica to open; None if new ones must not wait."""
+        self._n_cycles = 0
+        """The cycles that have begun since it was open."""
         self.lock = threading.Lock()
         """Held to use the engine while the replica is open."""
         self._engine: ScanEngine | None = None
@@ -94,17 +99,16 @@ class SoleReplica:
         return result
 
     def close(self, *, for_cycle: bool = False) -> None:
-        """Wait for the read in progress, and refuse further ones.
-
-        Scans wait for at most one cycle, since a busy process might never become idle.
-        """
-        if self._engine is not None or self._postponed is not None:
+        """Wait for the read in progress, and refuse further ones."""
+        if self._engine is not None:
             with self.lock:
-                postponed = self._postponed
-                self._postponed = [] if for_cycle and self._engine is not None else None
-                self._engine = None
-            if postponed:
-                decline_all(postponed)
+                self._engine, self._postponed, self._n_cycles = None, [] if for_cycle else None, 1
+        elif for_cycle and self._n_cycles < CYCLES_MAX:
+            self._n_cycles += 1
+        elif self._postponed is not None:
+            with self.lock:
+                postponed, self._postponed = self._postponed, None
+            decline_all(postponed)
 
     def fail(self) -> None:
         """Close for good, because a process has stopped. Reads must then report an outage as writes do."""
@@ -136,11 +140,10 @@ class SoleReplica:
     def _reopen(self, position: int, engine: ScanEngine) -> None:
         """Open after a cycle, and start the scans that have waited for it."""
         with self.lock:
-            self._position, self._engine = position, engine
-            scans = self._postponed or []
+            self._position, scans = position, self._postponed or []
             for each in scans:  # If one raises, `fail` declines them all.
                 self._begin(each, engine)
-            self._postponed = None
+            self._engine, self._postponed = engine, None
         if started := scans and [each for each in scans if each.executions]:
             self._readers.submit(started)
         if scans:

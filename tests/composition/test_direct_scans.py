@@ -8,7 +8,7 @@ import pytest
 
 import crescando
 from crescando.composition import hosting, readers
-from crescando.composition.sole_replica import SoleReplica
+from crescando.composition.sole_replica import CYCLES_MAX, SoleReplica
 from crescando.engine.scan import ScanEngine
 from crescando.engine.scan.generations import Generation
 from crescando.errors import DeadlineError, OperationError, ReadFailedError, StatementError
@@ -117,6 +117,17 @@ def test_a_scan_waits_for_the_cycle_that_logs_a_write(store, observer, pool, mon
     is_early = future.done()
     may_end.set()
     assert (future.result(), is_early, observer.n_answered) == ([(7, 7)], has_bug, before + 1)
+
+
+def test_scans_do_not_wait_for_a_process_that_stays_busy():
+    replica, reads = SoleReplica(readers.Readers(1, pytest.fail)), [(object(), ())]
+    replica._engine = object()
+    replica.close(for_cycle=True)
+    scan = replica.scan(reads)
+    for _ in range(CYCLES_MAX):
+        assert not scan.done()
+        replica.close(for_cycle=True)
+    assert (scan.result(), replica.scan(reads)) == (None, None)
 
 
 def test_a_scan_follows_the_writes_of_its_session_that_are_in_flight(store, observer):
