@@ -13,6 +13,7 @@ from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.joins import estimates, in_place, kept, sources, translations
 from crescando.engine.scan.pipeline import places
 from crescando.engine.storage import zones
+from tests.composition.direct_scans import through_the_log
 from tests.engine.compiled import using
 from tests.scale import scaled
 
@@ -101,7 +102,7 @@ def shop(request, monkeypatch):
     monkeypatch.setattr(zones, "ZONE_ROWS", 64)
     monkeypatch.setattr(translations, "STRINGS_MIN", 0)
     monkeypatch.setattr(kept, "CHUNK_ROWS", 50)
-    with crescando.open(timeout_s=120) as store:
+    with through_the_log(), crescando.open(timeout_s=120) as store:
         yield Shop(store, Random(getattr(request, "param", 0)))
 
 
@@ -162,7 +163,7 @@ def test_indexes_count_as_memory_and_are_reclaimed(shop):
     with spy(ScanEngine, "_execute_joins") as execute:
         assert is_right(shop.store, shop.rows, "d.code = f.id AND d.zero = f.zero")
     engine = execute.call_args.args[0]
-    indexes = engine._joins._indexes
+    indexes = engine._joins.indexes
     with patch.object(kept.KeptIndexes, "n_bytes", 1 << 30):
         assert engine.statistics()["bytes"] > 1 << 30
     assert indexes.n_bytes > 16 * 240
