@@ -154,7 +154,14 @@ class ScanEngine(OldEngineMethods):
         self._samples: dict[int, TableSample] = {}
         """By table. Dropped when rows, columns or strings are removed, since it may retain a dictionary."""
         self._generations = Generations(self._tables, long_rows)
-        resources = Resources(self._evaluator, self._joins.indexes, Memos(), self._joins.bytes_max)
+        resources = Resources(
+            evaluator=self._evaluator,
+            indexes=self._joins.indexes,
+            memos=Memos(),
+            bytes_max=self._joins.bytes_max,
+            n_threads=workers.width,
+            running={},
+        )
         self._programs = Programs(resources, self._counters)
 
     def set_ranges(self, ranges: Sequence[KeyRange]) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
+from weakref import ref
 
 from numpy.typing import NDArray
 
@@ -17,7 +18,7 @@ from crescando.engine.expressions.values import Value
 from crescando.engine.plan import calls_in
 from crescando.engine.scan.joins.kept import KeptIndexes
 from crescando.engine.scan.programs.facts import DeclinedError
-from crescando.engine.scan.programs.states import TableStates
+from crescando.engine.scan.programs.states import Lease, TableStates
 from crescando.engine.statement.shape import Parameter, Term
 
 if TYPE_CHECKING:
@@ -27,12 +28,24 @@ _COSTLY = {*string_cost.GROWING, *string_cost.SEARCHING}
 
 
 class Resources(NamedTuple):
-    """What the executions of an engine share, and the memory that one of them may use."""
+    """What the executions of an engine share.
+
+    Attributes
+    ----------
+    bytes_max : int
+        The memory that one execution may use.
+    n_threads : int
+        The threads among which a cycle divides a scan.
+    running : dict
+        The prepared read of each execution that has not ended, by its lease.
+    """
 
     evaluator: Evaluator
     indexes: KeptIndexes
     memos: Memos
     bytes_max: int
+    n_threads: int
+    running: dict[ref[Lease], object]
 
 
 class _Rows(NamedTuple):

@@ -56,7 +56,8 @@ class Programs:
             self.states.close_unused()
         executions: list[Execution] = []
         for prepared, (_, parameters) in zip(found, reads, strict=True):
-            lease, states = Lease(), {}
+            lease, states, running = Lease(), {}, self.resources.running
+            running[ref(lease, running.pop)] = prepared
             for table, strings in prepared.strings.items():
                 state = states[table] = self.states.current.get(table) or self.states.open(tables[table])
                 state.leases.add(ref(lease, state.leases.discard))

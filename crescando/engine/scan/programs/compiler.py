@@ -24,6 +24,7 @@ from crescando.engine.scan.programs.filters import Filter, all_keys, slots_of_te
 from crescando.engine.scan.programs.joins import InPlace, Scanned
 from crescando.engine.scan.programs.operands import Translator
 from crescando.engine.scan.programs.parts import Form, HeldGroups, Part, StoredTable
+from crescando.engine.scan.programs.routes import Route
 from crescando.engine.scan.programs.rows import OutputRows
 from crescando.engine.scan.programs.scans import Scan, Steps
 from crescando.engine.scan.programs.totals import Totals
@@ -42,13 +43,6 @@ _MAP_SIZE = 1 << 14
 _ZERO, _SCOPES = np.zeros(1, np.int64), ((FULL_RING,),)
 
 Page = Rows | Partials
-
-
-class Strategy(NamedTuple):
-    """The relations that are joined in place, and the share of each relation that passes its tests."""
-
-    in_place: frozenset[int]
-    shares: Mapping[int, float]
 
 
 @dataclass(slots=True)
@@ -95,10 +89,8 @@ class _Input(NamedTuple):
 class Compiler:
     """Compiles one program. `sample` is the execution that needs it."""
 
-    def __init__(
-        self, filters: Mapping[int, Filter], facts: Facts, sample: Binding, strategy: Strategy
-    ) -> None:
-        self._filters, self._facts, self._sample, self._strategy = filters, facts, sample, strategy
+    def __init__(self, filters: Mapping[int, Filter], facts: Facts, sample: Binding, route: Route) -> None:
+        self._filters, self._facts, self._sample, self._route = filters, facts, sample, route
         self._tables = {table: StoredTable(state) for table, state in sample.states.items()}
         self._pinned: set[int] = set()
         self._preparations: list[Callable[[Binding], Steps[None]]] = []
@@ -125,7 +117,7 @@ class Compiler:
             finish=finish,
             has_calls=any(each.has_calls for each in self._codes),
             n_bytes=sum([each.n_bytes for each in self._codes]),
-            in_place=self._strategy.in_place,
+            in_place=self._route.in_place,
             not_null={table: each.not_null for table, each in self._tables.items()},
             pinned={each: self._sample.parameters[each] for each in sorted(self._pinned)},
         )
@@ -154,7 +146,7 @@ class Compiler:
             join = next(each for each in pending if _relations_needed(each) <= translator.parts.keys())
             pending.remove(join)
             inner = join.relation
-            if inner.number in self._strategy.in_place:
+            if inner.number in self._route.in_place:
                 step = InPlace(join, self._tables[inner.table], key_columns(join), self._facts)
                 self._preparations.append(step.prepare)
                 step.emit(translator)
@@ -169,7 +161,7 @@ class Compiler:
         translator.keep(relation.conditions)
 
     def _share(self, join: Join) -> float:
-        shares = [self._strategy.shares.get(each.number, 1.0) for each in join.relation.walk()]
+        shares = [self._route.shares.get(each.number, 1.0) for each in join.relation.walk()]
         return min(shares) if join.needs_match else 2.0
 
     def _join_scanned(self, rows: _Input, join: Join) -> None:
