@@ -9,6 +9,7 @@ from crescando.engine.scan.programs.compiler import Compiler
 from crescando.engine.scan.programs.execution import Execution
 from tests.engine.compiled import using
 from tests.engine.scan.programs.test_against_cycles import outcome
+from tests.engine.scan.test_joins import filled, shape_of
 
 TABLES = (
     "CREATE TABLE t (id int PRIMARY KEY, n bigint, s text, d vardecimal, f double precision)",
@@ -123,3 +124,13 @@ def test_kept_programs_are_bounded_and_count_as_memory(store, run, monkeypatch):
     assert used > before
     programs.forget()
     assert engines[0].statistics()["bytes"] < used
+
+
+def test_a_shape_is_declined_once_its_table_is_dropped():
+    engine, reads = filled(ScanEngine()), [(shape_of(), ())]
+    with using("numba"):
+        assert engine.begin_reads(reads)
+
+        engine.drop_table(reads[0][0].table)
+
+        assert engine.begin_reads(reads) is None
