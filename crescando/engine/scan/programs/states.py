@@ -17,14 +17,15 @@ from crescando.engine import kernels
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.dictionary_view import DictionaryView
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
+from crescando.engine.kernels.programs import ZONE_ROWS
 from crescando.engine.kernels.rows import CAPACITY
 from crescando.engine.scan.joins.kept import KeptIndex
 from crescando.engine.scan.match.extents import ZoneMap
 from crescando.engine.scan.match.sampling import TableSample
 from crescando.engine.statement.operations import Entry, Operations
 from crescando.engine.statement.shape import Kind, Operation
+from crescando.engine.storage import zones
 from crescando.engine.storage.table import ScanTable
-from crescando.engine.storage.zones import STRAYS_MAX, ZONE_ROWS
 
 _OVERLAP_MAX = 4
 """If the zones of a clustered column cover its range more often than this, it has stray rows."""
@@ -127,11 +128,12 @@ class TableState:
         return address
 
     def _depth(self, column: int) -> int:
-        if not self.zone_map.is_selective(column):
+        # The kernel is compiled for one size of zones.
+        if zones.ZONE_ROWS != ZONE_ROWS or not self.zone_map.is_selective(column):
             return 0
         lows, highs = self.zone_map.bounds(column).astype(np.float64)
         covered = np.maximum(highs - lows, 0).sum()
-        return STRAYS_MAX if covered > _OVERLAP_MAX * (highs.max() - lows.min()) else 1
+        return zones.STRAYS_MAX if covered > _OVERLAP_MAX * (highs.max() - lows.min()) else 1
 
 
 class States:
