@@ -7,22 +7,16 @@ carried over only when it is used.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64
 from crescando.engine.kernels import programs as ops
 from crescando.engine.scan.programs.binding import Slots
 from crescando.engine.scan.programs.facts import UnsupportedError
-
-if TYPE_CHECKING:
-    from crescando.engine.scan.programs.scans import Scan
-
-Handler = Callable[["Scan"], None]
-"""Deals with a scan that an instruction has suspended."""
+from crescando.engine.scan.programs.scans import Code, Handler
 
 TILE_ROWS, CALLING_TILE_ROWS = 1 << 10, 1 << 13
 """The registers of the first fit the cache. The second amortizes a call of Python."""
@@ -30,8 +24,6 @@ TILE_ROWS, CALLING_TILE_ROWS = 1 << 10, 1 << 13
 NODES_MAX = 2_000
 
 _CONSTANT, _SCRATCH = -1, -1
-
-_OBJECT_BYTES = 2 << 10
 
 _REGION_WORDS = 1 << 13
 """The initial room of each region. Pages that are never touched cost nothing."""
@@ -83,22 +75,6 @@ class _Node:
     inputs: tuple[int, ...] = ()
     immediates: tuple[int | Slots, ...] = (0, 0, 0)
     handler: Handler | None = None
-
-
-@dataclass(slots=True)
-class Code:
-    """An assembled scan. `slots` yields its arguments; `handlers` is by the position of the instruction."""
-
-    template: I64
-    n_words: int
-    slots: list[Slots]
-    handlers: dict[int, Handler]
-    has_calls: bool
-
-    @property
-    def n_bytes(self) -> int:
-        """Its approximate memory, with the objects that bind and resume it."""
-        return self.template.nbytes + _OBJECT_BYTES * (len(self.slots) + len(self.handlers))
 
 
 @dataclass(slots=True)

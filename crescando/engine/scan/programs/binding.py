@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 from weakref import ref
 
 from numpy.typing import NDArray
@@ -18,11 +18,9 @@ from crescando.engine.expressions.values import Value
 from crescando.engine.plan import calls_in
 from crescando.engine.scan.joins.kept import KeptIndexes
 from crescando.engine.scan.programs.facts import DeclinedError
+from crescando.engine.scan.programs.memos import Memos
 from crescando.engine.scan.programs.states import Lease, TableStates
 from crescando.engine.statement.shape import Parameter, Term
-
-if TYPE_CHECKING:
-    from crescando.engine.scan.programs.memos import Memos
 
 _COSTLY = {*string_cost.GROWING, *string_cost.SEARCHING}
 

@@ -17,7 +17,7 @@ from crescando.engine.expressions.values import Value, new_dictionary, to_column
 from crescando.engine.join_plan import columns_in
 from crescando.engine.kernels import programs as ops
 from crescando.engine.scan.joins.in_place import key_columns
-from crescando.engine.scan.programs.assembler import PLACES, TILE_ROWS, Code
+from crescando.engine.scan.programs.assembler import PLACES, TILE_ROWS
 from crescando.engine.scan.programs.binding import Binding, Slots
 from crescando.engine.scan.programs.facts import DeclinedError, Facts, UnsupportedError
 from crescando.engine.scan.programs.filters import Filter, all_keys, slots_of_test
@@ -26,7 +26,7 @@ from crescando.engine.scan.programs.operands import Translator
 from crescando.engine.scan.programs.parts import Form, HeldGroups, Part, StoredTable
 from crescando.engine.scan.programs.routes import Route
 from crescando.engine.scan.programs.rows import OutputRows
-from crescando.engine.scan.programs.scans import Scan, Steps
+from crescando.engine.scan.programs.scans import Code, Scan, Steps
 from crescando.engine.scan.programs.totals import Totals
 from crescando.engine.scan.read.paging import fit_one_page, row_sizes
 from crescando.engine.statement.relations import Grouped, Join, Relation, split_id

@@ -1,4 +1,4 @@
-"""Translate expressions: exact arithmetic and logic into instructions, the rest into `memos` or `calls`.
+"""Translate expressions: exact arithmetic and logic into instructions, the rest into `lookups` or `calls`.
 
 Instructions are used only where they cannot fail on any row within the guarded bounds.
 """
@@ -25,7 +25,7 @@ from crescando.engine.scan.programs.binding import Binding, Slots
 from crescando.engine.scan.programs.calls import Call, single_units
 from crescando.engine.scan.programs.facts import DeclinedError, Facts, OutdatedError, with_room
 from crescando.engine.scan.programs.intervals import are_comparable, interval_of, listed_keys
-from crescando.engine.scan.programs.memos import Digit, Lookup, can_be_memoized
+from crescando.engine.scan.programs.lookups import Digit, Lookup, can_be_memoized
 from crescando.engine.scan.programs.parts import Form, Operand, Part, plain_operand
 from crescando.engine.scan.programs.scans import Scan
 from crescando.engine.statement.relations import split_id

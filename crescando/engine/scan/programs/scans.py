@@ -1,8 +1,9 @@
-"""A scan in progress: its frame, and the work that the kernel leaves to Python."""
+"""The code of a scan, its frame while it runs, and the work that the kernel leaves to Python."""
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Callable, Generator
+from dataclasses import dataclass
 from typing import Any, TypeVar
 
 import numpy as np
@@ -10,14 +11,35 @@ import numpy as np
 from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.kernels import programs as ops
-from crescando.engine.scan.programs.assembler import Code
-from crescando.engine.scan.programs.binding import Binding
+from crescando.engine.scan.programs.binding import Binding, Slots
 from crescando.engine.scan.programs.facts import DeclinedError
 
 T = TypeVar("T")
 
 _CALL_WORK, _CALLED_ROW_WORK = 50_000, 20
 """The work that is counted when Python handles a suspension, and for each row that it evaluates."""
+
+
+_OBJECT_BYTES = 2 << 10
+
+Handler = Callable[["Scan"], None]
+"""Deals with a scan that an instruction has suspended."""
+
+
+@dataclass(slots=True)
+class Code:
+    """An assembled scan. `slots` yields its arguments; `handlers` is by the position of the instruction."""
+
+    template: I64
+    n_words: int
+    slots: list[Slots]
+    handlers: dict[int, Handler]
+    has_calls: bool
+
+    @property
+    def n_bytes(self) -> int:
+        """Its approximate memory, with the objects that bind and resume it."""
+        return self.template.nbytes + _OBJECT_BYTES * (len(self.slots) + len(self.handlers))
 
 
 class Scan:

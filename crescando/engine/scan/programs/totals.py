@@ -21,12 +21,12 @@ from crescando.engine.expressions.aggregate import Accumulator, accumulator_of
 from crescando.engine.expressions.values import Value
 from crescando.engine.expressions.wide_sums import POINT
 from crescando.engine.kernels import programs as ops
-from crescando.engine.scan.programs.assembler import TRUE, Handler, Linear, constant, wrapped
+from crescando.engine.scan.programs.assembler import TRUE, Linear, constant, wrapped
 from crescando.engine.scan.programs.binding import Binding, Slots
 from crescando.engine.scan.programs.facts import DeclinedError, Facts, OutdatedError, UnsupportedError
 from crescando.engine.scan.programs.operands import Translator
 from crescando.engine.scan.programs.parts import Form, Operand
-from crescando.engine.scan.programs.scans import Scan
+from crescando.engine.scan.programs.scans import Handler, Scan
 from crescando.engine.statement.functions import SUMS
 from crescando.engine.statement.shape import Aggregate, ColumnRef, Term
 

@@ -1,0 +1,210 @@
+"""Evaluate an expression once for each combination of its inputs, so that a scan need only look it up.
+
+The inputs are *digits*: codes of strings, numbers at their `grains`, and tests. The results are kept in
+`memos`, which are filled when a scan misses an entry.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Sequence
+from math import prod
+from typing import NamedTuple
+
+import msgspec
+import numpy as np
+
+from crescando.engine.columns.dictionary import Dictionary
+from crescando.engine.columns.sort_keys import I64, KEY_MAX, Mask
+from crescando.engine.expressions.values import Value
+from crescando.engine.functions.vectors import interpreted
+from crescando.engine.join_plan import indexes_in
+from crescando.engine.kernels import programs as ops
+from crescando.engine.plan import calls_in
+from crescando.engine.scan.programs.assembler import TRUE, Assembler, Linear, constant
+from crescando.engine.scan.programs.binding import Binding, Slots
+from crescando.engine.scan.programs.calls import single_units
+from crescando.engine.scan.programs.facts import Facts, OutdatedError
+from crescando.engine.scan.programs.memos import Memo
+from crescando.engine.scan.programs.parts import Form, Operand, plain_numbers, plain_operand
+from crescando.engine.scan.programs.scans import Scan
+from crescando.engine.statement.shape import Term
+from crescando.schema import DataType
+
+ENTRIES_MAX, STRING_ENTRIES_MAX = 1 << 18, 1 << 22
+"""The size of a memo, and of one whose only digit is a string."""
+
+_AHEAD_MAX, _INTERPRETED_AHEAD_MAX = 1 << 15, 1 << 10
+"""Each miss also fills entries that nobody has asked for, twice as many as the one before."""
+
+
+class Digit(NamedTuple):
+    """A bounded operand at a grain, numbered from 0. If it can be NULL, that comes first."""
+
+    operand: Operand
+    grain: int = 1
+
+    @property
+    def first(self) -> int:
+        """The quotient that the digit 0 stands for."""
+        return self.operand.low // self.grain - self.operand.is_nullable
+
+    @property
+    def size(self) -> int:
+        """The number of values."""
+        return self.operand.high // self.grain - self.first + 1
+
+    def emit(self, assembler: Assembler) -> Linear:
+        """Return the digit of each row."""
+        quotient = assembler.divide(self.operand.numbers.plus(-self.first * self.grain), self.grain)
+        return assembler.both(quotient, self.operand.valid)
+
+    def exists(self, binding: Binding, digits: I64) -> Mask:
+        """Return which digits stand for a value; a dictionary may not have reached its bound."""
+        strings = self.operand.strings
+        return digits + self.first < (KEY_MAX if strings is None else len(strings(binding)))
+
+    def value(self, binding: Binding, digits: I64, *, is_last: bool) -> Value:
+        """Return the first or the last value that each of some digits stands for."""
+        operand = self.operand
+        numbers = (digits + self.first) * self.grain + (self.grain - 1) * is_last
+        numbers = np.minimum(np.maximum(numbers, operand.low), operand.high)
+        return operand.value(binding, numbers, digits > 0 if operand.is_nullable else None)
+
+
+def can_be_memoized(digits: Sequence[Digit]) -> bool:
+    """Return whether some digits have few enough combinations."""
+    is_one_string = len(digits) == 1 and digits[0].operand.form is Form.CODE
+    return prod([each.size for each in digits]) <= (STRING_ENTRIES_MAX if is_one_string else ENTRIES_MAX)
+
+
+class Lookup:
+    """The use of a memo in a program.
+
+    `on_digits` is `term` with the digits as its columns. With a `scale`, wide decimals become units.
+    """
+
+    def __init__(
+        self, term: Term, on_digits: Term, digits: Sequence[Digit], scale: int | None, facts: Facts
+    ) -> None:
+        self._term, self._on_digits, self._digits = term, on_digits, digits
+        self._scale, self._facts = scale, facts
+        self._has_codes = term.type.is_textual and scale is None
+        self._width = 4 if self._has_codes or term.type is DataType.BOOL else 8
+        self._is_nullable = term in facts.nullable or any(each.operand.is_nullable for each in digits)
+        self._parameters = indexes_in([on_digits])
+        self._strings = [each.operand.strings for each in digits if each.operand.strings is not None]
+        ranges = [(x.operand.low, x.operand.high, x.operand.is_nullable, x.grain) for x in digits]
+        self._name = msgspec.msgpack.encode((on_digits, ranges, scale))
+        is_interpreted = any(map(interpreted, calls_in([on_digits])))
+        self._ahead_max = _INTERPRETED_AHEAD_MAX if is_interpreted else _AHEAD_MAX
+
+    def emit(self, assembler: Assembler) -> Operand:
+        """Return the result of each row."""
+        index, kind, slots, valid = constant(0), self._term.type, Slots(1, self._bind), TRUE
+        for each in self._digits:
+            index = assembler.add(index.times(each.size), each.emit(assembler))
+        wanted = ops.ANY_VALUE if self._is_nullable else ops.NOT_NULL_VALUE
+        numbers = assembler.emit(ops.LOOKUP, index, x=slots, y=self._width, z=wanted, handler=self._fill)
+        if self._is_nullable:
+            valid = assembler.emit(
+                ops.LOOKUP, index, x=slots, y=self._width, z=ops.VALIDITY, handler=self._fill
+            )
+        if self._has_codes:
+            return Operand(numbers, valid, kind, form=Form.CODE, strings=self._dictionary)
+        if self._scale is not None:
+            return Operand(numbers, valid, kind, scale=self._scale)
+        return plain_operand(numbers, valid, kind)
+
+    def _dictionary(self, binding: Binding) -> Dictionary:
+        memo: Memo = binding.products[self]
+        return memo.strings
+
+    def _bind(self, binding: Binding) -> tuple[int]:
+        key: list[Hashable] = [self._name]
+        if self._parameters:  # The encoding distinguishes the two zeros of a float.
+            key += (msgspec.msgpack.encode([binding.parameters[each] for each in self._parameters]),)
+        for strings in self._strings:
+            key += (strings(binding).lineage,)
+        memos = binding.resources.memos
+        if (memo := memos.known.get(name := tuple(key))) is None:
+            size = prod([each.size for each in self._digits])
+            memo = memos.known[name] = Memo(size, self._width, self._term.type)
+            memos.trim()
+        binding.products[self] = memo
+        return (memo.address,)
+
+    def _fill(self, scan: Scan) -> None:
+        memo: Memo = scan.binding.products[self]
+        if memo.writer.setdefault(None, scan) is not scan:
+            return  # The scan will ask again.
+        try:
+            indices = scan.registers()[1]
+            found = memo.entries[indices]
+            if not self._is_nullable and (found == ops.NULL_ENTRY).any():
+                self._facts.nullable.add(self._term)
+                raise OutdatedError
+            missing = np.unique(indices[found == ops.UNFILLED])
+            if len(missing):
+                wanted = np.concatenate((missing, self._ahead(scan.binding, memo)))
+                self._store(scan.binding, memo, wanted, len(missing))
+                scan.count_evaluated(len(wanted))
+        finally:
+            del memo.writer[None]
+
+    def _ahead(self, binding: Binding, memo: Memo) -> I64:
+        """Return further entries to fill, so that a scan which needs many is suspended only a few times."""
+        first = memo.cursor
+        memo.cursor, memo.n_ahead = first + memo.n_ahead, min(2 * memo.n_ahead, self._ahead_max)
+        indices: I64 = (memo.entries[first : memo.cursor] == ops.UNFILLED).nonzero()[0] + first
+        exists = np.ones(len(indices), np.bool_)
+        for digit, numbers in zip(self._digits, self._split(indices), strict=True):
+            exists &= digit.exists(binding, numbers)
+        return indices[exists]
+
+    def _split(self, indices: I64) -> Sequence[I64]:
+        return np.unravel_index(indices, [each.size for each in self._digits])
+
+    def _evaluate(self, binding: Binding, indices: I64, *, is_last: bool) -> Value:
+        pairs = zip(self._digits, self._split(indices), strict=True)
+        columns = {
+            n: digit.value(binding, numbers, is_last=is_last) for n, (digit, numbers) in enumerate(pairs)
+        }
+        return binding.evaluate(self._on_digits, columns, len(indices))
+
+    def _store(self, binding: Binding, memo: Memo, indices: I64, n_needed: int) -> None:
+        """Fill some entries. Any but the first `n_needed` may fail, and then stay unfilled."""
+        value = self._evaluate(binding, indices, is_last=False)
+        fails = np.zeros(len(indices), np.bool_) if value.error is None else value.error != 0
+        if any(each.grain > 1 for each in self._digits):  # Only a part of a grain may overflow.
+            errors = self._evaluate(binding, indices, is_last=True).error
+            fails |= False if errors is None else errors != 0
+        is_known = value.known()
+        if self._has_codes:
+            numbers = memo.codes(value)
+        elif self._scale is None:
+            numbers = plain_numbers(value)
+        else:
+            numbers, is_regular = self._units(value, is_known[:n_needed] & ~fails[:n_needed])
+            fails |= is_known & ~is_regular
+        fails |= is_known & (numbers > KEY_MAX - ops.ENTRY_OFFSET)
+        if fails[:n_needed].any():
+            self._facts.unmemoized.add(self._term)
+            raise OutdatedError
+        entries = np.where(is_known, numbers + ops.ENTRY_OFFSET * (numbers >= 0), ops.NULL_ENTRY)
+        memo.entries[indices[~fails]] = entries[~fails]
+        if self._has_codes:
+            binding.resources.memos.trim()
+
+    def _units(self, value: Value, is_needed: Mask) -> tuple[I64, Mask]:
+        """Return wide decimals as units, and which of them have exactly the expected scale."""
+        assert self._scale is not None
+        found = single_units(value, self._scale)
+        if found is None:
+            self._facts.unmemoized.add(self._term)
+            raise OutdatedError
+        units, scales = found
+        needed = scales[: len(is_needed)][is_needed]
+        if len(needed) and needed[0] != self._scale and self._term not in self._facts.scales:
+            self._facts.scales[self._term] = int(needed[0])
+            raise OutdatedError
+        return units, scales == self._scale
