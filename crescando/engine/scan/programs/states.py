@@ -17,7 +17,7 @@ from crescando.engine import kernels
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.dictionary_view import DictionaryView
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
-from crescando.engine.kernels.programs import ZONE_ROWS
+from crescando.engine.kernels import programs as ops
 from crescando.engine.kernels.rows import CAPACITY
 from crescando.engine.scan.joins.kept import KeptIndex
 from crescando.engine.scan.match.extents import ZoneMap
@@ -116,11 +116,11 @@ class TableState:
             words: list[int] = []
             for each in self.segments:
                 # The last zone is omitted while it is not full, since every insert would change its ends.
-                version, n_rows = each.versions.get(column, 0), each.n_rows // ZONE_ROWS * ZONE_ROWS
+                version, n_rows = each.versions.get(column, 0), each.n_rows // ops.ZONE_ROWS * ops.ZONE_ROWS
                 ends = each.zones.ends(
                     column, depth, version, each.data[column], each.valid.get(column), n_rows
                 )
-                words += ends.ctypes.data, n_rows // ZONE_ROWS, depth
+                words += ends.ctypes.data, n_rows // ops.ZONE_ROWS, depth
                 self._held += (ends,)
             self._held += (array := np.array(words, np.int64),)
             address = array.ctypes.data
@@ -129,7 +129,7 @@ class TableState:
 
     def _depth(self, column: int) -> int:
         # The kernel is compiled for one size of zones.
-        if zones.ZONE_ROWS != ZONE_ROWS or not self.zone_map.is_selective(column):
+        if zones.ZONE_ROWS != ops.ZONE_ROWS or not self.zone_map.is_selective(column):
             return 0
         lows, highs = self.zone_map.bounds(column).astype(np.float64)
         covered = np.maximum(highs - lows, 0).sum()

@@ -11,6 +11,7 @@ import pytest
 import crescando
 from crescando.engine.scan.pipeline import grains, groups, operands, tables, totals
 from crescando.errors import CrescandoError
+from tests.composition.direct_scans import through_the_log
 from tests.scale import scaled
 
 N_ROWS = 3_000
@@ -146,7 +147,8 @@ def test_generated_statements_agree_with_the_evaluator(store, kernel_set):
 def test_a_planted_bug_is_found(store, monkeypatch, owner, name, planted):
     monkeypatch.setattr(owner, name, planted)
 
-    assert next(_differences(store, range(400)), None)
+    with through_the_log():
+        assert next(_differences(store, range(400)), None)
 
 
 def test_a_dashboard_query_evaluates_no_expression_on_its_rows(store):
