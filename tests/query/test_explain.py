@@ -50,18 +50,12 @@ def test_no_path_is_declined_if_the_session_requires_duckdb(store):
 
 
 @pytest.mark.parametrize(
-    ("window", "heading"),
-    [
-        (
-            "rank() OVER (ORDER BY count(*))",
-            "Interpreter over 1 fragment at one log position (fallback: DuckDB)",
-        ),
-        ("sum(sum(weight)) OVER ()", "DuckDB over 1 fragment at one log position"),
-    ],
+    ("window", "is_interpreted"),
+    [("rank() OVER (ORDER BY count(*))", True), ("sum(sum(weight)) OVER ()", False)],
 )
-def test_the_heading_names_the_executor_of_the_remainder(store, window, heading):
+def test_a_line_names_the_interpreter_if_it_computes_the_remainder(store, window, is_interpreted):
     for explain in ("EXPLAIN", "EXPLAIN ANALYZE"):
-        assert (
-            store.sql(f"{explain} SELECT {window} FROM sales GROUP BY shop").column("QUERY PLAN")[0]
-            == heading
-        )
+        plan = store.sql(f"{explain} SELECT {window} FROM sales GROUP BY shop").column("QUERY PLAN")
+
+        assert plan[0] == "DuckDB over 1 fragment at one log position"
+        assert ("  executor: the interpreter, with DuckDB as its fallback" in plan) == is_interpreted

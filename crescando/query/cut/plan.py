@@ -292,8 +292,10 @@ def _described(
         lines += [f"t{number}: {first}{note}", *details]
     program = execution.cut.remainder.programs.get(execution.values)
     inputs = f"over {counted(len(execution.cut.fragments), 'fragment')} at one log position"
-    heading = f"Interpreter {inputs} (fallback: DuckDB)" if interprets else f"DuckDB {inputs}"
-    return [heading, *indented([*lines, f"query: {program.sql}"])]
+    if interprets:
+        lines.append("executor: the interpreter, with DuckDB as its fallback")
+    # Released programs compare the heading, so it names DuckDB in either case.
+    return [f"DuckDB {inputs}", *indented([*lines, f"query: {program.sql}"])]
 
 
 def _fragment_lines(run: StatementRun, fragment: Fragment, values: ParamValues) -> list[str]:
