@@ -76,7 +76,7 @@ class SoleReplica:
         return scan
 
     def _begin(self, scan: Scan, engine: ScanEngine) -> None:
-        """Give a scan its snapshot or its result, without notifying the waiter."""
+        """Take the snapshot of a scan or set its result, without notifying the waiter."""
         scan.position = Position(self._position + 1)
         shape, parameters = scan.reads[0]
         is_plain = type(shape) is Shape and not scan.reads[1:]
