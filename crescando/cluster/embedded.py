@@ -114,7 +114,7 @@ class Cluster(Administration):
             self._scanner = ScanThreads(1, n_background=spec.scan_threads)  # They scan with `_team`.
             undo.callback(self._scanner.close, timeout_s)
             self._processes = Processes(self._loop, self._transport, self._scanner)
-            self._readers = Readers(spec.scan_threads, self._processes.on_direct_fault)
+            self._readers = Readers(spec.scan_threads, self._team, self._processes.on_direct_fault)
             if spec.routers == spec.storages == 1:
                 self._processes.sole_replica = SoleReplica(self._readers)
             undo.callback(self._loop.call, self._stop)

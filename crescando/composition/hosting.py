@@ -37,7 +37,7 @@ from crescando.runtime.heap import HeapTrimmer
 from crescando.runtime.loop import LoopThread
 from crescando.runtime.metering import Meter
 from crescando.runtime.pump import Pump
-from crescando.runtime.scan_threads import Precedence, ScanThreads, run_within, worked_s
+from crescando.runtime.scan_threads import ScanThreads, run_within, worked_s
 from crescando.transport.base import Transport
 from crescando.types import ProcessId
 
@@ -91,7 +91,6 @@ class Processes:
         self._loop = loop
         self._transport = transport
         self._scanner = scanner
-        self._precedence = Precedence()
         self._heap = HeapTrimmer()
         self._meter = meter
         self.sole_replica: SoleReplica | None = None
@@ -241,8 +240,7 @@ class Processes:
                 return
             if isinstance(work, Slice):
                 resume = partial(run_within, work.n_threads, partial(self._run_slice, work))
-                threads = self._scanner.express if work.is_express else self._scanner.background
-                threads.submit(
+                self._scanner.background.submit(
                     resume if meter is None else meter.timed_scan(resume),
                     partial(self._on_executed, hosted, pump, 0),
                 )
@@ -296,11 +294,8 @@ class Processes:
 
     def _run_slice(self, work: Slice) -> SliceResult:
         """Run a slice of a deferred scan, in its thread."""
-        run = partial(work.run, clock=perf_counter, on_fault=log_scan_fault if SURVIVES_SCAN_FAULTS else None)
-        if work.is_express:
-            return self._precedence.run(run)
         self._heap.make_room_for(getattr(work.scan, "working_bytes", 0))
-        return run(give_way=self._precedence.give_way)
+        return work.run(clock=perf_counter, on_fault=log_scan_fault if SURVIVES_SCAN_FAULTS else None)
 
     def on_direct_fault(self, error: Exception) -> None:
         """Handle the exception of a scan that has skipped the log, in any thread."""

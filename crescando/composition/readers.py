@@ -10,13 +10,16 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from operator import attrgetter
 from typing import Any
 
 from crescando.client.execution.direct import DirectScan, Reads
 from crescando.client.futures.pending import Pending
 from crescando.engine.base import Partials, Rows
-from crescando.engine.scan.programs.execution import Execution, advance
+from crescando.engine.parallel import Workers
+from crescando.engine.scan.programs.batches import advance
+from crescando.engine.scan.programs.execution import Execution
 from crescando.protocol.requests import (
     GroupBlock,
     GroupsPage,
@@ -26,6 +29,7 @@ from crescando.protocol.requests import (
     ResultPage,
     SinglePageRead,
 )
+from crescando.runtime.scan_threads import run_within
 from crescando.types import FULL_RING, Position
 
 INLINE_WORK = 1_000_000
@@ -34,14 +38,20 @@ INLINE_WORK = 1_000_000
 FIRST_WORK, SLICE_WORK, BATCH_WORK = 1_000_000, 4_000_000, 8_000_000
 """The least and the most that a slice gives one scan, and the most that it gives all."""
 
+LONG_WORK = 16_000_000
+"""The scans that have used this much run oldest first, so that few of them hold memory at once."""
+
 FAIR_TURN = 4
 """One in this many slices goes to the scans that have waited longest, so that none starves."""
 
 CROWD = 64
 """Beyond this many waiting scans of a shape, the log is faster, because it indexes their constants."""
 
+LONG_CROWD, SHARED_WORK = 4, 3_000_000
+"""The same for a shape whose last execution took this much work, much of which the log's path shares."""
+
 _SCOPE = (FULL_RING,)
-_WORK, _TURN, _IS_PREPARED = attrgetter("work"), attrgetter("turn"), attrgetter("is_prepared")
+_RANK, _TURN, _IS_PREPARED = attrgetter("rank"), attrgetter("turn"), attrgetter("is_prepared")
 
 
 class Scan(DirectScan, gc=False, eq=False, kw_only=True):
@@ -53,15 +63,19 @@ class Scan(DirectScan, gc=False, eq=False, kw_only=True):
         One for each read, once they have their snapshot.
     work : int
         The work that they have used.
-    turn : int
-        The number of its latest slice, or of the one before its arrival.
+    arrival, turn : int
+        The number of the slice before its arrival, and that of its latest slice.
+    rank : int
+        The scan with the least runs next.
     """
 
     reads: Reads = ()
     position: Position = Position(0)
     executions: Sequence[Execution] = ()
     work: int = 0
+    arrival: int = 0
     turn: int = 0
+    rank: int = 0
 
     def is_prepared(self) -> bool:
         """Return whether its next slice takes no longer than its budget."""
@@ -75,7 +89,7 @@ class Scan(DirectScan, gc=False, eq=False, kw_only=True):
                 self.decline()
                 return True
             work, is_done = work + each.work, is_done and each.is_done
-        self.work = work
+        self.work, self.rank = work, work if work < LONG_WORK else LONG_WORK + self.arrival
         if is_done:
             self.fulfil([_outcome(each.pages, self.position) for each in self.executions])
             self.executions = ()
@@ -106,11 +120,12 @@ def _outcome(pages: Any, position: Position) -> ReadOutcome:
 class Readers:
     """Up to `n_threads` threads, which start on demand. It is thread-safe.
 
-    `on_fault` receives an unexpected exception of a slice, whose scans then take the log.
+    While some are idle, `workers` divides the scans of the others. `on_fault` receives an unexpected
+    exception of a slice, whose scans then take the log.
     """
 
-    def __init__(self, n_threads: int, on_fault: Callable[[Exception], None]) -> None:
-        self._n_threads, self._on_fault = n_threads, on_fault
+    def __init__(self, n_threads: int, workers: Workers, on_fault: Callable[[Exception], None]) -> None:
+        self._n_threads, self._workers, self._on_fault = n_threads, workers, on_fault
         self._threads: list[threading.Thread] = []
         self._lock = threading.Lock()
         self._has_work = threading.Condition(self._lock)
@@ -120,19 +135,25 @@ class Readers:
 
     def is_crowded(self, shape: object) -> bool:
         """Return whether another scan of a shape should take the log."""
-        return bool(self._waiting[CROWD:]) and sum(x.reads[0][0] is shape for x in self._waiting[:]) > CROWD
+        return bool(self._waiting[CROWD:]) and self._n_alike(shape) > CROWD
+
+    def _n_alike(self, shape: object) -> int:
+        return [each.reads[0][0] is shape for each in self._waiting[:]].count(True)
 
     def run(self, scan: Scan) -> None:
         """Start a scan that has no waiter yet. If no other competes, its first slice runs in this thread."""
         if not (self._waiting or self._n_running) and scan.is_prepared():
             try:
-                advance(scan.executions, INLINE_WORK)
+                advance(scan.executions, INLINE_WORK, self._workers)
                 if scan.settle():
                     return
             except Exception as error:  # noqa: BLE001  # The log's path can still answer.
                 scan.decline()
                 self._on_fault(error)
                 return
+        elif scan.executions[0].prepared.work > SHARED_WORK and self._n_alike(scan.reads[0][0]) >= LONG_CROWD:
+            scan.decline()
+            return
         self.submit([scan])
 
     def submit(self, scans: Sequence[Scan]) -> None:
@@ -140,7 +161,7 @@ class Readers:
         with self._lock:
             if not self._is_stopped and self._wake():
                 for each in scans:
-                    each.turn = self._turn
+                    each.arrival = each.turn = self._turn
                 self._waiting += scans
                 return
         decline_all(scans)
@@ -178,13 +199,13 @@ class Readers:
         unfinished: list[Scan] = []
         while (taken := self._next_slice(unfinished)) is not None:
             try:
-                unfinished = _run_slice(*taken)
+                unfinished = self._run_slice(*taken)
             except Exception as error:  # noqa: BLE001  # The log's path can still answer.
                 self._on_fault(error)
                 decline_all(taken[0])
             del taken  # An idle thread must not keep results alive.
 
-    def _next_slice(self, unfinished: list[Scan]) -> tuple[list[Scan], int] | None:
+    def _next_slice(self, unfinished: list[Scan]) -> tuple[list[Scan], int, int] | None:
         """Queue what the last slice has left, and wait for the next; return None at the end."""
         with self._lock:
             if not self._is_stopped:
@@ -199,11 +220,11 @@ class Readers:
         decline_all(unfinished)
         return None
 
-    def _take(self) -> tuple[list[Scan], int]:
-        """Remove the scans of the next slice from the queue; return them and the budget of each."""
+    def _take(self) -> tuple[list[Scan], int, int]:
+        """Take the scans of the next slice; return them, the budget of each, and the number of threads."""
         self._turn += 1
         self._n_running = len(self._threads) - self._n_idle
-        waiting = sorted(self._waiting, key=_WORK if self._turn % FAIR_TURN else _TURN)
+        waiting = sorted(self._waiting, key=_RANK if self._turn % FAIR_TURN else _TURN)
         budget = min(max(waiting[0].work, FIRST_WORK), SLICE_WORK)
         share = -(-len(waiting) // (self._n_threads - self._n_running + 1))
         batch = waiting[:1]
@@ -217,19 +238,21 @@ class Readers:
         self._waiting = waiting[len(batch) :]
         if self._waiting:
             self._wake()
-        return batch, budget
+        return batch, budget, 1 if self._waiting else self._n_threads - self._n_running + 1
 
-
-def _run_slice(batch: list[Scan], budget: int) -> list[Scan]:
-    """Advance scans and deliver the results; return the unfinished scans."""
-    for each in batch:
-        if each._is_done:  # It was cancelled.
-            each.decline()
-    if executions := [x for each in batch for x in each.executions if not x.is_done]:
-        advance(executions, budget)
-    if ended := [each for each in batch if not each._is_done and each.settle()]:
-        Pending.notify_all(ended)
-    return [each for each in batch if each.executions]
+    def _run_slice(self, batch: list[Scan], budget: int, n_threads: int) -> list[Scan]:
+        """Advance scans and deliver the results; return the unfinished scans."""
+        for each in batch:
+            if each._is_done:  # It was cancelled.
+                each.decline()
+        if executions := [x for each in batch for x in each.executions if not x.is_done]:
+            if n_threads == 1:
+                advance(executions, budget)
+            else:
+                run_within(n_threads, partial(advance, executions, budget, self._workers))
+        if ended := [each for each in batch if not each._is_done and each.settle()]:
+            Pending.notify_all(ended)
+        return [each for each in batch if each.executions]
 
 
 def decline_all(scans: Sequence[Scan]) -> None:

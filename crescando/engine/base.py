@@ -10,7 +10,6 @@ Each operation has a *scope*: the key ranges for which this process reports its 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Hashable, Sequence
-from enum import IntEnum
 from typing import Any, NamedTuple, Protocol, Self, runtime_checkable
 
 import msgspec
@@ -513,30 +512,23 @@ class ReclaimingEngine(Protocol):
         ...
 
 
-class Weight(IntEnum):
-    """The expected cost of a deferred read. Reads that share a scan end together, so weights do not mix."""
-
-    LIGHT = 0
-    MEDIUM = 1
-    HEAVY = 2
-    SLOW = 3
-    """It applies slow functions to many values."""
-
-
 class Lane(NamedTuple):
-    """The deferred reads that can share a scan. The `table` of a join is its driving one."""
+    """The deferred reads that can share a scan.
+
+    Reads that run as programs end one by one and have their own snapshots, so any number of such scans may
+    have started.
+    """
 
     table: Hashable
-    weight: Weight
-    has_joins: bool = False
+    has_programs: bool = False
 
 
 class DeferredScan(Protocol):
     """Long reads that share one scan of a snapshot. Later reads may join until it is started.
 
     ``n_reads`` is the number of reads, and 0 once all are answered or cancelled. ``lane`` identifies the
-    queue of the scan: scans with the same value could have shared their work, and only a `Lane` can mark
-    them as light. `start` and `release` are called while the engine is not in use.
+    queue of the scan: scans with the same value could have shared their work.
+    `start` and `release` are called while the engine is not in use.
 
     An exception of `resume` stops the process, unless the scan has a method ``recover()``. That returns the
     results so far, and must make the scan end eventually, by failing the reads at fault. The optional

@@ -37,34 +37,6 @@ def run_within(n_threads: int, work: Callable[[], T]) -> T:
         del _local.n_threads
 
 
-GIVE_WAY_S = 0.005
-"""The longest wait of a background scan at each step, so that express scans cannot starve it."""
-
-
-class Precedence:
-    """Lets the express thread have the interpreter lock, which has no priorities.
-
-    A short scan releases the lock in each of its many NumPy calls, and would have to wait for it each time.
-    """
-
-    def __init__(self) -> None:
-        self._is_free = threading.Event()
-        self._is_free.set()
-
-    def run(self, work: Callable[[], T]) -> T:
-        """Call `work` with precedence."""
-        self._is_free.clear()
-        try:
-            return work()
-        finally:
-            self._is_free.set()
-
-    def give_way(self) -> None:
-        """Wait briefly if other work has precedence."""
-        if not self._is_free.is_set():
-            self._is_free.wait(GIVE_WAY_S)
-
-
 Done = Callable[[Any, Exception | None], None]
 """Called in the scan thread with the result or the exception."""
 
@@ -72,7 +44,7 @@ Done = Callable[[Any, Exception | None], None]
 class ScanThreads:
     """A pool of `n` threads that start work in submission order.
 
-    It owns two more pools for work that must not delay its own. They start on first use.
+    It owns another pool for work that must not delay its own, which starts on first use.
     """
 
     def __init__(self, n: int, name: str = "crescando-scan", *, n_background: int = 1) -> None:
@@ -84,22 +56,15 @@ class ScanThreads:
         ]
         for thread in self._threads:
             thread.start()
-        self._pools: dict[str, ScanThreads] = {}
+        self._background: ScanThreads | None = None
 
     @property
     def background(self) -> ScanThreads:
         """The `n_background` threads for long work."""
-        return self._pool("crescando-scan-background", self.n_background)
-
-    @property
-    def express(self) -> ScanThreads:
-        """The thread for short work."""
-        return self._pool("crescando-scan-express", 1)
-
-    def _pool(self, name: str, n: int) -> ScanThreads:
-        if name not in self._pools:
-            self._pools[name] = ScanThreads(0 if self._is_closed else n, name)
-        return self._pools[name]
+        if self._background is None:
+            n_threads = 0 if self._is_closed else self.n_background
+            self._background = ScanThreads(n_threads, "crescando-scan-background")
+        return self._background
 
     def submit(self, work: Callable[[], Any], done: Done) -> None:
         """Queue work and its callback. Work that has not started by `close` is dropped without a callback."""
@@ -111,8 +76,8 @@ class ScanThreads:
         for _ in self._threads:
             self._work.put(None)
         end_s = time.monotonic() + timeout_s
-        for pool in list(self._pools.values()):
-            pool.close(max(0.0, end_s - time.monotonic()))
+        if self._background is not None:
+            self._background.close(max(0.0, end_s - time.monotonic()))
         for thread in self._threads:
             thread.join(max(0.0, end_s - time.monotonic()))
 

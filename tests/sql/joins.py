@@ -12,9 +12,10 @@ from contextlib import ExitStack
 from unittest.mock import Mock, patch
 
 import crescando
-from crescando.engine.scan.joins import estimates, execution, filters, holding, index, kept, scanner, sources
-from crescando.engine.scan.match import query_sets, sampling
-from crescando.engine.scan.pipeline import operands, rows, stages, tables, totals
+from crescando.engine.scan import program_reads
+from crescando.engine.scan.joins import kept
+from crescando.engine.scan.match import sampling
+from crescando.engine.scan.programs import assembler, compiler, lookups, operands, routes, rows, teams
 from crescando.errors import CrescandoError
 from crescando.query.execute.joins import scheduler
 from tests.sql.paths import duckdb_runs, in_duckdb
@@ -175,28 +176,22 @@ def outcome(result, is_ordered=False):
 
 
 SMALL_LIMITS = [
-    (scanner, "SHARED_BLOCK_ROWS", 16),
-    (scanner, "BLOCK_ROWS", 32),
-    (scanner, "TASK_ROWS_MIN", 8),
-    (execution, "FILTERED_ROWS_MIN", 1),
-    (execution, "FILTER_RATIO", 0),
-    (execution, "COMPACT_ROWS_MAX", 0),
-    (estimates, "SCAN_COST", -(10**9)),
-    (sources, "MATCHED_ROWS_MIN", 0),
-    (filters, "TABULATED_MAX", 0),
-    (kept, "SPAN_MIN", -(10**9)),
-    (index, "SPAN_MAX", 0),
-    (index, "DIRECT_MAX", 0),
-    (index, "PAIRS_MAX", 7),
-    (rows, "PAIRS_MAX", 7),
-    (holding, "LOADED_ROWS_MIN", 0),
+    (assembler, "TILE_ROWS", 8),
+    (assembler, "CALLING_TILE_ROWS", 16),
+    (assembler, "_REGION_WORDS", 2),
+    (compiler, "_MAP_SIZE", -(10**9)),
+    (routes, "RESTRICTED_ROWS_MIN", 0),
+    (routes, "SCAN_COST", -(10**9)),
+    (teams, "SIFTED_ROWS_MIN", 0),
+    (teams, "SIFTED_MIN", 1),
+    (rows, "ROWS_MAX", 4),
+    (rows, "_RANKED_ROWS_MIN", 0),
+    (lookups, "ENTRIES_MAX", 1),
     (operands, "NODES_MAX", 1),
-    (stages, "CHUNK_ROWS", 64),
-    (tables, "ENTRIES_MIN", 1),
-    (totals, "DENSE_MAX", 0),
+    (program_reads, "SHARED_BYTES_MAX", 0),
+    (kept, "SPAN_MIN", -(10**9)),
     (sampling, "ZONED_ROWS_MIN", 0),
     (sampling, "CLUSTERING_MIN", 0),
-    (query_sets, "ROWS_MIN", 1),
 ]
 """With these, small tables take the paths of large ones."""
 

@@ -56,7 +56,7 @@ from crescando.engine.expressions.values import (
     normalise_zero,
     to_column,
 )
-from crescando.engine.kernels.joining import ADD, ALL_ROWS, MINIMUM, OR, merge_at
+from crescando.engine.kernels.merging import ADD, ALL_ROWS, MINIMUM, OR, merge_at
 from crescando.engine.kernels.ranking import merge_entries
 from crescando.engine.kernels.reducing import FLOAT_LIMBS, float_digits, float_totals
 from crescando.engine.statement.functions import AGGREGATES, DISTINCT_SUMS, SUMS, Percentile, aggregate_type

@@ -34,6 +34,12 @@ a few hundred MiB. A read that exceeds it fails without affecting the others.
 _PENDING_MIN = 1 << 16
 
 
+TOO_MANY_GROUPS = (
+    f"more than {GROUPS_MAX} groups or distinct values on one storage process; "
+    "narrow the predicate, or group by fewer or coarser expressions"
+)
+
+
 class Grouping:
     """Accumulates the groups of `n_operations` reads of one shape.
 

@@ -7,7 +7,7 @@ from typing import Any
 import numpy as np
 from numba import njit, types
 
-from crescando.engine.kernels import programs as ops
+from crescando.engine.kernels import program_format as ops
 from crescando.engine.kernels.addresses import (
     add,
     address_of,
@@ -26,6 +26,7 @@ from crescando.engine.kernels.addresses import (
 )
 from crescando.engine.kernels.base import I64
 from crescando.engine.kernels.jit import OPTIONS, compiled, inlined
+from crescando.engine.kernels.program_format import ROW_BITS, ZONE_ROWS
 from crescando.engine.kernels.program_loops import (
     INT,
     extremes,
@@ -40,7 +41,6 @@ from crescando.engine.kernels.program_loops import (
     within_64,
     words,
 )
-from crescando.engine.kernels.programs import ROW_BITS, ZONE_ROWS
 from crescando.engine.kernels.register_loops import STEP, widening
 from crescando.engine.kernels.rows import (
     ALIVE,
@@ -398,6 +398,12 @@ def select(layout: int, tests: int, n_tests: int, segment: int, zone: int, n_row
 def rows_of(layout: Any, segment: Any) -> Any:
     """Return the number of a segment's rows, with its tombstones."""
     return words(segment_of(layout, segment))[CAPACITY]
+
+
+@inlined
+def has_tombstones(layout: Any, segment: Any) -> Any:
+    """Return whether a segment may have deleted rows."""
+    return words(segment_of(layout, segment))[ALIVE] != 0
 
 
 @inlined

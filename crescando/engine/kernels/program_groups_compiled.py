@@ -11,10 +11,11 @@ from typing import Any
 import numpy as np
 from numba import types
 
-from crescando.engine.kernels import programs as ops
+from crescando.engine.kernels import program_format as ops
 from crescando.engine.kernels.addresses import add, count_bits, multiply, shift_right, subtract
 from crescando.engine.kernels.base import I64
 from crescando.engine.kernels.jit import compiled, inlined
+from crescando.engine.kernels.program_format import ADDRESS, EXTENT, GROUPS, MAP, USED
 from crescando.engine.kernels.program_loops import (
     INT,
     clamped,
@@ -31,7 +32,6 @@ from crescando.engine.kernels.program_loops import (
     shift,
     words,
 )
-from crescando.engine.kernels.programs import ADDRESS, EXTENT, GROUPS, MAP, USED
 from crescando.engine.kernels.register_loops import prefetch_address
 
 _MIXER = -0x61C8_8646_80B5_83EB
@@ -39,9 +39,6 @@ _MIXER = -0x61C8_8646_80B5_83EB
 _MAP_SIZE_MAX, _SLOTS_PER_ROW = 1 << 25, 16
 
 _BITMAP_WORDS_MIN, _BITMAP_WORDS_MAX, _BITMAP_WORDS_PER_ROW = 1 << 11, 1 << 23, 8
-
-_HEAP_ROWS_MAX = 1 << 16
-"""`BEST` keeps all rows for a greater limit."""
 
 _FIRST_LIMB, _LAST_LIMB = ops.FLOAT_LIMBS[0], ops.FLOAT_LIMBS[-3]
 
@@ -378,20 +375,24 @@ def count_distinct(at: int, region: int) -> I64:
 
 @compiled(types.void(INT, INT, INT))
 def best(at: int, instruction: int, n: int) -> None:
-    """Execute `BEST`, with a heap whose root is the greatest of the least keys."""
+    """Execute `BEST`."""
     frame, code = words(at), words(instruction)
     count, into = words(frame[ops.ARGUMENTS])[code[ops.X]], register(frame, code[ops.TARGET])
-    if not 0 < count <= _HEAP_ROWS_MAX:
+    if not 0 < count <= ops.HEAP_ROWS_MAX:
         fill(into, n, 0, 0, 0, 0, 0, -1 if count else 0)
         return
-    if not has_room(at, ops.HEAP, count):
+    has_groups = code[ops.LENGTH] > ops.INPUTS + 1
+    n_words, step_bytes = count * frame[ops.N_GROUPS] if has_groups else count, 8 * count * has_groups
+    if not has_room(at, ops.HEAP, n_words):
         return
-    heap, keys, out = contents(at, ops.HEAP), words(input_of(frame, code, 0)), words(into)
-    for i in range(region_of(at, ops.HEAP)[USED], count):
-        heap[i] = (1 << 63) - 1
-    region_of(at, ops.HEAP)[USED] = count
+    heaps, keys, out = region_of(at, ops.HEAP)[ADDRESS], words(input_of(frame, code, 0)), words(into)
+    groups = words(input_of(frame, code, 1 if has_groups else 0))
+    for i in range(region_of(at, ops.HEAP)[USED], n_words):
+        words(heaps)[i] = (1 << 63) - 1
+    region_of(at, ops.HEAP)[USED] = n_words
     for step in range(n):
-        key, parent = keys[n - 1 - step if frame[ops.IS_BACKWARD] else step], 0
+        row, parent = n - 1 - step if frame[ops.IS_BACKWARD] else step, 0
+        key, heap = keys[row], words(heaps + step_bytes * groups[row])
         if key >= heap[0]:
             continue
         while 2 * parent + 1 < count:
@@ -402,9 +403,9 @@ def best(at: int, instruction: int, n: int) -> None:
                 break
             heap[parent], parent = heap[child], child
         heap[parent] = key
-    bound = heap[0]
     for i in range(n):
-        out[i] = -np.int64(keys[i] <= bound)
+        out[i] = -np.int64(keys[i] <= words(heaps + step_bytes * groups[i])[0])
+    bound = words(heaps)[0]
     if code[ops.Y]:
         last_test = words(frame[ops.ARGUMENTS] + 8 * (frame[ops.N_ARGUMENTS] - ops.TEST_WORDS))
         last_test[code[ops.Y]] = bound if code[ops.Y] == ops.HIGH else ~bound

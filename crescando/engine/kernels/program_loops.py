@@ -12,7 +12,7 @@ from numba.extending import intrinsic
 
 from crescando.engine.kernels.addresses import count_bits, lowest_bit, subtract
 from crescando.engine.kernels.jit import inlined
-from crescando.engine.kernels.programs import (
+from crescando.engine.kernels.program_format import (
     ADDRESS,
     FULL,
     INPUTS,
@@ -90,6 +90,25 @@ def _within_bits(width: int) -> Any:
 
 
 within_8, within_16, within_24, within_32, within_64 = map(_within_bits, (1, 2, 3, 4, 8))
+
+
+@_intrinsic
+def have_bit(context: Any, address: Any, bit: Any) -> Any:
+    """Return a bit for each of 64 int32, set if it has one of the bits of `bit`."""
+
+    def generate(target: Any, builder: Any, signature: Any, arguments: Any) -> Any:
+        vector, found = ir.VectorType(_INDEX, 8), _WORD(0)
+        wanted = _repeated(builder, arguments[1], vector)
+        for first in range(0, 64, vector.count):
+            place = builder.inttoptr(builder.add(arguments[0], _WORD(4 * first)), vector.as_pointer())
+            is_set = builder.icmp_unsigned(
+                "!=", builder.and_(builder.load(place, align=4), wanted), vector(None)
+            )
+            bits = builder.zext(builder.bitcast(is_set, ir.IntType(vector.count)), _WORD)
+            found = builder.or_(found, builder.shl(bits, _WORD(first)))
+        return found
+
+    return INT(INT, INT), generate
 
 
 @_intrinsic

@@ -1,7 +1,4 @@
-"""The kernel that runs the scans of a batch of programs; see `crescando.engine.kernels.programs`.
-
-It has no NumPy version: without it, the reads run in cycles and passes, with the same results.
-"""
+"""The compiled version of `crescando.engine.kernels.programs`; see `program_format`."""
 
 from __future__ import annotations
 
@@ -10,7 +7,7 @@ from typing import Any
 import numpy as np
 from numba import njit, types
 
-from crescando.engine.kernels import programs as ops
+from crescando.engine.kernels import program_format as ops
 from crescando.engine.kernels.addresses import (
     add,
     address_of,
@@ -25,6 +22,7 @@ from crescando.engine.kernels.comparing import NAN_KEY
 from crescando.engine.kernels.jit import compiled, inlined
 from crescando.engine.kernels.program_columns_compiled import (
     WITH_LOCK,
+    has_tombstones,
     is_live,
     load,
     load_validity,
@@ -32,6 +30,7 @@ from crescando.engine.kernels.program_columns_compiled import (
     rows_of,
     select,
 )
+from crescando.engine.kernels.program_format import PC, ROW_BITS, STATUS, WORK, ZONE_ROWS, X, Y, Z
 from crescando.engine.kernels.program_groups_compiled import (
     add_floats,
     best,
@@ -52,6 +51,7 @@ from crescando.engine.kernels.program_loops import (
     fill,
     halves,
     has_room,
+    have_bit,
     high_product,
     input_of,
     is_up_to,
@@ -67,7 +67,6 @@ from crescando.engine.kernels.program_loops import (
     within_64,
     words,
 )
-from crescando.engine.kernels.programs import PC, ROW_BITS, STATUS, WORK, ZONE_ROWS, X, Y, Z
 from crescando.engine.kernels.query_sets import HASH_KEY
 
 _STEP_WORK = 256
@@ -75,6 +74,13 @@ _STEP_WORK = 256
 
 _LISTED_MAX = 8
 """`MEMBER` compares up to this many constants one by one."""
+
+# The memory that the scans of one call share: the sieve and the zone that were last evaluated, the places and
+# the keys of that zone, and the scans that accept each of its rows.
+_LAST_SIEVE, _LAST_ZONE, _PLACES = range(3)
+_KEYS = _PLACES + ZONE_ROWS + ops.PADDING
+_SETS = _KEYS + ZONE_ROWS + ops.PADDING
+_SHARED_WORDS = _SETS + ZONE_ROWS // 2
 
 
 @inlined
@@ -132,6 +138,11 @@ def _kept(n: Any, out: Any, keys: Any, index: Any, layout: Any) -> None:
         for i in range(n):
             out[i] = halves(address)[clamped(subtract(keys[i], low), size - 1)] - 1
     segments, last_number = words(index[4]), index[5]
+    if last_number == 1 and segments[0] == 0 and not has_tombstones(layout, 0):  # One segment.
+        n_rows = rows_of(layout, 0)
+        for i in range(n):
+            out[i] = out[i] if is_up_to(out[i], n_rows - 1) else -1
+        return
     for i in range(n):
         segment, row = segments[clamped(out[i] >> ROW_BITS, last_number)], out[i] & (1 << ROW_BITS) - 1
         out[i] = segment << ROW_BITS | row if segment >= 0 and is_live(layout, segment, row) else -1
@@ -262,6 +273,39 @@ def _expand(at: int, instruction: int, n: int) -> int:
     return n_pairs
 
 
+@compiled(INT(INT, INT, INT))
+def _search(at: int, instruction: int, n: int) -> int:
+    """Execute `SEARCH`: return the number of its next pairs, or else skip its loop and restore the rows."""
+    frame, code = words(at), words(instruction)
+    if not frame[ops.IS_REPEATED]:
+        copy_bytes(input_of(frame, code, 2), input_of(frame, code, 0), 8 * n)
+        fill(input_of(frame, code, 4), n, 0, 0, 0, 0, 0, 0)
+        frame[ops.DEPTH] += 1
+    saved = words(at + 8 * (ops.STACK + ops.STACK_WORDS * (frame[ops.DEPTH] - 1)))
+    if not frame[ops.IS_REPEATED]:
+        saved[ops.SAVED_PC], saved[ops.SAVED_ROWS] = frame[PC], n
+        saved[ops.NEXT_ROW] = 1 if code[Y] else frame[ops.TILE_ROWS]
+    frame[ops.IS_REPEATED] = 0
+    ends, cursors = words(input_of(frame, code, 1)), words(input_of(frame, code, 2))
+    positions, numbers = words(register(frame, code[ops.TARGET])), words(input_of(frame, code, 3))
+    has_match, quota, n_pairs = words(input_of(frame, code, 4)), saved[ops.NEXT_ROW], 0
+    for row in range(saved[ops.SAVED_ROWS]):
+        n_taken = min(ends[row] - cursors[row], quota, frame[ops.TILE_ROWS] - n_pairs)
+        if code[Y] and has_match[row]:
+            n_taken = 0
+        for i in range(n_taken):
+            positions[n_pairs + i], numbers[n_pairs + i] = row, cursors[row] + i
+        n_pairs += n_taken
+        cursors[row] += n_taken
+    saved[ops.NEXT_ROW] = min(2 * quota, frame[ops.TILE_ROWS])
+    frame[WORK] += saved[ops.SAVED_ROWS]
+    if n_pairs:
+        return n_pairs
+    frame[ops.DEPTH] -= 1
+    frame[PC] += code[X] - code[ops.LENGTH]
+    return saved[ops.SAVED_ROWS]  # type: ignore[no-any-return]
+
+
 @inlined
 def _collect(at: Any, code: Any, n: Any) -> None:
     frame, region, width = words(at), region_of(at, ops.ROWS), code[ops.LENGTH] - ops.INPUTS
@@ -273,6 +317,8 @@ def _collect(at: Any, code: Any, n: Any) -> None:
             for i in range(n):
                 rows[used + i * width + column] = values[i]
         region[ops.USED] = used + n * width
+        if code[Y] and region[ops.USED] // width >= words(frame[ops.ARGUMENTS])[code[X]]:
+            frame[STATUS] = ops.DONE
 
 
 @compiled(types.void(INT))
@@ -303,6 +349,12 @@ def _run_tile(at: int) -> None:
             _collect(at, code, n)
         elif operation == ops.EXPAND:
             n = _expand(at, instruction, n)
+        elif operation == ops.SEARCH:
+            n = _search(at, instruction, n)
+        elif operation == ops.MATCH:
+            for i in range(n):
+                words(input_of(frame, code, 1))[words(input_of(frame, code, 0))[i]] = -1
+            n = 0
         else:
             frame[STATUS] = ops.SUSPENDED
         if frame[STATUS] != ops.READY:
@@ -335,6 +387,8 @@ def _seek(at: int) -> None:
     n_segments, step = words(layout)[ops.N_SEGMENTS] if layout else 1, -1 if frame[ops.IS_BACKWARD] else 1
     while 0 <= segment < n_segments:
         zone += step
+        if (segment << ROW_BITS) + zone >= frame[ops.END]:
+            break
         if zone < 0 or zone * ZONE_ROWS >= _source_rows(frame, segment):
             segment, zone = segment + step, -1
             if step < 0 <= segment:
@@ -345,8 +399,25 @@ def _seek(at: int) -> None:
     frame[ops.SEGMENT] = -1
 
 
-@compiled(types.void(INT))
-def _select_zone(at: int) -> None:
+@compiled(types.void(*[INT] * 5))
+def _sift(shared: int, sieve: int, layout: int, first: int, n_rows: int) -> None:
+    """Find the scans of a team that accept each row from the place `first` on, unless that is known."""
+    if words(shared)[_LAST_SIEVE] == sieve and words(shared)[_LAST_ZONE] == first:
+        return
+    words(shared)[_LAST_SIEVE], words(shared)[_LAST_ZONE] = sieve, first
+    keys, sets = words(shared + 8 * _KEYS), halves(shared + 8 * _SETS)
+    count_from(shared + 8 * _PLACES, n_rows, 0, 0, 0, 0, 0, first)
+    fill(shared + 8 * _SETS, ZONE_ROWS // 2, 0, 0, 0, 0, 0, -1)
+    for each in range(words(sieve)[0]):
+        column = words(sieve + 8 + 8 * ops.SIEVE_WORDS * each)
+        load(shared + 8 * _KEYS, n_rows, layout, column[ops.SIEVE_COLUMN], shared + 8 * _PLACES, 1)
+        table, low, last = halves(column[ops.SETS]), column[ops.FIRST_KEY], column[ops.N_LISTED]
+        for i in range(n_rows):
+            sets[i] &= table[clamped(subtract(keys[i], low), last)]
+
+
+@compiled(types.void(INT, INT))
+def _select_zone(at: int, shared: int) -> None:
     """Append the places of the current zone that pass the tests to the pending ones."""
     frame = words(at)
     layout, segment, zone = words(frame[ops.ARGUMENTS])[ops.SOURCE_SLOT], frame[ops.SEGMENT], frame[ops.ZONE]
@@ -359,8 +430,13 @@ def _select_zone(at: int) -> None:
         n_steps = select(
             layout, _tests_of(frame), frame[ops.N_TESTS], segment, zone, n_rows, frame[ops.SCRATCH]
         )
+    selected = words(frame[ops.SCRATCH])
+    if frame[ops.SIEVE]:
+        _sift(shared, frame[ops.SIEVE], layout, first, n_rows)
+        for i in range(n_rows + 63 >> 6):
+            selected[i] &= have_bit(shared + 8 * _SETS + 256 * i, frame[ops.SIEVE_BIT])
+        n_steps += 2
     if n_steps:
-        selected = words(frame[ops.SCRATCH])
         for i in range(n_rows + 63 >> 6):
             n = list_bits(pending, n, selected[i], first + 64 * i)
     elif may_match(_tests_of(frame), frame[ops.N_TESTS], segment, zone):
@@ -368,6 +444,7 @@ def _select_zone(at: int) -> None:
         n += n_rows
     frame[ops.N_PENDING], frame[ops.N_TAKEN] = n, 0
     frame[WORK] += _STEP_WORK * (n_steps + 1)
+    frame[ops.N_VISITED] += 1
 
 
 @inlined
@@ -375,8 +452,8 @@ def _can_run(frame: Any) -> Any:
     return frame[STATUS] == ops.READY and frame[WORK] < frame[ops.WORK_MAX] and not frame[ops.IS_CANCELLED]
 
 
-@compiled(types.void(INT))
-def _step(at: int) -> None:
+@compiled(types.void(INT, INT))
+def _step(at: int, shared: int) -> None:
     """Visit at most one zone, and run the tiles that are due."""
     frame, has_selected = words(at), False
     while _can_run(frame):
@@ -394,7 +471,7 @@ def _step(at: int) -> None:
         elif has_selected:
             return
         else:
-            _select_zone(at)
+            _select_zone(at, shared)
             _seek(at)
             has_selected = True
 
@@ -412,11 +489,28 @@ def start(memory: I64, template: I64, arguments: I64) -> int:
     copy_bytes(frame[ops.ARGUMENTS], address_of(arguments), 8 * len(arguments))
     frame[ops.FLUSH_ROWS] = max(min(arguments[ops.FLUSH_SLOT], frame[ops.TILE_ROWS]), 1)
     frame[PC], frame[ops.SEGMENT], frame[ops.ZONE] = ops.BETWEEN_TILES, 0, -1
+    frame[ops.END] = (1 << 63) - 1
     if frame[ops.IS_BACKWARD] and words(arguments[ops.SOURCE_SLOT])[ops.N_SEGMENTS]:
         last = words(arguments[ops.SOURCE_SLOT])[ops.N_SEGMENTS] - 1
         frame[ops.SEGMENT], frame[ops.ZONE] = last, -(-_source_rows(frame, last) // ZONE_ROWS)
     _seek(at)
     return at  # type: ignore[no-any-return]
+
+
+@njit([INT[::1](INT)], **WITH_LOCK)
+def remaining(at: int) -> I64:
+    """Return the zones that a forward scan has yet to visit, in the form of `END`."""
+    frame, n_zones = words(at), 0
+    segment, zone, found = frame[ops.SEGMENT], frame[ops.ZONE], np.empty(0, np.int64)
+    for is_listing in range(2):
+        found, n_zones = np.empty(n_zones, np.int64), 0
+        while frame[ops.SEGMENT] >= 0:
+            if is_listing:
+                found[n_zones] = (frame[ops.SEGMENT] << ROW_BITS) + frame[ops.ZONE]
+            n_zones += 1
+            _seek(at)
+        frame[ops.SEGMENT], frame[ops.ZONE] = segment, zone
+    return found
 
 
 @inlined
@@ -429,16 +523,26 @@ def _position(frame: Any) -> Any:
 
 @compiled(types.void(INT[::1], INT))
 def advance(frames: I64, budget: int) -> None:
-    """Run scans until each has ended, needs Python or has used the budget. They visit each zone together."""
+    """Run scans until each has ended, needs Python or has used the budget. They visit each zone together.
+
+    The scans with a sieve must stay together, so all stop if one of those cannot continue.
+    """
+    has_sieve = False
     for at in frames:
         words(at)[ops.WORK_MAX] = words(at)[WORK] + budget
+        has_sieve |= words(at)[ops.SIEVE] != 0
+    shared = np.empty(_SHARED_WORDS if has_sieve else 1, np.int64)
     while True:
+        shared[_LAST_SIEVE] = 0  # This use also keeps the array alive.
         least, is_any_left = (1 << 63) - 1, False
         for at in frames:
-            if _can_run(words(at)):
-                least, is_any_left = min(least, _position(words(at))), True
+            frame = words(at)
+            if _can_run(frame):
+                least, is_any_left = min(least, _position(frame)), True
+            elif frame[ops.SIEVE] and frame[STATUS] != ops.DONE and not frame[ops.IS_CANCELLED]:
+                return
         if not is_any_left:
             return
         for at in frames:
             if _position(words(at)) == least:
-                _step(at)
+                _step(at, address_of(shared))

@@ -107,13 +107,3 @@ def select_ranks(keys: I64, weights: I64, offsets: I64, ranks: I64) -> tuple[I64
     wanted = ends[offsets[:-1]] + ranks
     following = np.minimum(ends.searchsorted(wanted + 1, "right"), offsets[1:])
     return keys[order[ends.searchsorted(wanted, "right") - 1]], keys[order[following - 1]]
-
-
-@kernel
-def keep_least(least: I64, groups: I64, keys: I64) -> None:
-    """Update the least keys of each group, which are a row of `least` in descending order."""
-    rows = (keys < least[groups, 0]).nonzero()[0]
-    used, n_kept = np.unique(groups[rows]), least.shape[1]
-    groups, keys = np.append(groups[rows], used.repeat(n_kept)), np.append(keys[rows], least[used])
-    order = np.lexsort((keys, groups))
-    least[used] = keys[order[groups[order].searchsorted(used)[:, None] + np.arange(n_kept)[::-1]]]

@@ -206,19 +206,3 @@ def select_ranks(keys: I64, weights: I64, offsets: I64, ranks: I64) -> tuple[I64
             own_keys[i], own_weights[i] = keys[_at(start + i)], weights[_at(start + i)]
         found[group], following[group] = _select(own_keys, own_weights, n, ranks[group])
     return found, following
-
-
-@compiled((_MATRIX, _INPUT, _INPUT))
-def keep_least(least: I64, groups: I64, keys: I64) -> None:
-    """See `ranking.keep_least`."""
-    n_kept, n = least.shape[1], keys.size
-    # Keys often follow the order of the rows. Starting at the better end then avoids most insertions.
-    first, step = (n - 1, -1) if n and keys[n - 1] < keys[0] else (0, 1)
-    for i in range(n):
-        group, key = _at(groups[_at(first + i * step)]), keys[_at(first + i * step)]
-        if key < least[group, 0]:
-            at = 1
-            while at < n_kept and key < least[group, at]:
-                least[group, at - 1] = least[group, at]
-                at += 1
-            least[group, at - 1] = key

@@ -1,4 +1,4 @@
-"""Vectorized loops over the registers of `pipelines_compiled`, which are arrays of int64 given by address.
+"""Vectorized loops over the registers of `programs_compiled`, which are arrays of int64 given by address.
 
 LLVM does not vectorize loops over such addresses by itself. It does lower explicit vectors on any processor.
 Each loop rounds its number of elements up to a multiple of `STEP`, so its arrays need that much room.
@@ -47,19 +47,10 @@ class Words:
     def __xor__(self, other: Words) -> Words:
         return self._with(self._builder.xor, other)
 
-    def __lshift__(self, other: Words) -> Words:
-        return self._with(self._builder.shl, other)
-
     def mask_up_to(self, last: Words) -> Words:
         """Return all bits set where a word is at most `last`, and otherwise 0."""
         builder = self._builder
         return Words(builder, builder.sext(builder.icmp_unsigned("<=", self.vector, last.vector), _WORDS))
-
-    def clamped(self, last: Words) -> Words:
-        """Return the lesser of two words."""
-        builder = self._builder
-        is_inside = builder.icmp_unsigned("<", self.vector, last.vector)
-        return Words(builder, builder.select(is_inside, self.vector, last.vector))
 
 
 class Step:
@@ -117,14 +108,6 @@ class Step:
             kind = ir.VectorType(ir.IntType(8 * width), STEP)
             numbers = builder.load(self.place(self._at_a, kind, width), align=1)
         return Words(builder, (builder.sext if is_signed else builder.zext)(numbers, _WORDS))
-
-    def bit_masks(self) -> Words:
-        """Return all bits set or none for each element of a, if that is an array of bits."""
-        builder = self._builder
-        address = builder.add(self._at_a, builder.udiv(self._index, _WORD(STEP)))
-        byte = builder.zext(builder.load(builder.inttoptr(address, _BYTE.as_pointer())), _WORD)
-        bits = builder.and_(self._repeated(byte).vector, _WORDS([1 << i for i in range(STEP)]))
-        return Words(builder, builder.sext(builder.icmp_unsigned("!=", bits, _WORDS(None)), _WORDS))
 
 
 def _prefetch(builder: Any, pointer: Any) -> None:

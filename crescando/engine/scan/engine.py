@@ -1,16 +1,16 @@
 """The shared-scan engine's entry point: it owns the tables and dispatches batches.
 
-A batch has the same effect as executing its operations one at a time in log order. `ScanEngine` defers long
-reads (`generations`), tries the `fast_paths`, and runs one `Cycle` per table for the rest. Operations are
-validated first, and an invalid one fails alone, or with its transaction.
+A batch has the same effect as executing its operations one at a time in log order. `ScanEngine` runs joins,
+and scans that are not in a crowd, as `program_reads`. It defers the other long reads (`generations`), tries
+the `fast_paths`, and runs one `Cycle` per table for the rest. Operations are validated first, and an invalid
+one fails alone, or with its transaction.
 """
 
 from __future__ import annotations
 
 import weakref
-from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from itertools import chain, groupby
+from itertools import chain
 from math import inf
 from operator import attrgetter, itemgetter
 from typing import Any
@@ -19,7 +19,7 @@ import numpy as np
 
 from crescando._moved import OldEngineMethods
 from crescando.engine import kernels
-from crescando.engine.base import Cancelled, Engine, Explained, Failed, Lane, Results, TransferChunk
+from crescando.engine.base import Cancelled, Engine, Explained, Failed, Results, TransferChunk
 from crescando.engine.changes import Captured
 from crescando.engine.columns.sort_keys import Mask
 from crescando.engine.digest import digest_columns
@@ -34,27 +34,25 @@ from crescando.engine.scan.cycle import Cycle
 from crescando.engine.scan.fast_paths import single_read
 from crescando.engine.scan.fast_paths.by_key import KeyExecutor
 from crescando.engine.scan.fast_paths.key_statements import KeyStatement
-from crescando.engine.scan.generations import LONG_ROWS, Generation, Generations
+from crescando.engine.scan.generations import LONG_ROWS, CycleRun, Generations, Scan
 from crescando.engine.scan.joins.reads import (
     JoinReads,
     JoinRefusedError,
-    JoinRun,
-    copied_rows,
     read_stamp,
     refusal_kind,
 )
 from crescando.engine.scan.match.explain import explain
 from crescando.engine.scan.match.group import ShapeGroup
-from crescando.engine.scan.match.sampling import SampledTable, TableSample
+from crescando.engine.scan.match.sampling import TableSample
 from crescando.engine.scan.pins import ScanPin, ScanVersion
+from crescando.engine.scan.program_reads import ProgramBatch
 from crescando.engine.scan.programs.binding import Resources
 from crescando.engine.scan.programs.cache import Programs, Read
 from crescando.engine.scan.programs.execution import Execution
 from crescando.engine.scan.programs.memos import Memos
-from crescando.engine.scan.programs.states import TableState
+from crescando.engine.scan.programs.states import TableState, TableStates
 from crescando.engine.scan.read.collector import Collector
 from crescando.engine.scan.results import ResultBuilder
-from crescando.engine.scan.weights import weight_of_join, weight_of_read
 from crescando.engine.scan.working_memory import MemoryExceeded, halve
 from crescando.engine.scan.write.capture import ChangeRecorder
 from crescando.engine.scan.write.writer import WriteTally
@@ -82,12 +80,24 @@ from crescando.engine.validate import StaleShape, validate_parameters
 from crescando.engine.write_results import Written
 from crescando.errors import InvariantError, StatementError
 from crescando.schema import TableSchema
-from crescando.types import FULL_RING, NO_POSITION, KeyRange, ProcessId, Scope
+from crescando.types import FULL_RING, NO_POSITION, KeyRange, Scope
 
 _PLANS_MAX = 4_096
 
-_UNMEASURED_SCANS = 16
-"""With more unfinished scans, a join that needs snapshots is admitted only if their memory allows it."""
+READ_BYTES_MAX = 4 << 30
+"""The memory that one program can hold in rows and groups, unless the process has a lower limit."""
+
+PROGRAM_ROWS_MIN = 1 << 15
+"""On a smaller table, only joins and long reads run as programs."""
+
+BATCH_READS_MAX = 256
+"""A batch of programs that waits accepts further reads until it has this many."""
+
+CROWD_OF_SHAPE, CROWD_OF_TABLE = 16, 96
+"""More reads of one shape in a batch, or of one table in progress, are matched faster together in a cycle."""
+
+_UNMEASURED_STATES = 16
+"""With more outdated states in use, a join is admitted only if their memory allows it."""
 
 _INLINE_JOINS = 4
 """Planning more joins than this is left to the scan thread; see `ScanEngine.defers_all`."""
@@ -141,7 +151,7 @@ class ScanEngine(OldEngineMethods):
         self._plans_by_id: dict[int, tuple[Shape, int, ShapePlan | Exception]] = {}
         self._evaluator = Evaluator()
         self._key_executor = KeyExecutor()
-        self._joins = JoinReads(self._evaluator, workers)
+        self._joins = JoinReads()
         self._executed = int(NO_POSITION)
         self._counters = dict.fromkeys(_COUNTERS, 0)
         self._main: ScanEngine | None = None
@@ -154,15 +164,8 @@ class ScanEngine(OldEngineMethods):
         self._samples: dict[int, TableSample] = {}
         """By table. Dropped when rows, columns or strings are removed, since it may retain a dictionary."""
         self._generations = Generations(self._tables, long_rows)
-        resources = Resources(
-            evaluator=self._evaluator,
-            indexes=self._joins.indexes,
-            memos=Memos(),
-            bytes_max=self._joins.bytes_max,
-            n_threads=workers.width,
-            running={},
-        )
-        self._programs = Programs(resources, self._counters)
+        resources = Resources(self._evaluator, self._joins.indexes, Memos(), READ_BYTES_MAX)
+        self._programs = Programs(self._tables, resources, self._counters)
 
     def set_ranges(self, ranges: Sequence[KeyRange]) -> None:
         """Set the key ranges of this engine; see `Engine.set_ranges`."""
@@ -240,7 +243,7 @@ class ScanEngine(OldEngineMethods):
         reader = ScanEngine(self._block_rows, self._workers, self._long_rows)
         reader._plans, reader._plans_by_id, reader._counters = self._plans, self._plans_by_id, self._counters
         reader._evaluator, reader._key_executor = self._evaluator, self._key_executor
-        reader._joins = self._joins
+        reader._joins, reader._programs = self._joins, self._programs.on(reader._tables)
         return reader
 
     def _attach(self, version: ScanVersion) -> None:
@@ -294,7 +297,9 @@ class ScanEngine(OldEngineMethods):
         for each in operations:
             if isinstance(each, (Operation, Operations)) and each.shape.kind is Kind.READ:
                 reads += (each,)
-        defers = bool(reads) and bool(any(map(is_join, reads)) or self._generations.lanes(reads, self._plan))
+        defers = bool(reads) and bool(
+            any(map(is_join, reads)) or self._generations.long_shapes(reads, self._plan)
+        )
         # A plug-in that derives from this class may override `execute`.
         return (
             self._execute(operations, cancelled, defers=True)
@@ -302,22 +307,12 @@ class ScanEngine(OldEngineMethods):
             else self.execute(operations, cancelled)
         )
 
-    def _lanes(self, entries: Sequence[DataEntry]) -> dict[int, Lane]:
-        """Return `Generations.lanes`. Reads of a few listed keys are not long, whatever the table's size."""
-        lanes = self._generations.lanes(entries, self._plan)
-        return {} if lanes and self._key_executor.is_brief(entries, self._tables, self._captured) else lanes
-
-    def _weighed(self, lanes: dict[int, Lane], entries: Sequence[DataEntry]) -> dict[int, Lane]:
-        """Move the light shapes to their lanes. One read stands for all of its shape."""
-        for key, read in {id(each.shape): each for each in entries}.items():
-            if key in lanes:
-                source = self._sampled(read.shape.table)
-                plan = self._plan(read.shape, source.table)
-                assert isinstance(plan, ShapePlan)
-                first = read if isinstance(read, Operation) else read.cut(0, 1).split()[0]
-                weight = weight_of_read(plan, source, first.parameters, lanes[key].weight)
-                lanes[key] = Lane(read.shape.table, weight)
-        return lanes
+    def _long_shapes(self, entries: Sequence[DataEntry]) -> set[int]:
+        """Return `Generations.long_shapes`. Reads of a few listed keys are not long, whatever the table."""
+        found = self._generations.long_shapes(entries, self._plan)
+        return (
+            set() if found and self._key_executor.is_brief(entries, self._tables, self._captured) else found
+        )
 
     def read_keys(self, shape: Shape, parameters: tuple[Any, ...]) -> list[tuple[Any, ...]] | None:
         """Return the outputs for each row of a valid read that lists a few keys, if that is quick.
@@ -335,11 +330,11 @@ class ScanEngine(OldEngineMethods):
     def begin_reads(self, reads: Sequence[Read]) -> list[Execution] | None:
         """Begin some reads on the current state of whole tables, or return None if a cycle must execute them.
 
-        This is quick. `programs.execution.advance` does the work, in any thread and beside later writes.
+        This is quick. `programs.batches.advance` does the work, in any thread and beside later writes.
         """
         if kernels.compiled("programs") is None:
             return None
-        return self._programs.begin(reads, self._tables, self._plan_of_read)
+        return self._programs.begin_whole(reads, self._plan_of_read)
 
     def _plan_of_read(self, shape: Shape) -> ShapePlan | JoinPlan | None:
         if shape.kind is not Kind.READ or shape.table not in self._tables:
@@ -368,28 +363,130 @@ class ScanEngine(OldEngineMethods):
                 plain.append(each)
         if self._to_compact or len(joins) > _INLINE_JOINS or any(each.copies for each in joins):
             return False
-        lanes = self._lanes(plain)
-        if not all(id(each.shape) in lanes for each in plain):
+        long_shapes = self._long_shapes(plain)
+        if not all(id(each.shape) in long_shapes for each in plain):
             return False
         tables = {each.shape.table for each in plain}.union(*(each.tables for each in joins))
         return not any(self._tables[table].needs_compaction for table in tables & self._tables.keys())
 
-    def deferred(self) -> Sequence[Generation]:
+    def deferred(self) -> Sequence[Scan]:
         """Return the scans that are not released; see `DeferringEngine`."""
         return tuple(self._generations.pending)
 
     def _execute(
         self, operations: Sequence[Entry], cancelled: Cancelled | None, *, defers: bool
     ) -> list[Results]:
-        if not operations:
-            return []
+        reads = [
+            x for x in operations if isinstance(x, (Operation, Operations)) and x.shape.kind is Kind.READ
+        ]
+        if not (reads and (as_programs := self._program_shapes(reads, defers=defers))):
+            return self._execute_plain(operations, cancelled, defers=defers) if operations else []
+        results: list[Results] = []
+        plain, written, is_any_change = list[Entry](), set[int](), False
+        builder, batch = ResultBuilder(map(_SENDER, reads)), self._open_batch(defers=defers)
+        for entry in operations:
+            if not isinstance(entry, (Operation, Operations)):
+                plain.append(entry)
+                is_any_change = True
+            elif id(entry.shape) not in as_programs:
+                plain.append(entry)
+                written.update(() if entry.shape.kind is Kind.READ else (entry.shape.table,))
+            else:
+                tables = getattr(entry.shape, "tables", ())
+                if is_any_change or not written.isdisjoint((entry.shape.table, *tables)):
+                    results += self._execute_plain(plain, cancelled, defers=defers)
+                    plain, written, is_any_change = [], set(), False
+                for each in singles([entry]):
+                    self._begin_program(each, batch, builder)
+        results += self._execute_plain(plain, cancelled, defers=defers) if plain else ()
+        self._executed = max(self._executed, last_position(reads[-1]))
+        self._counters["cycles"] += 1
+        if not defers:
+            results += batch.run(cancelled, self._executed)
+        elif batch.n_reads and batch not in self._generations.pending:
+            self._generations.pending.append(batch)
+        return results + builder.take(self._executed)
+
+    def _program_shapes(self, reads: Sequence[DataEntry], *, defers: bool) -> set[int]:
+        """Return the ids of the shapes whose reads run as programs."""
+        by_shape_id: dict[int, list[DataEntry]] = {}
+        for each in reads:
+            by_shape_id.setdefault(id(each.shape), []).append(each)
+        found = {key for key, own in by_shape_id.items() if type(own[0].shape) is JoinShape}
+        n_reads: dict[int, int] = {}
+        for key, own in by_shape_id.items():
+            shape, table = own[0].shape, self._tables.get(own[0].shape.table)
+            plan = None if key in found or table is None else self._plan(shape, table)
+            if table is None or not isinstance(plan, ShapePlan) or plan.fixes_key:
+                continue
+            is_costly = plan.reduces_rows and not plan.is_simple and table.n_stored >= PROGRAM_ROWS_MIN
+            if not (is_costly or (defers and self._generations.long_shapes(own[:1], self._plan))):
+                continue
+            if shape.table not in n_reads:
+                n_reads[shape.table] = _n_operations(
+                    [x for x in reads if x.shape.table == shape.table]
+                ) + sum([each.n_reads_of(shape.table) for each in self._generations.pending])
+            is_few = n_reads[shape.table] <= CROWD_OF_TABLE and _n_operations(own) <= CROWD_OF_SHAPE
+            if is_few and self._can_be_programs(plan, singles(own)):
+                found.add(key)
+        return found
+
+    def _can_be_programs(self, plan: ShapePlan, reads: Sequence[Operation]) -> bool:
+        """Return whether some reads of one table are valid scans. A cycle is faster than the NumPy kernel."""
+        if kernels.compiled("programs") is None or not self._ranges:
+            return False
+        if self._key_executor.is_brief(reads, self._tables, self._captured):
+            return False
+        prepared = self._programs.prepared(plan)
+        return prepared.is_supported and all(x.step < 0 and prepared.is_valid(x.parameters) for x in reads)
+
+    def _open_batch(self, *, defers: bool) -> ProgramBatch:
+        """Return a batch that accepts reads: the one that is waiting, if these are deferred too."""
+        for each in self._generations.pending if defers else ():
+            if isinstance(each, ProgramBatch) and not each.is_started and each.n_reads < BATCH_READS_MAX:
+                return each
+        return ProgramBatch(self._workers, self._run_cycles, self._generations.remove if defers else bool)
+
+    def _begin_program(self, read: Operation, batch: ProgramBatch, builder: ResultBuilder) -> None:
+        """Add a read to a batch, unless it is a refused join or reads a stamp."""
+        shape = read.shape
+        plan: ShapePlan | JoinPlan | Exception
+        copies: TableStates
+        tables: Sequence[int]
+        if not isinstance(shape, JoinShape):
+            plan, copies, tables = self._plan(shape, self._tables[shape.table]), {}, (shape.table,)
+        else:
+            schemas = {x: self._tables[x].schema for x in shape.tables if x in self._tables}
+            try:
+                if not shape.relation:
+                    builder.add(read.sender, read_stamp(read, schemas, self._versions.stamps))
+                    return
+                plan = self._joins.plan(shape, schemas)
+                copies, tables = self._joins.admit(plan, read, self._ranges), shape.tables
+            except (StaleShape, StatementError, JoinRefusedError) as error:
+                builder.fail_all(by_shape([read])[0][1], refusal_kind(error), str(error))
+                return
+            if self._is_overloaded():
+                builder.fail_all(by_shape([read])[0][1], "read", JOINS_OVERLOADED)
+                return
+        assert not isinstance(plan, Exception)
+        for table in {*tables} & self._tables.keys() - self._programs.states.current.keys():
+            self._tables[table].compact()
+        batch.add(read, self._programs.begin(self._programs.prepared(plan, copies), read, copies))
+
+    def _is_overloaded(self) -> bool:
+        states = self._programs.states
+        if len(states.retired) <= _UNMEASURED_STATES:
+            return False
+        states.close_unused()
+        return self._retained_bytes(states.retired) > self._programs.resources.bytes_max
+
+    def _execute_plain(
+        self, operations: Sequence[Entry], cancelled: Cancelled | None, *, defers: bool
+    ) -> list[Results]:
+        """Execute operations that do not run as programs."""
         results: list[Results] = []
         are_single = {*map(type, operations)} == {Operation}
-        if JoinShape in map(type, map(_SHAPE, operations)) if are_single else any(map(is_join, operations)):
-            for are_joins, run in groupby(operations, is_join):
-                execute = self._execute_joins if are_joins else self._execute
-                results += execute(list(run), cancelled, defers=defers)
-            return results
         if self._versions.current or self._versions.stamps:
             self._versions.before_executing(operations)
         if self._programs.states.current or self._programs.states.retired:
@@ -406,68 +503,11 @@ class ScanEngine(OldEngineMethods):
             results += self._execute_logged(plain, load_outcomes, cancelled, defers=defers)
         return results
 
-    def _execute_joins(
-        self, entries: Sequence[Any], cancelled: Cancelled | None, *, defers: bool
-    ) -> list[Results]:
-        """Answer the reads of stamps, and execute or defer the joins."""
-        builder, by_plan = ResultBuilder(each.sender for each in entries), dict[JoinPlan, list[Operation]]()
-        for shape, members in groupby(singles(entries), attrgetter("shape")):
-            schemas = {x: self._tables[x].schema for x in shape.tables if x in self._tables}
-            plan = None
-            for each in members:
-                try:
-                    if shape.relation:
-                        plan = plan or self._joins.plan(shape, schemas)
-                        admitted = self._joins.admit(plan, each, self._ranges)
-                        by_plan.setdefault(plan, []).append(admitted)
-                    else:
-                        builder.add(each.sender, read_stamp(each, schemas, self._versions.stamps))
-                except (StaleShape, StatementError, JoinRefusedError) as error:
-                    builder.fail_all(by_shape([each])[0][1], refusal_kind(error), str(error))
-        for plan, joins in by_plan.items():
-            if defers:
-                self._defer_joins(plan, joins, builder)
-                continue
-            self._count(len(joins))
-            tables = {x: self._sampled(x) for x in plan.schemas}
-            with np.errstate(all="ignore"):
-                deque(self._joins.run(JoinRun(tables, builder, bool, cancelled or tuple), joins), 0)
-        self._executed = max(self._executed, last_position(entries[-1]))
-        return builder.take(self._executed)
-
-    def _defer_joins(self, plan: JoinPlan, joins: Sequence[Operation], builder: ResultBuilder) -> None:
-        """Queue joins of one plan together, since they share most of their work."""
-        shape, generations = plan.shape, self._generations
-        weight = weight_of_join(plan, self._sampled, joins[0].parameters, copied_rows(plan, joins[0]))
-        lane = Lane(shape.table, weight, has_joins=True)
-        # The processes that answer parts of one join must all read the same state.
-        floats = (
-            shape.floats and not shape.copies and all(coverage(x.scope, FULL_RING) == WHOLE for x in joins)
-        )
-        is_crowded = not floats and len(generations.pending) > _UNMEASURED_SCANS
-        if is_crowded and self._retained_bytes(generations.snapshots) > self._joins.bytes_max:
-            builder.fail_all(by_shape(joins)[0][1], "read", JOINS_OVERLOADED)
-            return
-        for each in joins:
-            generations.add_join(lane, plan.schemas, each, self._run_joins, floats=floats)
-
-    def _run_joins(self, generation: Generation, builder: ResultBuilder) -> Iterator[bool]:
-        """Execute a generation of joins; see `generations.Runner`."""
-        self._count(generation.n_reads)
-        self._counters["rows_scanned"] += sum(each.table.n_stored for each in generation.tables.values())
-        run = JoinRun(
-            generation.tables,
-            builder,
-            generation.must_pause,
-            lambda: generation.cancelled,
-            generation.note_memory,
-        )
-        return self._joins.run(run, singles(generation.attempt))
-
     def limit_memory(self, n_bytes: int) -> None:
-        """Lower the memory that one pass of joins can hold; 0 changes nothing."""
-        self._joins.bytes_max = min(self._joins.bytes_max, n_bytes or self._joins.bytes_max)
-        self._programs.resources = self._programs.resources._replace(bytes_max=self._joins.bytes_max)
+        """Lower the memory that one program can hold; 0 changes nothing."""
+        resources = self._programs.resources
+        bytes_max = min(resources.bytes_max, n_bytes or resources.bytes_max)
+        self._programs.resources = resources._replace(bytes_max=bytes_max)
 
     def _execute_logged(
         self,
@@ -479,22 +519,22 @@ class ScanEngine(OldEngineMethods):
     ) -> list[Results]:
         """Defer a slice's long reads, execute the rest, and log its writes in the open generations."""
         generations = self._generations
-        lanes = self._weighed(self._lanes(entries), entries) if defers else {}
-        early = generations.prepare(entries, lanes)
-        rest = [each for each in entries if id(each.shape) not in lanes]
+        long_shapes = self._long_shapes(entries) if defers else set()
+        early = generations.prepare(entries, long_shapes)
+        rest = [each for each in entries if id(each.shape) not in long_shapes]
         if not (rest or load_outcomes):
-            generations.log(entries, lanes, early, (), 0, self._run_generation)
+            generations.log(entries, long_shapes, early, (), 0, self._run_cycles)
             return []
         n_dirty = self._counters["dirty_rows"]
         builder = self._execute_slice(rest, load_outcomes, cancelled)
         n_dirty = self._counters["dirty_rows"] - n_dirty
-        generations.log(entries, lanes, early, builder.transactions.refused, n_dirty, self._run_generation)
+        generations.log(entries, long_shapes, early, builder.transactions.refused, n_dirty, self._run_cycles)
         return builder.results(self._executed)
 
-    def _run_generation(self, generation: Generation, builder: ResultBuilder) -> Iterator[bool]:
-        """Execute a generation on its snapshot; see `generations.Runner`."""
-        ((table, sample),), entries = generation.tables.values(), generation.attempt
-        self._count(generation.n_reads)
+    def _run_cycles(self, run: CycleRun, builder: ResultBuilder) -> Iterator[bool]:
+        """Execute reads on a snapshot; see `generations.Runner`."""
+        (table, sample), entries, n_reads, cancelled, must_pause = run
+        self._count(n_reads)
         if len(entries) == 1 and isinstance(only := entries[0], Operation):
             plan = self._plan(only.shape, table)
             assert isinstance(plan, ShapePlan)
@@ -509,19 +549,13 @@ class ScanEngine(OldEngineMethods):
         # The live table has reported the failures of the writes.
         unreported = ResultBuilder(each.sender for each in entries)
         groups += self._group(table, [each for each in shapes if each[0].kind is not Kind.READ], unreported)
-
-        def cancelled() -> Collection[tuple[ProcessId, int]]:
-            return generation.cancelled
-
         batches = [groups] if any(group.plan.is_read for group in groups) else []
         while batches:
             yield False
             groups = batches.pop()
             cycle = Cycle(table, groups, table.ranges, n_operations, self._evaluator, sample, may_repeat=True)
             try:
-                for _ in cycle.scan_in_steps(
-                    self._block_rows, self._workers, cancelled, generation.must_pause
-                ):
+                for _ in cycle.scan_in_steps(self._block_rows, self._workers, cancelled, must_pause):
                     yield False
             except MemoryExceeded:
                 batches += reversed(halve(groups))
@@ -831,10 +865,6 @@ class ScanEngine(OldEngineMethods):
         if cycle.unanswered:
             self._execute_on(table, cycle.unanswered, n_operations, builder, cancelled)
 
-    def _sampled(self, table_id: int) -> SampledTable:
-        table = self._tables[table_id]
-        return SampledTable(table, self._sample(table))
-
     def _sample(self, table: ScanTable) -> TableSample:
         """Return the table's cached sample, or a new one if that is stale."""
         sample = self._samples.get(table.schema.id)
@@ -867,6 +897,10 @@ class ScanEngine(OldEngineMethods):
                 return None
             constants = Constants(members.parameters)
         return ShapeGroup(plan, members, constants)
+
+
+def _n_operations(entries: Iterable[DataEntry]) -> int:
+    return sum([len(each) if isinstance(each, Operations) else 1 for each in entries])
 
 
 def _without_refused(groups: list[ShapeGroup], refused: tuple[int, ...]) -> list[ShapeGroup]:

@@ -3,13 +3,8 @@
 A *generation* is a snapshot of one table, the long reads that arrived since it was taken, and the writes
 between those reads. One resumable cycle executes it. That cycle replays the writes on row images and
 discards them, so reads at different log positions share a scan and each sees exactly the writes before it.
-Each `Lane` has an open generation, which new reads join.
-
-Joins read snapshots of several tables and replay nothing, so a write ends their generation, unless they
-*float* (`JoinShape.floats`). A floating generation takes its snapshots only when it closes: it retains
-nothing while it waits, and its joins share a pass whatever writes lie between them. Joins of one shape
-share far more than different ones, so where shapes recur, a lane has several floating generations with a few
-shapes each. Every shape then gathers joins until just before its own pass.
+Each table has an open generation, which new reads join. Reads that do not arrive in a crowd run as
+`program_reads` instead.
 
 Invariants:
 
@@ -21,14 +16,13 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
-import msgspec
 import numpy as np
 
-from crescando.engine.base import Lane, Results, Weight
+from crescando.engine.base import Cancelled, DeferredScan, Lane, Results
 from crescando.engine.expressions import string_cost
 from crescando.engine.plan import ShapePlan
 from crescando.engine.scan import pacing
@@ -41,7 +35,7 @@ from crescando.engine.statement.shape import Apply, Column, Kind, Operation, Row
 from crescando.engine.storage.snapshot import TableSnapshot
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.validate import columns_of, terms_of
-from crescando.types import NO_POSITION, ProcessId
+from crescando.types import ProcessId
 
 LONG_ROWS = 1 << 19
 """On smaller tables the cycle budget bounds the delay, so executing writes twice is not worthwhile."""
@@ -58,9 +52,6 @@ READS_MAX = 4_096
 WRITTEN_ROWS_MAX = 16_384
 """A generation closes when its writes exceed this many rows, since replay then costs more than it saves."""
 
-REPEATS_MAX = 3
-"""A floating generation accepts no new shape once this many of its joins have repeated an earlier one's."""
-
 _PLANS_MAX = 4_096
 
 ReadIds = Collection[tuple[ProcessId, int]]
@@ -76,11 +67,29 @@ class CachedSnapshot:
     is_used: bool = False
 
 
-class Runner(Protocol):
-    """Executes the `attempt` of a generation, and yields wherever it can be suspended."""
+class CycleRun(NamedTuple):
+    """Reads of a snapshot in log order, with the writes between them."""
 
-    def __call__(self, generation: Generation, builder: ResultBuilder) -> Iterator[bool]:
-        """Yield True if the results so far must be delivered before the next step."""
+    source: SampledTable
+    entries: Sequence[DataEntry]
+    n_reads: int
+    cancelled: Cancelled
+    must_pause: Callable[[], bool]
+
+
+Runner = Callable[[CycleRun, ResultBuilder], Iterator[bool]]
+"""Yields wherever it can be suspended; True if the results so far must be delivered before the next step."""
+
+
+class Scan(DeferredScan, Protocol):
+    """A deferred scan of this engine."""
+
+    def n_reads_of(self, table: int) -> int:
+        """Return the number of its reads that scan a table."""
+        ...
+
+    def abort(self) -> None:
+        """End without answering the remaining reads; it may be called during `resume`."""
         ...
 
 
@@ -95,21 +104,15 @@ class Generation:
         The entries that are being executed: all of them, until `recover` divides the reads.
     cancelled : frozenset
         The reads that were cancelled after the scan began.
-    table_ids : set of int
-        The tables that its reads need.
-    tables : dict
-        By id, the tables of the snapshots, once the scan has begun.
     """
 
-    def __init__(self, owner: Generations, lane: Lane) -> None:
-        self.lane = lane
-        self.table_ids: set[int] = set()
-        self.snapshots: dict[int, CachedSnapshot] = {}
+    def __init__(self, owner: Generations, table: int, cached: CachedSnapshot) -> None:
+        self.table, self.lane, self.cached = table, Lane(table), cached
         self.entries: list[DataEntry] = []
         self.attempt: list[DataEntry] = []
         self._attempts: list[list[DataEntry]] = []
         self._answered = set[tuple[ProcessId, int]]()
-        self.n_written = self.working_bytes = 0
+        self.n_written = 0
         self.cancelled: frozenset[tuple[ProcessId, int]] = frozenset()
         self._n_uncancelled = 0
         self._is_complete = False
@@ -124,6 +127,10 @@ class Generation:
         """The number of reads, or 0 once all are answered or cancelled."""
         return 0 if self._is_complete else self._n_uncancelled
 
+    def n_reads_of(self, table: int) -> int:
+        """Return the number of its reads that scan a table."""
+        return self.n_reads if table == self.table else 0
+
     def add_read(self, entry: DataEntry, run: Runner) -> None:
         """Append a read, or a batch of reads of one shape."""
         self.entries.append(entry)
@@ -135,25 +142,21 @@ class Generation:
         self._owner.close(self)
         while self.entries[-1].shape.kind is not Kind.READ:
             self.entries.pop()
-        self.tables: dict[int, SampledTable] = {}
-        for table, cached in self.snapshots.items():
-            cached.snapshot.freeze_dictionaries()
-            if cached.sample is None or not cached.sample.is_fresh():
-                cached.sample = TableSample(cached.snapshot.table, self._owner.statistics.get(table))
-                self._owner.statistics[table] = cached.sample.statistics
-            self.tables[table] = SampledTable(cached.snapshot.table, cached.sample)
+        cached, statistics = self.cached, self._owner.statistics
+        cached.snapshot.freeze_dictionaries()
+        if cached.sample is None or not cached.sample.is_fresh():
+            cached.sample = TableSample(cached.snapshot.table, statistics.get(self.table))
+            statistics[self.table] = cached.sample.statistics
         self._builder = ResultBuilder(each.sender for each in self.entries)
         self._attempts = [self.entries]
+        self._source = SampledTable(cached.snapshot.table, cached.sample)
         self._steps = self._run_attempts()
 
     def _run_attempts(self) -> Iterator[bool]:
         while self._attempts:
             self.attempt = self._attempts.pop()
-            yield from self._run(self, self._builder)
-
-    def note_memory(self, n_bytes: int) -> None:
-        """Set `working_bytes`; see `engine.base.DeferredScan`."""
-        self.working_bytes = n_bytes
+            run = CycleRun(self._source, self.attempt, self.n_reads, lambda: self.cancelled, self.must_pause)
+            yield from self._run(run, self._builder)
 
     def must_pause(self) -> bool:
         """Whether the current `resume` should return."""
@@ -215,6 +218,10 @@ class Generation:
         """Free the snapshot; see `engine.base.DeferredScan.release`."""
         # Both refer back to this generation, which would retain the snapshot until garbage collection.
         self._steps, self._should_pause = None, bool
+        self._owner.close(self)
+        self.cached.is_used = False
+        if not self.cached.is_current:
+            self.cached.snapshot.close()
         self._owner.remove(self)
 
 
@@ -223,24 +230,20 @@ class Generations:
 
     Attributes
     ----------
-    pending : list of Generation
-        Oldest first.
+    pending : list of Scan
+        The generations and the batches of programs, oldest first.
     statistics : dict
         By table, those of its latest snapshot.
     on_removed : callable or None
-        Called after a generation has been removed.
+        Called after a scan has been removed.
     """
 
     def __init__(self, tables: Mapping[int, ScanTable], long_rows: int) -> None:
         self._tables, self._long_rows = tables, long_rows
-        self.pending: list[Generation] = []
+        self.pending: list[Scan] = []
         self.on_removed: Callable[[], None] | None = None
         self.statistics: dict[int, Statistics] = {}
-        self._open: dict[Lane, Generation] = {}
-        self._floating: dict[Generation, set[bytes]] = {}
-        """The open floating generations, with their shapes."""
-        self._written = int(NO_POSITION)
-        """The position of the last write that was logged here."""
+        self._open: dict[int, Generation] = {}
         self._current: dict[int, list[CachedSnapshot]] = {}
         self._string_work: dict[int, tuple[ShapePlan, bool, list[int]]] = {}
         """By plan id: the plan, whether it can lengthen strings, and the string columns of its functions."""
@@ -248,19 +251,19 @@ class Generations:
     @property
     def tracks_writes(self) -> bool:
         """Whether a write must be logged, or would invalidate a cached snapshot."""
-        return bool(self._open or self._current or self._floating)
+        return bool(self._open or self._current)
 
     @property
     def snapshots(self) -> list[TableSnapshot]:
         """The snapshots that are being scanned or will be."""
-        return [cached.snapshot for each in list(self.pending) for cached in list(each.snapshots.values())]
+        return [each.cached.snapshot for each in list(self.pending) if isinstance(each, Generation)]
 
-    def lanes(
+    def long_shapes(
         self, entries: Sequence[DataEntry], plan_of: Callable[[Shape, ScanTable], ShapePlan | Exception]
-    ) -> dict[int, Lane]:
-        """Return the lane of each shape whose reads are long, by the shape's id. None is light yet."""
+    ) -> set[int]:
+        """Return the ids of the shapes whose reads are long."""
         shapes = {id(each.shape): each.shape for each in entries}
-        lanes, is_large = {}, dict[int, bool]()
+        found, is_large = set[int](), dict[int, bool]()
         for key, shape in shapes.items():
             table = self._tables.get(shape.table)
             if shape.kind is not Kind.READ or table is None or not table.ranges:
@@ -272,10 +275,9 @@ class Generations:
             plan = plan_of(shape, table)
             if isinstance(plan, Exception) or plan.fixes_key:
                 continue
-            is_slow = not plan.is_simple and self._is_slow_on_strings(plan, table)
-            if is_slow or is_large[shape.table]:
-                lanes[key] = Lane(shape.table, Weight.SLOW if is_slow else Weight.HEAVY)
-        return lanes
+            if is_large[shape.table] or (not plan.is_simple and self._is_slow_on_strings(plan, table)):
+                found.add(key)
+        return found
 
     def _is_slow_on_strings(self, plan: ShapePlan, table: ScanTable) -> bool:
         if plan.calls and pacing.estimated_calls(plan, table)[1] > SLOW_CALLS:
@@ -295,27 +297,27 @@ class Generations:
             grows or x.string_bytes >= SLOW_DICTIONARY_BYTES or x.longest >= LONG_STRING for x in dictionaries
         )
 
-    def prepare(self, entries: Sequence[DataEntry], lanes: Mapping[int, Lane]) -> set[int]:
+    def prepare(self, entries: Sequence[DataEntry], long_shapes: Collection[int]) -> set[int]:
         """Take the snapshots that must precede a batch's writes, and return their tables.
 
         If no write follows a long read, its snapshot is taken afterwards, which saves the replay.
         """
-        written, early = set[int](), dict[Lane, int]()
+        written, early = set[int](), set[int]()
         for each in reversed(entries):
             if each.shape.kind is not Kind.READ:
                 written.add(each.shape.table)
-            elif each.shape.table in written and id(each.shape) in lanes:
-                early[lanes[id(each.shape)]] = each.shape.table
-        for lane, table in early.items():
-            self._open_generation(lane, table)
+            elif each.shape.table in written and id(each.shape) in long_shapes:
+                early.add(each.shape.table)
+        for table in sorted(early):
+            self._open_generation(table)
         for table in written:
             self._invalidate(table)
-        return set(early.values())
+        return early
 
     def log(
         self,
         entries: Sequence[DataEntry],
-        lanes: Mapping[int, Lane],
+        long_shapes: Collection[int],
         early: Collection[int],
         refused: Collection[int],
         n_changed: int,
@@ -325,7 +327,7 @@ class Generations:
 
         Parameters
         ----------
-        entries, lanes
+        entries, long_shapes
             As for `prepare`, which returned `early`.
         refused : collection of int
             The positions of the transactions of which nothing was executed.
@@ -335,76 +337,34 @@ class Generations:
             Kept only by generations, so that an idle engine is in no reference cycle.
         """
         written = {each.shape.table for each in entries if each.shape.kind is not Kind.READ}
-        for lane, generation in list(self._open.items()):
-            if lane.table in written:
+        for table, generation in list(self._open.items()):
+            if table in written:
                 generation.n_written += n_changed
-                is_full = generation.n_written > WRITTEN_ROWS_MAX and lane.table not in early
-                if is_full or any(_reserves_keys(self._tables[x]) for x in generation.snapshots):
+                is_full = generation.n_written > WRITTEN_ROWS_MAX and table not in early
+                if is_full or _reserves_keys(self._tables[table]):
                     self.close(generation)
         for each in entries:
             shape = each.shape
-            if id(shape) in lanes:
-                generation = self._open_generation(lanes[id(shape)], shape.table)
-                generation.add_read(each, run)
+            if id(shape) in long_shapes:
+                self._open_generation(shape.table).add_read(each, run)
             elif shape.kind is Kind.READ or (
                 isinstance(each, Operation) and each.step >= 0 and each.position in refused
             ):
                 continue
-            else:
-                self._written = max(self._written, last_position(each))
-                for lane, generation in self._open.items():
-                    if lane.table == shape.table and not lane.has_joins:
-                        generation.entries.append(each)
-                        generation.n_written += _n_rows(each)
+            elif shape.table in self._open:
+                self._open[shape.table].entries.append(each)
+                self._open[shape.table].n_written += _n_rows(each)
         for generation in list(self._open.values()):
             if generation.n_reads >= READS_MAX or generation.n_written > WRITTEN_ROWS_MAX:
                 self.close(generation)
 
-    def add_join(
-        self, lane: Lane, tables: Iterable[int], join: Operation, run: Runner, *, floats: bool
-    ) -> None:
-        """Add a join to the open generation of its lane, unless one of that one's snapshots is outdated."""
-        generation = self._floating_for(lane, join.shape.encode()) if floats else self._open.get(lane)
-        if generation is None or not all(each.is_current for each in generation.snapshots.values()):
-            generation = self._open[lane] = Generation(self, lane)
+    def _open_generation(self, table: int) -> Generation:
+        if (generation := self._open.get(table)) is None:
+            if table not in self._current:  # A cycle compacts it, since `Generation.start` must be quick.
+                self._tables[table].compact()
+            generation = self._open[table] = Generation(self, table, self._use_snapshot(table))
             self.pending.append(generation)
-        for table in set(tables) - generation.table_ids:
-            generation.table_ids.add(table)
-            self._tidy(table)
-        generation.add_read(join, run)
-        if not floats:
-            self._take_snapshots(generation)
-        if generation.n_reads >= READS_MAX:
-            self.close(generation)
-
-    def _floating_for(self, lane: Lane, shape: bytes) -> Generation:
-        own = [each for each in self._floating if each.lane == lane]
-        for each in own:
-            if shape in self._floating[each]:
-                return each
-        if not own or own[-1].n_reads - len(self._floating[own[-1]]) >= REPEATS_MAX:
-            own.append(Generation(self, lane))
-            self.pending.append(own[-1])
-        self._floating.setdefault(own[-1], set()).add(shape)
-        return own[-1]
-
-    def _open_generation(self, lane: Lane, table: int) -> Generation:
-        if (generation := self._open.get(lane)) is None:
-            generation = self._open[lane] = Generation(self, lane)
-            self.pending.append(generation)
-            generation.table_ids.add(table)
-            self._tidy(table)
-            self._take_snapshots(generation)
         return generation
-
-    def _tidy(self, table: int) -> None:
-        """Compact a table that has changed. A cycle does that, since `Generation.start` must be quick."""
-        if table not in self._current:
-            self._tables[table].compact()
-
-    def _take_snapshots(self, generation: Generation) -> None:
-        for table in sorted(generation.table_ids - generation.snapshots.keys()):
-            generation.snapshots[table] = self._use_snapshot(table)
 
     def _use_snapshot(self, table_id: int) -> CachedSnapshot:
         current = self._current.setdefault(table_id, [])
@@ -416,27 +376,11 @@ class Generations:
 
     def close(self, generation: Generation) -> None:
         """Let no further reads join a generation."""
-        if self._open.get(generation.lane) is generation:
-            del self._open[generation.lane]
-        elif generation in self._floating:
-            del self._floating[generation]
-            if generation.n_reads:
-                self._anchor(generation)
-
-    def _anchor(self, generation: Generation) -> None:
-        """Let the joins of a floating generation read the present state."""
-        self._take_snapshots(generation)
-        generation.entries = [
-            msgspec.structs.replace(each, position=self._written)
-            if last_position(each) < self._written
-            else each
-            for each in generation.entries
-        ]
+        if self._open.get(generation.table) is generation:
+            del self._open[generation.table]
 
     def close_all(self) -> None:
         """Close every generation, before a change that cannot be logged."""
-        for generation in list(self._floating):
-            self.close(generation)
         self._open.clear()
         self.statistics.clear()
         self.release_unused()
@@ -452,14 +396,9 @@ class Generations:
             if not cached.is_used:
                 cached.snapshot.close()
 
-    def remove(self, generation: Generation) -> None:
-        """Remove a generation that is complete or cancelled."""
-        self.pending.remove(generation)
-        self.close(generation)
-        for cached in generation.snapshots.values():
-            cached.is_used = False
-            if not cached.is_current:
-                cached.snapshot.close()
+    def remove(self, scan: Scan) -> None:
+        """Remove a scan that is complete or cancelled."""
+        self.pending.remove(scan)
         if self.on_removed is not None:
             self.on_removed()
 

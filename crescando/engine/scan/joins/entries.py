@@ -10,9 +10,7 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from crescando.engine.kernels.base import I32, I64
-from crescando.engine.kernels.pipelines import FIND, Lane
 from crescando.engine.kernels.query_sets import HASH_KEY
-from crescando.engine.scan.pipeline.program import Linear, Program, constant
 
 
 @dataclass(slots=True)
@@ -39,14 +37,10 @@ class DirectEntries:
         """Add or replace entries."""
         self.array[keys - self.low] = places + 1
 
-    def emit(self, program: Program, keys: Linear) -> Linear:
-        """Like `find`, for any keys."""
-        return program.load(program.lane(Lane(self.array, base=-1)), keys.plus(-self.low))
-
 
 @dataclass(slots=True)
 class HashedEntries:
-    """The hash table that `FIND` searches: rows of a key and its place, which is -1 in a free slot."""
+    """The hash table that `KEPT` searches: rows of a key and its place, which is -1 in a free slot."""
 
     array: I64
     n_used: int = 0
@@ -84,10 +78,6 @@ class HashedEntries:
             pending = pending[(found[:, 1] >= 0) & (found[:, 0] != keys[pending])]
             slots[pending] = slots[pending] + 1 & len(self.array) - 1
         return slots
-
-    def emit(self, program: Program, keys: Linear) -> Linear:
-        """Like `find`, for any keys."""
-        return program.emit(FIND, constant(0), keys, x=program.lane(Lane(self.array.reshape(-1))))
 
 
 Entries = DirectEntries | HashedEntries

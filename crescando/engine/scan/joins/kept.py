@@ -1,6 +1,6 @@
-"""Indexes on unique keys, which a table and all its snapshots share between passes.
+"""Indexes on unique keys, which a table and all its snapshots share between reads.
 
-Writers do not maintain an index. A pass first enters the rows of its own snapshot that the index does not
+Writers do not maintain an index. A read first enters the rows of its own snapshot that the index does not
 *cover*: appended rows, zones in which the key was updated, and segments whose rows have moved. A delete or an
 update of another column costs nothing, since lookups read tombstones and columns from the snapshot.
 
@@ -23,7 +23,7 @@ import numpy as np
 
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
 from crescando.engine.expressions.values import both_valid
-from crescando.engine.kernels.pipelines import ROW_BITS
+from crescando.engine.kernels.program_format import ROW_BITS
 from crescando.engine.scan.joins.entries import DirectEntries, Entries, HashedEntries
 from crescando.engine.scan.joins.translations import Translations
 from crescando.engine.scan.match.extents import ZoneMap
@@ -104,7 +104,7 @@ class _Refresh:
         self._n_read = 0
 
     def run(self) -> Iterator[None]:
-        """Yield wherever the pass can pause or be abandoned."""
+        """Yield wherever the read can pause or be abandoned."""
         for segment in self._segments:
             versions, known = self.index.versions(segment), self.index.covered
             covered = known.setdefault(ref(segment.zones), _Covered(len(known), versions))
@@ -140,7 +140,7 @@ class _Refresh:
                 if len(keys):
                     self._enter(keys, kept + (number << ROW_BITS))
                 self._n_read += len(rows)
-                if self._n_read >= CHUNK_ROWS:  # Other passes must scan the table while this one pauses.
+                if self._n_read >= CHUNK_ROWS:  # Other reads wait while this one pauses.
                     self._n_read = 0
                     yield
         self.index.covered[name] = _Covered(number, self.index.versions(segment), segment.n_rows, n_dead)
@@ -197,7 +197,7 @@ class KeptIndexes:
         )
 
     def clear(self) -> None:
-        """Free the indexes until passes need them again."""
+        """Free the indexes until reads need them again."""
         self._indexes, self._duplicated, self.translations = {}, {}, Translations()
 
     def covering(
@@ -205,8 +205,8 @@ class KeptIndexes:
     ) -> Generator[None, None, KeptIndex | None]:
         """Return an index that covers a table.
 
-        The result is None if the key has duplicates, the index would exceed `bytes_max`, or another pass is
-        changing it.
+        The result is None if the key has duplicates or the index would exceed `bytes_max`. It yields while
+        another read is changing the index.
         """
         table, writer = zone_map.table, object()
         name, segments = (table.schema.id, columns), [each for each in table.all_segments() if each.n_rows]
@@ -214,8 +214,8 @@ class KeptIndexes:
             return None
         if (index := self._indexes.get(name)) and not any(map(index.uncovered, segments)):
             return index
-        if self._writers.setdefault(name, writer) is not writer:
-            return None
+        while self._writers.setdefault(name, writer) is not writer:
+            yield
         try:
             index = self._indexes.get(name) or _empty_index(zone_map, columns, bytes_max)
             while index is not None:
@@ -232,10 +232,6 @@ class KeptIndexes:
             del self._writers[name]
         self._indexes.pop(name, None)
         return None
-
-    def is_changing(self, table: int, columns: tuple[int, ...]) -> bool:
-        """Return whether a pass is building or refreshing an index."""
-        return (table, columns) in self._writers
 
     def _keep(self, name: _Name, index: KeptIndex, bytes_max: int) -> None:
         self._indexes[name] = index

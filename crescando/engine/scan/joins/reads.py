@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Hashable, Iterator, Mapping, Sequence
-from functools import cached_property
+from collections.abc import Hashable, Mapping
 from typing import Any
 
 import msgspec
@@ -13,14 +12,10 @@ import numpy as np
 from crescando.engine.base import Rows
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.constants import validate_column
-from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.values import Value, from_column, recode
 from crescando.engine.join_plan import FilterPlans, JoinPlan
-from crescando.engine.parallel import Workers
 from crescando.engine.scan.joins.kept import KeptIndexes
-from crescando.engine.scan.joins.passes import QUERIES_MAX, Batch, Resources, run_passes
-from crescando.engine.scan.joins.passes import JoinRun as JoinRun
-from crescando.engine.scan.match.sampling import SampledTable, TableSample
+from crescando.engine.scan.programs.states import TableState, TableStates
 from crescando.engine.statement.owned_ranges import WHOLE, coverage
 from crescando.engine.statement.relations import COPY_MISSING, NOT_LOCAL, decode_copy
 from crescando.engine.statement.shape import Column, JoinShape, Operation
@@ -29,9 +24,6 @@ from crescando.engine.validate import StaleShape, fits, validate_scalars
 from crescando.errors import StatementError, TypeMismatchError
 from crescando.schema import DataType, TableSchema
 from crescando.types import FULL_RING, KeyRange, ProcessId
-
-BYTES_MAX = 4 << 30
-"""The memory that one pass can hold in rows, indexes and groups, unless the process has a lower limit."""
 
 COPY_BYTES_MAX = 256 << 20
 """The copies of tables that an engine keeps; the least recently used is evicted."""
@@ -56,28 +48,31 @@ class TableCopy:
         if len(set(map(len, columns.values()))) != 1:
             raise StatementError(f"the columns of a copy of table {schema.name!r} have different lengths")
         self.n_rows = len(next(iter(columns.values())))
+        self._states: dict[frozenset[int], TableState] = {}
 
-    @cached_property
-    def sampled(self) -> SampledTable:
-        """The copy as a table, which the first scan builds."""
-        columns = tuple(each for each in self.schema.columns if each.id in self.columns)
+    def state(self, wanted: frozenset[int]) -> TableState:
+        """Return a table with exactly the columns that a join reads, as its programs expect."""
+        if wanted not in self._states:
+            self._states[wanted] = TableState(self._table(wanted), {})
+        return self._states[wanted]
+
+    def _table(self, wanted: frozenset[int]) -> ScanTable:
+        columns = tuple(each for each in self.schema.columns if each.id in (wanted or self.columns))
         schema = TableSchema(self.schema.name, columns, "")
         table = ScanTable(schema, (FULL_RING,))
         zeros: I64 = np.zeros(self.n_rows, np.int64)
         values = dict.fromkeys(table.key_ids, Value(DataType.INT64, zeros))
-        for column, each in self.columns.items():
-            value, dictionary = from_column(each), table.dictionaries.get(column)
+        for column in wanted or self.columns:
+            value, dictionary = from_column(self.columns[column]), table.dictionaries.get(column)
             values[column] = value if dictionary is None else recode(value, dictionary)
         table.add_rows(zeros, values, zeros.view(np.uint64))
-        return SampledTable(table, TableSample(table))
+        return table
 
 
 class JoinReads:
     """The joins of an engine, and of the readers of its pins."""
 
-    def __init__(self, evaluator: Evaluator, workers: Workers) -> None:
-        self._evaluator, self._workers = evaluator, workers
-        self.bytes_max = BYTES_MAX
+    def __init__(self) -> None:
         self.indexes = KeptIndexes()
         self._plans: dict[Hashable, JoinPlan] = {}
         self._filters: FilterPlans = {}
@@ -108,8 +103,8 @@ class JoinReads:
             plan = self._plans[key] = JoinPlan(shape, schemas, self._filters)
         return plan
 
-    def admit(self, plan: JoinPlan, operation: Operation, ranges: tuple[KeyRange, ...]) -> Operation:
-        """Return a valid join with a `TableCopy` for each token and then its plan, or raise its refusal."""
+    def admit(self, plan: JoinPlan, operation: Operation, ranges: tuple[KeyRange, ...]) -> TableStates:
+        """Return the states of the copies that a valid join names, or raise its refusal."""
         shape = plan.shape
         n_own = len(operation.parameters) - 2 * len(shape.copies)
         if n_own < 0 or not plan.schemas.keys() >= set(shape.copies):
@@ -120,6 +115,7 @@ class JoinReads:
             raise JoinRefusedError(NOT_LOCAL)
         triples = zip(shape.copies, sent[::2], sent[1::2], strict=True)
         copies = [self._copy(operation.sender, plan.schemas[x], token, data) for x, token, data in triples]
+        states = {}
         for table, copy in zip(shape.copies, copies, strict=True):
             if (
                 copy is None
@@ -127,7 +123,8 @@ class JoinReads:
                 or not copy.columns.keys() >= plan.stored[table]
             ):
                 raise JoinRefusedError(COPY_MISSING)
-        return msgspec.structs.replace(operation, shape=shape, parameters=(*own, *copies, plan))
+            states[~table] = copy.state(frozenset(plan.stored[table]))
+        return states
 
     def _copy(self, sender: ProcessId, schema: TableSchema, token: Any, data: Any) -> TableCopy | None:
         if type(token) is not int:
@@ -148,34 +145,6 @@ class JoinReads:
             return None
         self._copies.move_to_end(key)
         return self._copies[key][0]
-
-    def run(self, run: JoinRun, operations: Sequence[Operation]) -> Iterator[bool]:
-        """Execute admitted joins of any plans; see `generations.Runner`."""
-        alike: dict[Hashable, list[Operation]] = {}
-        for each in operations:
-            plan = each.parameters[-1]
-            keys = msgspec.msgpack.encode([each.parameters[index] for index in plan.key_parameters])
-            alike.setdefault((plan, each.scope, keys, *_copies_of(plan, each).values()), []).append(each)
-        batches = []
-        for joins in alike.values():
-            plan = joins[0].parameters[-1]
-            copies = {table: copy.sampled for table, copy in _copies_of(plan, joins[0]).items()}
-            batches += [
-                Batch(plan, joins[at : at + QUERIES_MAX], copies) for at in range(0, len(joins), QUERIES_MAX)
-            ]
-        yield from run_passes(
-            run, Resources(self._evaluator, self._workers, self.indexes, self.bytes_max), batches
-        )
-
-
-def copied_rows(plan: JoinPlan, operation: Operation) -> int:
-    """Return the rows in the copies of an admitted join."""
-    return sum(each.n_rows for each in _copies_of(plan, operation).values())
-
-
-def _copies_of(plan: JoinPlan, operation: Operation) -> dict[int, TableCopy]:
-    copies = plan.shape.copies
-    return dict(zip(copies, operation.parameters[-1 - len(copies) : -1], strict=True))
 
 
 def read_stamp(read: Operation, schemas: Mapping[int, TableSchema], stamps: dict[int, list[int]]) -> Rows:

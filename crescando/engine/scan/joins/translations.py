@@ -1,4 +1,4 @@
-"""Keeps the translations between the dictionaries of string keys, so that a pass looks up only new strings.
+"""Keeps the translations between the dictionaries of string keys, so that a join looks up only new strings.
 
 Dictionaries only grow, so a code that has been found is right for every snapshot. Threads may therefore
 extend one array at the same time.
@@ -16,7 +16,7 @@ from crescando.engine.columns.dictionary import Dictionary, Lineage
 from crescando.engine.kernels.base import I32
 
 STRINGS_MIN = 1 << 10
-"""A smaller dictionary is translated by every pass."""
+"""A smaller dictionary is translated by every join."""
 
 
 class _Known(NamedTuple):

@@ -1,4 +1,4 @@
-"""Build the instructions of a scan, and lay out its frame; see `kernels.programs`.
+"""Build the instructions of a scan, and lay out its frame; see `kernels.program_format`.
 
 Every instruction is a node that is assigned once. Equal nodes are shared, constants and factors are folded,
 and unused nodes are dropped. `keep` and `expand` begin a new *level* of rows; a node of an earlier level is
@@ -7,21 +7,21 @@ carried over only when it is used.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Hashable, Sequence
+from dataclasses import dataclass
 from typing import NamedTuple
 
 import numpy as np
 
-from crescando.engine.kernels import programs as ops
+from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs.binding import Slots
 from crescando.engine.scan.programs.facts import UnsupportedError
-from crescando.engine.scan.programs.scans import Code, Handler
+from crescando.engine.scan.programs.scans import Code, Handler, Output
 
 TILE_ROWS, CALLING_TILE_ROWS = 1 << 10, 1 << 13
 """The registers of the first fit the cache. The second amortizes a call of Python."""
 
-NODES_MAX = 2_000
+NODES_MAX = 50_000
 
 _CONSTANT, _SCRATCH = -1, -1
 
@@ -77,16 +77,6 @@ class _Node:
     handler: Handler | None = None
 
 
-@dataclass(slots=True)
-class Output:
-    """What the frame must know about the instructions with effects."""
-
-    n_keys: int = 0
-    initial_group: list[int] = field(default_factory=list)
-    n_regions: int = ops.LISTS
-    is_backward: bool = False
-
-
 class Assembler:
     """The instructions of one scan."""
 
@@ -97,6 +87,8 @@ class Assembler:
         self._known: dict[Hashable, int] = {}
         self._positions = [ops.PLACES]
         """By level, the node that has each row's position in the level before."""
+        self._loops: dict[int, int] = {}
+        """The `MATCH` of each `SEARCH`."""
 
     def emit(
         self,
@@ -172,13 +164,34 @@ class Assembler:
 
     def expand(self, first: Linear, end: Linear) -> Linear:
         """Repeat each row for the numbers of its range, and return those."""
-        if sum([each.operation == ops.EXPAND for each in self._nodes]) == ops.DEPTH_MAX:
-            raise UnsupportedError
         numbers = self.scratch()
         self._begin_level(self.emit(ops.EXPAND, first, end, self.scratch(), numbers))
         self._nodes[numbers.node].level += 1
         self.has_expanded = True
         return numbers
+
+    def search(
+        self, first: Linear, end: Linear, test: Callable[[Linear], None], *, stops_early: bool
+    ) -> Linear:
+        """Return the mask of the rows for which `test` keeps one of the numbers of their range.
+
+        The nodes that `test` adds are void afterwards.
+        """
+        numbers, has_match = self.scratch(), self.scratch()
+        positions = self.emit(ops.SEARCH, first, end, self.scratch(), numbers, has_match, y=stops_early)
+        outer = dict(self._known), self._positions.copy(), self.has_expanded
+        self._begin_level(positions)
+        self._nodes[numbers.node].level += 1
+        self.has_expanded = True
+        test(numbers)
+        self._loops[positions.node] = self._add(ops.MATCH, (self._register(positions), has_match.node))
+        self._known, self._positions, self.has_expanded = outer
+        return has_match
+
+    def collect(self, inputs: Sequence[Linear], n_wanted: Slots | None = None) -> None:
+        """Append a row to the region of the rows, and end the scan if that has all that are wanted."""
+        self.output.row_words = len(inputs)
+        self.emit(ops.COLLECT, *inputs, x=n_wanted or 0, y=n_wanted is not None)
 
     def _begin_level(self, positions: Linear) -> None:
         self._nodes[positions.node].level += 1
@@ -222,9 +235,11 @@ class Assembler:
                 last_uses.setdefault(index, index)
                 for each in node.inputs:
                     last_uses[each] = max(last_uses.get(each, 0), index)
-        for index, node in enumerate(self._nodes):
-            if node.operation == ops.EXPAND:  # All that follows it runs again.
-                last_uses |= {each: n_nodes for each, last in last_uses.items() if each < index <= last}
+        expansions = {
+            index: n_nodes for index, each in enumerate(self._nodes) if each.operation == ops.EXPAND
+        }
+        for first, end in (self._loops | expansions).items():  # The nodes in between run again.
+            last_uses |= {each: max(last, end) for each, last in last_uses.items() if each < first <= last}
         return last_uses
 
     def assemble(self, head: Slots, tests: Sequence[Slots], table: int) -> Code:
@@ -232,13 +247,14 @@ class Assembler:
         last_uses = self._last_uses()
         registers, free, n_registers = dict[int, int](), list[int](), 0
         words, handlers = list[int](), dict[int, Handler]()
-        slots, n_arguments = {head: 0}, ops.FIXED_SLOTS
+        slots, n_arguments, starts = {head: 0}, ops.FIXED_SLOTS, dict[int, int]()
         for index in sorted(last_uses):
             node = self._nodes[index]
             registers[index] = free.pop() if free else n_registers
             n_registers = max(n_registers, registers[index] + 1)
             if node.operation == _SCRATCH:
                 continue
+            starts[index] = len(words)
             if node.handler is not None:
                 handlers[len(words)] = node.handler
             words += node.operation, ops.INPUTS + len(node.inputs), registers[index]
@@ -248,13 +264,16 @@ class Assembler:
                 words.append(slots[each] if isinstance(each, Slots) else each)
             words += [registers[each] for each in node.inputs]
             free += [registers[each] for each in {index, *node.inputs} if last_uses[each] == index]
+        for search, match in self._loops.items():
+            words[starts[search] + ops.X] = starts[match] + words[starts[match] + ops.LENGTH] - starts[search]
         has_calls = any(each.operation == ops.CALL for each in self._nodes)
         header = self._header(CALLING_TILE_ROWS if has_calls else TILE_ROWS, table)
-        header[ops.CODE_WORDS], header[ops.N_TESTS] = len(words), len(tests)
-        header[ops.N_ARGUMENTS] = n_arguments + ops.TEST_WORDS * len(tests)
+        n_test_words = sum([each.n_words for each in tests])
+        header[ops.CODE_WORDS], header[ops.N_TESTS] = len(words), n_test_words // ops.TEST_WORDS
+        header[ops.N_ARGUMENTS] = n_arguments + n_test_words
         n_words = self._place_arrays(header, n_registers)
         template = np.array([*header, *words, *self.output.initial_group], np.int64)
-        return Code(template, n_words, [*slots, *tests], handlers, has_calls)
+        return Code(template, n_words, [*slots, *tests], handlers, self.output)
 
     def _header(self, tile_rows: int, table: int) -> list[int]:
         output = self.output

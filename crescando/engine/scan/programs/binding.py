@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from typing import Any, NamedTuple
-from weakref import ref
 
 from numpy.typing import NDArray
 
@@ -17,33 +16,36 @@ from crescando.engine.expressions.string_work import chunks
 from crescando.engine.expressions.values import Value
 from crescando.engine.plan import calls_in
 from crescando.engine.scan.joins.kept import KeptIndexes
-from crescando.engine.scan.programs.facts import DeclinedError
+from crescando.engine.scan.programs.facts import DeclinedError, Facts, OutdatedError
 from crescando.engine.scan.programs.memos import Memos
-from crescando.engine.scan.programs.states import Lease, TableStates
+from crescando.engine.scan.programs.states import TableStates
+from crescando.engine.statement.functions import Cause
+from crescando.engine.statement.row_errors import JOIN_TOO_LARGE
 from crescando.engine.statement.shape import Parameter, Term
+from crescando.types import FULL_RING, Scope
 
 _COSTLY = {*string_cost.GROWING, *string_cost.SEARCHING}
 
+WHOLE_SCOPE: Scope = (FULL_RING,)
+
 
 class Resources(NamedTuple):
-    """What the executions of an engine share.
-
-    Attributes
-    ----------
-    bytes_max : int
-        The memory that one execution may use.
-    n_threads : int
-        The threads among which a cycle divides a scan.
-    running : dict
-        The prepared read of each execution that has not ended, by its lease.
-    """
+    """What the executions of an engine share. One of them may use `bytes_max` of memory."""
 
     evaluator: Evaluator
     indexes: KeptIndexes
     memos: Memos
     bytes_max: int
-    n_threads: int
-    running: dict[ref[Lease], object]
+
+
+class Request(NamedTuple):
+    """A read with the states that it sees. `number` and `position` only label its result."""
+
+    parameters: tuple[Any, ...]
+    states: TableStates
+    scope: Scope = WHOLE_SCOPE
+    number: int = 0
+    position: int = 0
 
 
 class _Rows(NamedTuple):
@@ -55,17 +57,36 @@ class _Rows(NamedTuple):
 
 
 class Binding:
-    """The parameters and the states of an execution, and what its scans have produced so far."""
+    """One attempt to answer a request, with what its scans have produced so far."""
 
-    __slots__ = ("_constants", "held", "n_bytes", "parameters", "products", "resources", "states")
+    __slots__ = (
+        "_constants",
+        "facts",
+        "held",
+        "is_join",
+        "n_bytes",
+        "parameters",
+        "products",
+        "request",
+        "resources",
+        "states",
+    )
 
-    def __init__(self, parameters: tuple[Any, ...], states: TableStates, resources: Resources) -> None:
-        self.parameters, self.states, self.resources = parameters, states, resources
+    def __init__(self, request: Request, resources: Resources, facts: Facts, *, is_join: bool) -> None:
+        self.request, self.parameters, self.states = request, request.parameters, request.states
+        self.resources, self.facts, self.is_join = resources, facts, is_join
         self.products: dict[Hashable, Any] = {}
         """By the part of the program that has produced each."""
         self.held: list[NDArray[Any]] = []
         self.n_bytes = 0
         self._constants: Constants | None = None
+
+    @property
+    def constants(self) -> Constants:
+        """The parameters for the evaluator."""
+        if self._constants is None:
+            self._constants = Constants([[self.parameters]])
+        return self._constants
 
     def address(self, array: NDArray[Any]) -> int:
         """Return the address of a contiguous array, and keep that alive."""
@@ -76,15 +97,17 @@ class Binding:
         """Account for memory, or decline if there is too much."""
         self.n_bytes += n_bytes
         if self.n_bytes > self.resources.bytes_max:
-            raise DeclinedError
+            raise DeclinedError(
+                f"{JOIN_TOO_LARGE} {self.resources.bytes_max >> 20} MiB of memory on one storage process; "
+                "filter its tables, or select fewer columns or groups"
+            )
 
     def evaluate(self, term: Term, columns: Mapping[int, Value], n_rows: int) -> Value:
-        """Evaluate an expression, unless that could take too long without a chance to cancel it."""
-        if self._constants is None:
-            self._constants = Constants([[self.parameters]])
-        frame = Frame(_Rows(columns, n_rows), self._constants, None, 0, self.resources.evaluator)
-        if any(each.op in _COSTLY for each in calls_in([term])) and chunks([term], frame) is not None:
-            raise DeclinedError
+        """Evaluate an expression. If that could take very long, prefer a cycle, which can be cancelled."""
+        frame = Frame(_Rows(columns, n_rows), self.constants, None, 0, self.resources.evaluator)
+        is_costly = not self.is_join and any(each.op in _COSTLY for each in calls_in([term]))
+        if is_costly and chunks([term], frame) is not None:
+            raise DeclinedError("its string functions are slow")
         return evaluate(term, frame).broadcast(n_rows)
 
     def scalar(self, term: Term) -> Any:
@@ -93,10 +116,23 @@ class Binding:
             return self.parameters[term.index]
         value = self.evaluate(term, {}, 1)
         if value.error is not None and value.error.any():
-            raise DeclinedError
+            self.facts.failing.add(term)
+            raise OutdatedError
         if not value.known()[0]:
             return None
         return value.data.item(0) if value.dictionary is None else value.dictionary.decode(value.data)[0]
+
+    def check_nullable(self, term: Term, *, is_expected: bool) -> None:
+        """Handle a constant that is NULL, or a list that has one."""
+        if not is_expected:
+            self.facts.nullable.add(term)
+            raise OutdatedError
+
+
+def check_errors(value: Value) -> None:
+    """Decline the execution if a row has an error."""
+    if value.error is not None and value.error.any():
+        raise DeclinedError(Cause(int(value.error[value.error > 0].min())).message)
 
 
 class Slots:

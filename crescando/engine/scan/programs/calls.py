@@ -13,10 +13,10 @@ from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.arithmetic import magnitude
 from crescando.engine.expressions.unpacked import unpacked
 from crescando.engine.expressions.values import Value, new_dictionary, recode
-from crescando.engine.kernels import programs as ops
+from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs.assembler import Assembler
-from crescando.engine.scan.programs.binding import Binding
-from crescando.engine.scan.programs.facts import DeclinedError, Facts, OutdatedError
+from crescando.engine.scan.programs.binding import Binding, check_errors
+from crescando.engine.scan.programs.facts import Facts, OutdatedError
 from crescando.engine.scan.programs.parts import Form, Operand, plain_numbers, plain_operand
 from crescando.engine.scan.programs.scans import Scan
 from crescando.engine.statement.shape import Term
@@ -53,6 +53,7 @@ class Call:
         if self._scale is not None:
             return Operand(numbers, valid, kind, -UNITS_MAX, UNITS_MAX, self._scale, scales=scales)
         if kind.is_textual:
+            assembler.output.is_divisible = False  # Only one thread at a time can add to its dictionary.
             return Operand(numbers, valid, kind, form=Form.CODE, strings=self._dictionary)
         return plain_operand(numbers, valid, kind)
 
@@ -70,8 +71,7 @@ class Call:
         ):
             columns[column] = operand.value(binding, own, mask != 0 if operand.is_nullable else None)
         value = binding.evaluate(self._term, columns, len(numbers))
-        if value.error is not None and value.error.any():
-            raise DeclinedError
+        check_errors(value)
         if self._scale is not None:
             numbers[:], scales[:] = self._summands(value, self._scale)
         elif value.type.is_textual:

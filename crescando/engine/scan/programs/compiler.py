@@ -2,208 +2,240 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field
 from functools import partial
-from operator import itemgetter
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-import msgspec
 import numpy as np
 
-from crescando.engine.base import Partials, Rows
+from crescando.engine.expressions import grouping
 from crescando.engine.expressions.aggregate import Accumulator, count_states
-from crescando.engine.expressions.values import Value, new_dictionary, to_column
-from crescando.engine.join_plan import columns_in
-from crescando.engine.kernels import programs as ops
-from crescando.engine.scan.joins.in_place import key_columns
+from crescando.engine.expressions.values import Value, new_dictionary
+from crescando.engine.join_plan import columns_in, indexes_in, terms_below
+from crescando.engine.kernels import program_format as ops
+from crescando.engine.scan.programs import teams
 from crescando.engine.scan.programs.assembler import PLACES, TILE_ROWS
-from crescando.engine.scan.programs.binding import Binding, Slots
-from crescando.engine.scan.programs.facts import DeclinedError, Facts, UnsupportedError
-from crescando.engine.scan.programs.filters import Filter, all_keys, slots_of_test
+from crescando.engine.scan.programs.binding import WHOLE_SCOPE, Binding, Slots
+from crescando.engine.scan.programs.facts import DeclinedError
+from crescando.engine.scan.programs.filters import Filter, all_keys
 from crescando.engine.scan.programs.joins import InPlace, Scanned
 from crescando.engine.scan.programs.operands import Translator
+from crescando.engine.scan.programs.pages import Page, group_pages, row_pages
 from crescando.engine.scan.programs.parts import Form, HeldGroups, Part, StoredTable
-from crescando.engine.scan.programs.routes import Route
+from crescando.engine.scan.programs.program import Preparation, Producer, Program, Stage
+from crescando.engine.scan.programs.routes import Methods, Route, stored_column
 from crescando.engine.scan.programs.rows import OutputRows
-from crescando.engine.scan.programs.scans import Code, Scan, Steps
+from crescando.engine.scan.programs.scans import Scan
 from crescando.engine.scan.programs.totals import Totals
-from crescando.engine.scan.read.paging import fit_one_page, row_sizes
 from crescando.engine.statement.relations import Grouped, Join, Relation, split_id
-from crescando.engine.statement.shape import ColumnRef, Shape
+from crescando.engine.statement.shape import ColumnRef, Shape, Term
 from crescando.schema import DataType
-from crescando.types import FULL_RING
-
-RESULT_BYTES_MAX = 64 << 20
-"""A read with a larger result is declined, since a cycle delivers it in pages."""
 
 _MAP_SIZE = 1 << 14
 """Up to this many groups are addressed by their keys, however few rows there are."""
 
-_ZERO, _SCOPES = np.zeros(1, np.int64), ((FULL_RING,),)
 
-Page = Rows | Partials
+class Outline(NamedTuple):
+    """What all programs of a shape have in common. `filters` has those of the stored relations.
+
+    Unless it `is_divisible`, the process with the first key range computes the whole result.
+    """
+
+    root: Relation
+    output: Shape
+    filters: Mapping[int, Filter]
+    methods: Methods
+    is_divisible: bool
 
 
 @dataclass(slots=True)
-class Program:
-    """The code of a shape, for the executions that it `accepts`."""
-
-    preparations: list[Callable[[Binding], Steps[None]]]
-    code: Code
-    words_max: int
-    finish: Callable[[Scan], Page]
-    has_calls: bool
-    n_bytes: int
-    in_place: frozenset[int]
-    not_null: dict[int, set[int]]
-    pinned: dict[int, Any]
-    _pick: Callable[[tuple[Any, ...]], Any] | None = None
-    _encoded: bytes = b""
-
-    def pin(self, parameters: tuple[Any, ...]) -> None:
-        """Record the parameters in `pinned`. Their encoding distinguishes the two zeros of a float."""
-        if self.pinned:
-            self._pick = itemgetter(*self.pinned)
-            self._encoded = msgspec.msgpack.encode(self._pick(parameters))
-
-    def accepts(self, binding: Binding, in_place: frozenset[int]) -> bool:
-        """Return whether the assumptions hold that the code does not check itself."""
-        for table, columns in self.not_null.items():
-            if columns & binding.states[table].nullable:
-                return False
-        if self._pick is not None and msgspec.msgpack.encode(self._pick(binding.parameters)) != self._encoded:
-            return False
-        return in_place == self.in_place
-
-
-class _Input(NamedTuple):
-    """A scan under construction."""
+class _Input:
+    """A scan under construction. Applying its `steps` to another yields the same rows."""
 
     translator: Translator
     relation: Relation
     source: StoredTable | HeldGroups
     tests: list[Slots]
+    key_sets: list[teams.KeySet] = field(default_factory=list)
+    steps: list[Callable[[_Input], None]] = field(default_factory=list)
+
+    def apply(self, step: Callable[[_Input], None]) -> None:
+        self.steps.append(step)
+        step(self)
+
+    def keep(self, conjuncts: Iterable[Term | None]) -> None:
+        terms = [each for each in conjuncts if each is not None]
+        self.apply(lambda rows: rows.translator.keep(terms))
+
+
+class _Restriction(NamedTuple):
+    """A semi-join that keeps the rows of a driving table whose keys will be looked up."""
+
+    join: Join
+    keys: Scanned
 
 
 class Compiler:
     """Compiles one program. `sample` is the execution that needs it."""
 
-    def __init__(self, filters: Mapping[int, Filter], facts: Facts, sample: Binding, route: Route) -> None:
-        self._filters, self._facts, self._sample, self._route = filters, facts, sample, route
-        self._tables = {table: StoredTable(state) for table, state in sample.states.items()}
+    def __init__(self, outline: Outline, sample: Binding, route: Route) -> None:
+        self._outline, self._filters, self._sample, self._route = outline, outline.filters, sample, route
+        self._tables = {key: StoredTable(key, state) for key, state in sample.states.items()}
         self._pinned: set[int] = set()
-        self._preparations: list[Callable[[Binding], Steps[None]]] = []
-        self._codes: list[Code] = []
+        self._preparations: list[Preparation] = []
+        self._n_bytes = 0
 
-    def compile(self, root: Relation, output: Shape) -> Program:
-        """Return the program of a relation with some output clauses."""
-        rows, finish, words_max = self._scan(root), None, 0
+    def compile(self) -> Program:
+        """Return the program."""
+        root, output = self._outline.root, self._outline.output
+        rows = self._scan(root, None)
+        finish: Callable[[Scan], list[Page]]
         if output.is_grouped:
-            finish = partial(_partials, Totals(rows.translator, output.group_by, output.aggregates))
+            totals = Totals(rows.translator, output.group_by, output.aggregates)
+            rows.translator.assembler.output.when_full[ops.GROUPS] = _check_groups
+            finish = partial(_group_pages, totals)
         else:
-            projected = OutputRows(rows.translator, output)
-            names = tuple(each.name for each in output.projections)
-            finish, words_max = partial(_rows, projected, names), projected.words_max
+            projected = OutputRows(rows.translator, output, root.first_rows, is_join=self._sample.is_join)
+            finish = partial(_row_pages, projected, tuple(each.name for each in output.projections))
             if projected.tightened is not None:
-                rows.tests.append(
-                    slots_of_test(self._sample.states[root.table].table, projected.tightened, all_keys)
-                )
-        code = self._assemble(rows, None if output.limit is None else output.limit.index)
+                rows.tests.append(self._filters[root.number].test(projected.tightened, all_keys))
+        last = self._assemble(rows, None if output.limit is None else output.limit.index)
         program = Program(
             preparations=self._preparations,
-            code=code,
-            words_max=words_max,
+            last=last,
             finish=finish,
-            has_calls=any(each.has_calls for each in self._codes),
-            n_bytes=sum([each.n_bytes for each in self._codes]),
-            in_place=self._route.in_place,
+            n_bytes=self._n_bytes,
+            route=self._route,
             not_null={table: each.not_null for table, each in self._tables.items()},
             pinned={each: self._sample.parameters[each] for each in sorted(self._pinned)},
         )
         program.pin(self._sample.parameters)
         return program
 
-    def _scan(self, relation: Relation) -> _Input:
+    def _scan(self, relation: Relation, restriction: _Restriction | None) -> _Input:
         """Begin the scan that produces the rows of a relation."""
-        translator, number = Translator(self._sample, self._facts, self._pinned), relation.number
         if isinstance(relation.source, Grouped):
-            rows = _Input(translator, relation, self._group(relation.source), [])
-            conjuncts = [] if relation.where is None else [relation.where]
+            rows = self._open(relation, self._group(relation.source, restriction))
+            rows.keep([relation.where])
         else:
-            rows = _Input(translator, relation, self._tables[relation.table], [*self._filters[number].tests])
-            conjuncts = self._filters[number].residual
-        translator.parts[number] = translator.parts[-1] = Part(rows.source, lambda: PLACES)
-        translator.keep(conjuncts)
+            own = self._filters[relation.number]
+            rows = self._open(relation, self._tables[own.key])
+            if restriction is not None:
+                rows.apply(partial(self._look_up, *restriction, is_required=True))
+            rows.keep(own.residual)
         self._join_all(rows, relation)
         return rows
 
+    def _open(self, relation: Relation, source: StoredTable | HeldGroups) -> _Input:
+        translator = Translator(self._sample, self._sample.facts, self._pinned)
+        translator.parts[relation.number] = translator.parts[-1] = Part(source, lambda: PLACES)
+        tests = [self._filters[relation.number].slots] if isinstance(source, StoredTable) else []
+        return _Input(translator, relation, source, tests)
+
     def _join_all(self, rows: _Input, relation: Relation) -> None:
         """Add the joins and the conditions of a relation. The joins that drop the most rows come first."""
-        translator = rows.translator
-        pending = sorted(relation.joins, key=self._share)
+        pending = sorted(relation.joins, key=lambda each: self._route.shares[each.relation.number])
         while pending:
-            join = next(each for each in pending if _relations_needed(each) <= translator.parts.keys())
+            join = next(each for each in pending if _relations_needed(each) <= rows.translator.parts.keys())
             pending.remove(join)
             inner = join.relation
             if inner.number in self._route.in_place:
-                step = InPlace(join, self._tables[inner.table], key_columns(join), self._facts)
+                columns = self._outline.methods.key_columns[inner.number]
+                step = InPlace(join, self._tables[inner.table], columns, self._sample.facts)
                 self._preparations.append(step.prepare)
-                step.emit(translator)
-                translator.keep([] if inner.where is None else [inner.where])
+                rows.apply(partial(_join_in_place, step))
+                rows.keep([inner.where])
                 self._join_all(rows, inner)
+                rows.keep([join.condition])
             else:
-                self._join_scanned(rows, join)
-            translator.keep([] if join.condition is None else [join.condition])
+                is_required = join.needs_match and relation is rows.relation
+                rows.apply(partial(self._look_up, join, self._scanned(rows, join), is_required=is_required))
             if not join.adds_columns:
-                for each in inner.walk():
-                    translator.parts.pop(each.number, None)
-        translator.keep(relation.conditions)
+                rows.apply(partial(_forget, inner))
+        rows.keep(relation.conditions)
 
-    def _share(self, join: Join) -> float:
-        shares = [self._route.shares.get(each.number, 1.0) for each in join.relation.walk()]
-        return min(shares) if join.needs_match else 2.0
+    def _scanned(self, rows: _Input, join: Join) -> Scanned:
+        """Add the scan of a joined relation, and before it that of the keys which restrict it."""
+        relation, restriction = join.relation, None
+        if relation.number in self._route.restricted:
+            index = self._outline.methods.restricting[relation.number]
+            column, earlier = (
+                stored_column(relation, join.keys[index]),
+                self._open(rows.relation, rows.source),
+            )
+            assert column is not None
+            for step in rows.steps:
+                earlier.apply(step)
+            reverse = Join("semi", rows.relation, (column,), (join.probes[index],), None)
+            restriction = _Restriction(reverse, Scanned(reverse, earlier.translator))
+            self._add_producer(earlier, restriction.keys.finish, None)
+        inner = self._scan(relation, restriction)
+        scanned = Scanned(join, inner.translator)
+        self._add_producer(inner, scanned.finish, None if restriction else join.keys)
+        return scanned
 
-    def _join_scanned(self, rows: _Input, join: Join) -> None:
-        if join.kind == "not in":
-            raise UnsupportedError
-        inner = self._scan(join.relation)
-        step = Scanned(join, inner.translator)
-        self._preparations.append(partial(_run, self._assemble(inner), step.finish))
-        step.emit(rows.translator)
-        is_required = join.needs_match and any(each is join for each in rows.relation.joins)
+    def _look_up(self, join: Join, scanned: Scanned, rows: _Input, *, is_required: bool) -> None:
+        """Join scanned rows. If a partner `is_required`, their keys also select the rows of a table."""
+        scanned.emit(rows.translator, join)
         if not (is_required and isinstance(rows.source, StoredTable)):
             return
-        # The zones of the scanned table that lie outside the keys have no partner.
-        table = self._sample.states[rows.source.id].table
-        for index, (probe, key) in enumerate(zip(join.probes, step.keys, strict=True)):
-            if not (isinstance(probe, ColumnRef) and key.form is Form.UNITS):
+        own, state = self._filters[rows.relation.number], self._sample.states[rows.source.id]
+        for index, (probe, key) in enumerate(zip(join.probes, scanned.keys, strict=True)):
+            if not (
+                isinstance(probe, ColumnRef) and key.form is Form.UNITS and key.scale == probe.type.scale
+            ):
                 continue
             number, column = split_id(probe.column)
             if number == rows.relation.number:
-                keys = partial(step.key_range, index)
-                rows.tests.append(slots_of_test(table, column, keys, needs_zones=True))
+                rows.tests.append(own.test(column, partial(scanned.key_range, index), needs_zones=True))
+                if state.n_rows >= teams.SIFTED_ROWS_MIN:
+                    rows.key_sets.append(
+                        teams.KeySet(rows.source.indexes[column], partial(scanned.found, index))
+                    )
 
-    def _group(self, grouped: Grouped) -> HeldGroups:
-        rows, held = self._scan(grouped.relation), HeldGroups()
+    def _group(self, grouped: Grouped, restriction: _Restriction | None) -> HeldGroups:
+        rows, held = self._scan(grouped.relation, restriction), HeldGroups()
         totals = Totals(rows.translator, grouped.keys, grouped.aggregates)
-        self._preparations.append(partial(_run, self._assemble(rows), partial(_hold, totals, held)))
+        terms = [*grouped.keys, *(each.term for each in grouped.aggregates)]
+        self._add_producer(rows, partial(_hold, totals, held), None if restriction else terms)
         return held
 
-    def _assemble(self, rows: _Input, limit: int | None = None) -> Code:
-        source = rows.source
+    def _add_producer(
+        self, rows: _Input, finish: Callable[[Scan], None], outputs: Iterable[Term | None] | None
+    ) -> None:
+        """End a scan. Without its `outputs`, it depends on other relations, and is never shared."""
+        parameters = None if outputs is None else indexes_in([*outputs, *terms_below(rows.relation)])
+        self._preparations.append(Producer(self._assemble(rows), finish, parameters).prepare)
+
+    def _assemble(self, rows: _Input, limit: int | None = None) -> Stage:
+        outline, source = self._outline, rows.source
+        is_root, is_driving = rows.relation is outline.root, rows.relation is outline.root.driving
+        is_divisible = outline.is_divisible
 
         def head(binding: Binding) -> tuple[int, int, int, int]:
-            n_flushed = TILE_ROWS << 8 if limit is None else binding.parameters[limit]
+            n_flushed, scope = (
+                TILE_ROWS << 8 if limit is None else binding.parameters[limit],
+                binding.request.scope,
+            )
+            is_idle = not (is_divisible or (scope and scope[0][0] == 0))
             if isinstance(source, HeldGroups):
-                return 0, binding.products[source.n_rows_key], _MAP_SIZE, n_flushed
-            return binding.states[source.id].layout, 0, _MAP_SIZE, n_flushed
+                return (
+                    0,
+                    0 if is_idle and is_root else binding.products[source.n_rows_key],
+                    _MAP_SIZE,
+                    n_flushed,
+                )
+            state = binding.states[source.id]
+            if is_idle or (is_driving and is_divisible and scope != WHOLE_SCOPE):
+                return state.restricted(() if is_idle else scope), 0, _MAP_SIZE, n_flushed
+            return state.layout, 0, _MAP_SIZE, n_flushed
 
         code = rows.translator.assembler.assemble(
             Slots(ops.FIXED_SLOTS, head), rows.tests, rows.relation.table
         )
-        self._codes.append(code)
-        return code
+        self._n_bytes += code.n_bytes
+        return Stage(code, rows.key_sets)
 
 
 def _relations_needed(join: Join) -> set[int]:
@@ -211,14 +243,19 @@ def _relations_needed(join: Join) -> set[int]:
     return used - {each.number for each in join.relation.walk()}
 
 
-def _run(code: Code, finish: Callable[[Scan], None], binding: Binding) -> Steps[None]:
-    yield (scan := Scan(code, binding))
-    finish(scan)
+def _join_in_place(step: InPlace, rows: _Input) -> None:
+    step.emit(rows.translator)
+
+
+def _forget(relation: Relation, rows: _Input) -> None:
+    for each in relation.walk():
+        rows.translator.parts.pop(each.number, None)
 
 
 def _hold(totals: Totals, held: HeldGroups, scan: Scan) -> None:
-    n_groups, values, found = totals.finish(scan)
+    n_groups, values, found = totals.finish(scan, are_final=True)
     values += [x.result(n_groups) if isinstance(x, Accumulator) else Value(DataType.INT64, x) for x in found]
+    scan.binding.charge(8 * n_groups * len(values))
     if not n_groups:  # An outer join reads the first row where it finds none.
         values = [_null_row(each.type) for each in values]
     scan.binding.products[held], scan.binding.products[held.n_rows_key] = values, n_groups
@@ -229,21 +266,19 @@ def _null_row(kind: DataType) -> Value:
     return Value(kind, np.zeros(1, np.int64), np.zeros(1, np.bool_), None, dictionary)
 
 
-def _check_size(values: list[Value], n_rows: int) -> None:
-    if not fit_one_page(values, n_rows) and row_sizes(values, n_rows).sum() > RESULT_BYTES_MAX:
-        raise DeclinedError
+def _check_groups(scan: Scan) -> bool:
+    if scan.frame[ops.N_GROUPS] > grouping.GROUPS_MAX:
+        raise DeclinedError(grouping.TOO_MANY_GROUPS)
+    return False
 
 
-def _partials(totals: Totals, scan: Scan) -> Page:
-    n_groups, keys, found = totals.finish(scan)
-    _check_size(keys, n_groups)
-    states = tuple([each.states() if isinstance(each, Accumulator) else count_states(each) for each in found])
-    return Partials(
-        _ZERO, _ZERO, _ZERO, _SCOPES, np.array((0, n_groups)), tuple(map(to_column, keys)), states
-    )
+def _group_pages(totals: Totals, scan: Scan) -> list[Page]:
+    request = scan.binding.request
+    _check_groups(scan)
+    n_groups, keys, found = totals.finish(scan, are_final=request.scope == WHOLE_SCOPE)
+    states = [each.states() if isinstance(each, Accumulator) else count_states(each) for each in found]
+    return group_pages(request, n_groups, keys, states)
 
 
-def _rows(projected: OutputRows, names: tuple[str, ...], scan: Scan) -> Page:
-    n_rows, values = projected.finish(scan)
-    _check_size(values, n_rows)
-    return Rows(_ZERO, _ZERO, _ZERO, _SCOPES, np.array((0, n_rows)), names, tuple(map(to_column, values)))
+def _row_pages(projected: OutputRows, names: tuple[str, ...], scan: Scan) -> list[Page]:
+    return row_pages(scan.binding.request, names, *projected.finish(scan))

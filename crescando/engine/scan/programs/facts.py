@@ -5,15 +5,22 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from crescando.engine.columns.sort_keys import KEY_MAX, KEY_MIN
+from crescando.engine.statement.relations import NO_JOINS
 from crescando.engine.statement.shape import Term
 
 
 class DeclinedError(Exception):
-    """This execution must run in a cycle."""
+    """This execution has met a row error or a limit, which the message names.
+
+    A join fails with that message. A read of one table is repeated in a cycle, which also finds the row.
+    """
 
 
 class UnsupportedError(DeclinedError):
-    """No execution of this shape has a program."""
+    """The shape is too large for a program."""
+
+    def __init__(self) -> None:
+        super().__init__(NO_JOINS)
 
 
 class OutdatedError(Exception):
@@ -31,11 +38,13 @@ class Facts:
     bounds, scales : dict
         The range of a number, and the scale of a wide decimal.
     nullable : set of Term
-        The memos that have returned NULL.
-    unmemoized : set of Term
-        The expressions whose memo has failed, perhaps on a row whose result is not needed.
-    irregular : set of Term
-        The summands that the kernel cannot add.
+        The memos and constants that have been NULL.
+    failing : set of Term
+        The memos and constants that have failed. They are evaluated only for the rows that need them.
+    irregular, split : set of Term
+        The summands that the kernel cannot add, and those whose sums may not fit one word.
+    shares : dict
+        By relation, the share of its rows that pass the conjuncts other than its tests, in a sample.
     duplicated, unindexed, inexact : set of int
         The joined relations whose keys repeat, those without a kept index, and those whose index may lead to
         a row with another key.
@@ -45,8 +54,10 @@ class Facts:
     bounds: dict[Term, tuple[int, int]] = field(default_factory=dict)
     scales: dict[Term, int] = field(default_factory=dict)
     nullable: set[Term] = field(default_factory=set)
-    unmemoized: set[Term] = field(default_factory=set)
+    failing: set[Term] = field(default_factory=set)
     irregular: set[Term] = field(default_factory=set)
+    split: set[Term] = field(default_factory=set)
+    shares: dict[int, float] = field(default_factory=dict)
     duplicated: set[int] = field(default_factory=set)
     unindexed: set[int] = field(default_factory=set)
     inexact: set[int] = field(default_factory=set)

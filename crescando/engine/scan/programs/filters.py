@@ -2,20 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from functools import partial
 
 import numpy as np
 
 from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import KEY_MAX, KEY_MIN
-from crescando.engine.kernels import programs as ops
-from crescando.engine.plan import ShapePlan
+from crescando.engine.expressions.evaluate import satisfied
+from crescando.engine.expressions.frame import Frame
+from crescando.engine.kernels import program_format as ops
+from crescando.engine.plan import ComputedPath, ShapePlan
+from crescando.engine.scan.match import monotonic
 from crescando.engine.scan.programs.binding import Binding, Slots
 from crescando.engine.scan.programs.intervals import Interval, Strings, interval_of, listed_keys
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.engine.storage.table import ScanTable
 from crescando.schema import DataType
+
+IMPLIED_ROWS_MIN = 1 << 18
+"""Deriving an interval from a function of a column costs about as much as scanning this many rows."""
+
+_SAMPLED_ROWS_MIN, _GUESSED_SHARE = 1 << 12, 0.3
+"""The conjuncts of a smaller table are not evaluated on its sample."""
 
 
 def all_keys(binding: Binding) -> tuple[int, int]:
@@ -23,63 +31,93 @@ def all_keys(binding: Binding) -> tuple[int, int]:
     return KEY_MIN, KEY_MAX
 
 
-def slots_of_test(table: ScanTable, column: int, interval: Interval, *, needs_zones: bool = False) -> Slots:
-    """Return the slots of a test. One that `needs_zones` passes all rows of a column without them."""
-    table_id, index = table.schema.id, sorted(table.types).index(column)
-
-    def bind(binding: Binding) -> tuple[int, int, int, int]:
-        zones = binding.states[table_id].zones(column)
-        low, high = interval(binding) if zones or not needs_zones else (KEY_MIN, KEY_MAX)
-        return index, low, high, zones
-
-    return Slots(ops.TEST_WORDS, bind)
-
-
 class Filter:
-    """The predicate of a table as `tests`, and the conjuncts that are left, in its own column ids."""
+    """The predicate of a table as tests, and the conjuncts that are left, in its own column ids.
 
-    def __init__(self, table: ScanTable, plan: ShapePlan | None) -> None:
-        self._table = table.schema.id
-        self.tests: list[Slots] = []
+    `key` names the state of the table.
+    """
+
+    def __init__(self, key: int, table: ScanTable, plan: ShapePlan | None) -> None:
+        self.key, self._columns = key, sorted(table.types)
+        self._tests: list[Slots] = []
         self.residual: list[Term] = []
-        if plan is None:
-            return
-        for path in plan.comparisons:
+        for path in plan.comparisons if plan else ():
             kind = table.types[path.column]
             if kind.is_float or any(each.type.is_float for _, each in path.comparisons):
                 column = ColumnRef(path.column, kind)
                 self.residual += [Apply(op, (column, each), DataType.BOOL) for op, each in path.comparisons]
             else:
-                interval = interval_of(path.comparisons, kind.scale, self._strings(path.column, kind))
-                self.tests.append(slots_of_test(table, path.column, interval))
-        for path in plan.column_paths:
+                strings = self._strings(path.column, kind)
+                interval = interval_of(path.comparisons, kind.scale, strings, allows_null=True)
+                self._tests.append(self.test(path.column, interval))
+        self._n_exact = len(self._tests)
+        for path in plan.column_paths if plan else ():
             (op, parameter), kind = path.comparisons[0], table.types[path.column]
             if op == "in" and parameter.type is kind and not kind.is_float:
                 hull = partial(_hull, parameter, self._strings(path.column, kind))
-                self.tests.append(slots_of_test(table, path.column, hull))
-        self.residual += plan.residual
+                self._tests.append(self.test(path.column, hull))
+        for computed in plan.computed if plan else ():
+            if (growing := monotonic.growing(computed.term)) is not None:
+                self._tests.append(
+                    self.test(growing.column.column, partial(self._implied, computed, growing))
+                )
+        self.residual += plan.residual if plan else ()
+        self.slots = Slots(ops.TEST_WORDS * len(self._tests), self._words)
+        """The arguments of all tests."""
+
+    def test(self, column: int, interval: Interval, *, needs_zones: bool = False) -> Slots:
+        """Return the slots of a test. One that `needs_zones` passes all rows of a column without them."""
+        key, index = self.key, self._columns.index(column)
+
+        def bind(binding: Binding) -> tuple[int, int, int, int]:
+            zones = binding.states[key].zones(column)
+            low, high = interval(binding) if zones or not needs_zones else (KEY_MIN, KEY_MAX)
+            return index, low, high, zones
+
+        return Slots(ops.TEST_WORDS, bind)
 
     def _strings(self, column: int, kind: DataType) -> Strings | None:
-        table = self._table
-        return (lambda binding: binding.states[table].dictionaries[column]) if kind.is_textual else None
+        key = self.key
+        return (lambda binding: binding.states[key].dictionaries[column]) if kind.is_textual else None
 
-    def words(self, binding: Binding) -> Sequence[int]:
-        """Return the arguments of all tests."""
+    def _implied(self, path: ComputedPath, growing: monotonic.Growing, binding: Binding) -> tuple[int, int]:
+        state, column, found = binding.states[self.key], growing.column.column, None
+        if state.n_rows >= IMPLIED_ROWS_MIN and state.zones(column):
+            found = monotonic.implied_intervals(
+                path, growing, binding.constants, state.zone_map.bounds(column)
+            )
+        return (KEY_MIN, KEY_MAX) if found is None else (found[0].item(0), found[1].item(0))
+
+    def _words(self, binding: Binding) -> list[int]:
         if self not in binding.products:
-            binding.products[self] = [word for each in self.tests for word in each.bind(binding)]
+            binding.products[self] = [word for each in self._tests for word in each.bind(binding)]
         words: list[int] = binding.products[self]
         return words
 
     def estimate(self, binding: Binding) -> tuple[int, int]:
         """Return the rows in the zones that the tests select, and about how many of them pass."""
-        state = binding.states[self._table]
-        if not self.tests:
+        state = binding.states[self.key]
+        if not self._tests:
             return state.n_rows, state.n_rows
         estimate = kernels.compiled("program_columns").estimate
-        counts: tuple[int, int] = estimate(state.layout, np.array(self.words(binding), np.int64))
+        counts: tuple[int, int] = estimate(state.layout, np.array(self._words(binding), np.int64))
         return counts
+
+    def residual_share(self, binding: Binding) -> float:
+        """Estimate the share of the rows that pass the other conjuncts, among those that pass the tests."""
+        state = binding.states[self.key]
+        if not self.residual or state.n_rows < _SAMPLED_ROWS_MIN:
+            return _GUESSED_SHARE if self.residual else 1.0
+        sample, words = state.zone_map.sample, self._words(binding)
+        frame = Frame(sample, binding.constants, None, 0, binding.resources.evaluator)
+        passes, is_tested = satisfied(tuple(self.residual), frame)[0], np.ones(sample.n_rows, np.bool_)
+        # The tests of lists and of functions repeat a part of these conjuncts.
+        for first in range(ops.TEST_WORDS * self._n_exact, len(words), ops.TEST_WORDS):
+            keys = sample.column(self._columns[words[first + ops.COLUMN]]).data
+            is_tested &= (keys >= words[first + ops.LOW]) & (keys <= words[first + ops.HIGH])
+        return (int(np.count_nonzero(passes & is_tested)) + 0.5) / (int(np.count_nonzero(is_tested)) + 0.5)
 
 
 def _hull(parameter: Parameter, strings: Strings | None, binding: Binding) -> tuple[int, int]:
-    keys = listed_keys(binding, parameter, strings)
+    keys = listed_keys(binding, parameter, strings, allows_null=True)
     return (int(keys[0]), int(keys[-1])) if len(keys) else (1, 0)

@@ -11,7 +11,6 @@ from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
 from crescando.engine.kernels.comparing import NAN_KEY
 from crescando.engine.scan.programs.binding import Binding
-from crescando.engine.scan.programs.facts import DeclinedError
 from crescando.engine.statement.shape import Parameter, Term
 from crescando.schema import DataType
 
@@ -35,7 +34,9 @@ def _float_key(number: float) -> int:
     return bits ^ bits >> 63 & KEY_MAX
 
 
-def interval_of(comparisons: Sequence[tuple[str, Term]], scale: int, strings: Strings | None) -> Interval:
+def interval_of(
+    comparisons: Sequence[tuple[str, Term]], scale: int, strings: Strings | None, *, allows_null: bool
+) -> Interval:
     """Return the function that computes the keys which satisfy all comparisons; for strings, equalities."""
     unit = 10**scale
     parts = [
@@ -48,7 +49,8 @@ def interval_of(comparisons: Sequence[tuple[str, Term]], scale: int, strings: St
         for op, term, index, own_unit, is_float in parts:
             value = binding.parameters[index] if index >= 0 else binding.scalar(term)
             if value is None:
-                raise DeclinedError
+                binding.check_nullable(term, is_expected=allows_null)
+                return _EMPTY
             if strings is not None:
                 below = above = strings(binding).find(value)
             elif is_float:
@@ -66,9 +68,10 @@ def interval_of(comparisons: Sequence[tuple[str, Term]], scale: int, strings: St
     return interval
 
 
-def listed_keys(binding: Binding, parameter: Parameter, strings: Strings | None) -> I64:
+def listed_keys(binding: Binding, parameter: Parameter, strings: Strings | None, *, allows_null: bool) -> I64:
     """Return the keys of an IN list in ascending order."""
     values = binding.parameters[parameter.index]
     if values is None or None in values:
-        raise DeclinedError
+        binding.check_nullable(parameter, is_expected=allows_null)
+        values = [each for each in values or () if each is not None]
     return np.array(sorted(values if strings is None else strings(binding).find_all(values)), np.int64)

@@ -6,57 +6,27 @@ be scanned first, and then looked up among the groups of that scan.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from functools import partial
 
 import numpy as np
 
 from crescando.engine.columns.sort_keys import I64, KEY_MAX
 from crescando.engine.expressions.distinct import stable_order
-from crescando.engine.kernels import programs as ops
+from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.joins.entries import HashedEntries
-from crescando.engine.scan.joins.execution import KEPT_SHARE
 from crescando.engine.scan.joins.kept import KEY_FACTOR, KeptIndex
 from crescando.engine.scan.programs.assembler import FALSE, TRUE, Assembler, Linear
 from crescando.engine.scan.programs.binding import Binding, Slots
-from crescando.engine.scan.programs.facts import DeclinedError, Facts, OutdatedError, UnsupportedError
+from crescando.engine.scan.programs.facts import Facts, OutdatedError, UnsupportedError
+from crescando.engine.scan.programs.keys import Probes, probes_of
 from crescando.engine.scan.programs.operands import Translator
-from crescando.engine.scan.programs.parts import Form, Operand, Part, StoredTable, array_slots
+from crescando.engine.scan.programs.parts import Part, StoredTable, array_slots
 from crescando.engine.scan.programs.scans import Scan, Steps
 from crescando.engine.statement.relations import Join
 from crescando.engine.statement.shape import Term
 
-
-def _join_key(translator: Translator, term: Term) -> Operand:
-    operand = translator.operand(term)
-    if operand.form is not Form.UNITS and (operand.strings is None or operand.origin is None):
-        raise UnsupportedError
-    if operand.form is Form.UNITS and operand.type.is_wide_decimal:
-        raise UnsupportedError
-    return operand
-
-
-def _probes(translator: Translator, join: Join, keys: Sequence[Operand]) -> tuple[list[Linear], Linear]:
-    """Return the probes of a join in the units or codes of its keys, and the rows on which none is NULL."""
-    assembler, numbers, valid = translator.assembler, [], TRUE
-    for term, key in zip(join.probes, keys, strict=True):
-        probe = _join_key(translator, term)
-        if (probe.form, probe.scale) != (key.form, key.scale):
-            raise UnsupportedError
-        valid = assembler.both(valid, probe.valid)
-        if probe.form is Form.CODE and probe.origin != key.origin:
-            codes = array_slots(partial(_translation, probe, key))
-            numbers.append(assembler.emit(ops.ELEMENT, probe.numbers, x=codes, y=1))
-        else:
-            numbers.append(probe.numbers)
-    return numbers, valid
-
-
-def _translation(probe: Operand, key: Operand, binding: Binding) -> I64:
-    assert probe.strings is not None
-    assert key.strings is not None
-    translations = binding.resources.indexes.translations
-    return np.ascontiguousarray(translations.codes(probe.strings(binding), key.strings(binding)))
+KEPT_SHARE = 4
+"""Kept indexes can have the memory of an execution divided by this."""
 
 
 def _is_found(assembler: Assembler, numbers: Linear) -> Linear:
@@ -70,21 +40,20 @@ class InPlace:
         self._join, self._table, self._columns, self._facts = join, table, columns, facts
         self._trusts_index = False
 
-    def prepare(self, binding: Binding) -> Steps[None]:
+    def prepare(self, binding: Binding, team: object) -> Steps[None]:
         """Bring the index up to date. The result stays with the state, for the reads that follow."""
-        state, resources = binding.states[self._table.id], binding.resources
+        state, indexes = binding.states[self._table.id], binding.resources.indexes
         if self._columns not in state.indexes:
-            bytes_max = resources.bytes_max // KEPT_SHARE
-            index = yield from resources.indexes.covering(state.zone_map, self._columns, bytes_max)
+            bytes_max = binding.resources.bytes_max // KEPT_SHARE
+            index = yield from indexes.covering(state.zone_map, self._columns, bytes_max)
             if index is None:
-                if resources.indexes.is_changing(self._table.id, self._columns) or not state.segments:
-                    raise DeclinedError
                 self._facts.unindexed.add(self._join.relation.number)
                 raise OutdatedError
             numbers = {segment: position for position, segment in enumerate(state.segments)}
             numbered = index.numbered(state.segments)
             positions = [numbers[numbered[x]] if x in numbered else -1 for x in range(max(numbered) + 2)]
-            state.indexes[self._columns] = _described(index, np.array(positions, np.int64))
+            # Scans may be using the entry that another read has added meanwhile.
+            state.indexes.setdefault(self._columns, _described(index, np.array(positions, np.int64)))
         if self._trusts_index and not state.indexes[self._columns][0].is_exact:
             self._facts.inexact.add(self._join.relation.number)
             raise OutdatedError
@@ -95,7 +64,7 @@ class InPlace:
         number = join.relation.number
         # Only the forms of the keys are needed yet, and instructions without a reader are dropped.
         translator.parts[number] = Part(table, lambda: FALSE)
-        probes, matches = _probes(translator, join, [_join_key(translator, each) for each in join.keys])
+        probes, _, matches = probes_of(translator, join.probes, list(map(translator.coded, join.keys)))
         key = FALSE
         for each in probes:
             key = assembler.add(key.times(KEY_FACTOR), each)
@@ -106,7 +75,7 @@ class InPlace:
         if not self._trusts_index:
             translator.parts[number] = Part(table, lambda: places, is_outer=True)
             for probe, term in zip(probes, join.keys, strict=True):
-                stored = translator.operand(term)
+                stored = translator.coded(term)
                 is_equal = assembler.within(assembler.add(stored.numbers.times(-1), probe), 0, 0)
                 matches = assembler.both(matches, assembler.both(is_equal, stored.valid))
         if join.kind == "left":
@@ -129,25 +98,23 @@ class Scanned:
     """A join whose relation is scanned first, to number its keys and collect the places of its parts."""
 
     def __init__(self, join: Join, inner: Translator) -> None:
-        assembler, self._join, self._facts = inner.assembler, join, inner.facts
-        self.keys = [_join_key(inner, each) for each in join.keys]
-        if len(self.keys) > ops.KEYS_MAX:
+        assembler, output, self._number = inner.assembler, inner.assembler.output, join.relation.number
+        self.keys = list(map(inner.coded, join.keys))
+        words = [each.numbers for each in self.keys]
+        if len(words) > ops.KEYS_MAX:
             raise UnsupportedError
-        for each in self.keys:
+        if join.kind == "not in":  # NULL has a group of its own.
+            words = [assembler.both(words[0], self.keys[0].valid), self.keys[0].valid]
+        for each in self.keys if join.kind != "not in" else ():
             assembler.keep(each.valid)
-        assembler.output.n_keys, assembler.output.initial_group = len(self.keys), [0] * (len(self.keys) + 1)
-        groups = assembler.emit(ops.NUMBER, *(each.numbers for each in self.keys))
+        output.n_keys, output.initial_group = len(words), [0] * (len(words) + 1)
+        groups = assembler.emit(ops.NUMBER, *words)
         needs_rows = join.adds_columns or join.condition is not None
         self._parts = {x: part for x, part in inner.parts.items() if x >= 0 and needs_rows}
-        self._has_duplicates = needs_rows and join.relation.number in self._facts.duplicated
-        if (
-            join.kind != "inner"
-            and join.condition is not None
-            and (self._has_duplicates or join.kind != "semi")
-        ):
-            raise UnsupportedError
+        self._has_duplicates = needs_rows and self._number in inner.facts.duplicated
         if needs_rows:
-            assembler.emit(ops.COLLECT, groups, *(each.places for each in self._parts.values()))
+            assembler.collect([groups, *(each.places for each in self._parts.values())])
+            output.rows_have_groups = True
 
     def finish(self, scan: Scan) -> None:
         """Order the collected rows by their groups. A last row and a last range stand for no partner."""
@@ -157,9 +124,10 @@ class Scanned:
             counts = scan.region(ops.GROUPS).reshape(-1, len(self.keys) + 1)[:, -1]
             ends = np.append(counts, 1).cumsum()
             ranges = np.stack((np.append(0, ends[:-1]), ends), axis=1)
-            rows = rows[stable_order(rows[:, 0], n_groups)] if len(rows) else rows
+            if (rows[1:, 0] < rows[:-1, 0]).any():
+                rows = rows.take(stable_order(rows[:, 0], n_groups), axis=0)
         elif len(rows) > n_groups:
-            self._facts.duplicated.add(self._join.relation.number)
+            binding.facts.duplicated.add(self._number)
             raise OutdatedError
         binding.products[self] = scan, np.concatenate((rows, np.full((1, width), -1))), ranges
 
@@ -170,20 +138,66 @@ class Scanned:
             return 1, 0
         return int(frame[first + ops.LEAST_KEY]), int(frame[first + ops.GREATEST_KEY])
 
-    def emit(self, translator: Translator) -> None:
-        """Add the relation to a scan. The caller applies the join's condition."""
-        assembler, kind, width = translator.assembler, self._join.kind, len(self._parts) + 1
-        probes, valid = _probes(translator, self._join, self.keys)
-        frame = Slots(1, lambda binding: (binding.products[self][0].address,))
-        found = assembler.either(assembler.emit(ops.FIND, *probes, x=frame), ~valid)
+    def found(self, index: int, binding: Binding) -> I64:
+        """Return the values of a key."""
+        scan: Scan = binding.products[self][0]
+        return scan.region(ops.GROUPS)[index :: len(self.keys) + 1]
+
+    def emit(self, translator: Translator, join: Join) -> None:
+        """Add the relation to a scan, with the join's condition."""
+        assembler, kind, condition = translator.assembler, join.kind, join.condition
+        probes = probes_of(translator, join.probes, self.keys)
+        if kind == "not in":
+            self._keep_absent(assembler, probes)
+            return
+        found = assembler.either(self._find(assembler, *probes.numbers), ~probes.can_match)
+        if condition is not None and (kind in ("left", "anti") or (kind == "semi" and self._has_duplicates)):
+            found = assembler.either(found, ~self._has_partner(translator, found, condition))
         if kind != "left":
             assembler.keep(~_is_found(assembler, found) if kind == "anti" else _is_found(assembler, found))
-        if self._has_duplicates:
-            ranges = array_slots(lambda binding: binding.products[self][2], 2)
-            found = assembler.expand(
-                *(assembler.emit(ops.ELEMENT, found, x=ranges, y=2, z=z) for z in (0, 1))
-            )
-        rows = array_slots(lambda binding: binding.products[self][1], width)
+        if kind == "anti" or (kind == "semi" and self._has_duplicates):
+            return
+        rows = assembler.expand(*self._range(assembler, found)) if self._has_duplicates else found
+        if kind == "left" and condition is not None and self._has_duplicates:
+            # The condition must not be evaluated on the row that stands for no partner.
+            is_found = _is_found(assembler, found)
+            end = assembler.add(rows, is_found.times(-1))
+            holds = translator.search(rows, end, condition, partial(self._add_parts, translator, False))
+            assembler.keep(assembler.either(holds, ~is_found))
+        self._add_parts(translator, kind == "left", rows)
+        translator.keep([] if kind == "left" or condition is None else [condition])
+
+    def _find(self, assembler: Assembler, *keys: Linear) -> Linear:
+        return assembler.emit(
+            ops.FIND, *keys, x=Slots(1, lambda binding: (binding.products[self][0].address,))
+        )
+
+    def _keep_absent(self, assembler: Assembler, probes: Probes) -> None:
+        """Keep the rows for which NOT IN is true."""
+        has_null = _is_found(assembler, self._find(assembler, FALSE, FALSE))
+        is_present = _is_found(assembler, self._find(assembler, probes.numbers[0], TRUE))
+        may_be_present = assembler.either(has_null, assembler.both(is_present, probes.can_match))
+        is_empty = Slots(1, lambda binding: (-(binding.products[self][0].frame.item(ops.N_GROUPS) == 0),))
+        is_absent = assembler.both(~may_be_present, probes.valid)
+        assembler.keep(assembler.either(is_absent, assembler.emit(ops.ARGUMENT, x=is_empty)))
+
+    def _range(self, assembler: Assembler, found: Linear) -> tuple[Linear, Linear]:
+        """Return the first and the end of the rows of some groups."""
+        if not self._has_duplicates:
+            return found, found.plus(1)
+        ranges = array_slots(lambda binding: binding.products[self][2], 2)
+        first, end = (assembler.emit(ops.ELEMENT, found, x=ranges, y=2, z=word) for word in (0, 1))
+        return first, end
+
+    def _has_partner(self, translator: Translator, found: Linear, condition: Term) -> Linear:
+        assembler = translator.assembler
+        first, end = self._range(assembler, found)
+        end = assembler.choose(_is_found(assembler, found), end, first)
+        return translator.search(first, end, condition, partial(self._add_parts, translator, False))
+
+    def _add_parts(self, translator: Translator, is_outer: bool, rows: Linear) -> None:
+        width = len(self._parts) + 1
+        places = array_slots(lambda binding: binding.products[self][1], width)
         for word, (number, part) in enumerate(self._parts.items(), 1):
-            locate = partial(assembler.emit, ops.ELEMENT, found, x=rows, y=width, z=word)
-            translator.parts[number] = Part(part.source, locate, is_outer=part.is_outer or kind == "left")
+            locate = partial(translator.assembler.emit, ops.ELEMENT, rows, x=places, y=width, z=word)
+            translator.parts[number] = Part(part.source, locate, is_outer=part.is_outer or is_outer)

@@ -18,7 +18,7 @@ from crescando.engine.columns.sort_keys import I64, KEY_MAX, Mask
 from crescando.engine.expressions.values import Value
 from crescando.engine.functions.vectors import interpreted
 from crescando.engine.join_plan import indexes_in
-from crescando.engine.kernels import programs as ops
+from crescando.engine.kernels import program_format as ops
 from crescando.engine.plan import calls_in
 from crescando.engine.scan.programs.assembler import TRUE, Assembler, Linear, constant
 from crescando.engine.scan.programs.binding import Binding, Slots
@@ -188,7 +188,7 @@ class Lookup:
             fails |= is_known & ~is_regular
         fails |= is_known & (numbers > KEY_MAX - ops.ENTRY_OFFSET)
         if fails[:n_needed].any():
-            self._facts.unmemoized.add(self._term)
+            self._facts.failing.add(self._term)
             raise OutdatedError
         entries = np.where(is_known, numbers + ops.ENTRY_OFFSET * (numbers >= 0), ops.NULL_ENTRY)
         memo.entries[indices[~fails]] = entries[~fails]
@@ -200,7 +200,7 @@ class Lookup:
         assert self._scale is not None
         found = single_units(value, self._scale)
         if found is None:
-            self._facts.unmemoized.add(self._term)
+            self._facts.failing.add(self._term)
             raise OutdatedError
         units, scales = found
         needed = scales[: len(is_needed)][is_needed]

@@ -5,7 +5,7 @@ Instructions are used only where they cannot fail on any row within the guarded 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial, reduce
 from math import gcd
 from typing import NamedTuple
@@ -14,17 +14,18 @@ from crescando.engine.columns.scaled import UNITS_MAX
 from crescando.engine.columns.sort_keys import KEY_MAX, KEY_MIN
 from crescando.engine.expressions.unpacked import unpacked
 from crescando.engine.expressions.values import Value
+from crescando.engine.fallible import fallible_parts
 from crescando.engine.join_plan import indexes_in
 from crescando.engine.join_rules import all_of
-from crescando.engine.kernels import programs as ops
+from crescando.engine.kernels import program_format as ops
 from crescando.engine.plan import n_nodes
-from crescando.engine.scan.pipeline.grains import Grains
 from crescando.engine.scan.programs import arithmetic
 from crescando.engine.scan.programs.assembler import FALSE, TRUE, Assembler, Linear, constant
 from crescando.engine.scan.programs.binding import Binding, Slots
 from crescando.engine.scan.programs.calls import Call, single_units
-from crescando.engine.scan.programs.facts import DeclinedError, Facts, OutdatedError, with_room
-from crescando.engine.scan.programs.intervals import are_comparable, interval_of, listed_keys
+from crescando.engine.scan.programs.facts import Facts, OutdatedError, with_room
+from crescando.engine.scan.programs.grains import Grains
+from crescando.engine.scan.programs.intervals import Strings, are_comparable, interval_of, listed_keys
 from crescando.engine.scan.programs.lookups import Digit, Lookup, can_be_memoized
 from crescando.engine.scan.programs.parts import Form, Operand, Part, plain_operand
 from crescando.engine.scan.programs.scans import Scan
@@ -90,6 +91,30 @@ class Translator:
         """Like `operand`, also for a column."""
         found = self.operand(term)
         return self._call(term, None) if found.form is Form.ROW else found
+
+    def coded(self, term: Term) -> Operand:
+        """Like `key`, but a value that is stored as a string is always a code."""
+        found = self.key(term)
+        return self._call(term, None) if term.type.is_textual and found.form is not Form.CODE else found
+
+    def search(self, first: Linear, end: Linear, condition: Term, pair: Callable[[Linear], None]) -> Linear:
+        """Return the mask of the rows that satisfy a condition with one of the numbers of their range.
+
+        `pair` adds the parts that the numbers stand for, which are removed again.
+        """
+        for each in self.parts.values():
+            _ = each.places  # They must not first be computed within the loop.
+        outer = self.parts.copy(), self._memoized.copy(), self._called.copy(), self._bounded.copy()
+
+        def test(numbers: Linear) -> None:
+            pair(numbers)
+            self.keep([condition])
+
+        # Whether a read fails must not depend on the order of the pairs.
+        stops_early = not any(fallible_parts(condition))
+        has_match = self.assembler.search(first, end, test, stops_early=stops_early)
+        self.parts, self._memoized, self._called, self._bounded = outer
+        return has_match
 
     def summand(self, term: Term) -> Operand:
         """Return an exact number as units."""
@@ -161,9 +186,12 @@ class Translator:
 
     def _constant_number(self, term: Term) -> Operand | None:
         kind = term.type
+        if term in self.facts.failing:
+            return None
         if not kind.is_textual and not self.facts.varying.isdisjoint(indexes_in([term])):
-            slots = Slots(1, partial(_argument, term))
-            return plain_operand(self.assembler.emit(ops.ARGUMENT, x=slots), TRUE, kind)
+            valid = self._is_known(term)
+            slots = Slots(1, partial(_argument, term, allows_null=valid != TRUE))
+            return plain_operand(self.assembler.emit(ops.ARGUMENT, x=slots), valid, kind)
         if (value := self._constant(term)) is None:
             return None
         if not value.known()[0]:
@@ -176,6 +204,16 @@ class Translator:
                 return None
             number = int(found[0][0])
         return Operand(constant(number), TRUE, kind, number, number, scale)
+
+    def _is_known(self, constant_term: Term) -> Linear:
+        """Return the mask that is set unless a constant is NULL. Its other use must guard `TRUE`."""
+        if type(constant_term) is Parameter and self._sample.parameters[constant_term.index] is None:
+            self.facts.nullable.add(constant_term)
+        if constant_term not in self.facts.nullable:
+            return TRUE
+        return self.assembler.emit(
+            ops.ARGUMENT, x=Slots(1, lambda x: (-(x.scalar(constant_term) is not None),))
+        )
 
     def _numbers(self, terms: Sequence[Term]) -> list[Operand] | None:
         found = []
@@ -285,11 +323,10 @@ class Translator:
             return None
         if op == "is_null":
             return Truth(~left.valid, left.valid)
-        valid = left.valid
         if columns_of(args[1]):
             holds, valid = self._compared("=" if op == "<>" else op, args)
         else:
-            holds = self._compared_with_constant("=" if op == "<>" else op, left, args[1])
+            holds, valid = self._compared_with_constant("=" if op == "<>" else op, left, args[1])
         return None if holds is None else self._where_valid(~holds if op == "<>" else holds, valid)
 
     def _compared(self, op: str, args: Sequence[Term]) -> tuple[Linear | None, Linear]:
@@ -302,29 +339,34 @@ class Translator:
             return None, FALSE
         return self.assembler.within(difference.numbers, *_DIFFERENCES[op]), difference.valid
 
-    def _compared_with_constant(self, op: str, left: Operand, right: Term) -> Linear | None:
+    def _compared_with_constant(self, op: str, left: Operand, right: Term) -> tuple[Linear | None, Linear]:
         assembler, keys, strings = self.assembler, left.numbers, left.strings
-        if not are_comparable(left.type, right.type):
-            return None
+        if not are_comparable(left.type, right.type) or right in self.facts.failing:
+            return None, FALSE
         if left.type.is_textual and (strings is None or op not in ("=", "in")):
-            return None
+            return None, FALSE
+        is_known = self._is_known(right)
+        valid, allows_null = assembler.both(left.valid, is_known), is_known != TRUE
         if op == "in":
             if left.type.is_float or (left.type.scale != right.type.scale and strings is None):
-                return None
+                return None, FALSE
             assert isinstance(right, Parameter)
-
-            def members(binding: Binding) -> tuple[int, int]:
-                listed = listed_keys(binding, right, strings)
-                return binding.address(listed), len(listed)
-
-            return assembler.emit(ops.MEMBER, keys, x=Slots(2, members))
+            members = Slots(2, partial(_members, right, strings, allows_null=allows_null))
+            holds = assembler.emit(ops.MEMBER, keys, x=members)
+            if allows_null:  # A value that a list with NULL lacks may still be in it.
+                is_complete = Slots(1, lambda x: (-(None not in (x.parameters[right.index] or ())),))
+                valid = assembler.both(
+                    valid, assembler.either(holds, assembler.emit(ops.ARGUMENT, x=is_complete))
+                )
+            return holds, valid
         if left.form is Form.FLOAT:
             keys = assembler.emit(ops.FLOAT_KEY, keys)
-        return assembler.emit(ops.WITHIN, keys, x=Slots(2, interval_of([(op, right)], left.scale, strings)))
+        interval = interval_of([(op, right)], left.scale, strings, allows_null=allows_null)
+        return assembler.emit(ops.WITHIN, keys, x=Slots(2, interval)), valid
 
     def _memo(self, term: Term, *, as_units: bool) -> Operand | None:
         if (term, as_units) not in self._memoized:
-            found, digits = None, None if term in self.facts.unmemoized else self._digits(term)
+            found, digits = None, None if term in self.facts.failing else self._digits(term)
             if digits is not None and can_be_memoized(list(digits.values())):
                 on_digits = _substituted(term, {x: ColumnRef(n, x.type) for n, x in enumerate(digits)})
                 scale = self.facts.scales.get(term, term.type.scale) if as_units else None
@@ -364,10 +406,17 @@ class Translator:
         return operand.low, operand.high
 
 
-def _argument(term: Term, binding: Binding) -> tuple[int]:
+def _argument(term: Term, binding: Binding, *, allows_null: bool) -> tuple[int]:
     if (value := binding.scalar(term)) is None:
-        raise DeclinedError
-    return (int(value),)
+        binding.check_nullable(term, is_expected=allows_null)
+    return (int(value or 0),)
+
+
+def _members(
+    listed: Parameter, strings: Strings | None, binding: Binding, *, allows_null: bool
+) -> tuple[int, int]:
+    keys = listed_keys(binding, listed, strings, allows_null=allows_null)
+    return binding.address(keys), len(keys)
 
 
 def _widen(facts: Facts, term: Term, low: int, high: int, scan: Scan) -> None:

@@ -14,7 +14,7 @@ from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.unpacked import Unpacked
 from crescando.engine.expressions.values import Value
-from crescando.engine.kernels import programs as ops
+from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs.assembler import PLACES, TRUE, Assembler, Linear
 from crescando.engine.scan.programs.binding import Binding, Slots
 from crescando.engine.scan.programs.states import TableState
@@ -115,10 +115,10 @@ def array_slots(array: Callable[[Binding], I64], width: int = 1) -> Slots:
 
 
 class StoredTable:
-    """A table. The program assumes that the columns in `not_null` have no NULL."""
+    """A table, by the key of its state. The program assumes that the columns in `not_null` have no NULL."""
 
-    def __init__(self, state: TableState) -> None:
-        table = self.id = state.table.schema.id
+    def __init__(self, table: int, state: TableState) -> None:
+        self.id = table
         self.not_null: set[int] = set()
         self.layout = Slots(1, lambda binding: (binding.states[table].layout,))
         self.indexes = {column: index for index, column in enumerate(sorted(state.table.types))}

@@ -6,12 +6,13 @@ from collections.abc import Mapping
 
 from crescando.engine.join_plan import JoinPlan
 from crescando.engine.plan import ShapePlan
-from crescando.engine.scan.match import monotonic
 from crescando.engine.scan.programs.binding import Binding
-from crescando.engine.scan.programs.compiler import Compiler, Program
-from crescando.engine.scan.programs.facts import DeclinedError, Facts
+from crescando.engine.scan.programs.compiler import Compiler, Outline
+from crescando.engine.scan.programs.facts import Facts
 from crescando.engine.scan.programs.filters import Filter
-from crescando.engine.scan.programs.routes import SHORT_ROWS_MAX, Route, route_of
+from crescando.engine.scan.programs.program import Program
+from crescando.engine.scan.programs.routes import Methods, Route, Router
+from crescando.engine.scan.programs.teams import Team
 from crescando.engine.statement.relations import Relation, Stored
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.validate import scalar_checker
@@ -22,69 +23,72 @@ PROGRAMS_MAX = 8
 _PINNED_MAX = 2
 """If so many programs fail to match, the parameters in which they differ count as varying."""
 
+_NO_JOINS = Route()
+
 
 class Prepared:
     """A valid read. Any thread may use it; a race compiles a program twice.
 
+    `tables` has the tables that it reads, by the keys of their states.
+
     Attributes
     ----------
     strings : dict
-        By table, the string columns that it reads.
+        By the key of each state, the string columns that it needs.
     is_supported : bool
         Whether it can have programs.
+    work : int
+        That of its latest execution.
     """
 
     def __init__(self, plan: ShapePlan | JoinPlan, tables: Mapping[int, ScanTable]) -> None:
-        shape = self.shape = plan.shape
+        shape, self.plan, self.is_join = plan.shape, plan, isinstance(plan, JoinPlan)
         if isinstance(plan, JoinPlan):
-            self._root, self._output, self._guarding = plan.root, plan.output.shape, plan.guarding
-            plans, used = plan.filters, plan.stored
-            self.is_supported = plan.root.first_rows is None and not plan.shape.copies
+            root, output, plans, used = plan.root, plan.output.shape, plan.filters, plan.stored
+            keys, is_divisible = _keys_of_states(plan), plan.placement.is_divisible
+            never_in_place = plan.guarding | {number for number, key in keys.items() if key < 0}
+            self.is_supported = True
         else:
-            self._root = Relation(-1, Stored(shape.table, shape.schema_version), shape.where, (), ())
-            self._output, self._guarding = shape, set()
-            plans, used = {-1: plan}, {shape.table: set(plan.used)}
-            self.is_supported = not _names_keys(plan, tables[shape.table]) and min(plan.used, default=0) >= 0
+            table = tables[shape.table]
+            root = Relation(-1, Stored(shape.table, shape.schema_version), shape.where, (), ())
+            # A cycle needs the key to report a row error.
+            output, plans, used = shape, {-1: plan}, {shape.table: {*plan.used, *table.key_ids}}
+            keys, is_divisible, never_in_place = {-1: shape.table}, True, set()
+            self.is_supported = not _names_keys(plan, table) and min(plan.used, default=0) >= 0
         self.is_valid = scalar_checker(shape, plan.parameters)
-        self.strings = {x: columns & tables[x].dictionaries.keys() for x, columns in used.items()}
-        stored = [each for each in self._root.walk() if isinstance(each.source, Stored)]
-        self._filters = {x.number: Filter(tables[x.table], plans.get(x.number)) for x in stored}
-        self._selects_by_function = any(
-            monotonic.growing(path.term) for each in plans.values() for path in each.computed
-        )
-        self.facts = Facts()
+        self.strings = {x: used[max(x, ~x)] & tables[x].dictionaries.keys() for x in keys.values()}
+        filters = {number: Filter(key, tables[key], plans.get(number)) for number, key in keys.items()}
+        self._outline = Outline(root, output, filters, Methods(root, never_in_place), is_divisible)
+        self.facts, self.work = Facts(), 0
         self.programs: list[Program] = []
 
-    def program(self, binding: Binding) -> Program:
-        """Return the program for an execution, or decline it."""
-        resources, scanned = binding.resources, self._guarding | self.facts.unindexed
-        if self._selects_by_function and binding.states[self._root.table].n_rows > SHORT_ROWS_MAX:
-            raise DeclinedError  # A cycle derives the zones from such a predicate.
-        route = route_of(self._root, self._filters, scanned, binding)
-        if route.n_selected > SHORT_ROWS_MAX:
-            running = list(resources.running.copy().values())
-            has_idle_threads = len(running) == 1 < resources.n_threads
-            if route.prefers_cycle(running.count(self), has_idle_threads=has_idle_threads):
-                raise DeclinedError
-        for program in self.programs:
-            if program.accepts(binding, route.in_place):
-                break
-        else:
-            program = self._compile(binding, route)
-        if program.has_calls and route.n_passing > SHORT_ROWS_MAX:
-            raise DeclinedError
-        return program
-
-    def _compile(self, binding: Binding, route: Route) -> Program:
+    def program(self, binding: Binding, team: Team | None) -> Program:
+        """Return the program for an execution."""
+        route, outline = _NO_JOINS, self._outline
+        if len(outline.filters) > 1:
+            n_sharing = 1 if team is None else team.n_members
+            route = Router(outline.methods, outline.filters, binding, n_sharing).route(outline.root)
         known = self.programs
+        for program in known:
+            if program.accepts(binding, route):
+                return program
         if len(known) >= _PINNED_MAX:
             for program in known:
                 self.facts.varying |= {
                     x for x, value in program.pinned.items() if binding.parameters[x] != value
                 }
-        program = Compiler(self._filters, self.facts, binding, route).compile(self._root, self._output)
+        program = Compiler(outline, binding, route).compile()
         self.programs = [program, *known[: PROGRAMS_MAX - 1]]
         return program
+
+
+def _keys_of_states(plan: JoinPlan) -> dict[int, int]:
+    """Return the key of the state that each stored relation reads; see `TableStates`."""
+    stored = [each for each in plan.relations if isinstance(each.source, Stored)]
+    keys = {each.number: ~each.table if each.table in plan.shape.copies else each.table for each in stored}
+    if plan.placement.is_divisible:
+        keys[plan.root.driving.number] = plan.root.table
+    return keys
 
 
 def _names_keys(plan: ShapePlan, table: ScanTable) -> bool:

@@ -1,85 +1,176 @@
-"""Choose how a read runs: which tables it joins in place, and whether a cycle would be faster."""
+"""Choose how a join runs: the order of its tables, and the method for each. The choice affects only speed."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
-from crescando.engine.scan.joins.execution import FILTER_RATIO, FILTERED_ROWS_MIN
-from crescando.engine.scan.joins.in_place import key_columns
 from crescando.engine.scan.programs.binding import Binding
-from crescando.engine.scan.programs.facts import DeclinedError
 from crescando.engine.scan.programs.filters import Filter
-from crescando.engine.statement.relations import Grouped, Relation
+from crescando.engine.statement.relations import Grouped, Join, Relation, split_id
+from crescando.engine.statement.shape import ColumnRef
 
-SHORT_ROWS_MAX = 1 << 18
-"""A read of no more rows is always faster as a program, even if it calls the evaluator."""
+RESTRICTED_ROWS_MIN = 1 << 15
+"""A scan that keeps fewer rows is not restricted to the keys that will be looked up."""
 
-LONE_ROWS_MAX, SCANNED_ROWS_MAX = 1 << 19, 1 << 22
-"""The rows that may pass the tests while other threads are idle, and the rows in the selected zones."""
+SCAN_COST = 100_000
+"""The fixed cost of a scan. All costs are in roughly nanoseconds."""
 
-ALIKE_MAX = 4
-"""If more long reads of one shape are running, a cycle does their common work only once."""
+_TESTED, _FOUND, _IN_PLACE, _NUMBERED = 0.15, 1.5, 5, 8
+"""The costs per row of a test, of a lookup among scanned rows and in a kept index, and of being held."""
 
-_SCAN_SPEEDUP = 16
-"""Testing this many rows in a scan takes as long as looking up one."""
+_GUESSED_SHARE = 0.3
+"""That of the groups which satisfy a predicate."""
 
 
 class Route(NamedTuple):
-    """The estimates for one execution.
+    """The methods of the joined relations, by their numbers. All others are scanned first.
 
     Attributes
     ----------
-    n_selected, n_passing : int
-        The rows in the zones that its scans select, and those of them that pass the tests.
     in_place : frozenset of int
-        The relations that are joined in place.
+        Those that are joined through a kept index.
+    restricted : frozenset of int
+        Those whose scan keeps only the keys that the rows before the join have.
     shares : mapping
-        By joined relation, the share of its rows that pass its filter.
+        The share of the rows that the join of each keeps. Joins run in this order.
     """
 
-    n_selected: int
-    n_passing: int
     in_place: frozenset[int] = frozenset()
+    restricted: frozenset[int] = frozenset()
     shares: Mapping[int, float] = {}
 
-    def prefers_cycle(self, n_alike: int, *, has_idle_threads: bool) -> bool:
-        """Return whether a cycle, which divides and shares a scan, gains more than its planning costs."""
-        if self.n_selected > SCANNED_ROWS_MAX:
-            return True
-        if has_idle_threads:
-            return self.n_passing > LONE_ROWS_MAX
-        return n_alike > ALIKE_MAX and self.n_passing > SHORT_ROWS_MAX
+
+class Methods:
+    """What each join of a shape allows, apart from scanning its relation.
+
+    Attributes
+    ----------
+    key_columns : dict
+        By relation, the columns that must be unique for a join in place, if it can be one.
+    restricting : dict
+        By relation, the index of a key by which its scan can be restricted.
+    """
+
+    def __init__(self, root: Relation, never_in_place: Collection[int]) -> None:
+        self.key_columns: dict[int, tuple[int, ...]] = {}
+        self.restricting: dict[int, int] = {}
+        for join in (join for relation in root.walk() for join in relation.joins):
+            number = join.relation.number
+            if number not in never_in_place and (columns := _key_columns(join)):
+                self.key_columns[number] = columns
+            for index, (probe, key) in enumerate(zip(join.probes, join.keys, strict=True)):
+                if join.kind != "not in" and type(probe) is ColumnRef and stored_column(join.relation, key):
+                    self.restricting.setdefault(number, index)
 
 
-def route_of(
-    root: Relation, filters: Mapping[int, Filter], scanned: Collection[int], binding: Binding
-) -> Route:
-    """Return the route of a read, or decline it. The relations in `scanned` cannot be joined in place."""
-    if len(filters) == 1:
-        n_rows = binding.states[root.table].n_rows
-        if n_rows <= SHORT_ROWS_MAX:
-            return Route(n_rows, n_rows)
-        return Route(*filters[root.driving.number].estimate(binding))
-    counts = {number: each.estimate(binding) for number, each in filters.items()}
-    shares, in_place = dict[int, float](), set[int]()
-    pending = [(root, counts[root.driving.number][1])]
-    while pending:
-        relation, n_probes = pending.pop()
+def _key_columns(join: Join) -> tuple[int, ...]:
+    relation = join.relation
+    if isinstance(relation.source, Grouped) or join.kind == "not in":
+        return ()
+    if join.kind != "inner" and (relation.joins or relation.conditions):
+        return ()
+    if join.kind in ("left", "anti") and (relation.where is not None or join.condition is not None):
+        return ()
+    columns = [split_id(each.column) for each in join.keys if isinstance(each, ColumnRef)]
+    if len(columns) < len(join.keys) or any(number != relation.number for number, _ in columns):
+        return ()
+    return tuple([column for _, column in columns])
+
+
+def stored_column(relation: Relation, term: object) -> ColumnRef | None:
+    """Return the column of a relation's driving table that one of its columns repeats, if there is one."""
+    if not isinstance(term, ColumnRef):
+        return None
+    (number, column), source = split_id(term.column), relation.source
+    if number != relation.number:
+        return None
+    if not isinstance(source, Grouped):
+        return term
+    return stored_column(source.relation, source.keys[column]) if column < len(source.keys) else None
+
+
+class Router:
+    """Chooses the route of one execution. A scan that is not restricted may be shared by `n_sharing`."""
+
+    def __init__(
+        self, methods: Methods, filters: Mapping[int, Filter], binding: Binding, n_sharing: int
+    ) -> None:
+        self._methods, self._n_sharing, self._unindexed = methods, n_sharing, binding.facts.unindexed
+        self._sizes: dict[int, tuple[int, int, float]] = {}
+        """By table: its rows, those in the zones that its tests select, and those that pass its filter."""
+        self._shares: dict[int, float] = {}
+        self._in_place: set[int] = set()
+        self._restricted: set[int] = set()
+        known = binding.facts.shares
+        for number, each in filters.items():
+            if number not in known:
+                known[number] = each.residual_share(binding)
+            n_selected, n_passing = each.estimate(binding)
+            self._sizes[number] = binding.states[each.key].n_rows, n_selected, n_passing * known[number]
+
+    def route(self, root: Relation) -> Route:
+        """Return the route."""
+        self._share(root)
+        self._scan(root, 1.0)
+        return Route(frozenset(self._in_place), frozenset(self._restricted), self._shares)
+
+    def _share(self, relation: Relation) -> float:
+        """Return the share of the rows or groups of its source that a relation keeps, and note its joins'."""
         if isinstance(relation.source, Grouped):
-            pending.append((relation.source.relation, counts[relation.driving.number][1]))
+            share = self._share(relation.source.relation) * (
+                1.0 if relation.where is None else _GUESSED_SHARE
+            )
+        else:
+            n_rows, _, n_passing = self._sizes[relation.number]
+            share = n_passing / n_rows if n_rows else 0.0
         for join in relation.joins:
-            inner = join.relation
-            n_selected, n_passing = counts[inner.driving.number]
-            if not (n_stored := binding.states[inner.table].n_rows):
-                raise DeclinedError  # An outer join reads the first row where it finds none.
-            shares[inner.number] = n_passing / n_stored / (1 + (inner.where is not None))
+            own = self._share(join.relation)
+            if join.needs_match and join.keys:
+                self._shares[join.relation.number] = own
+                share *= own
+            else:
+                self._shares[join.relation.number] = 2.0
+        return share
+
+    def _scan(self, relation: Relation, share: float) -> float:
+        """Route a relation of which a share is wanted, and return its number of rows."""
+        if isinstance(relation.source, Grouped):
+            n_rows = self._scan(relation.source.relation, share)
+            return self._join_all(relation, n_rows, 1.0, 0.0)
+        n_stored, n_selected, n_passing = self._sizes[relation.number]
+        cost = _TESTED * n_selected + (_FOUND * n_passing if share < 1 else 0)
+        return self._join_all(relation, n_passing * share, n_passing * share / max(n_stored, 1), cost)
+
+    def _join_all(self, relation: Relation, n_rows: float, share: float, cost: float) -> float:
+        """Route the joins of some rows, which are a share of their table and have had a cost so far."""
+        for join in sorted(relation.joins, key=self._rank) if relation.joins[1:] else relation.joins:
+            inner, number = join.relation, join.relation.number
+            n_stored, n_selected, n_passing = self._sizes[inner.driving.number]
             is_filtered = inner.where is not None or inner.joins or inner.conditions
-            is_cheaper = not is_filtered or n_probes < n_passing + n_selected // _SCAN_SPEEDUP
-            if is_cheaper and inner.number not in scanned and key_columns(join):
-                in_place.add(inner.number)
-            elif n_passing > max(FILTER_RATIO * n_probes, FILTER_RATIO * FILTERED_ROWS_MIN):
-                raise DeclinedError  # A cycle filters that scan by the keys of the few rows.
-            pending.append((inner, n_probes if inner.number in in_place else n_passing))
-    totals = [each for number, each in counts.items() if number not in in_place]
-    return Route(sum([x for x, _ in totals]), sum([x for _, x in totals]), frozenset(in_place), shares)
+            scanning = SCAN_COST + _TESTED * n_selected + _NUMBERED * n_passing + _FOUND * n_rows
+            is_cheaper = not is_filtered or _IN_PLACE * n_rows < scanning
+            if (
+                is_cheaper
+                and n_stored
+                and number in self._methods.key_columns
+                and number not in self._unindexed
+            ):
+                self._in_place.add(number)
+                cost += _IN_PLACE * n_rows
+                self._join_all(inner, n_rows * n_passing / n_stored, share * n_passing / n_stored, cost)
+            else:
+                # Finding the keys repeats all that precedes the join.
+                restricting = SCAN_COST + cost + _NUMBERED * n_rows + _FOUND * n_passing
+                saved = _NUMBERED * n_passing * (1 - share)
+                is_restricted = n_passing >= RESTRICTED_ROWS_MIN and restricting * self._n_sharing < saved
+                if is_restricted and number in self._methods.restricting:
+                    self._restricted.add(number)
+                self._scan(inner, share if number in self._restricted else 1.0)
+                cost += _FOUND * n_rows
+            kept = min(self._shares[number], 1.0)
+            n_rows, share = n_rows * kept, share * kept
+        return n_rows
+
+    def _rank(self, join: Join) -> float:
+        return self._shares[join.relation.number]

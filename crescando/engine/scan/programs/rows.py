@@ -4,20 +4,30 @@ from __future__ import annotations
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64, KEY_MIN
+from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
 from crescando.engine.expressions.values import Value, from_column, sort_keys, to_column
-from crescando.engine.kernels import programs as ops
+from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs.assembler import PLACES, Linear, constant
-from crescando.engine.scan.programs.binding import Slots
+from crescando.engine.scan.programs.binding import Binding, Slots
+from crescando.engine.scan.programs.facts import DeclinedError
 from crescando.engine.scan.programs.operands import Translator
 from crescando.engine.scan.programs.parts import Form, Operand
 from crescando.engine.scan.programs.scans import Scan
-from crescando.engine.scan.programs.totals import order_key
-from crescando.engine.statement.relations import split_id
+from crescando.engine.scan.programs.totals import number_groups, order_key
+from crescando.engine.statement.relations import FirstRows, split_id
 from crescando.engine.statement.shape import ColumnRef, Shape, Sort, Term
+from crescando.engine.validate import columns_of
 
 ROWS_MAX = 1 << 16
-"""A read that must collect more rows is declined, since a cycle delivers them in pages."""
+"""From this many rows on, those beyond a limit are dropped during the scan. If that is not enough, a read of
+one table is declined, since a cycle copies many rows faster.
+"""
+
+PARTITION_ROWS_MAX = 128
+"""If more rows of each partition are wanted, all are returned."""
+
+_RANKED_ROWS_MIN = 1 << 10
+"""Fewer strings are ranked among themselves, which is cheaper than ranking their dictionary."""
 
 
 class OutputRows:
@@ -27,47 +37,81 @@ class OutputRows:
     the kernel narrows as it finds better rows.
     """
 
-    def __init__(self, translator: Translator, shape: Shape) -> None:
+    def __init__(
+        self, translator: Translator, shape: Shape, wanted: FirstRows | None, *, is_join: bool
+    ) -> None:
         assembler, terms = translator.assembler, [each.term for each in shape.projections]
-        self._limit = shape.limit
+        self._limit = None if shape.limit is None else shape.limit.index
         self._order = [*shape.order, *(Sort(index, False) for index in range(len(terms)))]
         self.tightened: int | None = None
         # An expression may fail on a row beyond the limit, as it does in a cycle.
         computed: dict[Term, Operand] = {x: translator.operand(x) for x in terms if type(x) is not ColumnRef}
-        if shape.limit is not None:
-            self._keep_best(translator, shape, shape.limit.index)
+        inputs: list[Linear] = []
+        limit = None if self._limit is None else Slots(1, self._bind_limit)
+        takes_any = limit is not None and not shape.order and (is_join or not any(map(columns_of, terms)))
+        if limit is not None and not takes_any:
+            self._keep_best(translator, shape, limit)
+        elif wanted is not None and limit is None:
+            inputs += _keep_first_of_partitions(translator, wanted)
+        self._has_partitions = bool(inputs)
         self._columns: list[tuple[Operand, int]] = []
         """Each with its word. The next has its validity if it can be NULL."""
-        inputs: list[Linear] = []
         for term in terms:
             operand = computed.get(term) or translator.operand(term)
             self._columns.append((operand, len(inputs)))
             inputs += (operand.numbers, operand.valid)[: 1 + operand.is_nullable]
-        assembler.emit(ops.COLLECT, *inputs)
+        assembler.collect(inputs, limit if takes_any else None)
+        assembler.output.is_divisible &= not (takes_any or self._has_partitions) and self.tightened is None
+        assembler.output.when_full[ops.ROWS] = self._make_room
         self._width = len(inputs)
-        self.words_max = ROWS_MAX * self._width
 
-    def _keep_best(self, translator: Translator, shape: Shape, limit: int) -> None:
+    def _bind_limit(self, binding: Binding) -> tuple[int]:
+        assert self._limit is not None
+        return (binding.parameters[self._limit],)
+
+    def _keep_best(self, translator: Translator, shape: Shape, limit: Slots) -> None:
         assembler, first = translator.assembler, self._order[0]
         term = shape.projections[first.output].term
         operand, bound = translator.operand(term), 0
         if operand.form not in (Form.UNITS, Form.FLOAT):
             return
-        if isinstance(term, ColumnRef) and operand.origin and operand.form is Form.UNITS:
-            number, column = split_id(term.column)
-            if translator.parts[number].places == PLACES and not operand.is_nullable:
-                self.tightened, bound = column, ops.LOW if first.is_descending else ops.HIGH
-                assembler.output.is_backward = first.is_descending
+        if _is_scanned_column(translator, term, operand) and not operand.is_nullable:
+            assert isinstance(term, ColumnRef)
+            self.tightened, bound = split_id(term.column)[1], ops.LOW if first.is_descending else ops.HIGH
+            assembler.output.is_backward = first.is_descending
         keys = assembler.choose(operand.valid, order_key(translator, operand), constant(KEY_MIN))
-        count = Slots(1, lambda binding: (binding.parameters[limit],))
-        assembler.keep(assembler.emit(ops.BEST, ~keys if first.is_descending else keys, x=count, y=bound))
+        assembler.keep(assembler.emit(ops.BEST, ~keys if first.is_descending else keys, x=limit, y=bound))
+
+    def _make_room(self, scan: Scan) -> bool:
+        """Drop the rows that can no longer be in the result; return whether most have gone."""
+        n_rows = len(scan.region(ops.ROWS)) // self._width
+        if n_rows < ROWS_MAX:
+            return False
+        kept = self._wanted_rows(scan).reshape(-1)
+        if 2 * len(kept) > n_rows * self._width:
+            if not scan.binding.is_join:
+                raise DeclinedError("its result is large")
+            return False
+        words = scan.region(ops.ROWS, with_room=True)
+        words[: len(kept)] = kept
+        scan.set_region(ops.ROWS, words, len(kept))
+        scan.count_evaluated(n_rows)
+        return True
 
     def finish(self, scan: Scan) -> tuple[int, list[Value]]:
         """Return the number of rows, and the columns."""
-        words = scan.region(ops.ROWS).reshape(-1, self._width).T
-        if self._limit is not None:
-            words = words[:, self._first_rows(scan, words, scan.binding.parameters[self._limit.index])]
+        words = self._wanted_rows(scan).T
         return words.shape[1], [self._value(scan, words, index) for index in range(len(self._columns))]
+
+    def _wanted_rows(self, scan: Scan) -> I64:
+        rows = scan.region(ops.ROWS).reshape(-1, self._width)
+        if self._limit is not None:
+            return rows[self._first_rows(scan, rows.T, scan.binding.parameters[self._limit])]
+        if self._has_partitions and len(heaps := scan.region(ops.HEAP)):
+            bounds = heaps.reshape(scan.frame[ops.N_GROUPS], -1)[:, 0]
+            kept: I64 = rows[rows[:, 1] <= bounds[rows[:, 0]]]
+            return kept
+        return rows
 
     def _value(self, scan: Scan, words: I64, index: int) -> Value:
         operand, word = self._columns[index]
@@ -78,9 +122,12 @@ class OutputRows:
         rows, keys = np.arange(words.shape[1]), list[I64]()
         for sort in self._order if limit and len(rows) > 1 else ():
             value = self._value(scan, words[:, rows], sort.output)
-            if value.type.is_textual:  # Ranking a few strings is cheaper than ranking their dictionary.
+            if value.type.is_textual and (len(rows) < _RANKED_ROWS_MIN or value.dictionary is None):
                 value = from_column(to_column(value))
             keys += sort_keys(value, is_descending=sort.is_descending)
+            if len(rows) > max(4 * limit, _RANKED_ROWS_MIN):
+                kept = _candidates(keys, limit)
+                rows, keys = rows[kept], [each[kept] for each in keys]
             order = np.lexsort(keys[::-1])
             ordered = np.array(keys)[:, order]
             differs = (ordered[:, 1:] != ordered[:, :-1]).any(axis=0)
@@ -90,3 +137,44 @@ class OutputRows:
             if differs[: n_kept - 1].all():
                 break
         return rows[:limit]
+
+
+def _candidates(keys: list[I64], limit: int) -> I64:
+    """Return the rows that can be among the first by some keys, without sorting."""
+    found, tied = list[I64](), np.arange(len(keys[0]))
+    for each in keys:
+        own = each[tied]
+        bound = np.partition(own, limit - 1)[limit - 1]
+        found.append(tied[own < bound])
+        tied, limit = tied[own == bound], limit - len(found[-1])
+    return np.concatenate([*found, tied])
+
+
+def _is_scanned_column(translator: Translator, term: Term, operand: Operand) -> bool:
+    if not (isinstance(term, ColumnRef) and operand.origin and operand.form is Form.UNITS):
+        return False
+    return translator.parts[split_id(term.column)[0]].places == PLACES
+
+
+def _keep_first_of_partitions(translator: Translator, wanted: FirstRows) -> list[Linear]:
+    """Keep the rows that are among the first of their partition so far; return their groups and keys."""
+    assembler, order = translator.assembler, translator.operand(wanted.order)
+    if order.form not in (Form.UNITS, Form.FLOAT) or 2 * len(wanted.partition) > ops.KEYS_MAX:
+        return []
+    if wanted.count in translator.facts.failing:
+        return []
+    keys = order_key(translator, order)
+    null_key = constant(KEY_MIN if wanted.are_nulls_first else KEY_MAX)
+    keys = assembler.choose(order.valid, ~keys if wanted.is_descending else keys, null_key)
+    # Later rows tend to have greater keys.
+    assembler.output.is_backward = wanted.is_descending and _is_scanned_column(
+        translator, wanted.order, order
+    )
+
+    def count(binding: Binding) -> tuple[int]:
+        n_wanted = max(binding.scalar(wanted.count) or 1, 1)
+        return (n_wanted if n_wanted <= PARTITION_ROWS_MAX else ops.HEAP_ROWS_MAX + 1,)
+
+    groups, _ = number_groups(translator, wanted.partition)
+    assembler.keep(assembler.emit(ops.BEST, keys, groups, x=Slots(1, count)))
+    return [groups, keys]

@@ -3,22 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 import numpy as np
 
 from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64
-from crescando.engine.kernels import programs as ops
+from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs.binding import Binding, Slots
-from crescando.engine.scan.programs.facts import DeclinedError
 
 T = TypeVar("T")
 
 _CALL_WORK, _CALLED_ROW_WORK = 50_000, 20
 """The work that is counted when Python handles a suspension, and for each row that it evaluates."""
-
 
 _OBJECT_BYTES = 2 << 10
 
@@ -27,6 +25,30 @@ Handler = Callable[["Scan"], None]
 
 
 @dataclass(slots=True)
+class Output:
+    """What a scan leaves in its regions.
+
+    Attributes
+    ----------
+    is_divisible : bool
+        Whether parts of the scan may run in different threads; see `division`.
+    rows_have_groups : bool
+        Whether each collected row begins with the number of its group.
+    when_full : dict
+        By region, a function that is called before it grows. It returns True if it has made room instead.
+    """
+
+    n_keys: int = 0
+    initial_group: list[int] = field(default_factory=list)
+    n_regions: int = ops.LISTS
+    row_words: int = 0
+    is_backward: bool = False
+    is_divisible: bool = True
+    rows_have_groups: bool = False
+    when_full: dict[int, Callable[[Scan], bool]] = field(default_factory=dict)
+
+
+@dataclass(slots=True, eq=False)
 class Code:
     """An assembled scan. `slots` yields its arguments; `handlers` is by the position of the instruction."""
 
@@ -34,7 +56,9 @@ class Code:
     n_words: int
     slots: list[Slots]
     handlers: dict[int, Handler]
-    has_calls: bool
+    output: Output
+    merging: Code | None = None
+    """The code that merges the groups of its parts, once that is needed."""
 
     @property
     def n_bytes(self) -> int:
@@ -43,28 +67,69 @@ class Code:
 
 
 class Scan:
-    """A frame, which the kernel can advance. It declines to collect more than `row_words_max`."""
+    """A frame, which the kernel can advance.
 
-    __slots__ = ("_code", "_grown", "_row_words_max", "address", "binding", "frame")
+    Attributes
+    ----------
+    parts : list of Scan
+        The scans that have taken over its later zones, in order.
+    error : Exception or None
+        What `resume` has raised. The scan cannot continue then.
+    work : int
+        The work so far, apart from that in the frame.
+    """
 
-    def __init__(self, code: Code, binding: Binding, row_words_max: int = 1 << 62) -> None:
-        arguments: list[int] = []
-        for each in code.slots:
-            arguments += each.bind(binding)
-        self._code, self.binding, self._row_words_max = code, binding, row_words_max
+    __slots__ = (
+        "_arguments",
+        "_grown",
+        "address",
+        "binding",
+        "code",
+        "error",
+        "frame",
+        "is_part",
+        "parts",
+        "work",
+    )
+
+    def __init__(self, code: Code, binding: Binding, arguments: I64 | None = None) -> None:
+        if arguments is None:
+            words: list[int] = []
+            for each in code.slots:
+                words += each.bind(binding)
+            arguments = np.array(words, np.int64)
+        self.code, self.binding, self._arguments, self.work = code, binding, arguments, 0
+        self.parts: list[Scan] = []
+        self.is_part = False
+        self.error: Exception | None = None
         self._grown: dict[int, I64] = {}
         self.frame = np.empty(code.n_words, np.int64)
-        start = kernels.compiled("programs").start
-        self.address: int = start(self.frame, code.template, np.array(arguments, np.int64))
+        self.address: int = kernels.compiled("programs").start(self.frame, code.template, arguments)
 
-    def region(self, number: int) -> I64:
-        """Return the used words of a region."""
+    def add_part(self) -> Scan:
+        """Return a new part, which has the same arguments."""
+        part = Scan(self.code, self.binding, self._arguments)
+        part.is_part = True
+        self.parts.append(part)
+        return part
+
+    def region(self, number: int, *, with_room: bool = False) -> I64:
+        """Return the used words of a region, or all."""
         first = ops.REGIONS + ops.REGION_WORDS * number
-        n_used = self.frame[first + ops.USED]
+        n_words = self.frame[first + (ops.ROOM if with_room else ops.USED)]
         if number in self._grown:
-            return self._grown[number][:n_used]
-        offset = self._code.template[first + ops.ADDRESS]
-        return self.frame[offset : offset + n_used]
+            return self._grown[number][:n_words]
+        offset = self.code.template[first + ops.ADDRESS]
+        return self.frame[offset : offset + n_words]
+
+    def extent(self, number: int) -> int:
+        """Return the word `EXTENT` of a region."""
+        return int(self.frame[ops.REGIONS + ops.REGION_WORDS * number + ops.EXTENT])
+
+    def set_region(self, number: int, words: I64, n_used: int, extent: int = 0) -> None:
+        """Replace a region by a contiguous array."""
+        first, self._grown[number] = ops.REGIONS + ops.REGION_WORDS * number, words
+        self.frame[first : first + ops.REGION_WORDS] = words.ctypes.data, len(words), n_used, extent
 
     def resume(self) -> None:
         """Do what the kernel has asked for."""
@@ -73,12 +138,12 @@ class Scan:
             self._grow(int(frame[ops.WANTED_REGION]), int(frame[ops.WANTED_WORDS]))
         else:
             frame[ops.WORK] += _CALL_WORK
-            self._code.handlers[int(frame[ops.PC])](self)
+            self.code.handlers[int(frame[ops.PC])](self)
         frame[ops.STATUS] = ops.READY
 
     def registers(self) -> list[I64]:
         """Return the target and then the inputs of the instruction that has suspended the scan."""
-        instruction, template = self._instruction(), self._code.template
+        instruction, template = self._instruction(), self.code.template
         n_rows, step = self.frame[ops.N_ROWS], template[ops.TILE_ROWS] + ops.PADDING
         numbers = instruction[ops.TARGET], *instruction[ops.INPUTS :]
         offsets = [template[ops.REGISTERS] + step * each for each in numbers]
@@ -93,21 +158,21 @@ class Scan:
         self.frame[ops.PC] += len(self._instruction())
 
     def _instruction(self) -> list[int]:
-        template = self._code.template
+        template = self.code.template
         first = template[ops.CODE] + self.frame[ops.PC]
         words: list[int] = template[first : first + template[first + ops.LENGTH]].tolist()
         return words
 
     def _grow(self, number: int, n_words: int) -> None:
-        if number == ops.ROWS and n_words > self._row_words_max:
-            raise DeclinedError
-        first, used = ops.REGIONS + ops.REGION_WORDS * number, self.region(number)
-        room = int(self.frame[first + ops.ROOM])
+        when_full = self.code.output.when_full.get(number)
+        if when_full is not None and when_full(self):
+            return
+        used, room = self.region(number), len(self.region(number, with_room=True))
         n_words = max(n_words, 2 * room)
         self.binding.charge(8 * (n_words - room))
-        grown = self._grown[number] = np.empty(n_words, np.int64)
+        grown = np.empty(n_words, np.int64)
         grown[: len(used)] = used
-        self.frame[first + ops.ADDRESS], self.frame[first + ops.ROOM] = grown.ctypes.data, n_words
+        self.set_region(number, grown, len(used), self.extent(number))
 
 
 Steps = Generator[Scan | None, Any, T]

@@ -16,19 +16,24 @@ import numpy as np
 from crescando.engine import kernels
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.dictionary_view import DictionaryView
-from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
-from crescando.engine.kernels import programs as ops
-from crescando.engine.kernels.rows import CAPACITY
+from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN, Mask
+from crescando.engine.kernels import program_format as ops
+from crescando.engine.kernels.rows import ALIVE, CAPACITY, COLUMN_WORDS, COLUMNS, DATA, SCALE, WIDTH
 from crescando.engine.scan.joins.kept import KeptIndex
 from crescando.engine.scan.match.extents import ZoneMap
 from crescando.engine.scan.match.sampling import TableSample
 from crescando.engine.statement.operations import Entry, Operations
+from crescando.engine.statement.owned_ranges import NONE, PART, coverage
 from crescando.engine.statement.shape import Kind, Operation
 from crescando.engine.storage import zones
+from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.table import ScanTable
+from crescando.types import Scope
 
 _OVERLAP_MAX = 4
 """If the zones of a clustered column cover its range more often than this, it has stray rows."""
+
+_ZEROS = np.zeros(1, np.int64)
 
 
 class Lease:
@@ -71,6 +76,9 @@ class TableState:
                 self._held += (segment.descriptor.handle,)
                 self.nullable |= segment.valid.keys()
                 self.n_rows += segment.n_rows
+        if not self.segments:
+            words += _null_segment(len(live.types))
+        self._restricted: dict[Scope, int] = {}
         self._layout = np.array(words, np.int64)
         self.layout: int = kernels.compiled("program_columns").complete_layout(self._layout)
 
@@ -78,7 +86,24 @@ class TableState:
         """Make the dictionaries of some string columns readable in any thread."""
         for column in columns:
             if column not in self.dictionaries:
-                self.dictionaries[column] = DictionaryView(self.table.dictionaries[column])
+                view = DictionaryView(self.table.dictionaries[column])
+                self.dictionaries[column] = self.table.dictionaries[column] = view
+
+    def restricted(self, scope: Scope) -> int:
+        """Return the address of a layout in which only the rows of a scope are live."""
+        if scope not in self._restricted:
+            layout = self._layout.copy()
+            for number, segment in enumerate(self.segments):
+                first = ops.LAYOUT_WORDS + number * layout[ops.SEGMENT_WORDS]
+                covered = coverage(scope, self.table.ranges[segment.range_index])
+                if covered == NONE:
+                    layout[first + CAPACITY] = 0
+                elif covered == PART:
+                    self._held += (alive := _live_within(segment, scope),)
+                    layout[first + ALIVE] = alive.ctypes.data
+            self._held += (layout,)
+            self._restricted[scope] = layout.ctypes.data
+        return self._restricted[scope]
 
     def close(self) -> None:
         """Release the arrays, so that writes no longer copy them."""
@@ -129,11 +154,25 @@ class TableState:
 
     def _depth(self, column: int) -> int:
         # The kernel is compiled for one size of zones.
-        if zones.ZONE_ROWS != ops.ZONE_ROWS or not self.zone_map.is_selective(column):
+        if zones.ZONE_ROWS != ops.ZONE_ROWS or not (self.n_rows and self.zone_map.is_selective(column)):
             return 0
         lows, highs = self.zone_map.bounds(column).astype(np.float64)
         covered = np.maximum(highs - lows, 0).sum()
         return zones.STRAYS_MAX if covered > _OVERLAP_MAX * (highs.max() - lows.min()) else 1
+
+
+def _null_segment(n_columns: int) -> list[int]:
+    """Return the descriptor from which an outer join reads the first row of a table that has none."""
+    column = [0] * COLUMN_WORDS
+    column[DATA], column[WIDTH], column[SCALE] = _ZEROS.ctypes.data, 8, 1
+    return [0] * COLUMNS + column * n_columns
+
+
+def _live_within(segment: Segment, scope: Scope) -> Mask:
+    positions, inside = segment.position[: segment.n_rows], np.zeros(segment.n_rows, np.bool_)
+    for low, high in scope:
+        inside |= (positions >= np.uint64(low)) & (positions <= np.uint64(high))
+    return inside if segment.alive is None else inside & segment.alive[: segment.n_rows]
 
 
 class States:
@@ -187,3 +226,4 @@ class States:
 
 
 TableStates = Mapping[int, TableState]
+"""By the id of the table, or by its complement for a copy that a client has sent."""

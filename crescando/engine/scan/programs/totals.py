@@ -7,6 +7,7 @@ arguments listed, and an `Accumulator` receives them at the end.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
@@ -20,17 +21,19 @@ from crescando.engine.columns.sort_keys import I64, KEY_MAX, Mask, key_floats
 from crescando.engine.expressions.aggregate import Accumulator, accumulator_of
 from crescando.engine.expressions.values import Value
 from crescando.engine.expressions.wide_sums import POINT
-from crescando.engine.kernels import programs as ops
+from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs.assembler import TRUE, Linear, constant, wrapped
 from crescando.engine.scan.programs.binding import Binding, Slots
+from crescando.engine.scan.programs.division import listed_pairs
 from crescando.engine.scan.programs.facts import DeclinedError, Facts, OutdatedError, UnsupportedError
 from crescando.engine.scan.programs.operands import Translator
 from crescando.engine.scan.programs.parts import Form, Operand
 from crescando.engine.scan.programs.scans import Handler, Scan
 from crescando.engine.statement.functions import SUMS
 from crescando.engine.statement.shape import Aggregate, ColumnRef, Term
+from crescando.errors import ReadFailedError
 
-ROWS_MAX = 1 << 27
+ROWS_MAX = 1 << 30
 """The rows that a scan can aggregate. More could overflow a sum of 32-bit digits."""
 
 _SINGLE_WORD_MAX = 1 << 36
@@ -38,13 +41,19 @@ _SINGLE_WORD_MAX = 1 << 36
 
 _BITMAP_VALUES_MAX = 1 << 24
 
+_TOO_MANY_ROWS = f"a join can aggregate at most {ROWS_MAX} rows on one storage process; filter its tables"
+
 
 class Groups(NamedTuple):
-    """The result of a scan. `words` has a row for each word of a group."""
+    """The result of a scan. `words` has a row for each word of a group.
+
+    If they `are_final`, they will not be merged with those of other storage processes.
+    """
 
     scan: Scan
     words: I64
     n_groups: int
+    are_final: bool
 
 
 Total = I64 | Accumulator
@@ -64,34 +73,37 @@ def _value_of_keys(operand: Operand, binding: Binding, keys: I64, valid: Mask | 
     )
 
 
+def number_groups(translator: Translator, keys: Sequence[Term]) -> tuple[Linear, list[tuple[Operand, int]]]:
+    """Return the group of each row, and each key with its word. A nullable key has its validity next."""
+    assembler, inputs, placed = translator.assembler, list[Linear](), list[tuple[Operand, int]]()
+    for term in keys:
+        operand = translator.key(term)
+        placed.append((operand, len(inputs)))
+        inputs.append(assembler.both(order_key(translator, operand), operand.valid))
+        inputs += [operand.valid] * operand.is_nullable
+    if len(inputs) > ops.KEYS_MAX:
+        raise UnsupportedError
+    assembler.output.n_keys, assembler.output.initial_group = len(inputs), [0] * (len(inputs) + 1)
+    return assembler.emit(ops.NUMBER, *inputs), placed
+
+
 class Totals:
     """The instructions that group the rows of a scan, and the functions that read their results."""
 
     def __init__(self, translator: Translator, keys: Sequence[Term], aggregates: Sequence[Aggregate]) -> None:
-        assembler = translator.assembler
-        self._keys: list[tuple[Operand, int]] = []
-        """Each with its word. The next has its validity if it can be NULL."""
-        inputs: list[Linear] = []
-        for term in keys:
-            operand = translator.key(term)
-            self._keys.append((operand, len(inputs)))
-            inputs.append(assembler.both(order_key(translator, operand), operand.valid))
-            inputs += [operand.valid] * operand.is_nullable
-        if len(inputs) > ops.KEYS_MAX:
-            raise UnsupportedError
-        assembler.output.n_keys, assembler.output.initial_group = len(inputs), [0] * (len(inputs) + 1)
-        emitter = _Emitter(translator, assembler.emit(ops.NUMBER, *inputs))
+        groups, self._keys = number_groups(translator, keys)
+        assembler, emitter = translator.assembler, _Emitter(translator, groups)
         self._totals = list(map(emitter.aggregate, aggregates))
         self._initial = np.array(assembler.output.initial_group, np.int64)[:, None]
 
-    def finish(self, scan: Scan) -> tuple[int, list[Value], list[Total]]:
+    def finish(self, scan: Scan, *, are_final: bool) -> tuple[int, list[Value], list[Total]]:
         """Return the number of groups, their keys and their totals."""
         words = scan.region(ops.GROUPS).reshape(-1, len(self._initial)).T.copy()
         if scan.frame[ops.N_NUMBERED] > ROWS_MAX:
-            raise DeclinedError
+            raise DeclinedError(_TOO_MANY_ROWS)
         if not (words.size or self._keys):
             words = self._initial.copy()
-        groups, keys = Groups(scan, words, words.shape[1]), list[Value]()
+        groups, keys = Groups(scan, words, words.shape[1], are_final), list[Value]()
         for operand, word in self._keys:
             valid = words[word + 1] != 0 if operand.is_nullable else None
             keys += (_value_of_keys(operand, scan.binding, words[word], valid),)
@@ -112,7 +124,7 @@ class _Emitter:
             word = self._count(TRUE if term is None else translator.operand(term).valid)
             return lambda groups: groups.words[word]
         if function == "count_distinct":
-            return self._distinct_count(term, translator.key(term))
+            return self._distinct_count(aggregate, term, translator.key(term))
         if function in SUMS and term not in translator.facts.irregular:
             return self._float_sum(aggregate, term) if term.type.is_float else self._sum(aggregate, term)
         operand = translator.operand(term)
@@ -150,7 +162,7 @@ class _Emitter:
             place, step, base = 0, 1, 1 << 32
         count, whole = self._count(operand.valid), self._added(operand.numbers, operand.valid)
         bias, upper, scale = -(operand.low // base), None, None
-        if operand.magnitude > _SINGLE_WORD_MAX:
+        if operand.magnitude > _SINGLE_WORD_MAX or term in self._translator.facts.split:
             upper = self._added(
                 self._assembler.divide(operand.numbers.plus(bias * base), base), operand.valid
             )
@@ -164,7 +176,8 @@ class _Emitter:
                 high = words[upper] - wrapped(bias) * words[count]
                 sums = {place: words[whole] - high * base, place + step: high}
             elif int(groups.scan.frame[ops.N_NUMBERED]) * operand.magnitude > UNITS_MAX:
-                raise DeclinedError
+                groups.scan.binding.facts.split.add(term)
+                raise OutdatedError
             if kind is VARDECIMAL:
                 scales = np.where(words[count] > 0, operand.scale if scale is None else ~words[scale], 0)
             accumulator.add_totals(words[count], sums, scales)
@@ -206,23 +219,31 @@ class _Emitter:
 
         return total
 
-    def _list(self, numbers: Linear, valid: Linear, n_values: Callable[[Binding], int] | None = None) -> int:
+    def _list(self, numbers: Linear, valid: Linear, n_values: int = 0) -> int:
         region, self._output.n_regions = self._output.n_regions, self._output.n_regions + 2
-        slots = Slots(1, lambda binding: (0 if n_values is None else n_values(binding),))
+        slots = Slots(1, lambda _: (n_values,))
         masks = [] if valid == TRUE else [valid]
         self._assembler.emit(ops.LIST, self._group, numbers, *masks, x=region, y=slots)
         return region
 
-    def _distinct_count(self, term: Term, operand: Operand) -> Callable[[Groups], Total]:
+    def _distinct_count(
+        self, aggregate: Aggregate, term: Term, operand: Operand
+    ) -> Callable[[Groups], Total]:
         if operand.origin is not None and operand.form is not Form.FLOAT:
             operand = self._translator.bounded(term, operand)
         keys, size = order_key(self._translator, operand), operand.high - operand.low + 1
-        if size <= _BITMAP_VALUES_MAX:
-            region = self._list(keys.plus(-operand.low), operand.valid, lambda _: size)
-        else:
-            region = self._list(keys, operand.valid)
+        low = operand.low if size <= _BITMAP_VALUES_MAX else 0
+        region = self._list(keys.plus(-low), operand.valid, size if size <= _BITMAP_VALUES_MAX else 0)
 
         def total(groups: Groups) -> Total:
+            if not groups.are_final:
+                (owners, numbers), accumulator = (
+                    listed_pairs(groups.scan, region).T,
+                    accumulator_of(aggregate),
+                )
+                values = _value_of_keys(operand, groups.scan.binding, numbers + low, None)
+                accumulator.add(owners.copy(), groups.n_groups, values)
+                return accumulator
             counts: I64 = kernels.compiled("program_groups").count_distinct(groups.scan.address, region)
             return counts if len(counts) else np.zeros(groups.n_groups, np.int64)
 
@@ -233,7 +254,10 @@ def _accumulated(aggregate: Aggregate, operand: Operand, region: int, groups: Gr
     owners, numbers = groups.scan.region(region).reshape(-1, 2).T.copy()
     accumulator = accumulator_of(aggregate)
     accumulator.add(owners, groups.n_groups, operand.value(groups.scan.binding, numbers, None))
-    return accumulator.completed(groups.n_groups)
+    if groups.are_final:
+        with suppress(ReadFailedError):  # The client reports an overflow.
+            return accumulator.completed(groups.n_groups)
+    return accumulator
 
 
 def _demote(facts: Facts, term: Term, scan: Scan) -> None:

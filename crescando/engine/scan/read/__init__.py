@@ -1,6 +1,6 @@
 """Turn the matches of a cycle's reads into results.
 
 `families` routes matches to one `collector` per distinct output. A collector keeps rows in a `rowset` or
-aggregates them (`totals`, `pipelined`), and finally splits its results into pages (`paging`). For LIMIT,
+aggregates them (`totals`), and finally splits its results into pages (`paging`). For LIMIT,
 `leading` prunes matches, and `whole_blocks` selects from dense ones in the stored encoding.
 """

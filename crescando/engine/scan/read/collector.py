@@ -13,8 +13,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Collection, Iterator
 from dataclasses import replace
 from functools import cached_property, partial
 
@@ -22,11 +21,10 @@ import numpy as np
 
 from crescando.engine.base import Failed, Partials, Rows
 from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.aggregate import Accumulator
 from crescando.engine.expressions.evaluate import evaluate
 from crescando.engine.expressions.frame import Frame, RowSource, gather
 from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.grouping import GROUPS_MAX, Grouping
+from crescando.engine.expressions.grouping import TOO_MANY_GROUPS, Grouping
 from crescando.engine.expressions.string_work import chunks
 from crescando.engine.expressions.values import Errors, Value, empty, merge_errors, to_column
 from crescando.engine.fallible import fallible_parts
@@ -38,31 +36,20 @@ from crescando.engine.scan.match.row_errors import RowFailures
 from crescando.engine.scan.read import leading, paging, whole_blocks
 from crescando.engine.scan.read.paging import (
     RESULT_BYTES_MAX,
+    RESULT_TOO_LARGE,
     PageSpan,
     fit_one_page,
     paginate,
     result_sizes,
     row_sizes,
 )
-from crescando.engine.scan.read.pipelined import PipelinedTotals, ReadPipelines
 from crescando.engine.scan.read.rowset import AllRows, ConstantRows, TopRows
 from crescando.engine.scan.read.totals import Totals
 from crescando.engine.statement.operations import OperationArrays
 from crescando.engine.statement.shape import Apply, Column, ColumnRef, Parameter, Scalar
 from crescando.engine.storage.segment import Block
 from crescando.engine.validate import parameters_in
-from crescando.errors import ReadFailedError
-from crescando.types import FULL_RING, ProcessId, Scope
-
-_TOO_MANY_GROUPS = (
-    f"more than {GROUPS_MAX} groups or distinct values on one storage process; "
-    "narrow the predicate, or group by fewer or coarser expressions"
-)
-
-_RESULT_TOO_LARGE = (
-    f"the result exceeds {RESULT_BYTES_MAX >> 20} MiB on one storage process; "
-    "narrow the predicate, select fewer columns, set a limit, or read by key range"
-)
+from crescando.types import ProcessId, Scope
 
 VALUES_MAX = 1 << 21
 """The most output values computed at a time, so that very wide outputs are computed for few rows."""
@@ -75,12 +62,6 @@ SHARED_MATCHES_MIN = (1.0, 1 / 96)
 
 DENSE_SHARE_MIN = 1 / 8
 """With few reads, one that matches this share of a block is tried on the stored encoding (`whole_blocks`)."""
-
-PIPELINE_ROWS_MIN, _PIPELINE_COST = 2_048, 16
-"""A lone read gets a pipeline from this many matches on, and others from up to the second times that."""
-
-_PIPELINE_OUTPUTS_MAX = 32
-"""A pipeline computes its outputs for whole chunks, so more would exceed `VALUES_MAX`."""
 
 _FEW_READS = 4
 
@@ -96,13 +77,7 @@ class Collector:
     `key_ids` are the primary or hidden key columns, by which a failed row is reported.
     """
 
-    def __init__(
-        self,
-        group: ShapeGroup,
-        key_ids: tuple[int, ...],
-        evaluator: Evaluator,
-        pipelines: ReadPipelines | None = None,
-    ) -> None:
+    def __init__(self, group: ShapeGroup, key_ids: tuple[int, ...], evaluator: Evaluator) -> None:
         self._group = group
         self._key_ids = key_ids
         self._evaluator = evaluator
@@ -114,12 +89,9 @@ class Collector:
         shape = group.plan.shape
         self._grouping: Grouping | None = None
         self._totals: Totals | None = None
-        self._pipelined: PipelinedTotals | None = None
         self._top: TopRows | None = None
         if shape.is_grouped:
             self._grouping = Grouping(shape.aggregates, len(shape.group_by), len(group.members))
-            if pipelines is not None and len(shape.group_by) + len(shape.aggregates) <= _PIPELINE_OUTPUTS_MAX:
-                self._pipelined = PipelinedTotals(pipelines, self._grouping)
             self._terms = [*shape.group_by, *(aggregate.term for aggregate in shape.aggregates)]
         else:
             self._terms = [projection.term for projection in shape.projections]
@@ -151,11 +123,6 @@ class Collector:
         """
         sinks = (self._rows, self._grouping, self._totals)
         return sum(each.n_entries for each in sinks if each is not None), len(self._terms)
-
-    @property
-    def pipelined_bytes(self) -> int:
-        """The memory that `usage` does not cover."""
-        return 0 if self._pipelined is None else self._pipelined.n_bytes // 2
 
     @property
     def _counts(self) -> I64 | None:
@@ -196,28 +163,13 @@ class Collector:
             subset = slice(start, start + step)
             self._add(source, rows[subset], operations[subset], None if errors is None else errors[subset])
 
-    def add_groups(self, owners: I64, keys: list[Value], accumulators: Sequence[Accumulator]) -> None:
-        """Add all groups of the reads at once, ordered by read. Without keys, each read has one."""
-        assert self._grouping is not None
-        if list(self.members.scopes) == [(FULL_RING,)]:  # No other process has rows of these groups.
-            with suppress(ReadFailedError):  # The client reports an overflow for the read concerned.
-                accumulators = [each.completed(len(owners)) for each in accumulators]
-        self._grouping.adopt(owners, keys, accumulators)
-
     def add_block(self, block: Block, operations: I64, visible: Mask | None) -> None:
         """Add a block whose rows in `visible` (all if None) match all these aggregate or LIMIT reads."""
         shape = self._group.plan.shape
         if self._counts is not None:
             self._counts[operations] += block.n_rows if visible is None else np.count_nonzero(visible)
             return
-        if self._pipelined is not None and self._has_shared_outputs:
-            selection = None if visible is None else packed(visible)[0]
-            is_added = self._pipelined.add(block, operations, selection, 1.0, PIPELINE_ROWS_MIN)
-        else:
-            is_added = self._top is not None and whole_blocks.add_block(
-                self._top, shape, block, operations, visible
-            )
-        if is_added:
+        if self._top is not None and whole_blocks.add_block(self._top, shape, block, operations, visible):
             self._drop_oversized()
             return
         words = packed(np.ones(block.n_rows, np.bool_) if visible is None else visible)
@@ -245,26 +197,11 @@ class Collector:
         fixed, each = (x if has_cells or self._top else x / 4 for x in SHARED_MATCHES_MIN)
         is_shared = found.counts.sum() >= max((fixed + each * len(found.counts)) * block.n_rows, 1)
         is_shared = is_shared and self._has_shared_outputs
-        if is_shared and shape.group_by and self._pipelined and self._pipelined.add_teams(block, found):
-            return
-        if self._pipelined is not None and (n_reads <= _FEW_READS or not is_shared):
-            found, is_shared = self._add_pipelined(self._pipelined, block, found), False
         n_rows = min(VALUES_MAX // len(self._terms), 2 * _CACHED_PAIRS) if is_shared else block.n_rows + 63
         for sub_block, subset in found.split(block, n_rows):
             for pairs in (self._add_shared(sub_block, subset) if is_shared else subset).pairs():
                 self.add(sub_block, pairs.rows, pairs.operations, None)
         self._drop_oversized()
-
-    def _add_pipelined(self, totals: PipelinedTotals, block: Block, found: Bitmaps) -> Bitmaps:
-        """Aggregate each read with many matches on its own; return the other matches."""
-        # Pairs share their fixed cost among the reads.
-        n_rows_min = PIPELINE_ROWS_MIN * min(len(self.members), _PIPELINE_COST)
-        is_left = np.ones(len(found.counts), np.bool_)
-        is_eligible = found.counts >= (n_rows_min // 4 if len(self.members) > 1 else 1)
-        for index in is_eligible.nonzero()[0].tolist():
-            one, share = found.operations[index : index + 1], found.counts.item(index) / block.n_rows
-            is_left[index] = not totals.add(block, one, found.words[index], share, n_rows_min)
-        return found.pick(is_left.nonzero()[0])
 
     def _add_shared(self, block: Block, found: Bitmaps) -> Bitmaps:
         """Compute the outputs once per row and aggregate or prune the bitmaps; return the matches left to
@@ -314,14 +251,12 @@ class Collector:
     def _flush(self) -> None:
         if self._totals is not None:
             self._totals.flush()
-        if self._pipelined is not None:
-            self._pipelined.flush()
 
     def _drop_oversized(self) -> None:
         if self._grouping is not None:
-            self._drop(self._grouping, self._grouping.over_limit(), _TOO_MANY_GROUPS)
+            self._drop(self._grouping, self._grouping.over_limit(), TOO_MANY_GROUPS)
         else:
-            self._drop(self._rows, self._rows.oversized(), _RESULT_TOO_LARGE)
+            self._drop(self._rows, self._rows.oversized(), RESULT_TOO_LARGE)
 
     def _add(self, source: RowSource, rows: I64, operations: I64, errors: Errors | None) -> None:
         if errors is not None and errors.any():
@@ -365,8 +300,6 @@ class Collector:
             self.cancelled = other.cancelled if known is None else known | other.cancelled
         if self._grouping is not None:
             assert other._grouping is not None
-            if self._pipelined is not None and other._pipelined is not None:
-                self._pipelined.merge(other._pipelined)
             other._flush()
             self._grouping.join(other._grouping)
         else:
@@ -452,7 +385,7 @@ class Collector:
         grouping = self._grouping
         assert grouping is not None
         self._flush()
-        self._drop(grouping, grouping.over_limit(is_last=True), _TOO_MANY_GROUPS)
+        self._drop(grouping, grouping.over_limit(is_last=True), TOO_MANY_GROUPS)
         senders, positions = self._layout()
         offsets, keys, states = grouping.finish(positions, sum(len(subset) for _, subset in senders))
         n_groups = int(offsets[-1])
@@ -491,7 +424,7 @@ class Collector:
                 break
             # Fail the oversized reads, and lay out the others again.
             by_position = np.argsort(positions, kind="stable")[int(np.count_nonzero(positions < 0)) :]
-            self._oversized |= dict.fromkeys(by_position[too_large].tolist(), _RESULT_TOO_LARGE)
+            self._oversized |= dict.fromkeys(by_position[too_large].tolist(), RESULT_TOO_LARGE)
         columns = columns or [empty(projection.term.type) for projection in projections]
         pages: list[tuple[ProcessId, Rows | Partials]] = []
         for sender, locals_, page, inner in _pages_by_sender(senders, offsets, sizes):

@@ -24,7 +24,6 @@ from crescando.engine.scan.match.group import ShapeGroup, index_groups
 from crescando.engine.scan.match.matcher import Matched
 from crescando.engine.scan.read import collector
 from crescando.engine.scan.read.collector import Collector
-from crescando.engine.scan.read.pipelined import ReadPipelines
 from crescando.engine.statement.operations import join
 from crescando.engine.statement.shape import Shape
 from crescando.engine.storage.scattered import ScatteredRows
@@ -68,7 +67,6 @@ class Families:
             if group.plan.is_read:
                 by_output.setdefault(group.plan.output or index, []).append(group)
         self._merged = list(map(_merge_groups, by_output.values()))
-        self._pipelines = [ReadPipelines(each, extents.of, evaluator) for each in self._merged]
         self.may_wait = [_may_wait(each.plan) for each in self._merged]
         self.family_of, self.number_of = index_groups(self._merged, n_operations)
 
@@ -82,7 +80,7 @@ class Families:
 
     def new_collector(self, family: int) -> Collector:
         """Return a new, empty collector."""
-        return Collector(self._merged[family], self._key_ids, self._evaluator, self._pipelines[family])
+        return Collector(self._merged[family], self._key_ids, self._evaluator)
 
 
 class Collectors:

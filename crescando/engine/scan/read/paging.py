@@ -25,6 +25,11 @@ PAGE_BYTES = 8 << 20
 RESULT_BYTES_MAX = 256 << 20
 """The largest result of one read on one storage process. A read that exceeds it fails."""
 
+RESULT_TOO_LARGE = (
+    f"the result exceeds {RESULT_BYTES_MAX >> 20} MiB on one storage process; "
+    "narrow the predicate, select fewer columns, set a limit, or read by key range"
+)
+
 
 @dataclass(frozen=True, slots=True)
 class PageSpan:

@@ -13,8 +13,8 @@ from crescando.engine.expressions.grouping import Grouping
 from crescando.engine.expressions.values import Value, concatenate, normalise_zero
 from crescando.engine.kernels.query_sets import NARROW_SUM_MAX, NO_MINIMUM, reduce_lanes, reduce_rows
 from crescando.engine.scan.match.bitmaps import Bitmaps
-from crescando.engine.scan.pipeline.numbering import Numbering
-from crescando.engine.scan.pipeline.slots import LEAST, ROW_COUNT, Field, Numbers, SlotTotals, magnitude_of
+from crescando.engine.scan.read.numbering import Numbering
+from crescando.engine.scan.read.slots import LEAST, ROW_COUNT, Field, Numbers, SlotTotals, magnitude_of
 from crescando.engine.statement.functions import SUMS
 from crescando.engine.statement.shape import Aggregate
 

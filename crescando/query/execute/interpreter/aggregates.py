@@ -15,7 +15,7 @@ from crescando.engine.columns.scaled import UNITS_MAX
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.unpacked import Unpacked
 from crescando.engine.expressions.values import Value, both_valid
-from crescando.engine.kernels.joining import ADD, ALL_ROWS, MINIMUM, merge_at
+from crescando.engine.kernels.merging import ADD, ALL_ROWS, MINIMUM, merge_at
 from crescando.query.execute.interpreter.expressions import Expressions
 from crescando.query.execute.interpreter.vectors import (
     DeclinedError,

@@ -1,6 +1,6 @@
 """A round sends the joins that `scheduler` has collected as one batch, in which equal requests occur once.
 
-No write lies between them, so storage executes them on one snapshot and in shared passes. If a storage
+No write lies between them, so storage executes them on one snapshot and as a team. If a storage
 process refuses them because it lacks rows, they are sent again with `copies`.
 """
 
@@ -206,7 +206,7 @@ class JoinRound:
         for each in reads:
             schemas, sent = each.bound.schemas, list[Any]()
             if each.bound not in shapes:
-                shapes[each.bound] = each.bound.floating if self._reader.floats else each.bound.shape, ()
+                shapes[each.bound] = each.bound.shape, ()
                 if remote := tuple(sorted(self._statistics.remote_tables(each.bound))):
                     yield from self._begin_copying()
                     wanted = {table: sizes[table] for table in remote}

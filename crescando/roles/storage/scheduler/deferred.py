@@ -1,10 +1,9 @@
 """Schedule the engine's deferred scans, which run in time *slices* concurrently with cycles.
 
 The engine defers long reads to a scan of a table snapshot, so that they do not delay other operations.
-Scans in the same *lane* could have shared their work, so a new one waits and gathers reads until each started
-one has had its *allowance* of time. Within its allowance, a scan of light reads is *express*: it has a thread
-of its own, and is not interrupted. The other scans take turns on the remaining threads, whose time is divided
-among the weights by `SHARES`, so that the wait of a medium scan does not grow with the number of heavy ones.
+Scans in the same *lane* could have shared their work, so a new one waits and gathers reads while the started
+ones are within their *allowance* of time. The started scan that has had the least time gets the next slice,
+so a short read waits for no long one, and no estimate is needed.
 
 Invariants:
 
@@ -23,25 +22,23 @@ from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from itertools import count
 
-from crescando.engine.base import DeferredScan, Lane, Results, Weight
+from crescando.engine.base import DeferredScan, Lane, Results
 from crescando.types import ProcessId
 
-TURN_S = 0.02
+TURN_S = 0.008
 """The length of a slice while other scans wait for theirs, apart from its last step."""
 
 SLICE_S = 0.25
-"""The longest slice, and the longest allowance of a scan that is not heavy."""
+"""The longest slice."""
 
-HEAVY_S = 1.0
-"""The allowance of a heavy scan."""
+CYCLE_ALLOWANCE_S, PROGRAM_ALLOWANCE_S = 0.5, 0.01
+"""The allowance of a scan in a cycle, whose reads share nearly all work, and that of a batch of programs."""
 
-SHARES = {Weight.LIGHT: 8, Weight.MEDIUM: 8, Weight.SLOW: 2, Weight.HEAVY: 1}
-"""The relative time of each weight while all have work. Under overload, the queue must form among the heavy
-scans: their reads share the most, and a wait is the smallest multiple of their own time.
-"""
+LONG_S = 0.1
+"""The scans that have had this much time run oldest first, so that few of them hold memory at once."""
 
-LIGHT_READ_S = 0.06
-"""The allowance for each light read of a scan. It limits the harm of an underestimate."""
+FAIR_TURN = 4
+"""One in this many slices goes to the scan that has waited longest, so that none starves."""
 
 STEP_S = SLICE_S / 4
 """The assumed duration of a step if the driver has no clock."""
@@ -50,13 +47,13 @@ GATHERING_CYCLES = 4
 """A scan waits up to this many cycles for queued operations, which may join it."""
 
 STARTED_MAX = 3
-"""The scans of one table and weight that take turns; each has its own working memory."""
+"""The cycles of one table that take turns; each has its own working memory."""
 
 LARGE_BYTES = 128 << 20
 """Of the scans that hold this much working memory, only the largest continues, so that few peaks add up."""
 
 SCANS_MAX = 16
-"""With this many unfinished scans in a lane without joins, no cycle starts. Such scans accumulate only if
+"""With this many unfinished scans in a lane of cycles, no cycle starts. Such scans accumulate only if
 each has thousands of reads or written rows, and each may retain its own copy of updated columns.
 """
 
@@ -74,23 +71,20 @@ class SliceResult:
 class Slice:
     """Work for the driver: resume one scan, divided among at most `n_threads`.
 
-    It lasts up to `turn_s` if `others_wait`, and otherwise up to `SLICE_S`.
+    It lasts up to `TURN_S` if `others_wait`, and otherwise up to `SLICE_S`.
     """
 
     scan: DeferredScan
     others_wait: Callable[[], bool]
-    turn_s: float = TURN_S
-    is_express: bool = False
     n_threads: int = 1
 
     def run(
         self,
         engine: object = None,
         clock: Callable[[], float] | None = None,
-        give_way: Callable[[], object] = bool,
         on_fault: Callable[[Exception], object] | None = None,
     ) -> SliceResult:
-        """Run the slice, calling `give_way` between steps. `engine` is unused, since the scan has its own.
+        """Run the slice. `engine` is unused, since the scan has its own.
 
         A scan changes no row, so the process can survive its exception, if `on_fault` reports that.
         """
@@ -99,8 +93,7 @@ class Slice:
         begin_s = now_s()
 
         def should_pause() -> bool:
-            give_way()
-            return now_s() - begin_s >= (self.turn_s if self.others_wait() else SLICE_S)
+            return now_s() - begin_s >= (TURN_S if self.others_wait() else SLICE_S)
 
         try:
             results = self.scan.resume(should_pause)
@@ -125,26 +118,17 @@ class _Tracked:
 
     @property
     def queue(self) -> Hashable:
-        """A table's reads and joins alternate, so that each gathers while the other runs.
-
-        Scans of pins queue apart, so that hundreds do not delay the live table's.
-        """
-        return self.lane.table, self.lane.weight, self.is_pinned
+        """Scans of pins queue apart, so that hundreds do not delay the live table's."""
+        return self.lane, self.is_pinned
 
     @property
     def working_bytes(self) -> int:
         return getattr(self.scan, "working_bytes", 0) if self.scan.n_reads else 0
 
     @property
-    def allowance_left_s(self) -> float:
-        if self.lane.weight is Weight.HEAVY:
-            return HEAVY_S - self.served_s
-        is_light = self.lane.weight is Weight.LIGHT
-        return (min(LIGHT_READ_S * self.n_reads, SLICE_S) if is_light else SLICE_S) - self.served_s
-
-    @property
-    def is_express(self) -> bool:
-        return self.lane.weight is Weight.LIGHT and self.allowance_left_s > 0
+    def is_fresh(self) -> bool:
+        """Whether it is within its allowance."""
+        return self.served_s < (PROGRAM_ALLOWANCE_S if self.lane.has_programs else CYCLE_ALLOWANCE_S)
 
 
 class DeferredScans:
@@ -153,7 +137,7 @@ class DeferredScans:
     Attributes
     ----------
     n_threads : int
-        The threads that the driver has for slices, apart from the express one.
+        The threads that the driver has for slices.
     engine_access : context manager
         Held to start or release a scan, which changes the engine while the driver may let others use it.
     n_bytes : int
@@ -171,10 +155,7 @@ class DeferredScans:
         self._started: list[_Tracked] = []
         """In the order of their turns."""
         self._running: set[_Tracked] = set()
-        self._express: _Tracked | None = None
-        self._n_gathering = 0
-        self._served_s = dict.fromkeys(Weight, 0.0)
-        """The time of each weight on the shared threads, over its share. It lags by at most `SLICE_S`."""
+        self._n_gathering = self._n_slices = 0
 
     def __len__(self) -> int:
         return len(self._tracked)
@@ -189,14 +170,16 @@ class DeferredScans:
         """Whether cycles must wait, which in turn applies backpressure."""
         if len(self._tracked) < SCANS_MAX:
             return False
-        lanes = [each.lane for each in self._tracked.values() if not (each.is_pinned or each.lane.has_joins)]
+        lanes = [
+            each.lane for each in self._tracked.values() if not (each.is_pinned or each.lane.has_programs)
+        ]
         return max(Counter(lanes).values(), default=0) >= SCANS_MAX
 
     def on_cycle(self, scans: Sequence[DeferredScan], bytes_each: int, *, is_pinned: bool = False) -> None:
         """Track the engine's scans after a cycle, counting `bytes_each` for every added read."""
         for scan in scans:
             if (tracked := self._tracked.get(scan)) is None:
-                lane = scan.lane if isinstance(scan.lane, Lane) else Lane(scan.lane, Weight.HEAVY)
+                lane = scan.lane if isinstance(scan.lane, Lane) else Lane(scan.lane)
                 tracked = self._tracked[scan] = _Tracked(scan, is_pinned, lane)
             if (n_added := scan.n_reads - tracked.n_reads) > 0:
                 tracked.n_reads += n_added
@@ -216,12 +199,6 @@ class DeferredScans:
         self._running.remove(tracked)
         self._started.remove(tracked)
         self._started.append(tracked)
-        if tracked is self._express:
-            self._express = None
-        else:
-            self._served_s[tracked.lane.weight] += result.took_s / SHARES[tracked.lane.weight]
-            least_s = max(self._served_s.values()) - SLICE_S
-            self._served_s = {weight: max(own_s, least_s) for weight, own_s in self._served_s.items()}
 
     def cancel(self, reads: Collection[tuple[ProcessId, int]]) -> None:
         """Cancel reads in the started scans, at their next block. A cycle may be extending the others."""
@@ -242,31 +219,21 @@ class DeferredScans:
         self._n_gathering = self._n_gathering + 1 if waiting else 0
         if not waiting or (has_queued and self._n_gathering <= GATHERING_CYCLES and not self.is_saturated):
             return
-        last = {each.lane: each for each in waiting}
-        fresh = [each for each in self._runnable() if each.allowance_left_s > 0]
+        fresh = [each for each in self._runnable() if each.is_fresh]
         for each in waiting:
-            if self._may_start(each, fresh, is_last=last[each.lane] is each):
+            if self._may_start(each, fresh):
                 with self.engine_access:
                     each.scan.start()
                 self._started.append(each)
                 fresh.append(each)
                 self._n_gathering = 0
 
-    def _may_start(self, scan: _Tracked, fresh: Sequence[_Tracked], *, is_last: bool) -> bool:
-        """Return whether a scan should stop gathering, given the runnable ones within their allowance.
-
-        The last of a lane receives its new shapes.
-        """
-        is_heavy = scan.lane.weight is Weight.HEAVY and not scan.is_pinned
-        # Without a free thread, a heavy scan would only end its gathering early.
-        if is_heavy and [each.lane.weight for each in fresh].count(Weight.HEAVY) >= self.n_threads:
-            return False
-        queue = scan.queue
-        if [each.queue for each in self._started].count(queue) >= STARTED_MAX:
-            return False
-        if is_heavy and scan.lane.has_joins and not is_last:
-            return True
-        return queue not in [each.queue for each in fresh]
+    def _may_start(self, scan: _Tracked, fresh: Sequence[_Tracked]) -> bool:
+        """Return whether a scan should stop gathering, given the runnable ones within their allowance."""
+        n_fresh = [each.queue for each in fresh].count(scan.queue)
+        if scan.lane.has_programs:
+            return n_fresh < self.n_threads
+        return not n_fresh and [each.queue for each in self._started].count(scan.queue) < STARTED_MAX
 
     def _release(self, tracked: _Tracked) -> None:
         if tracked in self._started:
@@ -288,27 +255,21 @@ class DeferredScans:
         return [each for each, n_bytes in sizes.items() if n_bytes < LARGE_BYTES or each is largest]
 
     def _next(self) -> _Tracked | None:
-        if len(self._started) == len(self._running):
+        if len(self._running) >= min(len(self._started), self.n_threads):
             return None
         ready = [each for each in self._runnable() if each not in self._running and each.scan.n_reads]
-        if self._express is None and (express := [each for each in ready if each.is_express]):
-            return express[0]
-        # The express thread counts, since it competes for a core, but it never starves the other scans.
-        if len(self._running) < self.n_threads or self._running == {self._express}:
-            others = [each for each in ready if not each.is_express]
-            return min(others, key=lambda each: self._served_s[each.lane.weight], default=None)
-        return None
+        if not ready[1:] or self._n_slices % FAIR_TURN == FAIR_TURN - 1:
+            return next(iter(ready), None)
+        oldest_first = [each for each in self._tracked.values() if each in ready]
+        return min(oldest_first, key=lambda each: min(each.served_s, LONG_S))
 
     def next_slice(self) -> Slice | None:
         """Return a slice for which a thread is free."""
         if (chosen := self._next()) is None:
             return None
         self._running.add(chosen)
+        self._n_slices += 1
         n_threads = max(self.n_threads // len(self._started), 1)
-        if not chosen.is_express:
-            return Slice(chosen.scan, lambda: len(self._started) > self.n_threads, n_threads=n_threads)
-        self._express = chosen
-        turn_s = chosen.allowance_left_s
-        return Slice(
-            chosen.scan, lambda: len(self._tracked) > 1, turn_s, is_express=True, n_threads=n_threads
-        )
+        # A scan that is divided must also end its slice for one that could use a thread of its own.
+        n_alone = self.n_threads if n_threads == 1 else len(self._started)
+        return Slice(chosen.scan, lambda: len(self._tracked) > n_alone, n_threads)

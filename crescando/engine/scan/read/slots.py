@@ -29,9 +29,9 @@ from crescando.engine.expressions.arithmetic import magnitude
 from crescando.engine.expressions.unpacked import Unpacked, unpacked
 from crescando.engine.expressions.values import Value, normalise_zero
 from crescando.engine.expressions.wide_sums import POINT, digits_of
-from crescando.engine.kernels.joining import ADD, ALL_ROWS, MINIMUM, merge_at
+from crescando.engine.kernels.merging import ADD, ALL_ROWS, MINIMUM, merge_at
 from crescando.engine.kernels.query_sets import NO_MINIMUM
-from crescando.engine.scan.pipeline.numbering import Numbering
+from crescando.engine.scan.read.numbering import Numbering
 from crescando.engine.statement.functions import SUMS, aggregate_type
 from crescando.engine.statement.shape import Aggregate, Apply
 from crescando.schema import DataType

@@ -1,4 +1,4 @@
-"""The formats of `programs_compiled`, whose kernel runs the scans of prepared programs (`scan.programs`).
+"""The formats of `programs`, whose kernel runs the scans of prepared programs (`scan.programs`).
 
 A program is data, so a new shape needs no machine code. The kernel owns the loop: it selects zones, tests
 their stored columns, and runs the instructions on each *tile* of the rows that pass. It returns when its
@@ -26,6 +26,13 @@ N_SEGMENTS, SEGMENT_WORDS, LAYOUT_WORDS = range(3)
 # A *test* of the source: a column's index and a closed interval. `ZONES` is 0, or the address of three words
 # for each segment: the address of its `storage.zones` ends, their number of zones, and their depth.
 COLUMN, LOW, HIGH, ZONES, TEST_WORDS = range(5)
+
+# A *sieve* selects rows for a team of scans, each of which has one bit. Its first word is its number of
+# columns. Each column has an int32 array with the scans that accept each key from `FIRST_KEY` on; the element
+# `N_LISTED` stands for all other keys. A scan must also reject those rows itself, so a sieve may be ignored.
+SIEVE_COLUMN, FIRST_KEY, N_LISTED, SETS, SIEVE_WORDS = range(5)
+
+TEAM_MAX = 32
 
 # An instruction, which its input registers follow.
 OPERATION, LENGTH, TARGET, X, Y, Z, INPUTS = range(7)
@@ -84,12 +91,22 @@ If slot y is positive, all values are below it, and they may set bits in region 
 BEST = 25
 """The mask of the rows whose key a can be among the least, of which slot x has the number.
 
+With the optional input b, each group has its own least keys. Region `HEAP` has a heap of them for each group,
+whose first word is the greatest. It keeps all rows if the number exceeds `HEAP_ROWS_MAX`.
 If y is `LOW` or `HIGH`, it tightens that bound of the last test, whose column is the key or its complement.
 """
 COLLECT = 26
-"""Appends the inputs as a row to region `ROWS`."""
+"""Appends the inputs as a row to region `ROWS`. If y is set, the scan ends once it has the rows in slot x."""
 CALL = 27
 """Suspends the scan, so that Python can read and write the inputs."""
+SEARCH = 28
+"""Like `EXPAND`, but the instructions up to the next `MATCH` are run on the pairs until none is left.
+
+The scan then continues x words further on, with the original rows. The fifth input is the mask of those with
+a match. If y is set, such a row gets no further pairs.
+"""
+MATCH = 29
+"""Sets the mask b of a `SEARCH` at the positions a, and drops all rows."""
 
 UNFILLED, NULL_ENTRY, ENTRY_OFFSET = range(3)
 """A memo's entry is one of the first two, or its value. One that is not negative has the offset added."""
@@ -100,8 +117,11 @@ NOT_NULL_VALUE, ANY_VALUE, VALIDITY = range(3)
 FLOAT_LIMBS = range(31, 39)
 """The limbs of `expressions.aggregate` that hold the floats from 2**-83 to 2**108."""
 
-KEYS_MAX = 16
+KEYS_MAX = 64
 DEPTH_MAX = 32
+"""The nested loops of a scan. Each joined relation adds at most one."""
+
+HEAP_ROWS_MAX = 1 << 16
 
 # The frame. The words from `CODE` to `SCRATCH` are offsets, which `start` turns into addresses.
 CODE, ARGUMENTS, INITIAL_GROUP, REGISTERS, PENDING, SCRATCH = range(6)
@@ -109,12 +129,16 @@ STATUS, PC, N_ROWS, WORK, WORK_MAX, IS_CANCELLED = range(6, 12)
 CODE_WORDS, N_ARGUMENTS, N_TESTS, TILE_ROWS, FLUSH_ROWS, IS_BACKWARD, TABLE_ID = range(12, 19)
 SEGMENT, ZONE, N_PENDING, N_TAKEN, DEPTH, IS_REPEATED = range(19, 25)
 N_KEYS, GROUP_WORDS, N_GROUPS, N_NUMBERED, IS_UNIFORM, MAP_SIZE, IS_HASHED = range(25, 32)
-N_REGIONS, WANTED_REGION, WANTED_WORDS, KEYS = range(32, 36)
+N_REGIONS, WANTED_REGION, WANTED_WORDS, N_VISITED = range(32, 36)
+
+# A forward scan ends before the zone `END`, given as ``segment << ROW_BITS | zone``. Without a sieve, `SIEVE`
+# is 0.
+END, SIEVE, SIEVE_BIT, KEYS = range(36, 40)
 
 # For each key: the least and the greatest so far, and the interval that a map without hashing covers.
 LEAST_KEY, GREATEST_KEY, BOX_LOW, BOX_SIZE, KEY_WORDS = range(5)
 
-# For each `EXPAND` in progress.
+# For each `EXPAND` or `SEARCH` in progress. For the latter, the third word limits the next pairs of each row.
 STACK = KEYS + KEYS_MAX * KEY_WORDS
 SAVED_PC, SAVED_ROWS, NEXT_ROW, STACK_WORDS = range(4)
 

@@ -1,0 +1,215 @@
+"""Execute reads from the log as `programs`, at once or as a deferred scan.
+
+Each read begins at its log position on states of its own, so the reads of a *batch* need not see the same
+writes, and nothing is replayed. A read of one table that is declined runs in a cycle on its state.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Hashable, Iterator
+from dataclasses import dataclass
+from operator import attrgetter
+
+import numpy as np
+
+from crescando.engine.base import Cancelled, Lane, Results
+from crescando.engine.parallel import Workers
+from crescando.engine.scan.generations import CycleRun, ReadIds, Runner
+from crescando.engine.scan.match.sampling import SampledTable, TableSample
+from crescando.engine.scan.programs.batches import advance
+from crescando.engine.scan.programs.execution import Execution
+from crescando.engine.scan.programs.states import Lease, TableState
+from crescando.engine.scan.programs.teams import Team
+from crescando.engine.scan.results import ResultBuilder
+from crescando.engine.statement.operations import by_shape
+from crescando.engine.statement.relations import NO_JOINS
+from crescando.engine.statement.row_errors import SCAN_FAULT
+from crescando.engine.statement.shape import Operation
+from crescando.types import ProcessId
+
+ROUND_WORK, READ_WORK_MIN, READ_WORK_MAX = 6_000_000, 300_000, 3_000_000
+"""The work of each thread between two chances to pause, and the least and the most for one read."""
+
+SHARED_BYTES_MAX = 256 << 20
+"""If the reads of a batch hold more memory, only the largest continue."""
+
+LANE = Lane(None, has_programs=True)
+
+_N_BYTES = attrgetter("binding.n_bytes")
+
+
+@dataclass(slots=True, eq=False)
+class _Read:
+    operation: Operation
+    execution: Execution
+    lease: Lease | None
+    """Outlasts the execution, since a cycle may need the state."""
+
+
+class ProgramBatch:
+    """Reads that are advanced together; see `engine.base.DeferredScan`.
+
+    `run` executes a cycle, and `on_release` is called with the batch once it is no longer used.
+    """
+
+    lane = LANE
+
+    def __init__(self, workers: Workers, run: Runner, on_release: Callable[[ProgramBatch], object]) -> None:
+        self._workers, self._run, self._on_release = workers, run, on_release
+        self._reads: list[_Read] = []
+        self._unanswered: dict[tuple[ProcessId, int], _Read] = {}
+        self._cancelled: frozenset[tuple[ProcessId, int]] = frozenset()
+        self._cycles: deque[tuple[list[_Read], Iterator[bool]]] = deque()
+        self._teams: list[Team] = []
+        self._builder = ResultBuilder(())
+        self._should_pause: Callable[[], bool] = bool
+        self._position = self.working_bytes = 0
+        self._is_in_cycle = self.is_started = False
+
+    @property
+    def n_reads(self) -> int:
+        """The reads that are neither answered nor cancelled."""
+        return len(self._unanswered)
+
+    def n_reads_of(self, table: int) -> int:
+        """Return those of them that scan a table."""
+        return [each.operation.shape.table for each in self._unanswered.copy().values()].count(table)
+
+    def add(self, operation: Operation, execution: Execution) -> None:
+        """Add a read that has begun."""
+        read = self._unanswered[operation.sender, operation.number] = _Read(
+            operation, execution, execution.lease
+        )
+        self._reads.append(read)
+        self._position = max(self._position, operation.position)
+
+    def start(self) -> None:
+        """Accept no further reads, and form the teams."""
+        self.is_started, self._builder = True, ResultBuilder(each.operation.sender for each in self._reads)
+        alike: dict[Hashable, list[Execution]] = {}
+        for read in self._reads:
+            request = read.execution.binding.request
+            alike.setdefault((read.execution.prepared, request.scope, *request.states.values()), []).append(
+                read.execution
+            )
+        for members in alike.values():
+            if members[1:] and members[0].prepared.is_join:
+                self._teams.append(Team())
+                for each in members:
+                    each.join(self._teams[-1])
+        # The scans of a team must be adjacent, since neighbours run in the same thread.
+        order = {each: number for number, members in enumerate(alike.values()) for each in members}
+        self._reads.sort(key=lambda each: order[each.execution])
+
+    def run(self, cancelled: Cancelled | None, executed: int) -> list[Results]:
+        """Execute all reads in this thread, without deferring them."""
+        self.start()
+        self._position, results = executed, list[Results]()
+        while self._unanswered:
+            if cancelled is not None:
+                self.cancel(cancelled())
+            results += self.resume(lambda: True)
+        self.release()
+        return results
+
+    def resume(self, should_pause: Callable[[], bool]) -> list[Results]:
+        """Continue until a read is answered; see `engine.base.DeferredScan.resume`."""
+        self._should_pause, n_unanswered = should_pause, len(self._unanswered)
+        while self._unanswered:
+            if self._reads:
+                self._advance()
+            if self._cycles:
+                self._continue_cycle()
+            if len(self._unanswered) < n_unanswered or should_pause():
+                break
+        return self._builder.take(self._position)
+
+    def _advance(self) -> None:
+        executions, n_threads = [each.execution for each in self._reads], self._workers.width
+        self.working_bytes, held = sum(map(_N_BYTES, executions)), set[Execution]()
+        if self.working_bytes > SHARED_BYTES_MAX:
+            scanning = [each for each in executions if each.scans]
+            held.update(sorted(scanning, key=_N_BYTES, reverse=True)[n_threads:])
+            for team in self._teams:
+                team.is_disbanded = True
+        budget = ROUND_WORK * n_threads // (len(executions) - len(held))
+        advance(executions, min(max(budget, READ_WORK_MIN), READ_WORK_MAX), self._workers, held)
+        self._report_ended()
+
+    def _report_ended(self) -> None:
+        declined: dict[TableState, list[_Read]] = {}
+        ended, self._reads = self._reads, [each for each in self._reads if not each.execution.is_done]
+        for read in ended if len(self._reads) < len(ended) else ():
+            operation, execution = read.operation, read.execution
+            if not execution.is_done or (operation.sender, operation.number) not in self._unanswered:
+                continue
+            if execution.pages is not None:
+                for page in execution.pages:
+                    self._builder.add(operation.sender, page)
+                self._forget(read)
+            elif execution.prepared.is_join:
+                self._fail(read, execution.failure or SCAN_FAULT)
+            else:
+                declined.setdefault(execution.binding.states[operation.shape.table], []).append(read)
+        for state, reads in declined.items():
+            operations = sorted((each.operation for each in reads), key=attrgetter("position"))
+            source = SampledTable(state.table, TableSample(state.table))
+            run = CycleRun(source, operations, len(reads), lambda: self._cancelled, self._must_pause)
+            self._cycles.append((reads, self._run(run, self._builder)))
+
+    def _must_pause(self) -> bool:
+        return not self._unanswered or self._should_pause()
+
+    def _continue_cycle(self) -> None:
+        reads, steps = self._cycles[0]
+        self._is_in_cycle = True
+        with np.errstate(all="ignore"):
+            has_ended = next(steps, None) is None
+        if has_ended:
+            self._cycles.popleft()
+            for each in reads:
+                self._forget(each)
+        self._is_in_cycle = False
+
+    def _forget(self, read: _Read) -> None:
+        self._unanswered.pop((read.operation.sender, read.operation.number), None)
+
+    def _fail(self, read: _Read, message: str) -> None:
+        kind = "unsupported" if message == NO_JOINS else "read"
+        self._builder.fail_all(by_shape([read.operation])[0][1], kind, message)
+        self._forget(read)
+
+    def recover(self) -> list[Results]:
+        """After `resume` has raised, fail the reads that may be at fault."""
+        if self._is_in_cycle:
+            self._is_in_cycle, at_fault = False, self._cycles.popleft()[0]
+        elif any(each.execution.failure == SCAN_FAULT for each in self._reads):
+            at_fault = []
+        else:
+            at_fault = self._reads
+        for read in at_fault:
+            if (read.operation.sender, read.operation.number) in self._unanswered:
+                self._fail(read, SCAN_FAULT)
+            read.execution.cancel()
+        self._report_ended()
+        return self._builder.take(self._position)
+
+    def cancel(self, reads: ReadIds) -> None:
+        """Cancel reads by (sender, number), ignoring those of other scans."""
+        for name in [each for each in self._unanswered.copy() if each in reads]:
+            self._cancelled |= {name}
+            if (read := self._unanswered.pop(name, None)) is not None:
+                read.execution.cancel()
+
+    def abort(self) -> None:
+        """End without answering the remaining reads; it may be called during `resume`."""
+        self.cancel(self._unanswered.copy())
+
+    def release(self) -> None:
+        """Free the states; see `engine.base.DeferredScan.release`."""
+        for each in self._reads:
+            each.execution.end()
+        self._reads, self._teams, self._should_pause, self.is_started = [], [], bool, True
+        self._cycles.clear()
+        self._on_release(self)
