@@ -13,13 +13,14 @@ from typing import NamedTuple
 
 import numpy as np
 
+from crescando.engine import kernels
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs.binding import Slots
 from crescando.engine.scan.programs.facts import UnsupportedError
 from crescando.engine.scan.programs.scans import Code, Handler, Output
 
 TILE_ROWS, CALLING_TILE_ROWS = 1 << 10, 1 << 13
-"""The registers of the first fit the cache. The second amortizes a call of Python."""
+"""The registers of the first fit the cache. The second amortizes a call of Python or of NumPy."""
 
 NODES_MAX = 50_000
 
@@ -267,7 +268,8 @@ class Assembler:
         for search, match in self._loops.items():
             words[starts[search] + ops.X] = starts[match] + words[starts[match] + ops.LENGTH] - starts[search]
         has_calls = any(each.operation == ops.CALL for each in self._nodes)
-        header = self._header(CALLING_TILE_ROWS if has_calls else TILE_ROWS, table)
+        runs_python = has_calls or kernels.compiled("programs") is None
+        header = self._header(CALLING_TILE_ROWS if runs_python else TILE_ROWS, table)
         n_test_words = sum([each.n_words for each in tests])
         header[ops.CODE_WORDS], header[ops.N_TESTS] = len(words), n_test_words // ops.TEST_WORDS
         header[ops.N_ARGUMENTS] = n_arguments + n_test_words

@@ -9,6 +9,7 @@ import numpy as np
 
 from crescando.engine import kernels
 from crescando.engine.kernels import program_format as ops
+from crescando.engine.kernels import programs
 from crescando.engine.parallel import SERIAL, Workers
 from crescando.engine.scan.programs.division import PART_WORK_MIN, divide
 from crescando.engine.scan.programs.execution import Execution
@@ -72,7 +73,7 @@ def _run_in_parallel(scans: list[Scan], budget: int, workers: Workers) -> None:
 
 def _run(scans: Sequence[Scan], budget: int) -> None:
     """Call the kernel and do what it asks for, until no scan asks or one has used the budget."""
-    kernel, addresses = kernels.compiled("programs").advance, np.array([x.address for x in scans], np.int64)
+    kernel, addresses = kernels.selected(programs.advance), np.array([x.address for x in scans], np.int64)
     left = budget
     while left > 0:
         kernel(addresses, left)

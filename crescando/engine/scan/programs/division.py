@@ -11,6 +11,7 @@ import numpy as np
 from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64, KEY_MAX
 from crescando.engine.kernels import program_format as ops
+from crescando.engine.kernels.programs import remaining
 from crescando.engine.scan.programs.assembler import PLACES, TILE_ROWS, Assembler
 from crescando.engine.scan.programs.binding import Binding, Slots
 from crescando.engine.scan.programs.parts import array_slots
@@ -28,7 +29,7 @@ def divide(scan: Scan, n_threads: int) -> list[Scan]:
     frame, is_whole = scan.frame, not (scan.parts or scan.is_part)
     if not (is_whole and scan.code.output.is_divisible and frame[ops.N_VISITED]) or frame[ops.SIEVE]:
         return []
-    zones = kernels.compiled("programs").remaining(scan.address)
+    zones = kernels.selected(remaining)(scan.address)
     work = (scan.work + frame.item(ops.WORK)) * len(zones) // frame.item(ops.N_VISITED)
     n_parts = min(n_threads, len(zones), work // PART_WORK_MIN)
     last = scan

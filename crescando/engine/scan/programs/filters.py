@@ -11,6 +11,7 @@ from crescando.engine.columns.sort_keys import KEY_MAX, KEY_MIN
 from crescando.engine.expressions.evaluate import satisfied
 from crescando.engine.expressions.frame import Frame
 from crescando.engine.kernels import program_format as ops
+from crescando.engine.kernels.program_columns import estimate
 from crescando.engine.plan import ComputedPath, ShapePlan
 from crescando.engine.scan.match import monotonic
 from crescando.engine.scan.programs.binding import Binding, Slots
@@ -99,9 +100,7 @@ class Filter:
         state = binding.states[self.key]
         if not self._tests:
             return state.n_rows, state.n_rows
-        estimate = kernels.compiled("program_columns").estimate
-        counts: tuple[int, int] = estimate(state.layout, np.array(self._words(binding), np.int64))
-        return counts
+        return kernels.selected(estimate)(state.layout, np.array(self._words(binding), np.int64))
 
     def residual_share(self, binding: Binding) -> float:
         """Estimate the share of the rows that pass the other conjuncts, among those that pass the tests."""

@@ -11,6 +11,7 @@ import numpy as np
 from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.kernels import program_format as ops
+from crescando.engine.kernels.programs import start
 from crescando.engine.scan.programs.binding import Binding, Slots
 
 T = TypeVar("T")
@@ -104,7 +105,7 @@ class Scan:
         self.error: Exception | None = None
         self._grown: dict[int, I64] = {}
         self.frame = np.empty(code.n_words, np.int64)
-        self.address: int = kernels.compiled("programs").start(self.frame, code.template, arguments)
+        self.address: int = kernels.selected(start)(self.frame, code.template, arguments)
 
     def add_part(self) -> Scan:
         """Return a new part, which has the same arguments."""

@@ -18,6 +18,7 @@ from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.dictionary_view import DictionaryView
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN, Mask
 from crescando.engine.kernels import program_format as ops
+from crescando.engine.kernels.program_columns import complete_layout
 from crescando.engine.kernels.rows import ALIVE, CAPACITY, COLUMN_WORDS, COLUMNS, DATA, SCALE, WIDTH
 from crescando.engine.scan.joins.kept import KeptIndex
 from crescando.engine.scan.match.extents import ZoneMap
@@ -80,7 +81,7 @@ class TableState:
             words += _null_segment(len(live.types))
         self._restricted: dict[Scope, int] = {}
         self._layout = np.array(words, np.int64)
-        self.layout: int = kernels.compiled("program_columns").complete_layout(self._layout)
+        self.layout: int = kernels.selected(complete_layout)(self._layout)
 
     def freeze(self, columns: Iterable[int]) -> None:
         """Make the dictionaries of some string columns readable in any thread."""

@@ -22,6 +22,7 @@ from crescando.engine.expressions.aggregate import Accumulator, accumulator_of
 from crescando.engine.expressions.values import Value
 from crescando.engine.expressions.wide_sums import POINT
 from crescando.engine.kernels import program_format as ops
+from crescando.engine.kernels.program_groups import count_distinct
 from crescando.engine.scan.programs.assembler import TRUE, Linear, constant, wrapped
 from crescando.engine.scan.programs.binding import Binding, Slots
 from crescando.engine.scan.programs.division import listed_pairs
@@ -244,7 +245,7 @@ class _Emitter:
                 values = _value_of_keys(operand, groups.scan.binding, numbers + low, None)
                 accumulator.add(owners.copy(), groups.n_groups, values)
                 return accumulator
-            counts: I64 = kernels.compiled("program_groups").count_distinct(groups.scan.address, region)
+            counts: I64 = kernels.selected(count_distinct)(groups.scan.address, region)
             return counts if len(counts) else np.zeros(groups.n_groups, np.int64)
 
         return total
