@@ -78,7 +78,8 @@ def _values(column: list[int], rows: I64) -> I64:
         return (numbers / -column[SCALE]).view(np.int64)
     if column[BASE] == 0 and column[SCALE] == 1:
         return numbers
-    return column[BASE] + column[SCALE] * numbers << column[SPARE_BITS] >> column[SPARE_BITS]
+    values: I64 = column[BASE] + column[SCALE] * numbers
+    return values << column[SPARE_BITS] >> column[SPARE_BITS]
 
 
 def _validity(column: list[int], rows: I64) -> I64:

@@ -146,7 +146,7 @@ def _probed(table: I64, keys: I64) -> I64:
         entries = table[slots[rows]]
         rows = rows[(entries[:, 1] >= 0) & (entries[:, 0] != keys[rows])]
         slots[rows] = slots[rows] + 1 & len(table) - 1
-    return table[slots, 1]
+    return table[:, 1][slots]
 
 
 def _kept(frame: Frame, code: Instruction, keys: I64) -> I64:
