@@ -49,6 +49,7 @@ class Outage:
     required: frozenset[int]
     stable: frozenset[tuple[ProcessId, int]]
     in_progress: tuple[tuple[int, ...], ...]
+    shown: int
 
 
 class _ObservedJournal:
@@ -80,15 +81,17 @@ class _ObservedJournal:
 class DurableCluster(LoadingCluster):
     """A `LoadingCluster` in which every storage process has a disk."""
 
-    def __init__(self, seed: int, *, engine: Callable[[], Engine]) -> None:
+    def __init__(self, seed: int, *, engine: Callable[[], Engine], **options) -> None:
         self.disk_rng = rng = random.Random(f"{seed}/disks")
         self.committed: set[int] = set()
+        self.shown = -1
+        """The last position that a read without the log has shown."""
         self.outages: list[Outage] = []
         self._settings = Durability(checkpoint_bytes=rng.choice((1, 3_000, 1 << 30)))
         self._disks: list[SimulatedDisk] = []
         self._journals: list[_ObservedJournal] = []
         self._outage_in = self._failure_in = 0
-        super().__init__(seed, engine=engine)
+        super().__init__(seed, engine=engine, **options)
 
     def start(self, me: ProcessId) -> None:
         if me.role != "storage":
@@ -139,7 +142,9 @@ class DurableCluster(LoadingCluster):
         required = self.committed | {each.position for each in outcomes if isinstance(each, WriteOutcome)}
         stable = frozenset((me, self.clients[me].numbers.get(token, 0)) for me, token in self.stable)
         pending = tuple(tuple(each.pending) for each in self._journals if each.pending)
-        self.outages.append(Outage(self.time.now_s(), files, frozenset(required), stable, pending))
+        self.outages.append(
+            Outage(self.time.now_s(), files, frozenset(required), stable, pending, self.shown)
+        )
         self.count("outages")
 
 
@@ -167,11 +172,17 @@ def run_durable_seed(seed: int, *, engine: Callable[[], Engine], to_rest: bool =
         violations += check_elastic(
             world, faults, ConfigJudge(), lambda config: config, (check_loads,)
         ).violations
+    violations += check_outages(world, engine)
+    return Verdict(seed, violations, faults, dict(world.counted))
+
+
+def check_outages(world: DurableCluster, engine: Callable[[], Engine]) -> Violations:
+    """Recover from each saved power failure, and from one now."""
     world.save_outage()
     learned = {instance: batch for known in world.trace.learned.values() for instance, batch in known}
     log = build_log(sorted(learned.items()), world.assembly.config, ConfigJudge())
     world.before_checks(log)
-    violations += [
+    violations = [
         f"{me} failed: {node.stopped}"
         for me, node in world.nodes.items()
         if node.stopped and not node.stopped.startswith(("expelled", "removed"))
@@ -184,7 +195,7 @@ def run_durable_seed(seed: int, *, engine: Callable[[], Engine], to_rest: bool =
             violations.append(
                 f"durability: no recovery from a power failure at {outage.time_s:.3f} s: {error}"
             )
-    return Verdict(seed, violations, faults, dict(world.counted))
+    return violations
 
 
 def _allowed(world: DurableCluster, outage: Outage, log: ReferenceLog) -> list[set[Row]]:
@@ -194,7 +205,8 @@ def _allowed(world: DurableCluster, outage: Outage, log: ReferenceLog) -> list[s
     for positions in {outage.required.union(*choice) for choice in product(*prefixes)}:
         model = TableModel()
         for each, step in writes:
-            if each.position in positions or (each.message.sender, each.message.number) in outage.stable:
+            is_stable = (each.message.sender, each.message.number) in outage.stable
+            if each.position in positions or each.position <= outage.shown or is_stable:
                 model.write(step)
         allowed.append({(key, *values) for key, values in model.rows.items()})
     return allowed
