@@ -6,19 +6,22 @@ import pytest
 
 from crescando.engine.scan.joins.kept import KeptIndex
 from crescando.engine.storage.zones import Zones
-from tests.query.composed.large.engine import PATHS
+from tests.query.composed.large.engine import PATHS, ZONED_ROWS
 from tests.query.composed.large.history import EVENTS, differences
 from tests.query.test_composed import oracle  # noqa: F401
-from tests.scale import scaled
+from tests.scale import full_only, scaled
+
+CUTOFFS = "cutoffs of a limit"
+"""These need more zones than the tables with real zones have."""
 
 
 @pytest.fixture
 def run(oracle):  # noqa: F811
     """Return a function that gives the first difference of a seed, and the counts up to there."""
 
-    def first_difference(seed, n_rounds):
+    def first_difference(seed, n_rounds, n_rows=4_000, events=EVENTS):
         counts = Counter()
-        found = differences(oracle, seed, counts, 4_000, n_rounds)
+        found = differences(oracle, seed, counts, n_rows, n_rounds, events)
         difference = next(found, None)
         found.close()
         return difference, counts
@@ -26,15 +29,25 @@ def run(oracle):  # noqa: F811
     return first_difference
 
 
-@pytest.mark.parametrize("seed", scaled([2], range(5)))
+@pytest.mark.parametrize("seed", scaled([5], [0, 2, 3, 5, 6]))
 def test_each_read_sees_one_recent_state(run, seed):
+    events = scaled(("first NULL", "purge"), EVENTS)
+    difference, counts = run(seed, 1 + len(events), ZONED_ROWS + 2_000, events)
+
+    assert difference is None, str(difference)
+    is_sole = seed % 5 in (0, 2, 4)
+    for path in PATHS.keys() - {CUTOFFS} | {"reads during a commit"}:
+        assert counts[path] or ("short way" in path and not is_sole), path
+
+
+@full_only
+@pytest.mark.parametrize("seed", [1, 4])
+def test_the_numpy_kernels_agree_on_small_zones(run, seed):
     difference, counts = run(seed, 1 + len(EVENTS))
 
     assert difference is None, str(difference)
-    for path in PATHS.keys() - {"passes behind a sieve"} | {
-        "reads during a commit"
-    }:  # A sieve depends on timing.
-        assert counts[path], path
+    assert counts["programs from the log"]
+    assert counts[CUTOFFS]
 
 
 def test_a_kept_lookup_that_misses_appended_rows_is_found(run, monkeypatch):
@@ -51,7 +64,7 @@ def test_bounds_that_miss_an_update_are_found(run, monkeypatch):
     monkeypatch.setattr(
         Zones, "note_update", lambda zones, column, _, version: note(zones, column, (), version)
     )
-    # A compiled pipeline trusts the bounds with its addresses, so this seed uses the NumPy kernels.
+    # A compiled program trusts the bounds with its addresses, so this seed uses the NumPy kernels.
     difference, _ = run(4, 5)
 
     assert difference.found.rows != difference.expected.rows

@@ -19,7 +19,7 @@ def main():
     parser.add_argument(
         "--rows",
         type=int,
-        default=8_000,
+        default=30_000,
         help=f"the rows of the largest tables; up to {REAL_ROWS // 2}, thresholds are lowered in proportion",
     )
     options = parser.parse_args()

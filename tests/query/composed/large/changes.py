@@ -48,7 +48,8 @@ class Changes:
         name, assignments = self._table(), []
         free = [each for each in TABLES[name].columns if each not in TABLES[name].key]
         for column in self._rng.sample(free, self._rng.randint(1, len(free))):
-            value = "NULL" if self._rng.random() < 0.15 else self._value(name, column)
+            is_null = self._rng.random() < 0.15 and (name, column) not in self._values.without_nulls
+            value = "NULL" if is_null else self._value(name, column)
             if column == "k" and self._rng.random() < 0.5:
                 value = "k + 300"  # This widens the column's encoding.
             elif column == "s" and self._rng.random() < 0.5:
@@ -105,6 +106,32 @@ class Changes:
     def _cancel_order(self):
         order = self._value("orders", "ord")
         return [f"DELETE FROM {name} WHERE ord = {order}" for name in ("items", "orders")]
+
+    def _hot_rows(self, name, share):
+        column, middle = next(iter(TABLES[name].ordered)), self._rng.choice(self._values.hot[:2])
+        low, high = (self._values.at(name, column, middle + x) for x in (-share / 2, share / 2))
+        return f"{column} BETWEEN {low} AND {high}"
+
+    def first_nulls(self):
+        """Set some values to NULL in most of the columns that have none."""
+        columns = self._values.without_nulls
+        chosen, columns[:] = columns[len(columns) // 3 :], columns[: len(columns) // 3]
+        return [f"UPDATE {name} SET {x} = NULL WHERE {self._hot_rows(name, 0.02)}" for name, x in chosen]
+
+    def growth(self):
+        """Store values far beyond the bounds of their columns, and hundreds of new strings."""
+        rng, statements = self._rng, []
+        for name, table in TABLES.items():
+            free = [each for each in table.columns if each not in (*table.key, "card")]
+            far = rng.choice([-1, 1]) * rng.choice([2, 10, 40])
+            values = {each: self._values.at(name, each, far) for each in free} | {"k": far * 700}
+            if "s" in free:
+                values["s"] = f"'{rng.choice('Amz')}{rng.randrange(100)}' || {next(iter(table.ordered))}"
+            assignments = ", ".join(f"{x} = {values[x]}" for x in free if rng.random() < 0.6 or x == "k")
+            statements.append(f"UPDATE {name} SET {assignments} WHERE {self._hot_rows(name, 0.05)}")
+            if table.key:
+                statements.append(f"{_inserting(name, self._values.row(name, far))} ON CONFLICT DO NOTHING")
+        return statements
 
     def purge(self):
         """Delete enough old rows for their segments to be compacted."""

@@ -24,13 +24,13 @@ from tests.query.composed.comparison import Outcome, attempt, canonical_rows
 from tests.query.composed.expressions import render
 from tests.query.composed.large import engine, tables
 from tests.query.composed.large.changes import Changes
-from tests.query.composed.large.queries import BALANCES, LargeQueries, probes
+from tests.query.composed.large.queries import BALANCES, FAILING, LargeQueries, crowd, probes
 from tests.query.composed.vocabulary import USER_TYPES, ZONES
 
 READERS = 8
 SHAPES = 16
 TRANSACTIONS = 16
-EVENTS = "purge", "schema change", "move", "crash"
+EVENTS = "growth", "first NULL", "purge", "schema change", "move", "crash", "restart"
 """Each round but the first has one. A move runs during its round, and the others precede theirs."""
 
 _RESULT_ROWS_MAX = 3_000
@@ -73,8 +73,10 @@ class History(ExitStack):
         self._n_rows, self._values = n_rows, tables.Values(self._rng, n_rows)
         self._changes = Changes(self._values)
         self._zone = f"SET TIME ZONE '{self._rng.choice(ZONES)}'"
-        self._n_storages, self._replication = [(1, 1), (3, 1), (1, 1), (3, 2), (1, 1)][seed % 5]
-        self._shapes, self._results, self._place = [], {}, f"seed {seed}"
+        self._first_storages, self._replication = [(1, 1), (3, 1), (1, 1), (3, 2), (1, 1)][seed % 5]
+        self._n_storages = self._first_storages
+        self._shapes = [self._rng.random() for _ in range(SHAPES * 3 // 4)]
+        self._results, self._place = {}, f"seed {seed}"
         self._n_started = self._n_ended = 0
 
     def load(self):
@@ -115,22 +117,36 @@ class History(ExitStack):
         self._store = self.enter_context(store)
         store.sql(self._zone)
 
-    def rounds(self, count):
-        """Yield the differences of some rounds."""
+    def rounds(self, count, kinds):
+        """Yield the differences of some rounds, whose events are of the given kinds."""
         events = [None]
         while len(events) < count:
-            events += self._rng.sample(EVENTS, len(EVENTS))
+            events += self._rng.sample(kinds, len(kinds))
+        writes = {
+            "growth": self._changes.growth,
+            "first NULL": self._changes.first_nulls,
+            "purge": self._changes.purge,
+            "schema change": self._changes.schema_change,
+        }
         for number, event in enumerate(events[:count]):
             self._place = f"seed {self._seed}, round {number} ({event or 'load'})"
             self._counts[f"rounds with a {event or 'load'}"] += 1
             if event == "crash":
                 self._crash()
-            elif event in ("purge", "schema change"):
-                for sql in self._changes.purge() if event == "purge" else self._changes.schema_change():
+            elif event == "restart":
+                self._restart()
+            elif event in writes:
+                for sql in writes[event]():
                     yield from self._replay([sql], _write(self._in_store, [sql]))
             yield from self._round(has_move=event == "move")
             if self._rng.random() < 0.3:
                 self._store.cluster.checkpoint()
+
+    def _restart(self):
+        """Reopen with the first number of storage processes, since a move closes the short way."""
+        self._store.close()
+        self._n_storages = self._first_storages
+        self._open()
 
     def _crash(self):
         """Continue with the files as they were while the store was open."""
@@ -156,16 +172,14 @@ class History(ExitStack):
         return cluster.contract(member) if len(status.ring) > self._replication else cluster.expand()
 
     def _reads(self):
-        """Return the queries of a round. Some shapes are those of the last, and so have plans already."""
-        kept = self._shapes[-SHAPES // 4 :]
-        self._shapes = kept + [self._rng.random() for _ in range(SHAPES - len(kept))]
+        """Return the queries of a round. Most shapes recur in every round, with new constants."""
         reads = []
-        for shape in self._shapes:
+        for shape in self._shapes + [self._rng.random() for _ in range(SHAPES - len(self._shapes))]:
             for _ in range(self._rng.choice([1, 1, 3])):
                 query = LargeQueries(Random(shape), self._values).statement()
-                sql, _, _ = render(query.sql, self._rng, "postgres", has_parameters=False)
+                sql, _, _ = render(query.sql, Random(shape), "postgres", has_parameters=False)
                 reads.append(Read(sql, query.is_sorted))
-        return [*map(Read, probes(self._values)), *filter(self._is_feasible, reads)]
+        return [*map(Read, (*probes(self._values), *FAILING)), *filter(self._is_feasible, reads)]
 
     def _is_feasible(self, read):
         def count():
@@ -218,7 +232,10 @@ class History(ExitStack):
             together = pool.submit(asyncio.run, self._observe_together(reads))
             # These need the old rows, while the others bring bounds and lookups up to date.
             old = [Observation(each, 0, 0, _read(snapshot.sql, each)) for each in reads[::5]]
-        return [*(each.result() for each in futures), *together.result(), *old], outcomes
+        crowded = asyncio.run(self._observe_together([*map(Read, crowd(self._values))]))
+        # Without a writer, no cycle closes the short way.
+        alone = [self._observe(each) for each in reads[self._rng.randrange(2) :: 2]]
+        return [*(each.result() for each in futures), *together.result(), *old, *crowded, *alone], outcomes
 
     def _session(self):
         session = self._store.subsession()
@@ -232,7 +249,7 @@ class History(ExitStack):
             return Observation(read, first_state, self._n_started, outcome)
 
     async def _observe_together(self, reads):
-        """Submit queries from an event loop, so that they share passes. Some copies are cancelled."""
+        """Submit queries from an event loop, so that they share scans. Some copies are cancelled."""
         with self._session() as session:
             handles = [session.sql_nowait(each.sql) for each in reads]
             cancelled = [session.sql_nowait(each.sql) for each in reads[::10]]
@@ -247,6 +264,8 @@ class History(ExitStack):
         if observation.read not in self._results:
             self._results[observation.read] = _read(self._postgres.execute, observation.read)
         expected = self._results[observation.read]
+        if expected.error and observation.read.sql in FAILING:
+            return bool(observation.outcome.error) and not observation.outcome.is_internal_error
         if expected.error:
             self._counts["reads that PostgreSQL rejects after a write"] += 1
         return bool(expected.error) or observation.outcome == expected
@@ -296,8 +315,8 @@ def _file_sizes(folder):
     return sizes
 
 
-def differences(oracle, seed, counts, n_rows, n_rounds):
+def differences(oracle, seed, counts, n_rows, n_rounds, events=EVENTS):
     """Yield the differences of a seed, and add to `counts`."""
     with History(oracle, seed, n_rows, counts) as history:
         history.load()
-        yield from history.rounds(n_rounds)
+        yield from history.rounds(n_rounds, events)

@@ -1,5 +1,6 @@
 """Composes queries whose joins follow references, so that their cost stays linear in the rows."""
 
+from crescando.engine.scan.engine import CROWD_OF_SHAPE
 from tests.query.composed import vocabulary as words
 from tests.query.composed.expressions import Term, listed, of_kind
 from tests.query.composed.large.tables import REFERENCES, TABLES
@@ -12,6 +13,12 @@ BALANCES = [
     "SELECT count(*) FROM orders o WHERE NOT EXISTS (SELECT 1 FROM items i WHERE i.ord = o.ord)",
 ]
 """The transactions on an order and its items keep these in balance, which a part of one would not."""
+
+FAILING = [
+    "SELECT sum(100 / (k - 1)) FROM items",
+    "SELECT sum(100 / (i.k - o.k)) FROM items i JOIN orders o ON o.ord = i.ord",
+]
+"""These divide by zero in some rows, so their programs decline."""
 
 _BUCKETS = {
     "timestamptz": [
@@ -48,6 +55,30 @@ def probes(values):
         tables = f"{child} c JOIN {parent} p ON {' AND '.join(f'c.{x} = p.{x}' for x in columns)}"
         where = values.rng.choice(["", f" WHERE p.k = {values.rng.randrange(4)}"])
         yield f"SELECT count(*), sum(p.k), sum(c.k * p.k) FROM {tables}{where}"
+    middle = values.rng.choice(values.hot)
+    low, high = (values.at("orders", "ord", middle + x) for x in (-values.radius, values.radius))
+    yield (
+        "SELECT count(*), sum(g.n) FROM orders o "
+        "LEFT JOIN (SELECT ord, sum(k) AS n FROM items GROUP BY ord) g "
+        f"ON g.ord = o.ord WHERE o.tz BETWEEN {values.at('orders', 'tz', middle - 0.01)} "
+        f"AND {values.at('orders', 'tz', middle + 0.01)} AND o.ord NOT BETWEEN {low} AND {high}"
+    )
+    # Joins of one shape form a team. Some agree in the constant of the joined table.
+    for number in range(6):
+        least = values.at("orders", "amount", values.rng.random() / 2)
+        yield (
+            "SELECT a.region, count(*), sum(o.amount) FROM orders o JOIN accounts a ON a.account = o.account "
+            f"WHERE a.k = {number % 3} AND o.amount > {least} GROUP BY a.region"
+        )
+
+
+def crowd(values):
+    """Yield so many queries of two shapes that, sent together, they run in a cycle and not as programs."""
+    for number in range(CROWD_OF_SHAPE + 2):
+        middle = values.rng.choice(values.hot[:2]) + values.rng.uniform(-0.01, 0.01)
+        low, high = (values.at("events", "tz", middle + x) for x in (-values.radius, values.radius))
+        yield f"SELECT count(*), max(k) FROM events WHERE tz BETWEEN {low} AND {high}"
+        yield f"SELECT ord, line FROM items ORDER BY ord DESC, line LIMIT {number + 1}"
 
 
 class LargeQueries(Queries):

@@ -94,6 +94,9 @@ class Values:
         self.sizes = {name: max(int(n_rows * table.share), 12) for name, table in TABLES.items()}
         self.hot = [rng.random(), rng.random(), 1]
         self.radius = 20 / self.sizes["orders"]
+        free = [(name, x) for name, table in TABLES.items() for x in table.columns if x not in table.key]
+        self.without_nulls = rng.sample(free, len(free) // 2)
+        """The tables and columns that get their first NULL from `Changes.first_nulls`."""
 
     def position(self):
         if self.rng.random() < 0.2:
@@ -136,7 +139,7 @@ class Values:
                 values.append(str(given[column]))
             elif column in table.key or (name, column) == ("accounts", "card"):
                 values.append(self.at(name, column, position))
-            elif column not in ("tz", "product") and random() < 0.05:
+            elif (name, column) not in self.without_nulls and random() < 0.05:
                 values.append("NULL")
             else:
                 own = position - lateness if column in table.ordered else random() ** 2
