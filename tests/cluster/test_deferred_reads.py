@@ -1,6 +1,7 @@
 """Long reads of a large table in a running store, with the real threads."""
 
 import threading
+from contextlib import nullcontext
 from random import Random
 
 import numpy as np
@@ -8,7 +9,10 @@ import pytest
 
 import crescando
 from crescando.engine.scan.generations import LONG_ROWS
+from crescando.engine.scan.programs import batches
 from crescando.engine.scan.task import ScanTask
+from tests.engine.compiled import using
+from tests.engine.scan.programs.harness import in_cycles
 from tests.scale import scaled
 
 TOTAL = "SELECT sum(v) FROM t WHERE s >= ?"
@@ -23,9 +27,17 @@ def store():
         yield opened
 
 
-def test_key_operations_complete_while_a_long_read_is_inside_a_block(store, monkeypatch):
+@pytest.fixture(params=[(ScanTask, "_scan_block"), (batches, "_run")], ids=["cycle", "program"])
+def scanning(request):
+    """The function that scans, with the reads on its path."""
+    with using("numba"), in_cycles() if request.param[0] is ScanTask else nullcontext():
+        yield request.param
+
+
+def test_key_operations_complete_while_a_long_read_is_inside_a_block(store, monkeypatch, scanning):
+    ((last,),) = store.sql("SELECT v FROM t WHERE k = ?", (LONG_ROWS - 1,)).rows()
     before = store.sql(TOTAL, ("",)).rows()
-    entered, released, scan_block = threading.Event(), threading.Event(), ScanTask._scan_block
+    entered, released, scan_block = threading.Event(), threading.Event(), getattr(*scanning)
 
     def held(*arguments):
         if not entered.is_set():
@@ -33,13 +45,13 @@ def test_key_operations_complete_while_a_long_read_is_inside_a_block(store, monk
             released.wait(30)
         scan_block(*arguments)
 
-    monkeypatch.setattr(ScanTask, "_scan_block", held)
+    monkeypatch.setattr(*scanning, held)
     long = store.sql_nowait(TOTAL, ("",))
     try:
         assert entered.wait(30)
         store.sql("UPDATE t SET v = v + 1 WHERE k = ?", (LONG_ROWS - 1,))
         store.sql("UPDATE t SET v = v + 1 WHERE k > ?", (LONG_ROWS - 2,))
-        assert store.sql("SELECT v FROM t WHERE k = ?", (LONG_ROWS - 1,)).rows() == [(2,)]
+        assert store.sql("SELECT v FROM t WHERE k = ?", (LONG_ROWS - 1,)).rows() == [(last + 2,)]
         assert not long.done()
     finally:
         released.set()

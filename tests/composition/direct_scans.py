@@ -41,9 +41,9 @@ class Scans:
         self.n_answered, self.is_held, self.has_held = 0, False, threading.Event()
         advance, outcome = readers.advance, readers._outcome
 
-        def held(executions, budget):
+        def held(executions, *arguments):
             if not self.is_held:
-                return advance(executions, budget)
+                return advance(executions, *arguments)
             if threading.current_thread().name.startswith("crescando-scan-reader"):
                 self.has_held.set()
             return time.sleep(0.001)

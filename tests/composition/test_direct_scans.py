@@ -9,8 +9,9 @@ import pytest
 import crescando
 from crescando.composition import hosting, readers
 from crescando.composition.sole_replica import CYCLES_MAX, SoleReplica
+from crescando.engine.parallel import SERIAL
 from crescando.engine.scan import ScanEngine
-from crescando.engine.scan.generations import Generation
+from crescando.engine.scan.program_reads import ProgramBatch
 from crescando.errors import DeadlineError, OperationError, ReadFailedError, StatementError
 from crescando.roles.storage.core import Storage
 from crescando.roles.storage.cycles import Execution
@@ -120,7 +121,7 @@ def test_a_scan_waits_for_the_cycle_that_logs_a_write(store, observer, pool, mon
 
 
 def test_scans_do_not_wait_for_a_process_that_stays_busy():
-    replica, reads = SoleReplica(readers.Readers(1, pytest.fail)), [(object(), ())]
+    replica, reads = SoleReplica(readers.Readers(1, SERIAL, pytest.fail)), [(object(), ())]
     replica._engine = object()
     replica.close(for_cycle=True)
     scan = replica.scan(reads)
@@ -173,7 +174,7 @@ def test_no_scan_begins_while_the_loop_starts_or_releases_one_from_the_log(store
         return noted
 
     for name in ("start", "release"):
-        monkeypatch.setattr(Generation, name, noting(getattr(Generation, name)))
+        monkeypatch.setattr(ProgramBatch, name, noting(getattr(ProgramBatch, name)))
     assert store.sql_nowait(QUERIES["join"]).result().rows() == [(0, 0)]
     until(lambda: "release" in was_locked, "the scan is released")
     assert was_locked == {"start": True, "release": True}
@@ -256,20 +257,20 @@ class Work:
 def slices_until_done(monkeypatch, costs, arrivals):
     """Return the slice in which each scan ends, while a further one arrives in every slice."""
 
-    def advance(executions, budget):
+    def advance(executions, budget, workers=SERIAL):
         for each in executions:
             each.work = min(each.work + budget, each.total)
             each.is_done = each.work == each.total
 
     monkeypatch.setattr(readers, "advance", advance)
-    threads, ended = readers.Readers(1, pytest.fail), {}
+    threads, ended = readers.Readers(1, SERIAL, pytest.fail), {}
     monkeypatch.setattr(threads, "_wake", lambda: True)
     observed = [readers.Scan(executions=[Work(each)]) for each in costs]
     threads.submit(observed)
     left = []
     for n in range(200):
         threads.submit([readers.Scan(executions=[Work(arrivals)])])
-        left = readers._run_slice(*threads._next_slice(left))
+        left = threads._run_slice(*threads._next_slice(left))
         ended = {at: n for at, each in enumerate(observed) if each.done()} | ended
     return [ended.get(at) for at in range(len(costs))]
 
@@ -284,7 +285,7 @@ def test_cheap_scans_go_first_and_long_ones_still_end(monkeypatch):
 
 
 def test_a_crowd_of_one_shape_takes_the_log(monkeypatch):
-    threads, shape = readers.Readers(1, pytest.fail), object()
+    threads, shape = readers.Readers(1, SERIAL, pytest.fail), object()
     monkeypatch.setattr(threads, "_wake", lambda: True)
     threads.submit([readers.Scan(reads=[(shape, ())]) for _ in range(readers.CROWD + 1)])
     assert (threads.is_crowded(shape), threads.is_crowded(object())) == (True, False)

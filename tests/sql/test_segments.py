@@ -8,7 +8,8 @@ import numpy as np
 import pytest
 
 import crescando
-from crescando.engine.scan.pipeline import groups, slots
+from crescando.engine.scan import ScanEngine
+from crescando.engine.scan.read import slots
 from tests.engine.compiled import using
 from tests.scale import scaled
 
@@ -39,7 +40,8 @@ def test_a_filler_that_loses_only_against_narrow_values_is_found(monkeypatch):
             return next(segments.differences(tables, 10, Counter(), "aggregate"), None)
 
     monkeypatch.setattr(slots, "fields_of", narrowed)
-    monkeypatch.setattr(groups, "NO_MINIMUM", np.iinfo(np.int32).max)
+    monkeypatch.setattr(ScanEngine, "_can_be_programs", lambda *_: False)
+    monkeypatch.setattr(ScanEngine, "begin_reads", lambda *_: None)
 
     assert " instead of " in next(filter(None, map(first_difference, range(4))), "")
 

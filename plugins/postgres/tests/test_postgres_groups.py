@@ -11,9 +11,10 @@ import pytest
 
 import crescando
 from crescando.engine.expressions import aggregate
-from crescando.engine.scan.joins import scanner
-from crescando.engine.scan.pipeline import first_rows, groups, pairs, stages, tables, totals
-from crescando.engine.scan.read import collector
+from crescando.engine.scan import engine
+from crescando.engine.scan.programs import assembler, compiler, lookups, totals
+from crescando.engine.scan.programs import rows as output_rows
+from crescando.engine.scan.programs.program import Program
 from tests.engine.compiled import using
 from tests.scale import scaled
 from tests.sql.paths import duckdb_runs
@@ -165,15 +166,13 @@ def _differences(both, generate, seeds):
         ]
         with (
             using(rng.choice(["numpy", "numba"])),
-            patch.object(totals, "DENSE_MIN", rng.choice([0, 1 << 21])),
-            patch.object(tables, "ENTRIES_MIN", rng.choice([1, 1 << 14])),
-            patch.object(groups, "PACKED_ROWS_MIN", 0),
-            patch.object(pairs, "PENDING_ROWS_MIN", 0),
-            patch.object(first_rows, "PENDING_ROWS_MIN", 0),
-            patch.object(scanner, "TASK_ROWS_MIN", 256),
-            patch.object(stages, "CHUNK_ROWS", 1_024),
+            patch.object(compiler, "_MAP_SIZE", rng.choice([-(10**9), 1 << 14])),
+            patch.object(lookups, "ENTRIES_MAX", rng.choice([1, 1 << 18])),
+            patch.object(totals, "_BITMAP_VALUES_MAX", rng.choice([0, 1 << 24])),
+            patch.object(assembler, "_REGION_WORDS", 2),
+            patch.object(assembler, "CALLING_TILE_ROWS", 1_024),
             patch.object(aggregate, "_DISTINCT_SUM_ROWS", rng.choice([0, 1 << 20])),
-            patch.object(collector, "PIPELINE_ROWS_MIN", rng.choice([0, 0, 1 << 20])),
+            patch.object(engine, "PROGRAM_ROWS_MIN", rng.choice([0, 0, 1 << 20])),
         ):
             answers = asyncio.run(together(statements))
         for statement, answer in zip(statements, answers, strict=True):
@@ -210,6 +209,7 @@ def test_first_rows_of_partitions(both):
 
 
 def test_a_misplaced_null_among_the_first_rows_is_found(both, monkeypatch):
-    monkeypatch.setattr(first_rows, "KEY_MIN", first_rows.KEY_MAX)
+    monkeypatch.setattr(output_rows, "KEY_MIN", output_rows.KEY_MAX)
+    monkeypatch.setattr(Program, "accepts", lambda *_: False)  # Earlier tests have left correct programs.
 
     assert next(_differences(both, _ranked, range(100)), None)

@@ -6,13 +6,17 @@ import sys
 import threading
 import uuid
 from collections import Counter
+from functools import partialmethod
 
 import pytest
 from crescando_postgres import ServerThread
 
 import crescando
+from crescando import Store
 from tests.engine.compiled import using
 from tests.engine.scan.programs import test_against_cycles as generator
+from tests.engine.scan.programs.harness import in_cycles
+from tests.sql.paths import duckdb_runs
 
 psycopg = pytest.importorskip("psycopg")
 
@@ -46,20 +50,32 @@ WRITE = "INSERT INTO sales VALUES ({}, md5('1')::uuid, 1, 1, '2025-12-20', 1)"
 
 
 @pytest.mark.differential
-def test_programs_equal_cycles(fresh_server, monkeypatch):
-    with using("numba"), psycopg.connect(fresh_server.url, autocommit=True) as connection:
+def test_programs_equal_the_reference(fresh_server, monkeypatch):
+    with monkeypatch.context() as patched:
+        patched.setattr(Store, "subsession", partialmethod(Store.subsession, execution="duckdb"))
+        forced = psycopg.connect(fresh_server.url, autocommit=True)
+    with using("numba"), forced, psycopg.connect(fresh_server.url, autocommit=True) as connection:
 
-        def run(statement):
+        def run(statement, connection=connection):
             try:
                 cursor = connection.execute(statement)
             except psycopg.Error as error:
                 return error.sqlstate
             return cursor.description and Counter(map(repr, cursor.fetchall()))
 
-        connection.execute("; ".join(generator.TABLES).replace("sold timestamp", "sold timestamptz"))
-        connection.execute("SET timezone = 'America/New_York'")
+        def reference(query):
+            with in_cycles(), duckdb_runs() as duckdb:
+                found = run(query, forced if generator.is_join(query) else connection)
+            assert duckdb.called or not generator.is_join(query)
+            return found
 
-        assert generator.play(run, monkeypatch, range(5_000, 5_000 + generator.N_SHAPES // 2)) > 0.4
+        connection.execute("; ".join(generator.TABLES).replace("sold timestamp", "sold timestamptz"))
+        for each in connection, forced:
+            each.execute("SET timezone = 'America/New_York'")
+
+        assert (
+            generator.play(run, reference, monkeypatch, range(5_000, 5_000 + generator.N_SHAPES // 2)) > 0.4
+        )
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from crescando.engine import kernels
 from crescando.engine.kernels import (
     digits,
     grouping,
-    joining,
+    merging,
     packing,
     posting,
     probing,
@@ -414,32 +414,16 @@ def test_a_broad_interval_comes_in_pieces(monkeypatch: pytest.MonkeyPatch) -> No
     assert {operation for _, operations in pieces for operation in operations.tolist()} == {3}
 
 
-@pytest.mark.parametrize("n", [1, 3, 2_500])
-def test_join_keys_are_indexed_alike(n):
-    rng = np.random.default_rng(n)
-    keys, probes = rng.integers(-120, 120, n), np.arange(-300, 300)
-    bits, ranks = np.zeros(5, np.uint64), np.zeros(5, np.uint32)
-    _same(joining.mark_keys, keys, -120, bits, ranks)
-    assert joining.mark_keys(np.sort(keys), -120, bits, ranks)
-    _same(joining.rank_keys, probes, -120, bits, ranks)
-    slot_of = {key: slot for slot, key in enumerate(sorted(set(keys.tolist())))}
-    assert joining.rank_keys(probes, -120, bits, ranks).tolist() == [slot_of.get(x, -1) for x in probes]
-    offsets, slots = np.array([0, 1, 4, 6]), rng.integers(0, 3, n)
-    ends = np.diff(offsets)[slots].cumsum()
-    _same(joining.list_matches, slots, offsets, ends, n // 2, int(ends[-1]))
-
-
 @pytest.mark.parametrize("n", [1, 70, 3_000])
-def test_sets_are_listed_and_merged_alike(n):
+def test_sets_are_transposed_and_merged_alike(n):
     rng = np.random.default_rng(n)
     sets = rng.integers(0, 1 << 64, n, np.uint64) >> rng.integers(0, 64, n).astype(np.uint64)
-    _same(joining.list_pairs, sets)
     _same(query_sets.transpose, np.resize(sets, (min(n, 64), 33)))
     keys, parents, slots = rng.integers(-50, 50, (3, n)) * np.array([[10**15], [1], [1]])
     slots = np.abs(slots)
-    for operator in (joining.ADD, joining.MINIMUM, joining.OR):
-        for numbers, rows in ((keys, joining.ALL_ROWS), (keys[:1], joining.ALL_ROWS), (keys, slots % n)):
-            _same(joining.merge_at, np.zeros(51, np.int64), slots, numbers, rows, operator)
+    for operator in (merging.ADD, merging.MINIMUM, merging.OR):
+        for numbers, rows in ((keys, merging.ALL_ROWS), (keys[:1], merging.ALL_ROWS), (keys, slots % n)):
+            _same(merging.merge_at, np.zeros(51, np.int64), slots, numbers, rows, operator)
     for numbers in (keys, -np.abs(parents), np.array([-(1 << 63), 0]), np.array([-8, 7])):
         _same(reducing.magnitude, numbers)
         assert max(map(abs, numbers.tolist())) <= reducing.magnitude(numbers)
@@ -459,7 +443,6 @@ def test_keys_are_ranked_alike(n):
     _same(ranking.list_cells, rng.integers(0, 2, (n, 5)), rng.permutation(n)[::2].copy(), 4)
     limbs = rng.integers(0, 5, n, np.uint8)
     _same(ranking.merge_entries, groups, limbs, rng.integers(-2, 3, n) + 3 * (limbs == 4), 4)
-    _same(ranking.keep_least, np.full((9, 3), 50), groups, keys)
     offsets, weights = np.unique([0, n, *rng.integers(0, n, n // 5)]), groups % 2 + 1
     _same(ranking.select_ranks, keys, weights, offsets, rng.integers(np.add.reduceat(weights, offsets[:-1])))
     _same(digits.print_integers, keys)

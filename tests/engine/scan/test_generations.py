@@ -11,6 +11,7 @@ from crescando.engine.parallel import SERIAL
 from crescando.engine.scan import generations, working_memory
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.generations import Generations
+from crescando.engine.scan.program_reads import ProgramBatch
 from crescando.engine.scan.task import ScanTask
 from crescando.engine.statement.load_steps import (
     NO_EPOCH,
@@ -36,11 +37,15 @@ from tests.scale import scaled
 INT, STRING = DataType.INT64, DataType.STRING
 
 
+def is_started(scan):
+    return scan.is_started if isinstance(scan, ProgramBatch) else scan._steps is not None
+
+
 def finish(engine):
     """Run all deferred scans to their end, and return their results."""
     results = []
     for scan in engine.deferred():
-        if scan.n_reads and scan._steps is None:
+        if scan.n_reads and not is_started(scan):
             scan.start()
         while scan.n_reads:
             results += scan.resume(lambda: False)
@@ -79,13 +84,17 @@ class Erratic(ScanEngine):
     def execute_or_defer(self, operations, cancelled=None):
         return self._execute(operations, cancelled, defers=True)
 
+    def _can_be_programs(self, plan, reads):
+        return self.random.random() < 0.3 and super()._can_be_programs(plan, reads)
+
     def dawdle(self):
         results = []
         for scan in self.deferred():
-            if scan._steps is None and self.random.random() < 0.2:
+            if not is_started(scan) and self.random.random() < 0.2:
                 scan.start()
-                Erratic.n_replaying += any(each.shape.kind is not Kind.READ for each in scan.entries)
-            for _ in range(self.random.randrange(5) if scan._steps else 0):
+                entries = () if isinstance(scan, ProgramBatch) else scan.entries
+                Erratic.n_replaying += any(each.shape.kind is not Kind.READ for each in entries)
+            for _ in range(self.random.randrange(5) if is_started(scan) else 0):
                 results += scan.resume(lambda: True) if scan.n_reads else ()
             if not scan.n_reads:
                 scan.release()
@@ -168,9 +177,16 @@ def test_the_oracle_finds_a_write_that_is_not_logged(monkeypatch):
         play(0, monkeypatch)
 
 
+class InCycles(ScanEngine):
+    """Runs no read as a program, as in a crowd."""
+
+    def _can_be_programs(self, plan, reads):
+        return False
+
+
 def loaded(n_rows=200, workers=SERIAL, long_rows=0):
     bench = Bench(table(("v", INT), ("s", STRING)))
-    bench.engine = ScanEngine(16, workers, long_rows)
+    bench.engine = InCycles(16, workers, long_rows)
     bench.engine.set_ranges([FULL_RING])
     bench.engine.create_table(bench.schema)
     bench.load(*[(k, 0, f"m{k:04}") for k in range(n_rows)])
@@ -209,7 +225,7 @@ def test_key_reads_and_small_tables_are_not_deferred_but_growing_strings_are():
     bench.load((200, 0, ""))
     assert bench.engine.execute_or_defer([read(bench, "k", "=", 7)])
     assert bench.engine.execute_or_defer([read(bench)]) == []
-    assert [scan.n_reads for scan in bench.engine.deferred()] == [1, 1]
+    assert sum(scan.n_reads for scan in bench.engine.deferred()) == 2
 
 
 def test_a_refused_transaction_is_not_replayed_and_an_invalid_write_fails_once():

@@ -3,9 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from crescando.engine.base import Weight
-from crescando.engine.join_plan import JoinPlan
-from crescando.engine.scan import weights
+from crescando.engine.scan import engine as scan_engine
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.statement.row_errors import JOINS_OVERLOADED
 from crescando.engine.statement.shape import (
@@ -19,12 +17,11 @@ from crescando.engine.statement.shape import (
     column_of,
 )
 from crescando.types import FULL_RING, KeyRange
+from tests.engine.compiled import using
 from tests.engine.scan.test_joins import (
     BOOL,
-    INNER,
     INT,
     JOIN,
-    KEYS,
     SCHEMA,
     SENDER,
     STRING,
@@ -61,35 +58,55 @@ class Log:
         return sorted(pair for x in parts for pair in zip(x.position, x.states[0].digit, strict=True))
 
 
-@pytest.mark.parametrize(
-    ("floats", "n_scans", "answers"), [(True, 1, [(5, 5), (5, 5)]), (False, 2, [(2, 3), (4, 4)])]
-)
-def test_writes_do_not_split_the_scan_of_floating_joins(floats, n_scans, answers):
+@pytest.fixture(autouse=True)
+def compiled_kernels():
+    with using("numba"):
+        yield
+
+
+def test_joins_between_writes_share_a_batch_and_read_their_own_states():
     log = Log()
-    log.send(shape_of(floats=floats))
+    log.send(shape_of())
     log.upsert([4])
-    log.send(shape_of(replace(JOIN, kind="semi"), floats=floats))
+    log.send(shape_of(replace(JOIN, kind="semi")))
     log.upsert([5])
 
-    assert len(log.engine.deferred()) == n_scans
-    assert log.finish() == answers
+    assert len(log.engine.deferred()) == 1
+    assert log.finish() == [(2, 3), (4, 4)]
 
 
-def test_a_floating_join_reads_the_last_state_before_its_table_is_dropped():
+def test_a_join_keeps_its_state_when_its_table_is_dropped():
     log = Log()
-    log.send(shape_of(floats=True))
+    log.send(shape_of())
     log.upsert([4])
     log.engine.drop_table(1)
 
-    assert log.finish() == [(3, 4)]
-
-
-def test_a_join_of_part_of_the_ring_does_not_float():
-    log = Log()
-    log.send(shape_of(floats=True), scope=KeyRange(0, FULL_RING.high - 1))
-    log.upsert([4])
-
     assert log.finish() == [(2, 3)]
+
+
+def test_joins_of_parts_of_the_ring_divide_the_rows_between_them():
+    log, middle = Log(), FULL_RING.high // 3
+    log.upsert(range(1_000))
+    log.send(shape_of(), scope=KeyRange(0, middle))
+    log.send(shape_of(), scope=KeyRange(middle + 1, FULL_RING.high))
+    log.upsert([-1])
+
+    (_, first), (_, second) = log.finish()
+    assert first + second == 1_000
+    assert 250 < first < 420
+
+
+@pytest.mark.parametrize(("n_more", "lanes"), [(0, [True]), (1, [False])])
+def test_a_crowd_of_one_shape_shares_a_cycle(n_more, lanes):
+    log, key = Log(), ColumnRef(0, INT)
+    log.upsert(range(2_000))
+    where = Apply("<", (key, Parameter(0, INT)), BOOL)
+    shape = Shape(Kind.READ, 1, SCHEMA.version, where, aggregates=(Aggregate("count", None, "n"),))
+    ends = range(3, 3 + scan_engine.CROWD_OF_SHAPE + n_more)
+    log.engine.execute_or_defer([Operation(n, SENDER, n, shape, (100 * n,), (FULL_RING,)) for n in ends])
+
+    assert [scan.lane.has_programs for scan in log.engine.deferred()] == lanes
+    assert log.finish() == [(n, 100 * n) for n in ends]
 
 
 def test_joins_are_refused_while_their_snapshots_exceed_the_memory_limit():
@@ -101,22 +118,8 @@ def test_joins_are_refused_while_their_snapshots_exceed_the_memory_limit():
         failures += [failed.text for each in log.send(shape_of()) for failed in each.failed]
 
     assert failures == [JOINS_OVERLOADED] * 3
-    assert log.send(shape_of(floats=True)) == []
-
-
-@pytest.mark.parametrize(
-    ("end", "weight"), [(100, Weight.LIGHT), (2_000, Weight.MEDIUM), (40_000, Weight.HEAVY)]
-)
-def test_the_weight_follows_the_selected_rows(end, weight, monkeypatch):
-    monkeypatch.setattr(weights, "LIGHT_ROWS", 1_500)
-    monkeypatch.setattr(weights, "MEDIUM_ROWS", 20_000)
-    log, key = Log(), ColumnRef(0, INT)
-    log.upsert(range(100_000))
-    own, parent = (Apply("<", (each, Parameter(0, INT)), BOOL) for each in (key, KEYS[1]))
-    log.send(Shape(Kind.READ, 1, SCHEMA.version, own, aggregates=(Aggregate("sum", key, "n"),)), end)
-    log.send(shape_of(replace(JOIN, relation=replace(INNER, where=parent))), end)
-
-    assert [scan.lane.weight for scan in log.engine.deferred()] == [weight, weight]
+    log.finish()
+    assert log.send(shape_of()) == []
 
 
 @pytest.mark.parametrize("n_rows", [1, 20, 2_000])
@@ -133,19 +136,11 @@ def test_an_upsert_copies_only_the_columns_that_it_changes(n_rows):
     assert set(table.array_ids()) != shared
 
 
-@pytest.mark.parametrize(("operator", "fixed"), [("+", ()), ("%", (0,))])
-def test_the_joins_of_a_pass_agree_on_the_constants_of_functions(operator, fixed):
-    shape = shape_of(group_by=(Apply(operator, (KEYS[0], Parameter(0, INT)), INT),))
-
-    assert JoinPlan(shape, {1: SCHEMA}).key_parameters == fixed
-
-
-def test_recurring_shapes_keep_gathering_while_others_run():
+def test_a_started_batch_accepts_no_further_join():
     log = Log()
-    first, second = shape_of(floats=True), shape_of(replace(JOIN, kind="semi"), floats=True)
-    for shape in [first] * 4 + [second, first]:
-        log.send(shape)
+    for _ in range(3):
+        log.send(shape_of())
     log.engine.deferred()[0].start()
-    log.send(second)
+    log.send(shape_of())
 
-    assert [scan.n_reads for scan in log.engine.deferred()] == [5, 2]
+    assert [scan.n_reads for scan in log.engine.deferred()] == [3, 1]

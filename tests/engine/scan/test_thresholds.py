@@ -37,14 +37,12 @@ from crescando.engine.scan.match import (
     sampling,
 )
 from crescando.engine.scan.match import matcher as match
-from crescando.engine.scan.pipeline import groups
-from crescando.engine.scan.pipeline import totals as pipeline_totals
+from crescando.engine.scan.programs import assembler, lookups, rows
 from crescando.engine.scan.read import (
     collector,
     cutoffs,
     families,
     leading,
-    pipelined,
     rowset,
     totals,
     whole_blocks,
@@ -115,9 +113,9 @@ THRESHOLDS: tuple[tuple[Any, str, tuple[Any, ...]], ...] = (
     (collector, "PAIRS_MIN", (1, 1 << 10)),
     (collector, "SHARED_MATCHES_MIN", ((0, 0), (9, 9))),
     (leading, "ROWS_PER_STRIPE", (0.01,)),
-    (collector, "PIPELINE_ROWS_MIN", (0, 0, 2_048)),
-    (pipelined, "ENTRIES_MAX", (2, 1 << 20)),
-    (pipeline_totals, "DENSE_MAX", (0, 1 << 22)),
+    (scan, "PROGRAM_ROWS_MIN", (0, 0, 1 << 15)),
+    (lookups, "ENTRIES_MAX", (1, 1 << 18)),
+    (assembler, "_REGION_WORDS", (2, 1 << 13)),
     (zones, "ZONE_ROWS", (1, 4, 8)),
     (cutoffs, "MARGIN", (0.01, 1)),
     (cutoffs, "GROWTH", (2,)),
@@ -129,8 +127,8 @@ THRESHOLDS: tuple[tuple[Any, str, tuple[Any, ...]], ...] = (
     (extents, "GAP_ROWS", (0, 8)),
     (sampling, "CLUSTERING_MIN", (0,)),
     (totals, "SLOTS_MAX", (2, 1 << 19)),
-    (groups, "PACKED_ROWS_MIN", (0,)),
-    (pipeline_totals, "SET_SLOT_ROWS_MIN", (0.001, 16)),
+    (assembler, "TILE_ROWS", (8, 1 << 10)),
+    (rows, "_RANKED_ROWS_MIN", (0, 1 << 10)),
 )
 
 

@@ -1,15 +1,21 @@
 """The storage role runs cycles while deferred scans are unfinished."""
 
-from crescando.engine.base import Lane, Results, Weight
+import pytest
+
+from crescando.engine.base import Lane, Results
 from crescando.engine.scan import generations
 from crescando.protocol.messages import CancelReads, Inquire, InquiryReply
 from crescando.roles.storage.scheduler.deferred import (
+    CYCLE_ALLOWANCE_S,
+    FAIR_TURN,
     GATHERING_CYCLES,
-    HEAVY_S,
+    LONG_S,
+    PROGRAM_ALLOWANCE_S,
     SCANS_MAX,
     DeferredScans,
     SliceResult,
 )
+from tests.engine.compiled import using
 from tests.roles.stage import sent
 from tests.roles.storage.test_core import ALICE, BOB, WORK, Desk, add, counts, insert, read_all
 
@@ -17,10 +23,11 @@ from tests.roles.storage.test_core import ALICE, BOB, WORK, Desk, add, counts, i
 class DeferringDesk(Desk):
     """Holds the slices back until a test runs them."""
 
-    def __init__(self, n_rows=40):
+    def __init__(self, n_rows=40, *, as_programs=False):
         self.slices = []
         super().__init__()
         self.engine._generations._long_rows = 0
+        self.engine._can_be_programs = lambda *_: as_programs
         self.deliver(ALICE, 1, insert(*range(n_rows)))
         self.run()
 
@@ -28,7 +35,7 @@ class DeferringDesk(Desk):
         output = super().flush()
         if output.background is not None:
             self.slices.append(output.background)
-        assert len(self.slices) <= self.core.deferred.n_threads + 1
+        assert len(self.slices) <= self.core.deferred.n_threads
         return output
 
     def slice(self):
@@ -52,8 +59,13 @@ def totals(results):
     ]
 
 
-def test_a_write_completes_before_an_earlier_long_read_that_does_not_see_it():
-    desk = DeferringDesk()
+@pytest.fixture(params=[False, True], ids=["cycles", "programs"])
+def desk(request):
+    with using("numba"):
+        yield DeferringDesk(as_programs=request.param)
+
+
+def test_a_write_completes_before_an_earlier_long_read_that_does_not_see_it(desk):
     desk.deliver(ALICE, 2, read_all())
     assert desk.run() == []
     desk.deliver(BOB, 1, add(5, 1), read_all())
@@ -69,8 +81,7 @@ def test_a_write_completes_before_an_earlier_long_read_that_does_not_see_it():
     assert not desk.engine.deferred()
 
 
-def test_a_scan_starts_only_after_the_cycle_with_its_writes_has_ended():
-    desk = DeferringDesk()
+def test_a_scan_starts_only_after_the_cycle_with_its_writes_has_ended(desk):
     desk.deliver(ALICE, 2, add(5, 1), read_all())
     desk.flush()
     executed = desk.work.pop().run(desk.engine)
@@ -80,8 +91,7 @@ def test_a_scan_starts_only_after_the_cycle_with_its_writes_has_ended():
     assert desk.flush().background is not None
 
 
-def test_cancellation_reaches_running_waiting_and_not_yet_deferred_reads():
-    desk = DeferringDesk()
+def test_cancellation_reaches_running_waiting_and_not_yet_deferred_reads(desk):
     desk.deliver(ALICE, 2, read_all(), read_all())
     desk.run()
     desk.deliver(ALICE, 4, read_all(), read_all())
@@ -131,8 +141,7 @@ def test_cycles_wait_while_too_many_scans_are_unfinished(monkeypatch):
     assert [total for _, _, total in totals(results)] == [7_800] * SCANS_MAX
 
 
-def test_a_scan_starts_although_operations_keep_arriving():
-    desk = DeferringDesk()
+def test_a_scan_starts_although_operations_keep_arriving(desk):
     desk.deliver(ALICE, 2, read_all())
     desk.flush()
     for number in range(1, GATHERING_CYCLES + 2):
@@ -159,58 +168,65 @@ def begun_slices(scheduler, *scans):
     return list(iter(scheduler.next_slice, None))
 
 
-def test_a_light_scan_starts_while_heavy_ones_occupy_all_threads():
-    scheduler, light = DeferredScans(), EndlessScan(0, Weight.LIGHT)
+def turns(scheduler, running, n_turns, took_s):
+    """End a slice after `took_s` and begin the next, repeatedly; return the scans of the new slices."""
+    scans = []
+    for _ in range(n_turns):
+        scheduler.on_sliced(SliceResult(running.scan, [], took_s))
+        (running,) = begun_slices(scheduler)
+        scans.append(running.scan)
+    return scans, running
+
+
+def test_a_new_scan_gets_the_next_turn_beside_long_ones():
+    scheduler, new = DeferredScans(), EndlessScan(None, True)
+    (running,) = begun_slices(scheduler, *(EndlessScan(table) for table in range(3)))
+    _, running = turns(scheduler, running, 2 * FAIR_TURN, LONG_S)
+    assert not begun_slices(scheduler, new)
+
+    assert turns(scheduler, running, 1, LONG_S)[0] == [new]
+
+
+def test_a_lone_scan_gets_all_threads_until_another_arrives():
+    scheduler = DeferredScans()
     scheduler.n_threads = 2
-    heavy = begun_slices(scheduler, *(EndlessScan(table, Weight.HEAVY) for table in range(3)))
-    assert [(each.is_express, each.n_threads) for each in heavy] == [(False, 1)] * 2
+    (lone,) = begun_slices(scheduler, EndlessScan(0))
+    assert (lone.n_threads, lone.others_wait()) == (2, False)
 
-    assert [(each.scan, each.is_express) for each in begun_slices(scheduler, light)] == [(light, True)]
-
-
-def test_an_underestimated_scan_leaves_the_express_thread_to_the_next():
-    scheduler, first, second = DeferredScans(), EndlessScan(0, Weight.LIGHT), EndlessScan(0, Weight.LIGHT)
-    (running,) = begun_slices(scheduler, first, second)
-    scheduler.on_sliced(SliceResult(first, [], running.turn_s))
-
-    assert [(each.scan, each.is_express) for each in begun_slices(scheduler)] == [
-        (second, True),
-        (first, False),
-    ]
+    (second,) = begun_slices(scheduler, EndlessScan(1))
+    assert (second.n_threads, lone.others_wait(), second.others_wait()) == (1, True, False)
 
 
 def test_waiting_joins_never_delay_cycles():
     scheduler = DeferredScans()
-    begun_slices(scheduler, *(EndlessScan(0, Weight.HEAVY, True) for _ in range(4 * SCANS_MAX)))
+    begun_slices(scheduler, *(EndlessScan(None, True) for _ in range(4 * SCANS_MAX)))
 
     assert not scheduler.is_saturated
 
 
-def test_a_medium_scan_gets_most_of_the_time_beside_many_slow_ones():
-    scheduler, medium, turns = DeferredScans(), EndlessScan(0, Weight.MEDIUM), []
-    (running,) = begun_slices(scheduler, *(EndlessScan(table, Weight.SLOW) for table in range(9)), medium)
-    for _ in range(20):
-        turns.append(running.scan)
-        scheduler.on_sliced(SliceResult(running.scan, [], 0.02))
-        running = scheduler.next_slice()
+def test_a_short_scan_gets_most_turns_beside_many_long_ones_and_none_of_those_starves():
+    scheduler, short, long = DeferredScans(), EndlessScan(None, True), [EndlessScan(n) for n in range(9)]
+    (running,) = begun_slices(scheduler, *long)
+    _, running = turns(scheduler, running, 3 * FAIR_TURN, LONG_S)
+    scheduler.on_cycle([short], 0)
 
-    assert turns.count(medium) == 16
+    scans, _ = turns(scheduler, running, 9 * FAIR_TURN, LONG_S / 1_000)
+    assert scans.count(short) == 9 * (FAIR_TURN - 1)
+    assert set(scans) == {short, *long}
 
 
-def test_a_heavy_scan_waits_only_for_the_allowance_of_an_endless_one():
-    scheduler, first, second = DeferredScans(), EndlessScan(0, Weight.HEAVY), EndlessScan(1, Weight.HEAVY)
+@pytest.mark.parametrize(
+    ("lane", "allowance_s"), [((0,), CYCLE_ALLOWANCE_S), ((None, True), PROGRAM_ALLOWANCE_S)]
+)
+def test_a_scan_waits_only_for_the_allowance_of_an_endless_one_in_its_lane(lane, allowance_s):
+    scheduler, first, second = DeferredScans(), EndlessScan(*lane), EndlessScan(*lane)
     (running,) = begun_slices(scheduler, first, second)
-    turns = []
-    for _ in range(3):
-        scheduler.on_sliced(SliceResult(running.scan, [], HEAVY_S / 2))
-        (running,) = begun_slices(scheduler)
-        turns.append(running.scan)
 
-    assert turns == [first, first, second]
+    assert turns(scheduler, running, 2, allowance_s * 0.6)[0] == [first, second]
 
 
 def test_scans_with_much_working_memory_run_one_at_a_time():
-    scheduler, scans = DeferredScans(), [EndlessScan(table, Weight.HEAVY) for table in range(3)]
+    scheduler, scans = DeferredScans(), [EndlessScan(table) for table in range(3)]
     scheduler.n_threads = 3
     scans[0].working_bytes, scans[1].working_bytes = 1 << 30, 2 << 30
     assert [each.scan for each in begun_slices(scheduler, *scans)] == scans[1:]

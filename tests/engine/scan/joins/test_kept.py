@@ -9,12 +9,17 @@ import pyarrow as pa
 import pytest
 
 import crescando
+from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.scan.joins import estimates, in_place, kept, sources, translations
-from crescando.engine.scan.pipeline import places
+from crescando.engine.scan.joins import kept, translations
+from crescando.engine.scan.programs.joins import InPlace, Scanned
+from crescando.engine.scan.programs.scans import Scan
+from crescando.engine.scan.programs.states import ALIVE, TableState
 from crescando.engine.storage import zones
+from crescando.errors import DeadlineError
 from tests.composition.direct_scans import through_the_log
 from tests.engine.compiled import using
+from tests.engine.scan.programs.harness import routed, spy
 from tests.scale import scaled
 
 N_KEYS = 900
@@ -26,10 +31,6 @@ KEYS = {
     "d.label = f.label": lambda row: int(row[2]),
 }
 """Each condition, with the row of f that it pairs with a row of d."""
-
-
-def spy(owner, name):
-    return patch.object(owner, name, autospec=True, side_effect=getattr(owner, name))
 
 
 class Shop:
@@ -98,20 +99,25 @@ def first_difference(shop, n_steps):
 
 @pytest.fixture
 def shop(request, monkeypatch):
-    monkeypatch.setattr(estimates, "SCAN_COST", 10**12)
     monkeypatch.setattr(zones, "ZONE_ROWS", 64)
     monkeypatch.setattr(translations, "STRINGS_MIN", 0)
     monkeypatch.setattr(kept, "CHUNK_ROWS", 50)
-    with through_the_log(), crescando.open(timeout_s=120) as store:
+    with using("numba"), routed("in place"), through_the_log(), crescando.open(timeout_s=120) as store:
         yield Shop(store, Random(getattr(request, "param", 0)))
 
 
 @pytest.mark.parametrize(("kernel_set", "shop"), [("numpy", 1), ("numba", 2)], indirect=["shop"])
 def test_lookups_are_right_between_writes_and_on_old_snapshots(shop, kernel_set):
     n_steps = scaled(18, 60)
-    with using(kernel_set), spy(in_place.LookupInPlace, "emit") as lookups:
+    with using(kernel_set), spy(InPlace, "prepare") as lookups, spy(Scanned, "finish") as scans:
         assert first_difference(shop, n_steps) is None
-    assert lookups.call_count == 2 * len(KEYS) * n_steps
+    assert lookups.call_count >= 2 * len(KEYS) * n_steps
+    assert not scans.called
+
+
+def without_tombstones(state, *arguments, initialize=TableState.__init__):
+    initialize(state, *arguments)
+    state._layout[ops.LAYOUT_WORDS + ALIVE :: state._layout[ops.SEGMENT_WORDS]] = 0
 
 
 @pytest.mark.parametrize(
@@ -120,7 +126,7 @@ def test_lookups_are_right_between_writes_and_on_old_snapshots(shop, kernel_set)
         (kept.KeptIndex, "versions", lambda index, _: [0] * len(index.columns)),
         (kept.KeptIndex, "is_exact", property(lambda _: True, lambda *_: None)),
         (kept._Refresh, "_copy", lambda _: None),
-        (places.PlacedRows, "live", lambda part: part._each(places._all_rows)),
+        (TableState, "__init__", without_tombstones),
         (translations, "_Known", lambda codes, n, _, known=translations._Known: known(codes, n, 10**6)),
     ],
     ids=[
@@ -143,7 +149,7 @@ def test_a_key_that_becomes_a_duplicate_finds_both_rows(shop):
         assert all(is_right(shop.store, shop.rows, each) for each in KEYS)
 
 
-def test_a_pass_reads_only_the_keys_that_a_write_has_touched(shop):
+def test_a_join_reads_only_the_keys_that_a_write_has_touched(shop):
     def n_read():
         with spy(kept._Refresh, "_enter") as enter:
             assert is_right(shop.store, shop.rows, "d.code = f.id")
@@ -160,7 +166,7 @@ def test_a_pass_reads_only_the_keys_that_a_write_has_touched(shop):
 
 
 def test_indexes_count_as_memory_and_are_reclaimed(shop):
-    with spy(ScanEngine, "_execute_joins") as execute:
+    with spy(ScanEngine, "_begin_program") as execute:
         assert is_right(shop.store, shop.rows, "d.code = f.id AND d.zero = f.zero")
     engine = execute.call_args.args[0]
     indexes = engine._joins.indexes
@@ -182,22 +188,24 @@ def test_a_filter_on_the_parent_skips_the_zones_of_its_children(key):
             "name": [f"k{each * 7919 % 10**6}" for each in parents],
         }
 
-    with crescando.open(timeout_s=120) as store:
+    with using("numba"), routed("scanned"), crescando.open(timeout_s=120) as store:
         for table in "pc":
             store.sql(f"CREATE TABLE {table} (id INT PRIMARY KEY, number INT, name TEXT)")
         store.table("p").insert(pa.table(rows(range(70_000), range(70_000)))).result()
         for first, end, expected in (0, 200_000, 200), (200_000, 210_000, 600):
             ids = range(first, end)
             store.table("c").insert(pa.table(rows(ids, [each // 4 + 9_000 for each in ids]))).result()
-            with spy(sources.TableSource, "parts") as scans:
+            with spy(Scan, "__init__") as scans:
                 found = store.sql(
                     f"SELECT count(*) FROM c JOIN p USING ({key}) WHERE p.id BETWEEN 58950 AND 59099"
                 )
             assert found.rows() == [(expected,)]
-            assert sum(call.args[0].n_scanned for call in scans.call_args_list) < 30_000
+            assert (
+                0 < sum(x.args[0].frame[ops.N_VISITED] for x in scans.call_args_list) * ops.ZONE_ROWS < 30_000
+            )
 
 
-def test_an_abandoned_refresh_blocks_no_later_pass(shop):
+def test_an_abandoned_refresh_blocks_no_later_join(shop):
     with spy(kept.KeptIndexes, "covering") as covering:
         assert is_right(shop.store, shop.rows, "d.id = f.id")
     indexes, *arguments = covering.call_args.args
@@ -205,9 +213,12 @@ def test_an_abandoned_refresh_blocks_no_later_pass(shop):
     paused = indexes.covering(*arguments)
     next(paused)
 
-    with spy(in_place.LookupInPlace, "emit") as lookups:
-        assert is_right(shop.store, shop.rows, "d.id = f.id")
-        assert not lookups.called
+    shop.insert(1)
+    with spy(Scanned, "finish") as scans:
+        handle = shop.store.sql_nowait("SELECT count(d.v) FROM f LEFT JOIN d ON d.id = f.id")
+        with pytest.raises(DeadlineError):
+            handle.result(0.1)
         paused.close()
+        assert handle.result().rows() == [(len(shop.rows),)]
         assert is_right(shop.store, shop.rows, "d.id = f.id")
-        assert lookups.called
+    assert not scans.called

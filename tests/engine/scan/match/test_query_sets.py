@@ -12,8 +12,7 @@ from crescando.engine.expressions.grouping import merge_groups
 from crescando.engine.kv.engine import KvEngine
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.match import batch, bitmaps, comparisons, domains, operands, programs, query_sets
-from crescando.engine.scan.pipeline import numbering
-from crescando.engine.scan.read import collector, leading, totals
+from crescando.engine.scan.read import collector, leading, numbering, totals
 from crescando.engine.statement.shape import Aggregate, Kind, Projection, Shape, Sort
 from crescando.errors import ReadFailedError
 from crescando.schema import DataType

@@ -1,4 +1,7 @@
-"""Random queries on changing tables of many zones return the same as prepared programs and in cycles."""
+"""Random queries on changing tables of many zones give the same results with and without programs.
+
+The reference is a cycle for one table, and DuckDB for a join.
+"""
 
 from collections import Counter
 from functools import partial
@@ -8,12 +11,13 @@ import numpy as np
 import pytest
 
 import crescando
-from crescando.engine.scan import ScanEngine
 from crescando.engine.scan.programs import joins
 from crescando.engine.scan.programs.execution import Execution
 from crescando.errors import CrescandoError
 from tests.engine.compiled import using
+from tests.engine.scan.programs.harness import in_cycles
 from tests.scale import scaled
+from tests.sql.paths import in_duckdb
 
 pytestmark = pytest.mark.differential
 
@@ -144,11 +148,21 @@ def shape(random):
     return f"SELECT {', '.join(groups + totals)} FROM {source} WHERE {where}{clause}"
 
 
-def outcome(store, query):
+def outcome(run, query):
     try:
-        return Counter(map(repr, store.sql(query).rows()))
+        return Counter(map(repr, run(query).rows()))
     except CrescandoError as error:
         return type(error)
+
+
+def is_join(query):
+    return " JOIN " in query or "(SELECT " in query
+
+
+def reference(store, query):
+    """Return the `outcome` of a query without a program."""
+    with in_cycles():
+        return outcome(partial(in_duckdb, store) if is_join(query) else store.sql, query)
 
 
 @pytest.fixture(scope="module")
@@ -159,10 +173,10 @@ def store():
         yield store
 
 
-def play(run, monkeypatch, seeds):
-    """Return the share of the queries that a program has answered. `run` returns what `outcome` does."""
-    answered, end, n_answered = [], Execution._end, 0
-    monkeypatch.setattr(Execution, "_end", lambda self: answered.append(self.pages) or end(self))
+def play(run, run_reference, monkeypatch, seeds):
+    """Return the share of the queries that a program has answered. Both functions return an `outcome`."""
+    answered, end, n_answered = [], Execution.end, 0
+    monkeypatch.setattr(Execution, "end", lambda self: answered.append(self.pages) or end(self))
     for seed in seeds:
         random = Random(seed)
         template = shape(random)
@@ -171,21 +185,19 @@ def play(run, monkeypatch, seeds):
             if seed > 10 and random.random() < 0.3:
                 run(random.choice(WRITES).format(id=100_000 + 3 * seed + turn, **constants))
             query = template.format(**constants)
-            with monkeypatch.context() as patched:
-                patched.setattr(ScanEngine, "begin_reads", lambda *_: None)
-                expected = run(query)
+            expected = run_reference(query)
             answered.clear()
             assert run(query) == expected, (seed, query)
             n_answered += any(answered)
     return n_answered / (3 * len(seeds))
 
 
-def test_programs_equal_cycles(store, monkeypatch):
-    assert play(partial(outcome, store), monkeypatch, range(N_SHAPES)) > 0.6
+def test_programs_equal_the_reference(store, monkeypatch):
+    assert play(partial(outcome, store.sql), partial(reference, store), monkeypatch, range(N_SHAPES)) > 0.6
 
 
 def test_a_planted_bug_is_found(store, monkeypatch):
     monkeypatch.setattr(joins, "stable_order", lambda numbers, _: np.arange(len(numbers)))
 
     with pytest.raises(AssertionError):
-        play(partial(outcome, store), monkeypatch, range(100))
+        play(partial(outcome, store.sql), partial(reference, store), monkeypatch, range(100))

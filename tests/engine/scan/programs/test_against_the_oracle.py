@@ -7,7 +7,7 @@ import pytest
 
 from crescando.engine.base import Rows
 from crescando.engine.scan.programs import arithmetic, intervals
-from crescando.engine.scan.programs.execution import advance
+from crescando.engine.scan.programs.batches import advance
 from crescando.engine.scan.programs.states import States
 from crescando.engine.statement.shape import Kind, Operation
 from crescando.types import FULL_RING

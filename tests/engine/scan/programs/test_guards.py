@@ -1,6 +1,7 @@
 """A program notices each change that breaks one of its assumptions, and no other makes it compile again."""
 
 import pytest
+from msgspec.structs import replace
 
 import crescando
 from crescando.engine.scan import ScanEngine
@@ -8,7 +9,8 @@ from crescando.engine.scan.programs import cache
 from crescando.engine.scan.programs.compiler import Compiler
 from crescando.engine.scan.programs.execution import Execution
 from tests.engine.compiled import using
-from tests.engine.scan.programs.test_against_cycles import outcome
+from tests.engine.scan.programs.harness import METHODS, Recorded, answers_of, in_cycles, routed, spy
+from tests.engine.scan.programs.test_against_cycles import outcome, reference
 from tests.engine.scan.test_joins import filled, shape_of
 
 TABLES = (
@@ -17,7 +19,7 @@ TABLES = (
     "CREATE TABLE u (id int PRIMARY KEY, k int, label text)",
     "INSERT INTO u SELECT x, x, 'u' || x FROM generate_series(0, 59) x",
 )
-JOIN = "SELECT label, count(*) FROM t JOIN u ON u.k = t.n {} GROUP BY 1"
+JOIN = "SELECT label, count(*) FROM t JOIN u ON u.k = t.n GROUP BY 1"
 
 CHANGES = {
     "bounds": ("SELECT max(n * n) FROM t", "UPDATE t SET n = 4000000000 WHERE id = 1"),
@@ -32,12 +34,32 @@ CHANGES = {
     "scale": ("SELECT sum(d) FROM t", "UPDATE t SET d = 0.125 WHERE id = 1"),
     "long decimal": ("SELECT sum(d) FROM t", "UPDATE t SET d = 1e30 WHERE id = 1"),
     "huge float": ("SELECT sum(f) FROM t", "UPDATE t SET f = 1e300 WHERE id = 1"),
-    "duplicate in place": (JOIN.format(""), "INSERT INTO u VALUES (100, 1, 'twice')"),
-    "duplicate in a scan": (JOIN.format("WHERE u.id <> 7"), "INSERT INTO u VALUES (-1, 1, 'twice')"),
-    "updated key": (JOIN.format(""), "UPDATE u SET k = 70 WHERE id = 1"),
-    "deleted partner": (JOIN.format(""), "DELETE FROM u WHERE id = 1"),
+    "scale of a call": ("SELECT sum(d + id * 1000) FROM t", "UPDATE t SET d = 0.125 WHERE id = 1"),
+    "long decimal of a call": ("SELECT sum(d + id * 1000) FROM t", "UPDATE t SET d = 1e30 WHERE id = 1"),
     "compaction": ("SELECT s, sum(n) FROM t GROUP BY 1", "DELETE FROM t WHERE id % 7 > 1"),
     "altered table": ("SELECT max(f) FROM t", "ALTER TABLE t DROP COLUMN n"),
+}
+JOIN_CHANGES = {
+    "duplicate": "INSERT INTO u VALUES (100, 1, 'twice')",
+    "updated key": "UPDATE u SET k = 70 WHERE id = 1",
+    "NULL key": "UPDATE u SET k = NULL WHERE id = 1",
+    "deleted partner": "DELETE FROM u WHERE id = 1",
+    "no partners": "DELETE FROM u",
+}
+
+# Each has a query, and its constants in the order of their executions.
+CONSTANTS = {
+    "NULL in a test": ("SELECT count(*), sum(n) FROM t WHERE n > ?", [3, None, 4]),
+    "NULL in a disjunction": ("SELECT count(*) FROM t WHERE NOT (n > ? OR id < 9)", [3, 4, None, 5]),
+    "NULL in a sum": ("SELECT sum(n + ?), count(*) FROM t", [1, 2, 3, 4, None, 5]),
+    "NULL in a list": ("SELECT count(*) FROM t WHERE n NOT IN (1, 2, ?)", [3, 4, None, 5]),
+    "NULL in a string list": ("SELECT count(*) FROM t WHERE s NOT IN ('s1', ?) OR id < 9", ["s2", None, "x"]),
+    "computed NULL": ("SELECT sum(n + nullif(?, 5)), count(*) FROM t", [1, 2, 3, 4, 5, 6]),
+    "computed NULL in a comparison": (
+        "SELECT count(*) FROM t WHERE NOT (n > nullif(?, 5) OR id < 9)",
+        [1, 2, 5, 6],
+    ),
+    "failing constant": ("SELECT sum(n + 60 / ?) FROM t", [1, 2, 3, 4, 0, 5]),
 }
 
 
@@ -51,17 +73,15 @@ def store():
 
 @pytest.fixture
 def run(store, monkeypatch):
-    """Repeats a query until a program has ended, and compares each result with that of a cycle."""
-    ended, end = [], Execution._end
-    monkeypatch.setattr(Execution, "_end", lambda self: ended.append(self) or end(self))
+    """Repeats a query until a program has ended, and compares each result with the reference."""
+    ended, end = [], Execution.end
+    monkeypatch.setattr(Execution, "end", lambda self: ended.append(self) or end(self))
 
     def run(query):
-        with monkeypatch.context() as patched:
-            patched.setattr(ScanEngine, "begin_reads", lambda *_: None)
-            expected = outcome(store, query)
+        expected = reference(store, query)
         ended.clear()
         for _ in range(50):
-            assert outcome(store, query) == expected
+            assert outcome(store.sql, query) == expected
             if ended:
                 return
         raise AssertionError("the query has no program")
@@ -84,6 +104,47 @@ def test_a_change_of_the_data_never_changes_an_answer(store, run, query, change)
     store.sql(change)
 
     run(query)
+
+
+@pytest.mark.parametrize("method", METHODS)
+@pytest.mark.parametrize("change", JOIN_CHANGES.values(), ids=JOIN_CHANGES)
+def test_a_change_of_the_partners_never_changes_an_answer(store, run, change, method):
+    with routed(method):
+        run(JOIN)
+
+        store.sql(change)
+
+        run(JOIN)
+
+
+def test_a_program_is_not_reused_for_another_route(run, compiled):
+    for method in METHODS * 2:
+        with routed(method):
+            run(JOIN)
+
+    assert len(compiled) == len({each.route[:2] for each in compiled}) == len(METHODS)
+
+
+@pytest.mark.parametrize(("query", "values"), CONSTANTS.values(), ids=CONSTANTS)
+def test_one_shape_is_right_for_each_of_its_constants(store, query, values):
+    """The client may plan a NULL separately, so the constants are replaced in the read itself."""
+    marker = "marker" if isinstance(values[0], str) else 47
+    recorded = Recorded(store, [query.replace("?", repr(marker))])
+    (read,) = recorded.reads
+
+    def substituted(parameter, value):
+        if isinstance(parameter, tuple):
+            return tuple(substituted(each, value) for each in parameter)
+        return value if parameter == marker else parameter
+
+    assert substituted(read.parameters, None) != read.parameters
+    for value in values:
+        own = [replace(read, parameters=substituted(read.parameters, value))]
+        with in_cycles():
+            expected = answers_of(recorded.engine.execute(own))
+        with spy(ScanEngine, "_run_cycles") as cycles:
+            assert recorded.answers(own) == expected, value
+        assert cycles.called == isinstance(expected[0], str)
 
 
 def test_a_constant_in_the_code_is_not_reused_for_another(run, compiled):
@@ -118,7 +179,7 @@ def test_kept_programs_are_bounded_and_count_as_memory(store, run, monkeypatch):
         run(f"SELECT max({' + '.join(['n'] * n_terms)}) FROM t")
 
     programs = engines[0]._programs
-    assert len(programs._by_encoding) == len(programs._by_id) == 3
+    assert len(programs._by_plan) == len(programs._by_shape) == 3
     assert programs.n_bytes > 0
     used = engines[0].statistics()["bytes"]
     assert used > before

@@ -11,8 +11,7 @@ from crescando.engine.expressions.aggregate import finish
 from crescando.engine.kernels import reducing
 from crescando.engine.kv.engine import KvEngine
 from crescando.engine.scan.match import comparisons, query_sets
-from crescando.engine.scan.pipeline import groups, totals
-from crescando.engine.scan.read import collector, whole_blocks
+from crescando.engine.scan.read import collector, totals, whole_blocks
 from crescando.engine.statement.shape import Aggregate, Kind, Projection, Shape, Sort
 from crescando.errors import ReadFailedError
 from crescando.schema import DataType
@@ -53,7 +52,6 @@ def accepted(monkeypatch):
 
     for name, value in {"ROWS_MIN": 1, "_STRIPES": 4, "_TIES_MAX": 0, "add_block": recording}.items():
         monkeypatch.setattr(whole_blocks, name, value)
-    monkeypatch.setattr(collector, "PIPELINE_ROWS_MIN", 0)
     return outcomes
 
 
@@ -146,11 +144,10 @@ def test_float_sums_are_identical_on_both_kernel_sets():
 
 
 @pytest.mark.parametrize("n_reads", [3, 8, 13])
-def test_overlapping_reads_share_a_pipeline(n_reads, kernel_set, monkeypatch):
-    monkeypatch.setattr(groups, "PACKED_ROWS_MIN", 0)
-    monkeypatch.setattr(totals, "SET_SLOT_ROWS_MIN", 1)
+def test_overlapping_reads_are_aggregated_together(n_reads, kernel_set, monkeypatch):
     monkeypatch.setattr(comparisons, "BITMAP_ROWS_MIN", 0)
     monkeypatch.setattr(query_sets, "ROWS_MIN", 1)
+    monkeypatch.setattr(collector, "SHARED_MATCHES_MIN", (0, 0))
     random, bench = Random(n_reads), Bench(table(("a", INT64), ("b", INT64)), 4_096)
     rows = [(k, random.choice([None, 3, 5]), random.choice([None, k, 7_000])) for k in range(20_000)]
     bench.load(*rows)
@@ -159,8 +156,8 @@ def test_overlapping_reads_share_a_pipeline(n_reads, kernel_set, monkeypatch):
     shape = Shape(Kind.READ, 1, 1, where, aggregates=aggregates, group_by=(bench.col("a"),))
     reads = [bench.operation(shape, random.randrange(9_000)) for _ in range(n_reads)]
 
-    combine = totals._DenseTotals._by_query
-    with patch.object(totals._DenseTotals, "_by_query", autospec=True, side_effect=combine) as combined:
+    combine = totals.Totals.add_bitmaps
+    with patch.object(totals.Totals, "add_bitmaps", autospec=True, side_effect=combine) as combined:
         found = answers(bench.run(*reads))
 
     assert combined.called

@@ -10,7 +10,8 @@ import pytest
 
 import crescando
 from crescando.cluster import ClusterSpec
-from crescando.engine.scan.joins import index, reads
+from crescando.engine.scan.joins import reads
+from crescando.engine.scan.programs.joins import Scanned
 from crescando.errors import (
     ConflictError,
     DeadlineError,
@@ -73,7 +74,12 @@ def test_generated_joins_agree_with_duckdb(storages):
 
 
 def test_a_join_that_ignores_duplicate_keys_is_found(monkeypatch):
-    monkeypatch.setattr(index.KeyIndex, "is_unique", property(lambda _: True, lambda *_: None), False)
+    def first_only(*arguments):
+        first, _ = whole_range(*arguments)
+        return first, first.plus(1)
+
+    whole_range = Scanned._range
+    monkeypatch.setattr(Scanned, "_range", first_only)
 
     assert joins.compare(range(30, 60), storages=1)[1]
 

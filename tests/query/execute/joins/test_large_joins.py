@@ -11,11 +11,13 @@ import pyarrow as pa
 import pytest
 
 import crescando
-from crescando.engine.scan.joins import reads
+from crescando.engine.scan import engine
+from crescando.engine.scan.program_reads import ProgramBatch
 from crescando.errors import DeadlineError, ReadFailedError
 from crescando.query.execute.analytic import extracts
 from crescando.query.execute.joins import plan
 from tests.engine.compiled import using
+from tests.nodes.clusters import until
 from tests.scale import scaled
 from tests.sql.paths import duckdb_runs
 
@@ -132,18 +134,22 @@ def test_a_long_join_stalls_no_key_operation_and_can_be_cancelled(pair):
         store.sql("UPDATE shops SET size = size WHERE id = ?", (n,), timeout_s=30)
         assert len(store.sql("SELECT id FROM shops WHERE id = ?", (n,), timeout_s=30)) == 1
     assert not handle.done()
+    until(is_scanning, "the scan runs")
 
     handle.cancel()
     end_s = time.monotonic() + 60
-    while any(frame.f_code.co_name == "_resume" for frame in frames()):
+    while any(is_scanning() or time.sleep(0.01) for _ in range(5)):
         assert time.monotonic() < end_s, "the scan goes on"
-        time.sleep(0.05)
 
 
 def test_a_limit_without_an_order_ends_a_join_early(pair):
     query = "SELECT a.id, b.id FROM sales a JOIN sales b ON a.id % 2 = b.id % 2 LIMIT 3"
     with duckdb_runs() as fallback:
         assert (len(pair[0].sql(query, timeout_s=30)), fallback.called) == (3, False)
+
+
+def is_scanning():
+    return any(frame.f_code is ProgramBatch.resume.__code__ for frame in frames())
 
 
 def frames():
@@ -154,7 +160,7 @@ def frames():
 
 
 def test_a_join_beyond_the_memory_limit_is_refused_with_its_cause(monkeypatch):
-    monkeypatch.setattr(reads, "BYTES_MAX", 2 << 20)
+    monkeypatch.setattr(engine, "READ_BYTES_MAX", 2 << 20)
     query = "SELECT count(b.amount) FROM t a JOIN t b ON a.id = b.id + 0 WHERE b.id < ?"
     with crescando.open() as store:
         rows = pa.table({"id": np.arange(100_000), "amount": np.arange(100_000)})

@@ -1,4 +1,4 @@
-"""Programs and their tables give the evaluator's results, on generated keys, aggregates and conditions."""
+"""Instructions and memos give the evaluator's results, on generated keys, aggregates and conditions."""
 
 from collections import Counter
 from datetime import UTC, datetime, timedelta
@@ -9,9 +9,13 @@ from unittest.mock import patch
 import pytest
 
 import crescando
-from crescando.engine.scan.pipeline import grains, groups, operands, tables, totals
+from crescando.engine.scan import engine
+from crescando.engine.scan.programs import arithmetic, grains, lookups, operands, totals
+from crescando.engine.scan.programs.calls import Call
+from crescando.engine.scan.programs.program import Program
 from crescando.errors import CrescandoError
-from tests.composition.direct_scans import through_the_log
+from tests.engine.compiled import using
+from tests.engine.scan.programs.harness import in_cycles, spy
 from tests.scale import scaled
 
 N_ROWS = 3_000
@@ -43,7 +47,11 @@ def _row(rng, number):
 @pytest.fixture(scope="module")
 def store():
     rng = Random(0)
-    with crescando.open(dialect="postgres") as opened:
+    with (
+        using("numba"),
+        patch.object(engine, "PROGRAM_ROWS_MIN", 0),
+        crescando.open(dialect="postgres") as opened,
+    ):
         for table, n_rows in (("f", N_ROWS), ("d", 40)):
             opened.sql(f"CREATE TABLE {table} ({COLUMNS})")
             opened.table(table).insert([_row(rng, n) for n in range(n_rows)]).result()
@@ -120,13 +128,17 @@ def _outcome(store, sql):
         return error.sqlstate
 
 
+def _compiled_again():
+    return patch.object(Program, "accepts", lambda *_: False)
+
+
 def _differences(store, seeds):
     for rng in map(Random, seeds):
         sql = _statement(rng)
         store.sql(f"SET TIME ZONE '{rng.choice(ZONES)}'")
-        with patch.object(operands, "NODES_MAX", 0), patch.object(totals, "DENSE_MAX", 0):
+        with in_cycles(), patch.object(operands, "NODES_MAX", 0), _compiled_again():
             expected = _outcome(store, sql)
-        with patch.object(tables, "ENTRIES_MIN", rng.choice([1, 1 << 14])):
+        with patch.object(lookups, "ENTRIES_MAX", rng.choice([1, 1 << 18, 1 << 18])), _compiled_again():
             if _outcome(store, sql) != expected:
                 yield sql
 
@@ -140,15 +152,18 @@ def test_generated_statements_agree_with_the_evaluator(store, kernel_set):
     ("owner", "name", "planted"),
     [
         (grains.Grains, "_in_zone", lambda _, grain, *__: grain),
-        (operands, "_fitted", lambda operand, _: operand),
-        (groups, "NO_MINIMUM", 0),
+        (
+            arithmetic,
+            "fitted",
+            lambda x, kind, fitted=arithmetic.fitted: fitted(x and x._replace(low=0, high=0), kind),
+        ),
+        (totals, "KEY_MAX", 0),
     ],
 )
 def test_a_planted_bug_is_found(store, monkeypatch, owner, name, planted):
     monkeypatch.setattr(owner, name, planted)
 
-    with through_the_log():
-        assert next(_differences(store, range(400)), None)
+    assert next(_differences(store, range(400)), None)
 
 
 def test_a_dashboard_query_evaluates_no_expression_on_its_rows(store):
@@ -156,7 +171,8 @@ def test_a_dashboard_query_evaluates_no_expression_on_its_rows(store):
         SELECT floor(extract(epoch FROM f.at) / 86400) * 86400, upper(d.label), sum(f.price * (1 - d.small)),
             avg(f.y), count(*) FILTER (WHERE f.ok OR f.price > d.price)
         FROM f LEFT JOIN d ON d.id = f.k GROUP BY 1, 2"""
-    with patch.object(totals, "_NumberedTotals") as general:
+    with spy(Call, "emit") as general, spy(Program, "run") as run:
         assert len(store.sql(sql)) > 30
 
+    assert run.called
     assert not general.called
