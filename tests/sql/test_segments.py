@@ -8,8 +8,8 @@ import numpy as np
 import pytest
 
 import crescando
-from crescando.engine.scan import ScanEngine
-from crescando.engine.scan.read import slots
+from crescando.engine.scan import engine
+from crescando.engine.scan.programs import totals
 from tests.engine.compiled import using
 from tests.scale import scaled
 
@@ -27,23 +27,15 @@ def test_queries_agree_with_duckdb(seed):
 
 
 def test_a_filler_that_loses_only_against_narrow_values_is_found(monkeypatch):
-    fields = slots.fields_of
-
-    def narrowed(function, value, splits_floats):
-        found = fields(function, value, splits_floats)
-        if found and slots.LEAST in found and value.data.dtype == np.int32:
-            found[slots.LEAST] = np.minimum(found[slots.LEAST], np.iinfo(np.int32).max)
-        return found
-
     def first_difference(seed):
         with closing(segments.Tables(seed)) as tables:
             return next(segments.differences(tables, 10, Counter(), "aggregate"), None)
 
-    monkeypatch.setattr(slots, "fields_of", narrowed)
-    monkeypatch.setattr(ScanEngine, "_can_be_programs", lambda *_: False)
-    monkeypatch.setattr(ScanEngine, "begin_reads", lambda *_: None)
+    monkeypatch.setattr(totals, "KEY_MAX", np.iinfo(np.int32).max)
+    monkeypatch.setattr(engine, "PROGRAM_ROWS_MIN", 0)
 
-    assert " instead of " in next(filter(None, map(first_difference, range(4))), "")
+    with using("numba"):
+        assert " instead of " in next(filter(None, map(first_difference, range(4))), "")
 
 
 def test_extremes_ignore_a_segment_from_before_the_column_was_added():

@@ -8,6 +8,7 @@ from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.programs.totals import Totals
 from crescando.engine.scan.results import ResultBuilder
 from crescando.errors import ReadFailedError
+from crescando.query.execute.joins import plan
 from tests.engine.compiled import using
 
 
@@ -27,6 +28,7 @@ def test_the_other_reads_and_the_process_survive(monkeypatch, caplog, as_program
 
     if as_programs:
         monkeypatch.setattr(Totals, "finish", faulty_program)
+        monkeypatch.setattr(plan, "has_duckdb", lambda: False)  # It would repeat the join.
     else:
         monkeypatch.setattr(ResultBuilder, "add_reads", faulty)
         monkeypatch.setattr(ScanEngine, "_can_be_programs", lambda *_: False)

@@ -5,7 +5,8 @@ from msgspec.structs import replace
 
 import crescando
 from crescando.engine.scan import ScanEngine
-from crescando.engine.scan.programs import cache
+from crescando.engine.scan.programs import cache, totals
+from crescando.engine.scan.programs.calls import Call
 from crescando.engine.scan.programs.compiler import Compiler
 from crescando.engine.scan.programs.execution import Execution
 from tests.engine.compiled import using
@@ -36,6 +37,10 @@ CHANGES = {
     "huge float": ("SELECT sum(f) FROM t", "UPDATE t SET f = 1e300 WHERE id = 1"),
     "scale of a call": ("SELECT sum(d + id * 1000) FROM t", "UPDATE t SET d = 0.125 WHERE id = 1"),
     "long decimal of a call": ("SELECT sum(d + id * 1000) FROM t", "UPDATE t SET d = 1e30 WHERE id = 1"),
+    "largest summands": (
+        "SELECT sum(d) FROM t",
+        "UPDATE t SET d = 40000000000000000.25 * (id % 2 * 2 - 1) WHERE id % 3 = 0 OR id < 9",
+    ),
     "compaction": ("SELECT s, sum(n) FROM t GROUP BY 1", "DELETE FROM t WHERE id % 7 > 1"),
     "altered table": ("SELECT max(f) FROM t", "ALTER TABLE t DROP COLUMN n"),
 }
@@ -59,6 +64,7 @@ CONSTANTS = {
         "SELECT count(*) FROM t WHERE NOT (n > nullif(?, 5) OR id < 9)",
         [1, 2, 5, 6],
     ),
+    "failure after a NULL": ("SELECT sum(n + 60 / nullif(?, 5)) FROM t", [1, 2, 3, 4, 5, 0]),
     "failing constant": ("SELECT sum(n + 60 / ?) FROM t", [1, 2, 3, 4, 0, 5]),
 }
 
@@ -115,6 +121,20 @@ def test_a_change_of_the_partners_never_changes_an_answer(store, run, change, me
         store.sql(change)
 
         run(JOIN)
+
+
+def test_a_sum_that_outgrows_one_word_is_split(store, run, monkeypatch):
+    monkeypatch.setattr(totals, "_SINGLE_WORD_MAX", 1 << 62)  # Otherwise it takes 2 ** 27 rows.
+    store.sql("UPDATE t SET n = 100000000000000000 + id")
+
+    run("SELECT avg(n) FROM t")
+
+
+def test_a_memo_learns_the_scale_of_its_decimals(run):
+    with spy(Call, "emit") as calls:
+        run("SELECT sum(d) FROM t")
+
+    assert not calls.called
 
 
 def test_a_program_is_not_reused_for_another_route(run, compiled):
