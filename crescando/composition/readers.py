@@ -17,7 +17,7 @@ from typing import Any
 from crescando.client.execution.direct import DirectScan, Reads
 from crescando.client.futures.pending import Pending
 from crescando.engine.base import Partials, Rows
-from crescando.engine.parallel import Workers
+from crescando.engine.parallel import SERIAL, Workers
 from crescando.engine.scan.programs.batches import advance
 from crescando.engine.scan.programs.execution import Execution
 from crescando.protocol.requests import (
@@ -33,7 +33,7 @@ from crescando.runtime.scan_threads import run_within
 from crescando.types import FULL_RING, Position
 
 INLINE_WORK = 1_000_000
-"""What a lone scan may use in the caller's thread, which can be a server's event loop."""
+"""What a scan may use in the caller's thread, which can be a server's event loop."""
 
 FIRST_WORK, SLICE_WORK, BATCH_WORK = 1_000_000, 4_000_000, 8_000_000
 """The least and the most that a slice gives one scan, and the most that it gives all."""
@@ -141,19 +141,22 @@ class Readers:
         return [each.reads[0][0] is shape for each in self._waiting[:]].count(True)
 
     def run(self, scan: Scan) -> None:
-        """Start a scan that has no waiter yet. If no other competes, its first slice runs in this thread."""
-        if not (self._waiting or self._n_running) and scan.is_prepared():
+        """Start a scan that has no waiter yet, with a first slice in this thread.
+
+        Most scans end within it, and a change of threads would cost more than they do.
+        """
+        if scan.executions[0].prepared.work > SHARED_WORK and self._n_alike(scan.reads[0][0]) >= LONG_CROWD:
+            scan.decline()
+            return
+        if scan.is_prepared():
             try:
-                advance(scan.executions, INLINE_WORK, self._workers)
+                advance(scan.executions, INLINE_WORK, SERIAL if self._waiting or self._n_running else self._workers)
                 if scan.settle():
                     return
             except Exception as error:  # noqa: BLE001  # The log's path can still answer.
                 scan.decline()
                 self._on_fault(error)
                 return
-        elif scan.executions[0].prepared.work > SHARED_WORK and self._n_alike(scan.reads[0][0]) >= LONG_CROWD:
-            scan.decline()
-            return
         self.submit([scan])
 
     def submit(self, scans: Sequence[Scan]) -> None:

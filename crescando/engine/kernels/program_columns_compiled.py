@@ -29,10 +29,14 @@ from crescando.engine.kernels.jit import OPTIONS, compiled, inlined
 from crescando.engine.kernels.program_format import ROW_BITS, ZONE_ROWS
 from crescando.engine.kernels.program_loops import (
     INT,
+    bit_masks,
+    clamped,
+    count_from,
     extremes,
     fill,
     halves,
     is_up_to,
+    list_bits,
     scale,
     within_8,
     within_16,
@@ -71,6 +75,12 @@ WITH_LOCK: dict[str, Any] = {**OPTIONS, "nogil": False, "cache": True}
 OUTSIDE, STRADDLING, INSIDE = range(3)
 
 _ROW_MASK = (1 << ROW_BITS) - 1
+
+_SEARCHED_WORDS_MAX = 512
+"""A zone that spans more words of a bitmap of members is assumed to have one."""
+
+_COUNTED_MAX, _RECOUNTED_ZONES = 1 << 15, 8
+"""A test's counts are halved beyond the first. If most rows pass, it is tried on one zone in so many."""
 
 _SAMPLED_ZONES, _SAMPLED_ROWS = 16, 512
 
@@ -248,18 +258,22 @@ def load(into: int, n: int, layout: int, column: int, at: int, is_source: int) -
         start = stop
 
 
-@compiled(types.void(*[INT] * 5))
-def load_validity(into: int, n: int, layout: int, column: int, at: int) -> None:
+@compiled(types.void(*[INT] * 6))
+def load_validity(into: int, n: int, layout: int, column: int, at: int, is_source: int) -> None:
     """Execute `VALID`."""
     out, places = words(into), words(at)
-    first, last = extremes(at, n)
+    first, last = places[0], places[n - 1]
+    if not is_source:
+        first, last = extremes(at, n)
     bits = words(_column_of(layout, first >> ROW_BITS, column))[VALID]
     if first >> ROW_BITS != last >> ROW_BITS:
         for i in range(n):
             bits, row = words(_column_of(layout, places[i] >> ROW_BITS, column))[VALID], places[i] & _ROW_MASK
             out[i] = -(load_u8(bits + (row >> 3)) >> (row & 7) & 1) if bits else -1
     elif bits:
-        for i in range(n):
+        n_whole = n // STEP * STEP if is_source and last - first == n - 1 and first % STEP == 0 else 0
+        bit_masks(into, n_whole, bits + ((first & _ROW_MASK) >> 3), 0, 0, 0, 0, 0)
+        for i in range(n_whole, n):
             row = places[i] & _ROW_MASK
             out[i] = -(load_u8(bits + (row >> 3)) >> (row & 7) & 1)
     else:
@@ -276,6 +290,16 @@ def _ends_of(zones: Any, segment: Any, zone: Any) -> Any:
 
 
 @inlined
+def _may_have_member(test: Any, least: Any, greatest: Any) -> Any:
+    first, last = least - test[ops.LOW] >> 6, greatest - test[ops.LOW] >> 6
+    if last - first > _SEARCHED_WORDS_MAX:
+        return True
+    while first <= last and not words(test[ops.MEMBERS])[first]:
+        first += 1
+    return first <= last
+
+
+@inlined
 def _relation(test: Any, segment: Any, zone: Any) -> Any:
     """Return where a zone lies relative to the interval of a test."""
     low, high = test[ops.LOW], test[ops.HIGH]
@@ -286,6 +310,8 @@ def _relation(test: Any, segment: Any, zone: Any) -> Any:
         return STRADDLING
     ends = words(address)
     if high < ends[0] or low > ends[2 * depth - 1]:
+        return OUTSIDE
+    if test[ops.MEMBERS] and not _may_have_member(test, max(ends[0], low), min(ends[2 * depth - 1], high)):
         return OUTSIDE
     if low <= ends[0] and ends[2 * depth - 1] <= high:
         return INSIDE
@@ -373,7 +399,7 @@ def select(layout: int, tests: int, n_tests: int, segment: int, zone: int, n_row
         if relation == OUTSIDE:
             for i in range(n_words):
                 selected[i] = 0
-        elif relation == STRADDLING:
+        elif relation == STRADDLING and not test[ops.MEMBERS]:
             _apply_test(selected, described, first, n_rows, test[ops.LOW], test[ops.HIGH])
             n_steps += 1
         bits = words(described)[VALID]
@@ -392,6 +418,76 @@ def select(layout: int, tests: int, n_tests: int, segment: int, zone: int, n_row
                 selected[row >> 6] &= ~(1 << (row & 63))
         n_steps += 1
     return n_steps
+
+
+@inlined
+def _has_bit(bitmap: Any, offset: Any) -> Any:
+    return bitmap[offset >> 6] >> (offset & 63) & 1
+
+
+@inlined
+def _count_selected(selected: Any, n_words: Any) -> Any:
+    n_selected = 0
+    for i in range(n_words):
+        n_selected += count_bits(selected[i])
+    return n_selected
+
+
+@inlined
+def _list_selected(into: Any, selected: Any, first: Any, n_rows: Any, n_selected: Any) -> None:
+    if n_selected == n_rows:
+        count_from(into, n_rows, 0, 0, 0, 0, 0, first)
+        return
+    n = 0
+    for i in range(n_rows + 63 >> 6):
+        n = list_bits(into, n, selected[i], first + 64 * i)
+
+
+@compiled(INT(*[INT] * 8))
+def list_members(
+    into: int, layout: int, tests: int, n_tests: int, first: int, n_rows: int, marked: int, scratch: int
+) -> int:
+    """List the marked places from `first` on that are among the members of all tests; return their number.
+
+    While many are left, a test decodes the whole zone into `scratch`, and otherwise only the listed rows.
+    """
+    selected, places, keys, n_words = words(marked), words(into), words(scratch), n_rows + 63 >> 6
+    n_left, is_listed = _count_selected(selected, n_words), False
+    for number in range(n_tests):
+        test, n_before = words(tests + 8 * ops.TEST_WORDS * number), n_left
+        is_useless = 4 * test[ops.N_PASSED] > 3 * test[ops.N_TESTED] + ZONE_ROWS
+        if not (n_left and test[ops.MEMBERS]) or (is_useless and first // ZONE_ROWS % _RECOUNTED_ZONES):
+            continue
+        described = _column_of(layout, first >> ROW_BITS, test[ops.COLUMN])
+        low, last, members = test[ops.LOW], test[ops.HIGH] - test[ops.LOW] + 1, words(test[ops.MEMBERS])
+        if (
+            2 * n_left > n_rows
+            and not is_listed
+            and n_rows == ZONE_ROWS
+            and words(described)[ENCODING] != SEQUENTIAL
+        ):
+            places[0] = first
+            _load_in_segment(scratch, n_rows, described, into, 1)
+            for i in range(n_words):
+                word = 0
+                for bit in range(64):
+                    word = 2 * word + _has_bit(members, clamped(subtract(keys[64 * i + 63 - bit], low), last))
+                selected[i] &= word
+            n_left = _count_selected(selected, n_words)
+        else:
+            if not is_listed:
+                _list_selected(into, selected, first, n_rows, n_left)
+            _load_in_segment(scratch, n_left, described, into, 0)
+            is_listed, n_left = True, 0
+            for i in range(n_before):
+                places[n_left] = places[i]
+                n_left += _has_bit(members, clamped(subtract(keys[i], low), last))
+        shift = np.int64(test[ops.N_TESTED] > _COUNTED_MAX)
+        test[ops.N_TESTED] = (test[ops.N_TESTED] >> shift) + n_before
+        test[ops.N_PASSED] = (test[ops.N_PASSED] >> shift) + n_left
+    if n_left and not is_listed:
+        _list_selected(into, selected, first, n_rows, n_left)
+    return n_left  # type: ignore[no-any-return]
 
 
 @inlined

@@ -25,7 +25,9 @@ N_SEGMENTS, SEGMENT_WORDS, LAYOUT_WORDS = range(3)
 
 # A *test* of the source: a column's index and a closed interval. `ZONES` is 0, or the address of three words
 # for each segment: the address of its `storage.zones` ends, their number of zones, and their depth.
-COLUMN, LOW, HIGH, ZONES, TEST_WORDS = range(5)
+# `MEMBERS` is 0, or the address of a bitmap of the wanted keys from `LOW` on, with a spare bit at the end.
+# The instructions must reject the other keys too, so the kernel uses it only while its counts show a gain.
+COLUMN, LOW, HIGH, ZONES, MEMBERS, N_TESTED, N_PASSED, TEST_WORDS = range(8)
 
 # A *sieve* selects rows for a team of scans, each of which has one bit. Its first word is its number of
 # columns. Each column has an int32 array with the scans that accept each key from `FIRST_KEY` on; the element
@@ -41,7 +43,10 @@ PLACES = 0
 
 # In the following, a, b and c are the inputs.
 LOAD = 0
-"""Column y of the layout in slot x, at places a. Floats are the bits of a float64."""
+"""Column y of the layout in slot x, at places a. Floats are the bits of a float64.
+
+If z is set, the places are those of the source.
+"""
 VALID = 1
 """The mask of the places at which that column is not NULL."""
 ELEMENT = 2

@@ -151,16 +151,30 @@ def _hash_keys(frame: Any, code: Any, n: Any, into: Any, owner: Any) -> None:
 
 
 @inlined
-def _probe(frame: Any, code: Any, row: Any, slot: Any, owner: Any) -> Any:
+def _table_of(owner: Any, frame: Any, code: Any) -> Any:
+    """Return what `_probe` needs. The scratch words receive the addresses of the keys."""
+    theirs = words(owner)
+    for k in range(theirs[ops.N_KEYS]):
+        words(frame[ops.SCRATCH])[k] = input_of(frame, code, k)
+    entries, groups = region_of(owner, MAP)[ADDRESS], region_of(owner, GROUPS)[ADDRESS]
+    sizes = theirs[ops.MAP_SIZE] - 1, theirs[ops.GROUP_WORDS], theirs[ops.N_KEYS]
+    return entries, groups, input_of(frame, code, 0), frame[ops.SCRATCH], sizes
+
+
+@inlined
+def _probe(table: Any, row: Any, slot: Any) -> Any:
     """Return the slot that has a row's keys, or else the first free one."""
-    theirs, entries, groups = words(owner), halves(region_of(owner, MAP)[ADDRESS]), contents(owner, GROUPS)
-    while entries[slot]:
-        first, k = (entries[slot] - 1) * theirs[ops.GROUP_WORDS], 0
-        while k < theirs[ops.N_KEYS] and groups[first + k] == words(input_of(frame, code, k))[row]:
+    entries, groups, first_keys, inputs, (last_slot, width, n_keys) = table
+    while halves(entries)[slot]:
+        group = words(groups + 8 * (halves(entries)[slot] - 1) * width)
+        difference = group[0] ^ words(first_keys)[row]
+        k = 1
+        while k < n_keys and not difference:
+            difference = group[k] ^ words(words(inputs)[k])[row]
             k += 1
-        if k == theirs[ops.N_KEYS]:
+        if not difference:
             break
-        slot = slot + 1 & theirs[ops.MAP_SIZE] - 1
+        slot = slot + 1 & last_slot
     return slot
 
 
@@ -187,8 +201,9 @@ def number(at: int, instruction: int, n: int) -> None:
     entries, counts = halves(region_of(at, MAP)[ADDRESS]), words(region_of(at, GROUPS)[ADDRESS] + 8 * n_keys)
     if frame[ops.IS_HASHED]:
         _hash_keys(frame, code, n_distinct, into, at)
+        table = _table_of(at, frame, code)
         for i in range(n_distinct):
-            slot = _probe(frame, code, i, out[i], at)
+            slot = _probe(table, i, out[i])
             if not entries[slot]:
                 entries[slot] = _new_group(at, code, i) + 1
             out[i] = entries[slot] - 1
@@ -228,8 +243,9 @@ def find(at: int, instruction: int, n: int) -> None:
         fill(into, n, 0, 0, 0, 0, 0, theirs[ops.N_GROUPS] - 1)
     elif theirs[ops.IS_HASHED]:
         _hash_keys(frame, code, n, into, owner)
+        table = _table_of(owner, frame, code)
         for i in range(n):
-            out[i] = entries[_probe(frame, code, i, out[i], owner)] - 1
+            out[i] = entries[_probe(table, i, out[i])] - 1
         frame[ops.WORK] += 8 * n
     elif theirs[ops.N_KEYS] == 1:
         keys, low = words(input_of(frame, code, 0)), _key_of(owner, 0)[ops.BOX_LOW]

@@ -146,6 +146,7 @@ product = register_loop(lambda step: step.a * step.b)
 both = register_loop(lambda step: step.a & step.b)
 either = register_loop(lambda step: step.a | step.b)
 within = register_loop(lambda step: (step.a + step.x).mask_up_to(step.y))
+bit_masks = register_loop(lambda step: step.bit_masks())
 choose = register_loop(lambda step: step.c ^ (step.b ^ step.c) & step.a)
 
 

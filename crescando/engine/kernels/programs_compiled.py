@@ -24,6 +24,7 @@ from crescando.engine.kernels.program_columns_compiled import (
     WITH_LOCK,
     has_tombstones,
     is_live,
+    list_members,
     load,
     load_validity,
     may_match,
@@ -69,8 +70,10 @@ from crescando.engine.kernels.program_loops import (
 )
 from crescando.engine.kernels.query_sets import HASH_KEY
 
-_STEP_WORK = 256
-"""The work of one test of a zone. An instruction counts one unit per row."""
+_STEP_WORK, _MEMBER_STEPS = 256, 6
+"""The work of one test of a zone, and the multiple of it for one with members. An instruction counts one unit
+per row.
+"""
 
 _LISTED_MAX = 8
 """`MEMBER` compares up to this many constants one by one."""
@@ -86,13 +89,13 @@ _SHARED_WORDS = _SETS + ZONE_ROWS // 2
 @inlined
 def _lookup(frame: Any, code: Any, n: Any, out: Any, indices: Any) -> None:
     address = words(frame[ops.ARGUMENTS])[code[X]]
+    last_missing, is_missing = ops.NULL_ENTRY if code[Z] == ops.NOT_NULL_VALUE else ops.UNFILLED, False
     if code[Y] == 4:
         for i in range(n):
             out[i] = halves(address)[indices[i]]
     else:
         for i in range(n):
             out[i] = words(address)[indices[i]]
-    last_missing, is_missing = ops.NULL_ENTRY if code[Z] == ops.NOT_NULL_VALUE else ops.UNFILLED, False
     for i in range(n):
         is_missing |= is_up_to(out[i], last_missing)
     if is_missing:
@@ -204,7 +207,7 @@ def _compute(at: int, instruction: int, n: int) -> None:
         if least < x or greatest > y:
             frame[STATUS] = ops.SUSPENDED
     elif operation == ops.VALID:
-        load_validity(into, n, arguments[x], y, at_a)
+        load_validity(into, n, arguments[x], y, at_a, z)
     elif operation == ops.ELEMENT:
         address, last = arguments[x], arguments[x + 1]
         if arguments[x + 2] == 4:
@@ -426,22 +429,23 @@ def _select_zone(at: int, shared: int) -> None:
         copy_bytes(pending, pending + 8 * frame[ops.N_TAKEN], 8 * n)
     first, n_steps = (segment << ROW_BITS) + zone * ZONE_ROWS, 0
     n_rows = min(_source_rows(frame, segment) - zone * ZONE_ROWS, ZONE_ROWS)
-    if layout:
-        n_steps = select(
-            layout, _tests_of(frame), frame[ops.N_TESTS], segment, zone, n_rows, frame[ops.SCRATCH]
-        )
-    selected = words(frame[ops.SCRATCH])
-    if frame[ops.SIEVE]:
-        _sift(shared, frame[ops.SIEVE], layout, first, n_rows)
-        for i in range(n_rows + 63 >> 6):
-            selected[i] &= have_bit(shared + 8 * _SETS + 256 * i, frame[ops.SIEVE_BIT])
-        n_steps += 2
-    if n_steps:
-        for i in range(n_rows + 63 >> 6):
-            n = list_bits(pending, n, selected[i], first + 64 * i)
-    elif may_match(_tests_of(frame), frame[ops.N_TESTS], segment, zone):
+    tests, marked = _tests_of(frame), frame[ops.SCRATCH]
+    if not layout:
         count_from(pending + 8 * n, n_rows, 0, 0, 0, 0, 0, first)
         n += n_rows
+    else:
+        n_steps = select(layout, tests, frame[ops.N_TESTS], segment, zone, n_rows, marked)
+        if frame[ops.SIEVE]:
+            _sift(shared, frame[ops.SIEVE], layout, first, n_rows)
+            for i in range(n_rows + 63 >> 6):
+                words(marked)[i] &= have_bit(shared + 8 * _SETS + 256 * i, frame[ops.SIEVE_BIT])
+            n_steps += 2
+        else:
+            for each in range(frame[ops.N_TESTS]):
+                n_steps += _MEMBER_STEPS * (words(tests + 8 * ops.TEST_WORDS * each)[ops.MEMBERS] != 0)
+        n += list_members(
+            pending + 8 * n, layout, tests, frame[ops.N_TESTS], first, n_rows, marked, shared + 8 * _KEYS
+        )
     frame[ops.N_PENDING], frame[ops.N_TAKEN] = n, 0
     frame[WORK] += _STEP_WORK * (n_steps + 1)
     frame[ops.N_VISITED] += 1
@@ -527,11 +531,9 @@ def advance(frames: I64, budget: int) -> None:
 
     The scans with a sieve must stay together, so all stop if one of those cannot continue.
     """
-    has_sieve = False
     for at in frames:
         words(at)[ops.WORK_MAX] = words(at)[WORK] + budget
-        has_sieve |= words(at)[ops.SIEVE] != 0
-    shared = np.empty(_SHARED_WORDS if has_sieve else 1, np.int64)
+    shared = np.empty(_SHARED_WORDS, np.int64)
     while True:
         shared[_LAST_SIEVE] = 0  # This use also keeps the array alive.
         least, is_any_left = (1 << 63) - 1, False

@@ -31,17 +31,6 @@ def list_rows(bitmaps: U64, counts: I64) -> I64:
 
 
 @kernel
-def transpose(bitmaps: U64) -> U64:
-    """Turn up to 64 bitmaps into one word per row, whose bit i is that row's in bitmap i."""
-    sets = np.zeros((64 * bitmaps.shape[1], 8), np.uint8)
-    for first in range(0, len(bitmaps), 8):
-        bits = np.unpackbits(bitmaps[first : first + 8].view(np.uint8), axis=1, bitorder="little")
-        bits <<= np.arange(len(bits), dtype=np.uint8)[:, None]
-        sets[:, first // 8] = np.bitwise_or.reduce(bits)
-    return sets.view(np.uint64).ravel()
-
-
-@kernel
 def reduce_rows(bitmaps: U64, cells: I64, n_cells: int, fields: Sequence[tuple[I64, bool]]) -> I64:
     """Aggregate each bitmap's rows by cell; the result has the shape (fields, bitmaps, cells).
 

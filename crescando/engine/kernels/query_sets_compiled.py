@@ -107,13 +107,6 @@ def _transpose(bitmaps: U64, sets: U64) -> None:
                 sets[np.uint64(64 * (first + i) + bit)] = tile[np.uint64(bit * _TILE + i)]
 
 
-def transpose(bitmaps: U64) -> U64:
-    """Turn bitmaps into one word per row; see `query_sets.transpose`."""
-    sets = np.empty(64 * bitmaps.shape[1], np.uint64)
-    _transpose(bitmaps, sets)
-    return sets
-
-
 @_kernel(["(uint64[::1], int64[::1], int64[::1], boolean, int64, int64)"])
 def _reduce(sets: U64, cells: I64, numbers: I64, is_minimum: bool, totals: int, n_vectors: int) -> None:
     """Merge each row's number into the totals of its cell, for all operations of its set at once."""

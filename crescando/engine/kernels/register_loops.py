@@ -109,6 +109,14 @@ class Step:
             numbers = builder.load(self.place(self._at_a, kind, width), align=1)
         return Words(builder, (builder.sext if is_signed else builder.zext)(numbers, _WORDS))
 
+    def bit_masks(self) -> Words:
+        """Return all bits set or none for each element of a, if that is an array of bits."""
+        builder = self._builder
+        address = builder.add(self._at_a, builder.udiv(self._index, _WORD(STEP)))
+        byte = builder.zext(builder.load(builder.inttoptr(address, _BYTE.as_pointer())), _WORD)
+        bits = builder.and_(self._repeated(byte).vector, _WORDS([1 << i for i in range(STEP)]))
+        return Words(builder, builder.sext(builder.icmp_unsigned("!=", bits, _WORDS(None)), _WORDS))
+
 
 def _prefetch(builder: Any, pointer: Any) -> None:
     kind = ir.FunctionType(ir.VoidType(), [pointer.type, _INDEX, _INDEX, _INDEX])

@@ -95,7 +95,7 @@ class ProgramBatch:
             )
         for members in alike.values():
             if members[1:] and members[0].prepared.is_join:
-                self._teams.append(Team())
+                self._teams.append(Team([each.binding.parameters for each in members]))
                 for each in members:
                     each.join(self._teams[-1])
         # The scans of a team must be adjacent, since neighbours run in the same thread.

@@ -19,10 +19,10 @@ from crescando.engine.scan.programs.assembler import PLACES, TILE_ROWS
 from crescando.engine.scan.programs.binding import WHOLE_SCOPE, Binding, Slots
 from crescando.engine.scan.programs.facts import DeclinedError
 from crescando.engine.scan.programs.filters import Filter, all_keys
-from crescando.engine.scan.programs.joins import InPlace, Scanned
+from crescando.engine.scan.programs.joins import InPlace, Pause, Scanned
 from crescando.engine.scan.programs.operands import Translator
 from crescando.engine.scan.programs.pages import Page, group_pages, row_pages
-from crescando.engine.scan.programs.parts import Form, HeldGroups, Part, StoredTable
+from crescando.engine.scan.programs.parts import HeldGroups, HeldRows, Part, StoredTable
 from crescando.engine.scan.programs.program import Preparation, Producer, Program, Stage
 from crescando.engine.scan.programs.routes import Methods, Route, stored_column
 from crescando.engine.scan.programs.rows import OutputRows
@@ -51,22 +51,16 @@ class Outline(NamedTuple):
 
 @dataclass(slots=True)
 class _Input:
-    """A scan under construction. Applying its `steps` to another yields the same rows."""
+    """A scan under construction."""
 
     translator: Translator
     relation: Relation
-    source: StoredTable | HeldGroups
-    tests: list[Slots]
+    source: StoredTable | HeldGroups | HeldRows
+    tests: list[Slots] = field(default_factory=list)
     key_sets: list[teams.KeySet] = field(default_factory=list)
-    steps: list[Callable[[_Input], None]] = field(default_factory=list)
-
-    def apply(self, step: Callable[[_Input], None]) -> None:
-        self.steps.append(step)
-        step(self)
 
     def keep(self, conjuncts: Iterable[Term | None]) -> None:
-        terms = [each for each in conjuncts if each is not None]
-        self.apply(lambda rows: rows.translator.keep(terms))
+        self.translator.keep([each for each in conjuncts if each is not None])
 
 
 class _Restriction(NamedTuple):
@@ -122,16 +116,20 @@ class Compiler:
             own = self._filters[relation.number]
             rows = self._open(relation, self._tables[own.key])
             if restriction is not None:
-                rows.apply(partial(self._look_up, *restriction, is_required=True))
+                self._look_up(*restriction, rows, is_required=True)
             rows.keep(own.residual)
         self._join_all(rows, relation)
         return rows
 
     def _open(self, relation: Relation, source: StoredTable | HeldGroups) -> _Input:
-        translator = Translator(self._sample, self._sample.facts, self._pinned)
-        translator.parts[relation.number] = translator.parts[-1] = Part(source, lambda: PLACES)
-        tests = [self._filters[relation.number].slots] if isinstance(source, StoredTable) else []
-        return _Input(translator, relation, source, tests)
+        rows = _Input(self._translator(), relation, source)
+        rows.translator.parts[relation.number] = rows.translator.parts[-1] = Part(source, lambda: PLACES)
+        if isinstance(source, StoredTable):
+            rows.tests += self._filters[relation.number].slots, *self._filters[relation.number].list_tests
+        return rows
+
+    def _translator(self) -> Translator:
+        return Translator(self._sample, self._sample.facts, self._pinned)
 
     def _join_all(self, rows: _Input, relation: Relation) -> None:
         """Add the joins and the conditions of a relation. The joins that drop the most rows come first."""
@@ -144,36 +142,36 @@ class Compiler:
                 columns = self._outline.methods.key_columns[inner.number]
                 step = InPlace(join, self._tables[inner.table], columns, self._sample.facts)
                 self._preparations.append(step.prepare)
-                rows.apply(partial(_join_in_place, step))
+                step.emit(rows.translator)
                 rows.keep([inner.where])
                 self._join_all(rows, inner)
                 rows.keep([join.condition])
             else:
                 is_required = join.needs_match and relation is rows.relation
-                rows.apply(partial(self._look_up, join, self._scanned(rows, join), is_required=is_required))
-            if not join.adds_columns:
-                rows.apply(partial(_forget, inner))
+                self._look_up(join, self._scanned(rows, join), rows, is_required=is_required)
+            for each in () if join.adds_columns else inner.walk():
+                rows.translator.parts.pop(each.number, None)
         rows.keep(relation.conditions)
 
     def _scanned(self, rows: _Input, join: Join) -> Scanned:
-        """Add the scan of a joined relation, and before it that of the keys which restrict it."""
-        relation, restriction = join.relation, None
-        if relation.number in self._route.restricted:
-            index = self._outline.methods.restricting[relation.number]
-            column, earlier = (
-                stored_column(relation, join.keys[index]),
-                self._open(rows.relation, rows.source),
-            )
-            assert column is not None
-            for step in rows.steps:
-                earlier.apply(step)
-            reverse = Join("semi", rows.relation, (column,), (join.probes[index],), None)
-            restriction = _Restriction(reverse, Scanned(reverse, earlier.translator))
-            self._add_producer(earlier, restriction.keys.finish, None)
-        inner = self._scan(relation, restriction)
+        """Add the scan of a joined relation."""
+        restriction = self._pause(rows, join) if join.relation.number in self._route.restricted else None
+        inner = self._scan(join.relation, restriction)
         scanned = Scanned(join, inner.translator)
         self._add_producer(inner, scanned.finish, None if restriction else join.keys)
         return scanned
+
+    def _pause(self, rows: _Input, join: Join) -> _Restriction:
+        """End a scan to learn the keys that it will look up, and continue it on the rows that it has held."""
+        index = self._outline.methods.restricting[join.relation.number]
+        column = stored_column(join.relation, join.keys[index])
+        assert column is not None
+        reverse = Join("semi", rows.relation, (column,), (join.probes[index],), None)
+        pause = Pause(reverse, rows.translator)
+        self._add_producer(rows, pause.finish, None)
+        rows.translator, rows.source, rows.tests, rows.key_sets = self._translator(), pause.source, [], []
+        pause.resume(rows.translator)
+        return _Restriction(reverse, pause.keys)
 
     def _look_up(self, join: Join, scanned: Scanned, rows: _Input, *, is_required: bool) -> None:
         """Join scanned rows. If a partner `is_required`, their keys also select the rows of a table."""
@@ -181,18 +179,15 @@ class Compiler:
         if not (is_required and isinstance(rows.source, StoredTable)):
             return
         own, state = self._filters[rows.relation.number], self._sample.states[rows.source.id]
-        for index, (probe, key) in enumerate(zip(join.probes, scanned.keys, strict=True)):
-            if not (
-                isinstance(probe, ColumnRef) and key.form is Form.UNITS and key.scale == probe.type.scale
-            ):
+        for index, (term, key) in enumerate(zip(join.probes, scanned.keys, strict=True)):
+            if not (isinstance(term, ColumnRef) and key.scale == term.type.scale):
                 continue
-            number, column = split_id(probe.column)
+            number, column = split_id(term.column)
             if number == rows.relation.number:
-                rows.tests.append(own.test(column, partial(scanned.key_range, index), needs_zones=True))
+                keys = partial(scanned.found, index, rows.translator.column(term))
+                rows.tests.append(own.key_test(column, keys))
                 if state.n_rows >= teams.SIFTED_ROWS_MIN:
-                    rows.key_sets.append(
-                        teams.KeySet(rows.source.indexes[column], partial(scanned.found, index))
-                    )
+                    rows.key_sets.append(teams.KeySet(rows.source.indexes[column], keys))
 
     def _group(self, grouped: Grouped, restriction: _Restriction | None) -> HeldGroups:
         rows, held = self._scan(grouped.relation, restriction), HeldGroups()
@@ -219,7 +214,7 @@ class Compiler:
                 binding.request.scope,
             )
             is_idle = not (is_divisible or (scope and scope[0][0] == 0))
-            if isinstance(source, HeldGroups):
+            if not isinstance(source, StoredTable):
                 return (
                     0,
                     0 if is_idle and is_root else binding.products[source.n_rows_key],
@@ -241,15 +236,6 @@ class Compiler:
 def _relations_needed(join: Join) -> set[int]:
     used = {split_id(each)[0] for each in columns_in([*join.probes, join.condition])}
     return used - {each.number for each in join.relation.walk()}
-
-
-def _join_in_place(step: InPlace, rows: _Input) -> None:
-    step.emit(rows.translator)
-
-
-def _forget(relation: Relation, rows: _Input) -> None:
-    for each in relation.walk():
-        rows.translator.parts.pop(each.number, None)
 
 
 def _hold(totals: Totals, held: HeldGroups, scan: Scan) -> None:

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 
 import numpy as np
 
 from crescando.engine import kernels
-from crescando.engine.columns.sort_keys import KEY_MAX, KEY_MIN
+from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
 from crescando.engine.expressions.evaluate import satisfied
 from crescando.engine.expressions.frame import Frame
 from crescando.engine.kernels import program_format as ops
+from crescando.engine.kernels.merging import ALL_ROWS, OR, merge_at
 from crescando.engine.kernels.program_columns import estimate
 from crescando.engine.plan import ComputedPath, ShapePlan
 from crescando.engine.scan.match import monotonic
@@ -22,6 +24,12 @@ from crescando.schema import DataType
 
 IMPLIED_ROWS_MIN = 1 << 18
 """Deriving an interval from a function of a column costs about as much as scanning this many rows."""
+
+KEY_TESTED_ROWS_MIN = 1 << 14
+"""If fewer rows pass the comparisons, only the instructions look up their keys."""
+
+_DENSITY_MAX, _SPAN_PER_ROW, _SPAN_MIN = 0.75, 64, 1 << 20
+"""Keys get a bitmap unless they fill most of their range, or that is far larger than the scan."""
 
 _SAMPLED_ROWS_MIN, _GUESSED_SHARE = 1 << 12, 0.3
 """The conjuncts of a smaller table are not evaluated on its sample."""
@@ -42,6 +50,8 @@ class Filter:
         self.key, self._columns = key, sorted(table.types)
         self._tests: list[Slots] = []
         self.residual: list[Term] = []
+        self.list_tests: list[Slots] = []
+        """Further tests, which `slots` does not include."""
         for path in plan.comparisons if plan else ():
             kind = table.types[path.column]
             if kind.is_float or any(each.type.is_float for _, each in path.comparisons):
@@ -57,6 +67,13 @@ class Filter:
             if op == "in" and parameter.type is kind and not kind.is_float:
                 hull = partial(_hull, parameter, self._strings(path.column, kind))
                 self._tests.append(self.test(path.column, hull))
+                listed = partial(
+                    listed_keys,
+                    parameter=parameter,
+                    strings=self._strings(path.column, kind),
+                    allows_null=True,
+                )
+                self.list_tests.append(self.key_test(path.column, listed))
         for computed in plan.computed if plan else ():
             if (growing := monotonic.growing(computed.term)) is not None:
                 self._tests.append(
@@ -66,14 +83,32 @@ class Filter:
         self.slots = Slots(ops.TEST_WORDS * len(self._tests), self._words)
         """The arguments of all tests."""
 
-    def test(self, column: int, interval: Interval, *, needs_zones: bool = False) -> Slots:
-        """Return the slots of a test. One that `needs_zones` passes all rows of a column without them."""
+    def test(self, column: int, interval: Interval) -> Slots:
+        """Return the slots of a test."""
         key, index = self.key, self._columns.index(column)
 
-        def bind(binding: Binding) -> tuple[int, int, int, int]:
-            zones = binding.states[key].zones(column)
-            low, high = interval(binding) if zones or not needs_zones else (KEY_MIN, KEY_MAX)
-            return index, low, high, zones
+        def bind(binding: Binding) -> tuple[int, ...]:
+            low, high = interval(binding)
+            return index, low, high, binding.states[key].zones(column), 0, 0, 0
+
+        return Slots(ops.TEST_WORDS, bind)
+
+    def key_test(self, column: int, keys_of: Callable[[Binding], I64]) -> Slots:
+        """Return the slots of a test that drops the rows without one of some keys, if that seems to pay."""
+        key, index = self.key, self._columns.index(column)
+
+        def bind(binding: Binding) -> tuple[int, ...]:
+            n_passing = self.estimate(binding)[1]
+            if n_passing < KEY_TESTED_ROWS_MIN or len(keys := keys_of(binding)) > n_passing:
+                return index, KEY_MIN, KEY_MAX, 0, 0, 0, 0
+            if not len(keys):
+                return index, 1, 0, 0, 0, 0, 0
+            low, high, members = int(keys.min()), int(keys.max()), 0
+            if len(keys) < _DENSITY_MAX * (high - low) and high - low < _SPAN_PER_ROW * n_passing + _SPAN_MIN:
+                bitmap, offsets = np.zeros((high - low + 1) // 64 + 1, np.int64), keys - low
+                kernels.selected(merge_at)(bitmap, offsets >> 6, 1 << (offsets & 63), ALL_ROWS, OR)
+                members = binding.address(bitmap)
+            return index, low, high, binding.states[key].zones(column), members, 0, 0
 
         return Slots(ops.TEST_WORDS, bind)
 
@@ -100,7 +135,11 @@ class Filter:
         state = binding.states[self.key]
         if not self._tests:
             return state.n_rows, state.n_rows
-        return kernels.selected(estimate)(state.layout, np.array(self._words(binding), np.int64))
+        if self.slots not in binding.products:
+            tests = np.array(self._words(binding), np.int64)
+            binding.products[self.slots] = kernels.selected(estimate)(state.layout, tests)
+        counts: tuple[int, int] = binding.products[self.slots]
+        return counts
 
     def residual_share(self, binding: Binding) -> float:
         """Estimate the share of the rows that pass the other conjuncts, among those that pass the tests."""

@@ -15,18 +15,21 @@ from crescando.engine.expressions.distinct import stable_order
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.joins.entries import HashedEntries
 from crescando.engine.scan.joins.kept import KEY_FACTOR, KeptIndex
-from crescando.engine.scan.programs.assembler import FALSE, TRUE, Assembler, Linear
+from crescando.engine.scan.programs.assembler import FALSE, PLACES, TRUE, Assembler, Linear
 from crescando.engine.scan.programs.binding import Binding, Slots
 from crescando.engine.scan.programs.facts import Facts, OutdatedError, UnsupportedError
-from crescando.engine.scan.programs.keys import Probes, probes_of
+from crescando.engine.scan.programs.keys import Probes, probes_of, translation
 from crescando.engine.scan.programs.operands import Translator
-from crescando.engine.scan.programs.parts import Part, StoredTable, array_slots
+from crescando.engine.scan.programs.parts import HeldRows, Operand, Part, StoredTable, array_slots
 from crescando.engine.scan.programs.scans import Scan, Steps
 from crescando.engine.statement.relations import Join
 from crescando.engine.statement.shape import Term
 
 KEPT_SHARE = 4
 """Kept indexes can have the memory of an execution divided by this."""
+
+_LOOKED_UP_MAX = 1 << 10
+"""More string keys are translated through their whole dictionary, which is kept."""
 
 
 def _is_found(assembler: Assembler, numbers: Linear) -> Linear:
@@ -131,17 +134,17 @@ class Scanned:
             raise OutdatedError
         binding.products[self] = scan, np.concatenate((rows, np.full((1, width), -1))), ranges
 
-    def key_range(self, index: int, binding: Binding) -> tuple[int, int]:
-        """Return the least and the greatest value of a key."""
-        frame, first = binding.products[self][0].frame, ops.KEYS + ops.KEY_WORDS * index
-        if not frame[ops.N_GROUPS]:
-            return 1, 0
-        return int(frame[first + ops.LEAST_KEY]), int(frame[first + ops.GREATEST_KEY])
-
-    def found(self, index: int, binding: Binding) -> I64:
-        """Return the values of a key."""
+    def found(self, index: int, probe: Operand, binding: Binding) -> I64:
+        """Return the values of a key, as the numbers of a stored column that probes it."""
         scan: Scan = binding.products[self][0]
-        return scan.region(ops.GROUPS)[index :: len(self.keys) + 1]
+        keys, key = scan.region(ops.GROUPS)[index :: len(self.keys) + 1], self.keys[index]
+        if probe.strings is None or key.strings is None or probe.origin == key.origin:
+            return keys
+        if len(keys) <= _LOOKED_UP_MAX:
+            codes = probe.strings(binding).find_array(key.strings(binding).take(keys))
+        else:
+            codes = translation(key, probe, binding)[keys]
+        return codes[codes >= 0]
 
     def emit(self, translator: Translator, join: Join) -> None:
         """Add the relation to a scan, with the join's condition."""
@@ -201,3 +204,30 @@ class Scanned:
         for word, (number, part) in enumerate(self._parts.items(), 1):
             locate = partial(translator.assembler.emit, ops.ELEMENT, rows, x=places, y=width, z=word)
             translator.parts[number] = Part(part.source, locate, is_outer=part.is_outer or is_outer)
+
+
+class Pause:
+    """Ends a scan by holding its rows and numbering one of their columns, so that another scan can continue.
+
+    `keys` restricts the scan of a joined relation in between. A row whose column is NULL is held too.
+    """
+
+    def __init__(self, reverse: Join, translator: Translator) -> None:
+        self.source = HeldRows()
+        self._parts = {number: part for number, part in translator.parts.items() if number >= 0}
+        translator.assembler.collect([each.places for each in self._parts.values()])
+        self.keys = Scanned(reverse, translator)
+
+    def finish(self, scan: Scan) -> None:
+        """Keep the rows and the keys."""
+        rows, products = scan.region(ops.ROWS), scan.binding.products
+        products[self.source], products[self.source.n_rows_key] = rows, len(rows) // len(self._parts)
+        products[self.keys] = (scan,)
+
+    def resume(self, translator: Translator) -> None:
+        """Add the parts to a scan of `source`."""
+        source, width = self.source, len(self._parts)
+        places = array_slots(lambda binding: binding.products[source], width)
+        for word, (number, part) in enumerate(self._parts.items()):
+            locate = partial(translator.assembler.emit, ops.ELEMENT, PLACES, x=places, y=width, z=word)
+            translator.parts[number] = Part(part.source, locate, is_outer=part.is_outer)

@@ -36,7 +36,7 @@ def probes_of(translator: Translator, terms: Sequence[Term], keys: Sequence[Oper
         probe = translator.coded(term)
         valid, is_string = assembler.both(valid, probe.valid), probe.form is Form.CODE
         if is_string and probe.origin is not None and probe.origin != key.origin:
-            codes = array_slots(partial(_translation, probe, key))
+            codes = array_slots(partial(translation, probe, key))
             numbers.append(assembler.emit(ops.ELEMENT, probe.numbers, x=codes, y=1))
         elif probe.origin is None if is_string else probe.scale != key.scale:
             converted, fits = assembler.scratch(), assembler.scratch()
@@ -49,7 +49,8 @@ def probes_of(translator: Translator, terms: Sequence[Term], keys: Sequence[Oper
     return Probes(numbers, valid, assembler.both(valid, fit))
 
 
-def _translation(probe: Operand, key: Operand, binding: Binding) -> I64:
+def translation(probe: Operand, key: Operand, binding: Binding) -> I64:
+    """Return for each code of one operand that of the other, or else a number that no row has."""
     assert probe.strings is not None
     assert key.strings is not None
     codes = binding.resources.indexes.translations.codes(probe.strings(binding), key.strings(binding))

@@ -14,6 +14,7 @@ import msgspec
 import numpy as np
 
 from crescando.engine.columns.dictionary import Dictionary
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, Mask
 from crescando.engine.expressions.values import Value
 from crescando.engine.functions.vectors import interpreted
@@ -80,21 +81,30 @@ def can_be_memoized(digits: Sequence[Digit]) -> bool:
 class Lookup:
     """The use of a memo in a program.
 
-    `on_digits` is `term` with the digits as its columns. With a `scale`, wide decimals become units.
+    `on_digits` is `term` with the digits as its columns. With a `scale`, wide decimals become units. The
+    results of a *key* are numbered, since groups are found faster by dense numbers.
     """
 
     def __init__(
-        self, term: Term, on_digits: Term, digits: Sequence[Digit], scale: int | None, facts: Facts
+        self,
+        term: Term,
+        on_digits: Term,
+        digits: Sequence[Digit],
+        scale: int | None,
+        facts: Facts,
+        *,
+        is_key: bool,
     ) -> None:
         self._term, self._on_digits, self._digits = term, on_digits, digits
         self._scale, self._facts = scale, facts
         self._has_codes = term.type.is_textual and scale is None
-        self._width = 4 if self._has_codes or term.type is DataType.BOOL else 8
+        self._is_key = is_key
+        self._width = 4 if self._has_codes or is_key or term.type is DataType.BOOL else 8
         self._is_nullable = term in facts.nullable or any(each.operand.is_nullable for each in digits)
         self._parameters = indexes_in([on_digits])
         self._strings = [each.operand.strings for each in digits if each.operand.strings is not None]
         ranges = [(x.operand.low, x.operand.high, x.operand.is_nullable, x.grain) for x in digits]
-        self._name = msgspec.msgpack.encode((on_digits, ranges, scale))
+        self._name = msgspec.msgpack.encode((on_digits, ranges, scale, is_key))
         is_interpreted = any(map(interpreted, calls_in([on_digits])))
         self._ahead_max = _INTERPRETED_AHEAD_MAX if is_interpreted else _AHEAD_MAX
 
@@ -111,6 +121,8 @@ class Lookup:
             )
         if self._has_codes:
             return Operand(numbers, valid, kind, form=Form.CODE, strings=self._dictionary)
+        if self._is_key:
+            return Operand(numbers, valid, kind, form=Form.ROW, rows=self._values)
         if self._scale is not None:
             return Operand(numbers, valid, kind, scale=self._scale)
         return plain_operand(numbers, valid, kind)
@@ -118,6 +130,10 @@ class Lookup:
     def _dictionary(self, binding: Binding) -> Dictionary:
         memo: Memo = binding.products[self]
         return memo.strings
+
+    def _values(self, binding: Binding) -> Value:
+        memo: Memo = binding.products[self]
+        return Value(self._term.type, memo.numbers.astype(PHYSICAL[self._term.type], copy=False))
 
     def _bind(self, binding: Binding) -> tuple[int]:
         key: list[Hashable] = [self._name]
@@ -182,7 +198,7 @@ class Lookup:
         if self._has_codes:
             numbers = memo.codes(value)
         elif self._scale is None:
-            numbers = plain_numbers(value)
+            numbers = memo.numbered(plain_numbers(value)) if self._is_key else plain_numbers(value)
         else:
             numbers, is_regular = self._units(value, is_known[:n_needed] & ~fails[:n_needed])
             fails |= is_known & ~is_regular

@@ -18,6 +18,8 @@ from crescando.schema import DataType
 BYTES_MAX, MEMOS_MAX = 64 << 20, 1_024
 """What an engine keeps; the oldest memo is evicted."""
 
+_NUMBER_BYTES = 100
+
 _AHEAD_MIN = 1 << 8
 """The entries that the first miss fills in advance."""
 
@@ -33,11 +35,14 @@ class Memo:
         self._dictionary = new_dictionary(kind)
         self.strings: Dictionary = DictionaryView(self._dictionary)
         """Has the string of every entry that is filled."""
+        self.numbers: I64 = np.zeros(1, np.int64)
+        """If the entries number other values, those by their numbers."""
+        self._numbered: dict[int, int] = {}
 
     @property
     def n_bytes(self) -> int:
         """Its memory."""
-        return self.entries.nbytes + self.strings.n_bytes
+        return self.entries.nbytes + self.strings.n_bytes + _NUMBER_BYTES * len(self._numbered)
 
     def codes(self, value: Value) -> I64:
         """Add strings to `strings`, and return their codes."""
@@ -45,6 +50,15 @@ class Memo:
         if len(self._dictionary) > len(self.strings):
             self.strings = DictionaryView(self._dictionary)
         return codes
+
+    def numbered(self, numbers: I64) -> I64:
+        """Add values to `numbers`, and return their positions."""
+        distinct, inverse = np.unique(numbers, return_inverse=True)
+        known = self._numbered
+        positions = np.array([known.setdefault(each, len(known)) for each in distinct.tolist()], np.int64)
+        self.numbers = np.fromiter(known, np.int64, len(known))
+        found: I64 = positions[inverse]
+        return found
 
 
 class Memos:

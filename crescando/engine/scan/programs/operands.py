@@ -69,7 +69,7 @@ class Translator:
         self.parts: dict[int, Part] = {}
         """By the number of the relation. -1 is the scanned table under its own column ids."""
         self._sample, self._pinned = sample, pinned
-        self._memoized: dict[tuple[Term, bool], Operand | None] = {}
+        self._memoized: dict[tuple[Term, bool, bool], Operand | None] = {}
         self._called: dict[tuple[Term, int | None], Operand] = {}
         self._bounded: dict[tuple[Linear, Linear], tuple[Linear, int, int]] = {}
 
@@ -84,13 +84,24 @@ class Translator:
             return self.column(term)
         found = None
         if n_nodes(term) <= NODES_MAX:
-            found = self._computed(term) or self._memo(term, as_units=False)
+            found = self._computed(term) or self._memo(term)
         return found or self._call(term, None)
 
     def key(self, term: Term) -> Operand:
         """Like `operand`, also for a column."""
         found = self.operand(term)
         return self._call(term, None) if found.form is Form.ROW else found
+
+    def group_key(self, term: Term) -> Operand:
+        """Like `key`, but the numbers may stand for the values. A period of time is sparse otherwise."""
+        kind = term.type
+        is_period = isinstance(term, Apply) and any(
+            x.type.is_timestamp or x.type is DataType.DATE for x in _references(term)
+        )
+        is_plain = not (kind.is_textual or kind.is_float or kind is DataType.BOOL)
+        if is_period and is_plain and n_nodes(term) <= NODES_MAX and (found := self._memo(term, is_key=True)):
+            return found
+        return self.key(term)
 
     def coded(self, term: Term) -> Operand:
         """Like `key`, but a value that is stored as a string is always a code."""
@@ -280,7 +291,7 @@ class Translator:
             return self._junction(term)
         if truth := self._test(term, is_plain=True):
             return truth
-        if found := self._memo(term, as_units=False):
+        if found := self._memo(term):
             return self._truth_of(found)
         return self._test(term, is_plain=False)
 
@@ -364,16 +375,16 @@ class Translator:
         interval = interval_of([(op, right)], left.scale, strings, allows_null=allows_null)
         return assembler.emit(ops.WITHIN, keys, x=Slots(2, interval)), valid
 
-    def _memo(self, term: Term, *, as_units: bool) -> Operand | None:
-        if (term, as_units) not in self._memoized:
+    def _memo(self, term: Term, *, as_units: bool = False, is_key: bool = False) -> Operand | None:
+        if (term, as_units, is_key) not in self._memoized:
             found, digits = None, None if term in self.facts.failing else self._digits(term)
             if digits is not None and can_be_memoized(list(digits.values())):
                 on_digits = _substituted(term, {x: ColumnRef(n, x.type) for n, x in enumerate(digits)})
                 scale = self.facts.scales.get(term, term.type.scale) if as_units else None
-                lookup = Lookup(term, on_digits, list(digits.values()), scale, self.facts)
+                lookup = Lookup(term, on_digits, list(digits.values()), scale, self.facts, is_key=is_key)
                 found = lookup.emit(self.assembler)
-            self._memoized[term, as_units] = found
-        return self._memoized[term, as_units]
+            self._memoized[term, as_units, is_key] = found
+        return self._memoized[term, as_units, is_key]
 
     def _digits(self, term: Term) -> dict[Term, Digit] | None:
         """Return the inputs of a memo. A constant has a single entry, which its first digit selects."""

@@ -130,7 +130,7 @@ class StoredTable:
         is_source = places == PLACES and not assembler.has_expanded
         numbers = assembler.emit(ops.LOAD, places, x=self.layout, y=index, z=is_source)
         if column in self._nullable:
-            valid = assembler.emit(ops.VALID, places, x=self.layout, y=index)
+            valid = assembler.emit(ops.VALID, places, x=self.layout, y=index, z=is_source)
         else:
             self.not_null.add(column)
         if not kind.is_textual:
@@ -165,6 +165,14 @@ class HeldGroups:
         if not kind.is_textual:
             return plain_operand(numbers, valid, kind)
         return Operand(numbers, valid, kind, form=Form.CODE, strings=lambda x: value(x).get_dictionary())
+
+
+class HeldRows:
+    """The rows that a scan has collected, each as the places of its parts. Its product is a matrix."""
+
+    def __init__(self) -> None:
+        self.n_rows_key = object()
+        """The product that has the number of rows."""
 
 
 class Part:

@@ -66,8 +66,7 @@ class Prepared:
         """Return the program for an execution."""
         route, outline = _NO_JOINS, self._outline
         if len(outline.filters) > 1:
-            n_sharing = 1 if team is None else team.n_members
-            route = Router(outline.methods, outline.filters, binding, n_sharing).route(outline.root)
+            route = Router(outline.methods, outline.filters, binding, team).route(outline.root)
         known = self.programs
         for program in known:
             if program.accepts(binding, route):

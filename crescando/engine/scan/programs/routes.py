@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
+from crescando.engine.join_plan import indexes_in, terms_below
 from crescando.engine.scan.programs.binding import Binding
 from crescando.engine.scan.programs.filters import Filter
+from crescando.engine.scan.programs.teams import Team
 from crescando.engine.statement.relations import Grouped, Join, Relation, split_id
 from crescando.engine.statement.shape import ColumnRef
 
@@ -16,7 +18,7 @@ RESTRICTED_ROWS_MIN = 1 << 15
 SCAN_COST = 100_000
 """The fixed cost of a scan. All costs are in roughly nanoseconds."""
 
-_TESTED, _FOUND, _IN_PLACE, _NUMBERED = 0.15, 1.5, 5, 8
+_TESTED, _FOUND, _IN_PLACE, _NUMBERED = 0.15, 1, 3.5, 10
 """The costs per row of a test, of a lookup among scanned rows and in a kept index, and of being held."""
 
 _GUESSED_SHARE = 0.3
@@ -50,13 +52,17 @@ class Methods:
         By relation, the columns that must be unique for a join in place, if it can be one.
     restricting : dict
         By relation, the index of a key by which its scan can be restricted.
+    parameters : dict
+        By relation, those on which its rows depend.
     """
 
     def __init__(self, root: Relation, never_in_place: Collection[int]) -> None:
         self.key_columns: dict[int, tuple[int, ...]] = {}
         self.restricting: dict[int, int] = {}
+        self.parameters: dict[int, tuple[int, ...]] = {}
         for join in (join for relation in root.walk() for join in relation.joins):
             number = join.relation.number
+            self.parameters[number] = indexes_in([*join.keys, *terms_below(join.relation)])
             if number not in never_in_place and (columns := _key_columns(join)):
                 self.key_columns[number] = columns
             for index, (probe, key) in enumerate(zip(join.probes, join.keys, strict=True)):
@@ -91,12 +97,12 @@ def stored_column(relation: Relation, term: object) -> ColumnRef | None:
 
 
 class Router:
-    """Chooses the route of one execution. A scan that is not restricted may be shared by `n_sharing`."""
+    """Chooses the route of one execution."""
 
     def __init__(
-        self, methods: Methods, filters: Mapping[int, Filter], binding: Binding, n_sharing: int
+        self, methods: Methods, filters: Mapping[int, Filter], binding: Binding, team: Team | None
     ) -> None:
-        self._methods, self._n_sharing, self._unindexed = methods, n_sharing, binding.facts.unindexed
+        self._methods, self._team, self._unindexed = methods, team, binding.facts.unindexed
         self._sizes: dict[int, tuple[int, int, float]] = {}
         """By table: its rows, those in the zones that its tests select, and those that pass its filter."""
         self._shares: dict[int, float] = {}
@@ -135,15 +141,16 @@ class Router:
 
     def _scan(self, relation: Relation, share: float) -> float:
         """Route a relation of which a share is wanted, and return its number of rows."""
+        n_stored, _, n_passing = self._sizes[relation.driving.number]
         if isinstance(relation.source, Grouped):
             n_rows = self._scan(relation.source.relation, share)
-            return self._join_all(relation, n_rows, 1.0, 0.0)
-        n_stored, n_selected, n_passing = self._sizes[relation.number]
-        cost = _TESTED * n_selected + (_FOUND * n_passing if share < 1 else 0)
-        return self._join_all(relation, n_passing * share, n_passing * share / max(n_stored, 1), cost)
+            n_rows *= 1.0 if relation.where is None else _GUESSED_SHARE
+        else:
+            n_rows = n_passing * share
+        return self._join_all(relation, n_rows, n_rows / max(n_stored, 1))
 
-    def _join_all(self, relation: Relation, n_rows: float, share: float, cost: float) -> float:
-        """Route the joins of some rows, which are a share of their table and have had a cost so far."""
+    def _join_all(self, relation: Relation, n_rows: float, share: float) -> float:
+        """Route the joins of some rows, which are a share of their table."""
         for join in sorted(relation.joins, key=self._rank) if relation.joins[1:] else relation.joins:
             inner, number = join.relation, join.relation.number
             n_stored, n_selected, n_passing = self._sizes[inner.driving.number]
@@ -157,17 +164,17 @@ class Router:
                 and number not in self._unindexed
             ):
                 self._in_place.add(number)
-                cost += _IN_PLACE * n_rows
-                self._join_all(inner, n_rows * n_passing / n_stored, share * n_passing / n_stored, cost)
+                self._join_all(inner, n_rows * n_passing / n_stored, share * n_passing / n_stored)
             else:
-                # Finding the keys repeats all that precedes the join.
-                restricting = SCAN_COST + cost + _NUMBERED * n_rows + _FOUND * n_passing
-                saved = _NUMBERED * n_passing * (1 - share)
-                is_restricted = n_passing >= RESTRICTED_ROWS_MIN and restricting * self._n_sharing < saved
-                if is_restricted and number in self._methods.restricting:
-                    self._restricted.add(number)
+                if n_passing >= RESTRICTED_ROWS_MIN and number in self._methods.restricting:
+                    restricting = SCAN_COST + _NUMBERED * n_rows + _FOUND * n_passing
+                    # The members of a team share a scan only if it is not restricted.
+                    n_sharing = (
+                        1 if self._team is None else self._team.n_sharing(self._methods.parameters[number])
+                    )
+                    if restricting * n_sharing < _NUMBERED * n_passing * (1 - share * n_sharing):
+                        self._restricted.add(number)
                 self._scan(inner, share if number in self._restricted else 1.0)
-                cost += _FOUND * n_rows
             kept = min(self._shares[number], 1.0)
             n_rows, share = n_rows * kept, share * kept
         return n_rows

@@ -37,15 +37,23 @@ class KeySet(NamedTuple):
 
 
 class Team:
-    """Executions on the same states. Only one thread at a time may let any of them proceed."""
+    """Executions on the same states, with their parameters. Only one thread at a time may let any proceed."""
 
-    def __init__(self) -> None:
+    def __init__(self, parameters: Sequence[tuple[Any, ...]]) -> None:
+        self._parameters, self._n_sharing = parameters, dict[tuple[int, ...], float]()
         self.n_members = self._n_waiting = 0
         self.is_disbanded = False
         """If set, no member waits for another any longer."""
         self._products: dict[Hashable, dict[Hashable, Any] | None] = {}
         """What each shared scan has produced; None while it runs."""
         self._gathered: dict[Code, list[Scan]] = {}
+
+    def n_sharing(self, indexes: tuple[int, ...]) -> float:
+        """Return the average number of members that agree in some parameters."""
+        if indexes not in self._n_sharing:
+            variants = {tuple([each[index] for index in indexes]) for each in self._parameters}
+            self._n_sharing[indexes] = len(self._parameters) / len(variants)
+        return self._n_sharing[indexes]
 
     def shared(self, name: Hashable, binding: Binding, steps: Steps[None]) -> Steps[None]:
         """Run some steps, unless another member runs those of the same name; then adopt its products."""

@@ -42,6 +42,8 @@ _SINGLE_WORD_MAX = 1 << 36
 
 _BITMAP_VALUES_MAX = 1 << 24
 
+_NUMBERED = Form.CODE, Form.ROW
+
 _TOO_MANY_ROWS = f"a join can aggregate at most {ROWS_MAX} rows on one storage process; filter its tables"
 
 
@@ -75,13 +77,19 @@ def _value_of_keys(operand: Operand, binding: Binding, keys: I64, valid: Mask | 
 
 
 def number_groups(translator: Translator, keys: Sequence[Term]) -> tuple[Linear, list[tuple[Operand, int]]]:
-    """Return the group of each row, and each key with its word. A nullable key has its validity next."""
+    """Return the group of each row, and each key with its word.
+
+    If a key can be NULL, that is -1 among numbered values, and otherwise the next word has its validity.
+    """
     assembler, inputs, placed = translator.assembler, list[Linear](), list[tuple[Operand, int]]()
     for term in keys:
-        operand = translator.key(term)
+        operand = translator.group_key(term)
         placed.append((operand, len(inputs)))
-        inputs.append(assembler.both(order_key(translator, operand), operand.valid))
-        inputs += [operand.valid] * operand.is_nullable
+        if operand.form in _NUMBERED:
+            inputs.append(assembler.either(operand.numbers, ~operand.valid))
+        else:
+            inputs.append(assembler.both(order_key(translator, operand), operand.valid))
+            inputs += [operand.valid] * operand.is_nullable
     if len(inputs) > ops.KEYS_MAX:
         raise UnsupportedError
     assembler.output.n_keys, assembler.output.initial_group = len(inputs), [0] * (len(inputs) + 1)
@@ -106,7 +114,9 @@ class Totals:
             words = self._initial.copy()
         groups, keys = Groups(scan, words, words.shape[1], are_final), list[Value]()
         for operand, word in self._keys:
-            valid = words[word + 1] != 0 if operand.is_nullable else None
+            valid = None
+            if operand.is_nullable:
+                valid = words[word] >= 0 if operand.form in _NUMBERED else words[word + 1] != 0
             keys += (_value_of_keys(operand, scan.binding, words[word], valid),)
         return groups.n_groups, keys, [each(groups) for each in self._totals]
 
