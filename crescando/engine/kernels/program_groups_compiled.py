@@ -158,7 +158,7 @@ def _table_of(owner: Any, frame: Any, code: Any) -> Any:
         words(frame[ops.SCRATCH])[k] = input_of(frame, code, k)
     entries, groups = region_of(owner, MAP)[ADDRESS], region_of(owner, GROUPS)[ADDRESS]
     sizes = theirs[ops.MAP_SIZE] - 1, theirs[ops.GROUP_WORDS], theirs[ops.N_KEYS]
-    return entries, groups, input_of(frame, code, 0), frame[ops.SCRATCH], sizes
+    return entries, groups, words(frame[ops.SCRATCH])[0], frame[ops.SCRATCH], sizes
 
 
 @inlined
@@ -167,7 +167,7 @@ def _probe(table: Any, row: Any, slot: Any) -> Any:
     entries, groups, first_keys, inputs, (last_slot, width, n_keys) = table
     while halves(entries)[slot]:
         group = words(groups + 8 * (halves(entries)[slot] - 1) * width)
-        difference = group[0] ^ words(first_keys)[row]
+        difference = group[0] ^ words(first_keys)[row] if n_keys else 0
         k = 1
         while k < n_keys and not difference:
             difference = group[k] ^ words(words(inputs)[k])[row]
