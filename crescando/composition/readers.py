@@ -150,7 +150,11 @@ class Readers:
             return
         if scan.is_prepared():
             try:
-                advance(scan.executions, INLINE_WORK, SERIAL if self._waiting or self._n_running else self._workers)
+                advance(
+                    scan.executions,
+                    INLINE_WORK,
+                    SERIAL if self._waiting or self._n_running else self._workers,
+                )
                 if scan.settle():
                     return
             except Exception as error:  # noqa: BLE001  # The log's path can still answer.

@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from crescando.engine import kernels
 from crescando.engine.expressions import grouping
 from crescando.engine.expressions.aggregate import Accumulator, count_states
 from crescando.engine.expressions.values import Value, new_dictionary
@@ -103,6 +104,7 @@ class Compiler:
             route=self._route,
             not_null={table: each.not_null for table, each in self._tables.items()},
             pinned={each: self._sample.parameters[each] for each in sorted(self._pinned)},
+            is_for_numpy=kernels.compiled("programs") is None,
         )
         program.pin(self._sample.parameters)
         return program

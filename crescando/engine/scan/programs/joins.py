@@ -141,7 +141,7 @@ class Scanned:
         if probe.strings is None or key.strings is None or probe.origin == key.origin:
             return keys
         if len(keys) <= _LOOKED_UP_MAX:
-            codes = probe.strings(binding).find_array(key.strings(binding).take(keys))
+            codes = probe.strings(binding).find_array(key.strings(binding).take(keys.copy()))
         else:
             codes = translation(key, probe, binding)[keys]
         return codes[codes >= 0]

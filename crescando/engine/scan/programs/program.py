@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from crescando.engine import kernels
 from crescando.engine.scan.programs.binding import Binding
 from crescando.engine.scan.programs.division import merged
 from crescando.engine.scan.programs.pages import Page
@@ -65,6 +66,8 @@ class Program:
     route: Route
     not_null: dict[int, set[int]]
     pinned: dict[int, Any]
+    is_for_numpy: bool
+    """Whether its tiles have the size that suits the NumPy kernel."""
     _pick: Callable[[tuple[Any, ...]], Any] | None = None
     _encoded: bytes = b""
 
@@ -80,6 +83,8 @@ class Program:
             if columns & binding.states[table].nullable:
                 return False
         if self._pick is not None and msgspec.msgpack.encode(self._pick(binding.parameters)) != self._encoded:
+            return False
+        if self.is_for_numpy and kernels.compiled("programs") is not None:
             return False
         return route.in_place == self.route.in_place and route.restricted == self.route.restricted
 
