@@ -21,6 +21,8 @@ MACHINE = frozenset(
 )
 CHANCE = frozenset({"secrets", "uuid"})
 IMPURE_MODULES = CLOCKS | NETWORK | PARALLEL | MACHINE | CHANCE
+ADDRESSING = "crescando/engine/kernels/program_columns.py", "ctypes"
+"""The NumPy kernel of programs views the engine's own arrays by their addresses, as the compiled one does."""
 CODE_CARRYING_MODULES = frozenset({"_pickle", "cloudpickle", "dill", "joblib", "marshal", "pickle", "shelve"})
 CODE_CARRYING_CALLS = frozenset({"eval", "exec", "compile", "__import__"})
 CLOCK_CALLS = frozenset({"now", "today", "utcnow"})
@@ -159,7 +161,7 @@ def _check_code_carrying(path: str, tree: ast.Module, found: list[Import]) -> It
 def _check_purity(path: str, tree: ast.Module, found: list[Import]) -> Iterator[Fault]:
     for item in found:
         package = item.module.partition(".")[0]
-        if package in IMPURE_MODULES:
+        if package in IMPURE_MODULES and (path, package) != ADDRESSING:
             yield Fault(path, item.line, "purity", f"a core imports {item.module}")
         if package == "random" and item.module not in ("random", "random.Random"):
             yield Fault(path, item.line, "purity", f"a core uses the global {item.module}")

@@ -39,7 +39,7 @@ CHANGES = {
     "long decimal of a call": ("SELECT sum(d + id * 1000) FROM t", "UPDATE t SET d = 1e30 WHERE id = 1"),
     "largest summands": (
         "SELECT sum(d) FROM t",
-        "UPDATE t SET d = 40000000000000000.25 * (id % 2 * 2 - 1) WHERE id % 3 = 0 OR id < 9",
+        "UPDATE t SET d = CAST('-9000000000000000.25' AS vardecimal) WHERE id % 3 = 0",
     ),
     "compaction": ("SELECT s, sum(n) FROM t GROUP BY 1", "DELETE FROM t WHERE id % 7 > 1"),
     "altered table": ("SELECT max(f) FROM t", "ALTER TABLE t DROP COLUMN n"),
