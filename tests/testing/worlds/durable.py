@@ -55,8 +55,10 @@ class Outage:
 class _ObservedJournal:
     """A journal that records the positions written to it, and when their commit returns."""
 
-    def __init__(self, inner: Journal, world: DurableCluster) -> None:
+    def __init__(self, inner: Journal, world: DurableCluster, *, is_founder: bool) -> None:
         self.pending: list[int] = []
+        self.committed: list[int] = []
+        self.is_founder = is_founder
         self._inner, self._world = inner, world
 
     def take(self, step: JournalStep, engine: Engine, held: Scope) -> None:
@@ -73,7 +75,7 @@ class _ObservedJournal:
 
     def commit(self, took_s: float) -> JournalStatus:
         status = self._inner.commit(took_s)
-        self._world.committed.update(self.pending)
+        self.committed += self.pending
         self.pending = []
         return status
 
@@ -83,7 +85,6 @@ class DurableCluster(LoadingCluster):
 
     def __init__(self, seed: int, *, engine: Callable[[], Engine], **options) -> None:
         self.disk_rng = rng = random.Random(f"{seed}/disks")
-        self.committed: set[int] = set()
         self.shown = -1
         """The last position that a read without the log has shown."""
         self.outages: list[Outage] = []
@@ -108,7 +109,7 @@ class DurableCluster(LoadingCluster):
             journal.initialize(config, -1, engine, None)
         disk.interrupt = partial(self._interrupt, me)
         self._disks.append(disk)
-        self._journals.append(_ObservedJournal(journal, self))
+        self._journals.append(_ObservedJournal(journal, self, is_founder=config.is_member(me)))
         self.add(self.assembly.storage(me, journal=self._journals[-1]), engine)
 
     def after_stop(self, node: SimulatedNode) -> None:
@@ -135,11 +136,23 @@ class DurableCluster(LoadingCluster):
             self.count("disk_failures")
             raise DiskError(str(me), "simulated failure")
 
+    def _committed(self) -> set[int]:
+        """Return the positions in the logs that recovery reads.
+
+        It ignores a process whose joining no earlier one has logged, since its writes were never visible.
+        """
+        positions, last = set[int](), -1
+        for each in self._journals:
+            if each.is_founder or (each.committed and each.committed[0] <= last):
+                positions.update(each.committed)
+                last = max([last, *each.committed, *each.pending])
+        return positions
+
     def save_outage(self) -> None:
         """Save what a power failure would leave now."""
         files = {k: v for disk in self._disks for k, v in disk.after_power_failure(self.disk_rng).items()}
         outcomes = (*self.outcomes.values(), *self.outcomes_of_loads.values())
-        required = self.committed | {each.position for each in outcomes if isinstance(each, WriteOutcome)}
+        required = self._committed() | {each.position for each in outcomes if isinstance(each, WriteOutcome)}
         stable = frozenset((me, self.clients[me].numbers.get(token, 0)) for me, token in self.stable)
         pending = tuple(tuple(each.pending) for each in self._journals if each.pending)
         self.outages.append(
