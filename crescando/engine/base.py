@@ -193,6 +193,8 @@ class Explained(msgspec.Struct, frozen=True, array_like=True):
     evaluator : str
         What tests the last condition: ``numba``, ``numexpr`` or ``numpy``; empty if nothing is tested.
         The choice of numexpr depends on the number of candidate rows, which is estimated.
+    executor : str
+        What executes a read, and why. `steps` and `paths` describe a cycle, even for a program.
     """
 
     statement: str = ""
@@ -204,6 +206,7 @@ class Explained(msgspec.Struct, frozen=True, array_like=True):
     fault: str = ""
     steps: tuple[str, ...] = ()
     evaluator: str = ""
+    executor: str = ""
 
     def __str__(self) -> str:
         if self.fault:
@@ -211,6 +214,7 @@ class Explained(msgspec.Struct, frozen=True, array_like=True):
         lines = [
             f"{self.statement} on {self.table}, {self.n_rows:,} rows in {self.n_blocks:,} blocks, "
             f"{self.kernels} kernels",
+            *([f"executor: {self.executor}"] if self.executor else []),
             *(f"{number}. {step}" for number, step in enumerate(self.steps, 1)),
             *(
                 f"{'unused' if index else 'chosen'} {path.kind}: {path.text} (cost {path.cost:.1f} per row)"

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 import crescando
-from crescando.engine.scan import engine
+from crescando.engine.scan import executors
 from crescando.engine.scan.programs import totals
 from tests.engine.compiled import using
 from tests.scale import scaled
@@ -32,7 +32,7 @@ def test_a_filler_that_loses_only_against_narrow_values_is_found(monkeypatch):
             return next(segments.differences(tables, 10, Counter(), "aggregate"), None)
 
     monkeypatch.setattr(totals, "KEY_MAX", np.iinfo(np.int32).max)
-    monkeypatch.setattr(engine, "PROGRAM_ROWS_MIN", 0)
+    monkeypatch.setattr(executors, "PROGRAM_ROWS_MIN", 0)
 
     with using("numba"):
         assert " instead of " in next(filter(None, map(first_difference, range(4))), "")

@@ -16,6 +16,7 @@ from operator import attrgetter, itemgetter
 from typing import Any
 
 import numpy as np
+from msgspec.structs import replace
 
 from crescando._moved import OldEngineMethods
 from crescando.engine import kernels
@@ -28,6 +29,7 @@ from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.join_plan import JoinPlan
 from crescando.engine.parallel import SERIAL, Workers
 from crescando.engine.plan import ShapePlan, make_plan
+from crescando.engine.scan import executors
 from crescando.engine.scan.bulk.range_snapshot import ScanRangeSnapshot, load_chunk
 from crescando.engine.scan.bulk.staging import ScanLoads
 from crescando.engine.scan.cycle import Cycle
@@ -87,14 +89,8 @@ _PLANS_MAX = 4_096
 READ_BYTES_MAX = 4 << 30
 """The memory that one program can hold in rows and groups, unless the process has a lower limit."""
 
-PROGRAM_ROWS_MIN = 1 << 15
-"""On a smaller table, only joins and long reads run as programs."""
-
 BATCH_READS_MAX = 256
 """A batch of programs that waits accepts further reads until it has this many."""
-
-CROWD_OF_SHAPE, CROWD_OF_TABLE = 16, 96
-"""More reads of one shape in a batch, or of one table in progress, are matched faster together in a cycle."""
 
 _UNMEASURED_STATES = 16
 """With more outdated states in use, a join is admitted only if their memory allows it."""
@@ -417,24 +413,25 @@ class ScanEngine(OldEngineMethods):
         for key, own in by_shape_id.items():
             shape, table = own[0].shape, self._tables.get(own[0].shape.table)
             plan = None if key in found or table is None else self._plan(shape, table)
-            if table is None or not isinstance(plan, ShapePlan) or plan.fixes_key:
+            if table is None or not isinstance(plan, ShapePlan) or plan.fixes_key or not self._ranges:
                 continue
-            is_costly = plan.reduces_rows and not plan.is_simple and table.n_stored >= PROGRAM_ROWS_MIN
-            if not (is_costly or (defers and self._generations.long_shapes(own[:1], self._plan))):
+            is_long = defers and bool(self._generations.long_shapes(own[:1], self._plan))
+            if executors.reason_for_cycle(plan, table, is_long=is_long):
                 continue
             if shape.table not in n_reads:
                 n_reads[shape.table] = _n_operations(
-                    [x for x in reads if x.shape.table == shape.table]
-                ) + sum([each.n_reads_of(shape.table) for each in self._generations.pending])
-            is_few = n_reads[shape.table] <= CROWD_OF_TABLE and _n_operations(own) <= CROWD_OF_SHAPE
+                    [each for each in reads if each.shape.table == shape.table]
+                )
+                n_reads[shape.table] += sum(
+                    [each.n_reads_of(shape.table) for each in self._generations.pending]
+                )
+            is_few = not executors.is_crowd(_n_operations(own), n_reads[shape.table])
             if is_few and self._can_be_programs(plan, singles(own)):
                 found.add(key)
         return found
 
     def _can_be_programs(self, plan: ShapePlan, reads: Sequence[Operation]) -> bool:
-        """Return whether some reads of one table are valid scans. A cycle is faster than the NumPy kernel."""
-        if kernels.compiled("programs") is None or not self._ranges:
-            return False
+        """Return whether some reads of one table are valid, and no fast path answers them."""
         if self._key_executor.is_brief(reads, self._tables, self._captured):
             return False
         prepared = self._programs.prepared(plan)
@@ -741,7 +738,11 @@ class ScanEngine(OldEngineMethods):
         except (StaleShape, StatementError) as fault:
             return Explained(fault=str(fault))
         with np.errstate(all="ignore"):
-            return explain(table, plan, parameters, self._evaluator, self._block_rows)
+            found = explain(table, plan, parameters, self._evaluator, self._block_rows)
+        if not plan.is_read:
+            return found
+        reason = executors.reason_for_cycle(plan, table, is_long=table.n_stored >= self._long_rows)
+        return replace(found, executor=executors.described(reason))
 
     def digest(self, table: int, key_range: KeyRange) -> bytes:
         """Return an order-independent digest of the rows in a key range; see `Engine.digest`."""

@@ -11,7 +11,7 @@ import pytest
 
 import crescando
 from crescando.engine.expressions import aggregate
-from crescando.engine.scan import engine
+from crescando.engine.scan import executors
 from crescando.engine.scan.programs import assembler, compiler, lookups, totals
 from crescando.engine.scan.programs import rows as output_rows
 from crescando.engine.scan.programs.program import Program
@@ -172,7 +172,7 @@ def _differences(both, generate, seeds):
             patch.object(assembler, "_REGION_WORDS", 2),
             patch.object(assembler, "CALLING_TILE_ROWS", 1_024),
             patch.object(aggregate, "_DISTINCT_SUM_ROWS", rng.choice([0, 1 << 20])),
-            patch.object(engine, "PROGRAM_ROWS_MIN", rng.choice([0, 0, 1 << 20])),
+            patch.object(executors, "PROGRAM_ROWS_MIN", rng.choice([0, 0, 1 << 20])),
         ):
             answers = asyncio.run(together(statements))
         for statement, answer in zip(statements, answers, strict=True):

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from crescando.engine.scan import engine as scan_engine
+from crescando.engine.scan import executors
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.statement.row_errors import JOINS_OVERLOADED
 from crescando.engine.statement.shape import (
@@ -102,7 +102,7 @@ def test_a_crowd_of_one_shape_shares_a_cycle(n_more, lanes):
     log.upsert(range(2_000))
     where = Apply("<", (key, Parameter(0, INT)), BOOL)
     shape = Shape(Kind.READ, 1, SCHEMA.version, where, aggregates=(Aggregate("count", None, "n"),))
-    ends = range(3, 3 + scan_engine.CROWD_OF_SHAPE + n_more)
+    ends = range(3, 3 + executors.CROWD_OF_SHAPE + n_more)
     log.engine.execute_or_defer([Operation(n, SENDER, n, shape, (100 * n,), (FULL_RING,)) for n in ends])
 
     assert [scan.lane.has_programs for scan in log.engine.deferred()] == lanes

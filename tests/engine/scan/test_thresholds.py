@@ -22,7 +22,7 @@ from crescando.engine.expressions import evaluate as terms
 from crescando.engine.expressions import fused as evaluator
 from crescando.engine.kernels import comparing
 from crescando.engine.parallel import Workers
-from crescando.engine.scan import cycle, task
+from crescando.engine.scan import cycle, executors, task
 from crescando.engine.scan import engine as scan
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.match import (
@@ -113,7 +113,7 @@ THRESHOLDS: tuple[tuple[Any, str, tuple[Any, ...]], ...] = (
     (collector, "PAIRS_MIN", (1, 1 << 10)),
     (collector, "SHARED_MATCHES_MIN", ((0, 0), (9, 9))),
     (leading, "ROWS_PER_STRIPE", (0.01,)),
-    (scan, "PROGRAM_ROWS_MIN", (0, 0, 1 << 15)),
+    (executors, "PROGRAM_ROWS_MIN", (0, 0, 1 << 15)),
     (lookups, "ENTRIES_MAX", (1, 1 << 18)),
     (assembler, "_REGION_WORDS", (2, 1 << 13)),
     (zones, "ZONE_ROWS", (1, 4, 8)),

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 from crescando.engine.join_plan import JoinPlan
 from crescando.engine.plan import ShapePlan
+from crescando.engine.scan.executors import names_keys
 from crescando.engine.scan.programs.binding import Binding
 from crescando.engine.scan.programs.compiler import Compiler, Outline
 from crescando.engine.scan.programs.facts import Facts
@@ -54,7 +55,7 @@ class Prepared:
             # A cycle needs the key to report a row error.
             output, plans, used = shape, {-1: plan}, {shape.table: {*plan.used, *table.key_ids}}
             keys, is_divisible, never_in_place = {-1: shape.table}, True, set()
-            self.is_supported = not _names_keys(plan, table) and min(plan.used, default=0) >= 0
+            self.is_supported = not names_keys(plan, table) and min(plan.used, default=0) >= 0
         self.is_valid = scalar_checker(shape, plan.parameters)
         self.strings = {x: used[max(x, ~x)] & tables[x].dictionaries.keys() for x in keys.values()}
         filters = {number: Filter(key, tables[key], plans.get(number)) for number, key in keys.items()}
@@ -88,8 +89,3 @@ def _keys_of_states(plan: JoinPlan) -> dict[int, int]:
     if plan.placement.is_divisible:
         keys[plan.root.driving.number] = plan.root.table
     return keys
-
-
-def _names_keys(plan: ShapePlan, table: ScanTable) -> bool:
-    """Return whether the locators of the primary key can find the rows, so that no scan is needed."""
-    return {each.column for each in plan.column_paths if each.is_point}.issuperset(table.key_ids)

@@ -9,7 +9,7 @@ from unittest.mock import patch
 import pytest
 
 import crescando
-from crescando.engine.scan import engine
+from crescando.engine.scan import executors
 from crescando.engine.scan.programs import arithmetic, grains, lookups, operands, totals
 from crescando.engine.scan.programs.calls import Call
 from crescando.engine.scan.programs.program import Program
@@ -49,7 +49,7 @@ def store():
     rng = Random(0)
     with (
         using("numba"),
-        patch.object(engine, "PROGRAM_ROWS_MIN", 0),
+        patch.object(executors, "PROGRAM_ROWS_MIN", 0),
         crescando.open(dialect="postgres") as opened,
     ):
         for table, n_rows in (("f", N_ROWS), ("d", 40)):

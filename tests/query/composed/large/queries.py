@@ -1,6 +1,6 @@
 """Composes queries whose joins follow references, so that their cost stays linear in the rows."""
 
-from crescando.engine.scan.engine import CROWD_OF_SHAPE
+from crescando.engine.scan.executors import CROWD_OF_SHAPE
 from tests.query.composed import vocabulary as words
 from tests.query.composed.expressions import Term, listed, of_kind
 from tests.query.composed.large.tables import REFERENCES, TABLES

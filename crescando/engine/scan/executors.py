@@ -1,0 +1,44 @@
+"""Choose between the two executors of a read of one table from the log. The choice affects only speed.
+
+A program has the lower fixed cost and the faster loops. A cycle matches many reads at once, and finds keys.
+"""
+
+from __future__ import annotations
+
+from crescando.engine import kernels
+from crescando.engine.plan import ShapePlan
+from crescando.engine.storage.table import ScanTable
+
+PROGRAM_ROWS_MIN = 1 << 15
+"""On a smaller table, only joins and long reads run as programs."""
+
+CROWD_OF_SHAPE, CROWD_OF_TABLE = 16, 96
+"""More reads of one shape in a batch, or of one table in progress, are matched faster together in a cycle."""
+
+
+def reason_for_cycle(plan: ShapePlan, table: ScanTable, *, is_long: bool) -> str | None:
+    """Return why a read runs in a cycle even if it is alone, or None if it runs as a program."""
+    if plan.fixes_key or names_keys(plan, table):
+        return "it names its primary keys"
+    if kernels.compiled("programs") is None:
+        return "the compiled kernels are not loaded"
+    if is_long or (plan.reduces_rows and not plan.is_simple and table.n_stored >= PROGRAM_ROWS_MIN):
+        return None
+    return "it is short; if it can skip the log, a prepared program"
+
+
+def names_keys(plan: ShapePlan, table: ScanTable) -> bool:
+    """Return whether the locators of the primary key can find the rows, so that no scan is needed."""
+    return {each.column for each in plan.column_paths if each.is_point}.issuperset(table.key_ids)
+
+
+def is_crowd(n_of_shape: int, n_of_table: int) -> bool:
+    """Return whether so many reads share a cycle."""
+    return n_of_shape > CROWD_OF_SHAPE or n_of_table > CROWD_OF_TABLE
+
+
+def described(reason: str | None) -> str:
+    """Return `Explained.executor` for the result of `reason_for_cycle`."""
+    if reason is None:
+        return "a prepared program; in a crowd of reads, a cycle with the following steps"
+    return f"a cycle, since {reason}"
