@@ -19,6 +19,7 @@ from crescando.engine.kernels.addresses import (
     load_i64,
     load_u8,
     load_u16,
+    lowest_bit,
     multiply,
     shift_right,
     subtract,
@@ -35,8 +36,10 @@ from crescando.engine.kernels.program_loops import (
     extremes,
     fill,
     halves,
+    intersection,
     is_up_to,
     list_bits,
+    member_bits,
     scale,
     within_8,
     within_16,
@@ -75,6 +78,9 @@ WITH_LOCK: dict[str, Any] = {**OPTIONS, "nogil": False, "cache": True}
 OUTSIDE, STRADDLING, INSIDE = range(3)
 
 _ROW_MASK = (1 << ROW_BITS) - 1
+
+_SPARSE_ROWS = 16
+"""With more rows for each selected one, many words of a bitmap are empty."""
 
 _SEARCHED_WORDS_MAX = 512
 """A zone that spans more words of a bitmap of members is assumed to have one."""
@@ -420,6 +426,53 @@ def select(layout: int, tests: int, n_tests: int, segment: int, zone: int, n_row
     return n_steps
 
 
+def _key_tester(width: int, *, is_signed: bool) -> Any:
+    """Return a function that tests the keys of a zone for `apply_keys`."""
+    members, intersect = member_bits(width, is_signed=is_signed), intersection(width, is_signed=is_signed)
+
+    def test(data: Any, low: Any, last: Any, table: Any, into: Any, has_sets: Any) -> None:
+        for i in range(ZONE_ROWS // 8 if has_sets else 0):
+            intersect(data + 8 * width * i, low, last, table, into + 32 * i)
+        for i in range(0 if has_sets else ZONE_ROWS // 64):
+            if words(into)[i]:
+                words(into)[i] &= members(data + 64 * width * i, low, last, table)
+
+    return inlined(test)
+
+
+_keys_u8, _keys_i8, _keys_i16 = (_key_tester(x, is_signed=y) for x, y in ((1, False), (1, True), (2, True)))
+_keys_i24, _keys_i32 = _key_tester(3, is_signed=True), _key_tester(4, is_signed=True)
+
+
+@compiled(types.boolean(*[INT] * 8))
+def apply_keys(
+    layout: int, number: int, first: int, low: int, last: int, table: int, into: int, has_sets: int
+) -> bool:
+    """Test a column of a whole zone in its stored form; return False if that is not possible.
+
+    `table` is the bitmap of a test and `into` that of the rows, or else both are those of a sieve. A key may
+    be mistaken for one with the same low bits.
+    """
+    column = words(_column_of(layout, first >> ROW_BITS, number))
+    width, encoding = column[WIDTH], column[ENCODING]
+    if encoding > UNSIGNED or width > 4 or column[SCALE] != 1 or _may_wrap(column):
+        return False
+    if (first & _ROW_MASK) + ZONE_ROWS > words(segment_of(layout, first >> ROW_BITS))[CAPACITY]:
+        return False
+    data, low = column[DATA] + width * (first & _ROW_MASK), subtract(low, column[BASE])
+    if encoding == UNSIGNED:
+        _keys_u8(data, low, last, table, into, has_sets)
+    elif width == 1:
+        _keys_i8(data, low, last, table, into, has_sets)
+    elif width == 2:
+        _keys_i16(data, low, last, table, into, has_sets)
+    elif width == 3:
+        _keys_i24(data, low, last, table, into, has_sets)
+    else:
+        _keys_i32(data, low, last, table, into, has_sets)
+    return True
+
+
 @inlined
 def _has_bit(bitmap: Any, offset: Any) -> Any:
     return bitmap[offset >> 6] >> (offset & 63) & 1
@@ -434,13 +487,20 @@ def _count_selected(selected: Any, n_words: Any) -> Any:
 
 
 @inlined
-def _list_selected(into: Any, selected: Any, first: Any, n_rows: Any, n_selected: Any) -> None:
+def _list_selected(into: Any, marked: Any, first: Any, n_rows: Any, n_selected: Any) -> None:
     if n_selected == n_rows:
         count_from(into, n_rows, 0, 0, 0, 0, 0, first)
         return
-    n = 0
-    for i in range(n_rows + 63 >> 6):
-        n = list_bits(into, n, selected[i], first + 64 * i)
+    n, selected = 0, words(marked)
+    if _SPARSE_ROWS * n_selected > n_rows:
+        for i in range(n_rows + 63 >> 6):
+            n = list_bits(into, n, selected[i], first + 64 * i)
+        return
+    # Visiting only the words with a bit avoids a mispredicted branch for each of the others.
+    used = ~within_64(marked, 0, 0) & shift_right(-1, 64 - (n_rows + 63 >> 6))
+    while used:
+        n = list_bits(into, n, selected[lowest_bit(used)], first + 64 * lowest_bit(used))
+        used &= subtract(used, 1)
 
 
 @compiled(INT(*[INT] * 8))
@@ -449,7 +509,7 @@ def list_members(
 ) -> int:
     """List the marked places from `first` on that are among the members of all tests; return their number.
 
-    While many are left, a test decodes the whole zone into `scratch`, and otherwise only the listed rows.
+    While many are left, a test reads the whole zone. Otherwise it decodes the listed rows into `scratch`.
     """
     selected, places, keys, n_words = words(marked), words(into), words(scratch), n_rows + 63 >> 6
     n_left, is_listed = _count_selected(selected, n_words), False
@@ -460,24 +520,13 @@ def list_members(
             continue
         described = _column_of(layout, first >> ROW_BITS, test[ops.COLUMN])
         low, last, members = test[ops.LOW], test[ops.HIGH] - test[ops.LOW] + 1, words(test[ops.MEMBERS])
-        if (
-            2 * n_left > n_rows
-            and not is_listed
-            and n_rows == ZONE_ROWS
-            and words(described)[ENCODING] != SEQUENTIAL
-        ):
-            places[0] = first
-            _load_in_segment(scratch, n_rows, described, into, 1)
-            for i in range(n_words):
-                word = 0
-                for bit in range(64):
-                    word = 2 * word + _has_bit(members, clamped(subtract(keys[64 * i + 63 - bit], low), last))
-                selected[i] &= word
+        is_dense = 4 * n_left > n_rows and not is_listed
+        if is_dense and apply_keys(layout, test[ops.COLUMN], first, low, last, test[ops.MEMBERS], marked, 0):
             n_left = _count_selected(selected, n_words)
         else:
             if not is_listed:
-                _list_selected(into, selected, first, n_rows, n_left)
-            _load_in_segment(scratch, n_left, described, into, 0)
+                _list_selected(into, marked, first, n_rows, n_left)
+            _load_in_segment(scratch, n_left, described, into, n_left == n_rows)
             is_listed, n_left = True, 0
             for i in range(n_before):
                 places[n_left] = places[i]
@@ -486,7 +535,7 @@ def list_members(
         test[ops.N_TESTED] = (test[ops.N_TESTED] >> shift) + n_before
         test[ops.N_PASSED] = (test[ops.N_PASSED] >> shift) + n_left
     if n_left and not is_listed:
-        _list_selected(into, selected, first, n_rows, n_left)
+        _list_selected(into, marked, first, n_rows, n_left)
     return n_left  # type: ignore[no-any-return]
 
 

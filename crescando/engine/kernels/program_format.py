@@ -137,7 +137,7 @@ N_KEYS, GROUP_WORDS, N_GROUPS, N_NUMBERED, IS_UNIFORM, MAP_SIZE, IS_HASHED = ran
 N_REGIONS, WANTED_REGION, WANTED_WORDS, N_VISITED = range(32, 36)
 
 # A forward scan ends before the zone `END`, given as ``segment << ROW_BITS | zone``. Without a sieve, `SIEVE`
-# is 0.
+# is 0. `SIEVE_BIT` is the number of its bit.
 END, SIEVE, SIEVE_BIT, KEYS = range(36, 40)
 
 # For each key: the least and the greatest so far, and the interval that a map without hashing covers.

@@ -29,6 +29,7 @@ from crescando.engine.kernels.program_format import (
 from crescando.engine.kernels.register_loops import register_loop
 
 INT, _WORD, _INDEX = types.int64, ir.IntType(64), ir.IntType(32)
+_HALVES = ir.VectorType(_INDEX, 8)
 _intrinsic: Callable[[Any], Any] = intrinsic
 _pointer_to: Callable[[Any], Any] = types.CPointer
 
@@ -60,28 +61,36 @@ def _repeated(builder: Any, number: Any, vector: Any) -> Any:
     return builder.shuffle_vector(first, first, ir.VectorType(_INDEX, vector.count)(None))
 
 
+def _stored(builder: Any, address: Any, width: int, n_lanes: int) -> Any:
+    """Load a vector of numbers of some width. Those of three bytes become int32."""
+    if width != 3:
+        vector = ir.VectorType(ir.IntType(8 * width), n_lanes)
+        return builder.load(builder.inttoptr(address, vector.as_pointer()), align=1)
+    triples, vector = ir.VectorType(ir.IntType(8), 3 * n_lanes), ir.VectorType(_INDEX, n_lanes)
+    data = builder.load(builder.inttoptr(address, triples.as_pointer()), align=1)
+    order = ir.VectorType(_INDEX, 4 * n_lanes)([3 * i + j for i in range(n_lanes) for j in (0, 0, 1, 2)])
+    return builder.ashr(builder.bitcast(builder.shuffle_vector(data, data, order), vector), vector(8))
+
+
+def _with_bits(builder: Any, word: Any, flags: Any, first: int) -> Any:
+    """Return a word with a vector of flags as its bits from `first` on."""
+    bits = builder.zext(builder.bitcast(flags, ir.IntType(flags.type.count)), _WORD)
+    return builder.or_(word, builder.shl(bits, _WORD(first)))
+
+
 def _within_bits(width: int) -> Any:
     """Return ``test(address, low, span)``: a bit for each of 64 numbers, set if ``number - low <= span``."""
     n_lanes = 32 if width <= 2 else 8  # LLVM splits longer masks into single bits.
     vector = ir.VectorType(ir.IntType(32 if width == 3 else 8 * width), n_lanes)
-
-    def load(builder: Any, address: Any) -> Any:
-        if width != 3:
-            return builder.load(builder.inttoptr(address, vector.as_pointer()), align=1)
-        triples = ir.VectorType(ir.IntType(8), 3 * n_lanes)
-        data = builder.load(builder.inttoptr(address, triples.as_pointer()), align=1)
-        order = ir.VectorType(_INDEX, 4 * n_lanes)([3 * i + j for i in range(n_lanes) for j in (0, 0, 1, 2)])
-        return builder.ashr(builder.bitcast(builder.shuffle_vector(data, data, order), vector), vector(8))
 
     def declare(context: Any, address: Any, low: Any, span: Any) -> Any:
         def generate(target: Any, builder: Any, signature: Any, arguments: Any) -> Any:
             lows, spans = (_repeated(builder, each, vector) for each in arguments[1:])
             found = _WORD(0)
             for first in range(0, 64, n_lanes):
-                numbers = load(builder, builder.add(arguments[0], _WORD(width * first)))
+                numbers = _stored(builder, builder.add(arguments[0], _WORD(width * first)), width, n_lanes)
                 is_within = builder.icmp_unsigned("<=", builder.sub(numbers, lows), spans)
-                bits = builder.zext(builder.bitcast(is_within, ir.IntType(n_lanes)), _WORD)
-                found = builder.or_(found, builder.shl(bits, _WORD(first)))
+                found = _with_bits(builder, found, is_within, first)
             return found
 
         return INT(INT, INT, INT), generate
@@ -92,23 +101,91 @@ def _within_bits(width: int) -> Any:
 within_8, within_16, within_24, within_32, within_64 = map(_within_bits, (1, 2, 3, 4, 8))
 
 
+def _offsets(builder: Any, address: Any, width: int, is_signed: bool, low: Any, last: Any) -> Any:
+    """Load eight numbers, and return the low 32 bits of their distance from `low`, or at most `last`."""
+    numbers = _stored(builder, address, width, _HALVES.count)
+    if width < 3:
+        numbers = (builder.sext if is_signed else builder.zext)(numbers, _HALVES)
+    offsets, lasts = builder.sub(numbers, _repeated(builder, low, _HALVES)), _repeated(builder, last, _HALVES)
+    return builder.select(builder.icmp_unsigned("<", offsets, lasts), offsets, lasts)
+
+
+def _gathered(builder: Any, address: Any, indexes: Any) -> Any:
+    """Return some elements of an int32 array. Separate loads are as fast as a gather instruction."""
+    found, array = _HALVES(ir.Undefined), builder.inttoptr(address, _INDEX.as_pointer())
+    for lane in map(_INDEX, range(_HALVES.count)):
+        index = builder.zext(builder.extract_element(indexes, lane), _WORD)
+        found = builder.insert_element(found, builder.load(builder.gep(array, [index])), lane)
+    return found
+
+
+def member_bits(width: int, *, is_signed: bool) -> Any:
+    """Return ``test(address, low, last, bitmap)``, which returns that bitmap's bits at 64 `_offsets`."""
+
+    def declare(context: Any, address: Any, low: Any, last: Any, bitmap: Any) -> Any:
+        def generate(target: Any, builder: Any, signature: Any, arguments: Any) -> Any:
+            (address, low, last, bitmap), found = arguments, _WORD(0)
+            for first in range(0, 64, _HALVES.count):
+                offsets = _offsets(
+                    builder, builder.add(address, _WORD(width * first)), width, is_signed, low, last
+                )
+                halves = _gathered(builder, bitmap, builder.lshr(offsets, _HALVES(5)))
+                bits = builder.lshr(halves, builder.and_(offsets, _HALVES(31)))
+                found = _with_bits(
+                    builder, found, builder.trunc(bits, ir.VectorType(ir.IntType(1), 8)), first
+                )
+            return found
+
+        return INT(INT, INT, INT, INT), generate
+
+    return intrinsic(declare)
+
+
+def intersection(width: int, *, is_signed: bool) -> Any:
+    """Return ``intersect(address, low, last, table, sets)``: AND eight int32 with a table at `_offsets`."""
+
+    def declare(context: Any, address: Any, low: Any, last: Any, table: Any, sets: Any) -> Any:
+        def generate(target: Any, builder: Any, signature: Any, arguments: Any) -> None:
+            address, low, last, table, sets = arguments
+            found = _gathered(builder, table, _offsets(builder, address, width, is_signed, low, last))
+            place = builder.inttoptr(sets, _HALVES.as_pointer())
+            builder.store(builder.and_(builder.load(place, align=4), found), place, align=4)
+
+        return types.void(*[INT] * 5), generate
+
+    return intrinsic(declare)
+
+
 @_intrinsic
 def have_bit(context: Any, address: Any, bit: Any) -> Any:
-    """Return a bit for each of 64 int32, set if it has one of the bits of `bit`."""
+    """Return a bit for each of 64 bytes, set if it has one of the bits of `bit`."""
 
     def generate(target: Any, builder: Any, signature: Any, arguments: Any) -> Any:
-        vector, found = ir.VectorType(_INDEX, 8), _WORD(0)
+        vector, found = ir.VectorType(ir.IntType(8), 32), _WORD(0)
         wanted = _repeated(builder, arguments[1], vector)
         for first in range(0, 64, vector.count):
-            place = builder.inttoptr(builder.add(arguments[0], _WORD(4 * first)), vector.as_pointer())
-            is_set = builder.icmp_unsigned(
-                "!=", builder.and_(builder.load(place, align=4), wanted), vector(None)
+            sets = _stored(builder, builder.add(arguments[0], _WORD(first)), 1, vector.count)
+            found = _with_bits(
+                builder, found, builder.icmp_unsigned("!=", builder.and_(sets, wanted), vector(None)), first
             )
-            bits = builder.zext(builder.bitcast(is_set, ir.IntType(vector.count)), _WORD)
-            found = builder.or_(found, builder.shl(bits, _WORD(first)))
         return found
 
     return INT(INT, INT), generate
+
+
+@_intrinsic
+def split_bytes(context: Any, address: Any, into: Any, step: Any) -> Any:
+    """Store byte n of each of 32 int32 consecutively, n steps after `into`."""
+
+    def generate(target: Any, builder: Any, signature: Any, arguments: Any) -> None:
+        (address, into, step), vector = arguments, ir.VectorType(ir.IntType(8), 32)
+        data = _stored(builder, address, 1, 128)
+        for number in range(4):
+            own = builder.shuffle_vector(data, data, ir.VectorType(_INDEX, 32)(list(range(number, 128, 4))))
+            place = builder.add(into, builder.mul(step, _WORD(number)))
+            builder.store(own, builder.inttoptr(place, vector.as_pointer()), align=1)
+
+    return types.void(INT, INT, INT), generate
 
 
 @_intrinsic

@@ -22,6 +22,7 @@ from crescando.engine.kernels.comparing import NAN_KEY
 from crescando.engine.kernels.jit import compiled, inlined
 from crescando.engine.kernels.program_columns_compiled import (
     WITH_LOCK,
+    apply_keys,
     has_tombstones,
     is_live,
     list_members,
@@ -64,6 +65,7 @@ from crescando.engine.kernels.program_loops import (
     scale_and_add,
     scale_both,
     shift,
+    split_bytes,
     within,
     within_64,
     words,
@@ -79,11 +81,12 @@ _LISTED_MAX = 8
 """`MEMBER` compares up to this many constants one by one."""
 
 # The memory that the scans of one call share: the sieve and the zone that were last evaluated, the places and
-# the keys of that zone, and the scans that accept each of its rows.
+# the keys of that zone, and the scans that accept each of its rows, as int32 and as four arrays of bytes.
 _LAST_SIEVE, _LAST_ZONE, _PLACES = range(3)
 _KEYS = _PLACES + ZONE_ROWS + ops.PADDING
 _SETS = _KEYS + ZONE_ROWS + ops.PADDING
-_SHARED_WORDS = _SETS + ZONE_ROWS // 2
+_BYTES = _SETS + ZONE_ROWS // 2
+_SHARED_WORDS = _BYTES + ZONE_ROWS // 2
 
 
 @inlined
@@ -409,14 +412,18 @@ def _sift(shared: int, sieve: int, layout: int, first: int, n_rows: int) -> None
         return
     words(shared)[_LAST_SIEVE], words(shared)[_LAST_ZONE] = sieve, first
     keys, sets = words(shared + 8 * _KEYS), halves(shared + 8 * _SETS)
-    count_from(shared + 8 * _PLACES, n_rows, 0, 0, 0, 0, 0, first)
     fill(shared + 8 * _SETS, ZONE_ROWS // 2, 0, 0, 0, 0, 0, -1)
     for each in range(words(sieve)[0]):
         column = words(sieve + 8 + 8 * ops.SIEVE_WORDS * each)
+        table, low, last = column[ops.SETS], column[ops.FIRST_KEY], column[ops.N_LISTED]
+        if apply_keys(layout, column[ops.SIEVE_COLUMN], first, low, last, table, shared + 8 * _SETS, 1):
+            continue
+        count_from(shared + 8 * _PLACES, n_rows, 0, 0, 0, 0, 0, first)
         load(shared + 8 * _KEYS, n_rows, layout, column[ops.SIEVE_COLUMN], shared + 8 * _PLACES, 1)
-        table, low, last = halves(column[ops.SETS]), column[ops.FIRST_KEY], column[ops.N_LISTED]
         for i in range(n_rows):
-            sets[i] &= table[clamped(subtract(keys[i], low), last)]
+            sets[i] &= halves(table)[clamped(subtract(keys[i], low), last)]
+    for i in range(0, ZONE_ROWS, 32):
+        split_bytes(shared + 8 * _SETS + 4 * i, shared + 8 * _BYTES + i, ZONE_ROWS)
 
 
 @compiled(types.void(INT, INT))
@@ -437,8 +444,12 @@ def _select_zone(at: int, shared: int) -> None:
         n_steps = select(layout, tests, frame[ops.N_TESTS], segment, zone, n_rows, marked)
         if frame[ops.SIEVE]:
             _sift(shared, frame[ops.SIEVE], layout, first, n_rows)
+            sets, bit = (
+                shared + 8 * _BYTES + ZONE_ROWS * (frame[ops.SIEVE_BIT] >> 3),
+                frame[ops.SIEVE_BIT] & 7,
+            )
             for i in range(n_rows + 63 >> 6):
-                words(marked)[i] &= have_bit(shared + 8 * _SETS + 256 * i, frame[ops.SIEVE_BIT])
+                words(marked)[i] &= have_bit(sets + 64 * i, 1 << bit)
             n_steps += 2
         else:
             for each in range(frame[ops.N_TESTS]):

@@ -98,9 +98,6 @@ class ProgramBatch:
                 self._teams.append(Team([each.binding.parameters for each in members]))
                 for each in members:
                     each.join(self._teams[-1])
-        # The scans of a team must be adjacent, since neighbours run in the same thread.
-        order = {each: number for number, members in enumerate(alike.values()) for each in members}
-        self._reads.sort(key=lambda each: order[each.execution])
 
     def run(self, cancelled: Cancelled | None, executed: int) -> list[Results]:
         """Execute all reads in this thread, without deferring them."""

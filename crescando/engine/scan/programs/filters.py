@@ -28,7 +28,7 @@ IMPLIED_ROWS_MIN = 1 << 18
 KEY_TESTED_ROWS_MIN = 1 << 14
 """If fewer rows pass the comparisons, only the instructions look up their keys."""
 
-_DENSITY_MAX, _SPAN_PER_ROW, _SPAN_MIN = 0.75, 64, 1 << 20
+_DENSITY_MAX, _SPAN_PER_ROW, _SPAN_MIN, _SPAN_MAX = 0.75, 64, 1 << 20, 1 << 29
 """Keys get a bitmap unless they fill most of their range, or that is far larger than the scan."""
 
 _SAMPLED_ROWS_MIN, _GUESSED_SHARE = 1 << 12, 0.3
@@ -104,7 +104,9 @@ class Filter:
             if not len(keys):
                 return index, 1, 0, 0, 0, 0, 0
             low, high, members = int(keys.min()), int(keys.max()), 0
-            if len(keys) < _DENSITY_MAX * (high - low) and high - low < _SPAN_PER_ROW * n_passing + _SPAN_MIN:
+            if len(keys) < _DENSITY_MAX * (high - low) and high - low < min(
+                _SPAN_PER_ROW * n_passing + _SPAN_MIN, _SPAN_MAX
+            ):
                 bitmap, offsets = np.zeros((high - low + 1) // 64 + 1, np.int64), keys - low
                 kernels.selected(merge_at)(bitmap, offsets >> 6, 1 << (offsets & 63), ALL_ROWS, OR)
                 members = binding.address(bitmap)

@@ -117,4 +117,4 @@ def _sift(scans: Sequence[Scan], key_sets: Sequence[KeySet]) -> None:
         sieve = np.array([len(tables), *words[1:]], np.int64)
         for bit, scan in enumerate(scans):
             scan.binding.held += sieve, *tables
-            scan.frame[ops.SIEVE], scan.frame[ops.SIEVE_BIT] = sieve.ctypes.data, 1 << bit
+            scan.frame[ops.SIEVE], scan.frame[ops.SIEVE_BIT] = sieve.ctypes.data, bit
