@@ -85,13 +85,13 @@ class Scan(DirectScan, gc=False, eq=False, kw_only=True):
         """After a slice, store the result if there is one, without notifying the waiter."""
         work, is_done = 0, True
         for each in self.executions:
-            if each.is_done and each.pages is None:
+            if each.is_done and each.results is None:
                 self.decline()
                 return True
             work, is_done = work + each.work, is_done and each.is_done
         self.work, self.rank = work, work if work < LONG_WORK else LONG_WORK + self.arrival
         if is_done:
-            self.fulfil([_outcome(each.pages, self.position) for each in self.executions])
+            self.fulfil([_outcome(each.results, self.position) for each in self.executions])
             self.executions = ()
         return is_done
 
@@ -103,7 +103,8 @@ class Scan(DirectScan, gc=False, eq=False, kw_only=True):
         self.fulfil(None)
 
 
-def _outcome(pages: Any, position: Position) -> ReadOutcome:
+def _outcome(results: Any, position: Position) -> ReadOutcome:
+    (pages,) = results
     first: Rows | Partials = pages[0]
     if type(first) is Partials:
         if not pages[1:]:

@@ -15,7 +15,16 @@ import crescando
 from crescando.engine.scan import program_reads
 from crescando.engine.scan.joins import kept
 from crescando.engine.scan.match import sampling
-from crescando.engine.scan.programs import assembler, compiler, lookups, operands, routes, rows, teams
+from crescando.engine.scan.programs import (
+    assembler,
+    compiler,
+    filters,
+    lookups,
+    operands,
+    routes,
+    rows,
+    teams,
+)
 from crescando.errors import CrescandoError
 from crescando.query.execute.joins import scheduler
 from tests.sql.paths import duckdb_runs, in_duckdb
@@ -182,8 +191,9 @@ SMALL_LIMITS = [
     (compiler, "_MAP_SIZE", -(10**9)),
     (routes, "RESTRICTED_ROWS_MIN", 0),
     (routes, "SCAN_COST", -(10**9)),
-    (teams, "SIFTED_ROWS_MIN", 0),
-    (teams, "SIFTED_MIN", 1),
+    (teams, "MEMBERS_MIN", 2),
+    (teams, "_TABULATED_MAX", 0),
+    (filters, "KEY_TESTED_ROWS_MIN", 0),
     (rows, "ROWS_MAX", 4),
     (rows, "_RANKED_ROWS_MIN", 0),
     (lookups, "ENTRIES_MAX", 1),

@@ -36,7 +36,6 @@ from crescando.engine.kernels.program_loops import (
     extremes,
     fill,
     halves,
-    intersection,
     is_up_to,
     list_bits,
     member_bits,
@@ -427,15 +426,12 @@ def select(layout: int, tests: int, n_tests: int, segment: int, zone: int, n_row
 
 
 def _key_tester(width: int, *, is_signed: bool) -> Any:
-    """Return a function that tests the keys of a zone for `apply_keys`."""
-    members, intersect = member_bits(width, is_signed=is_signed), intersection(width, is_signed=is_signed)
+    members = member_bits(width, is_signed=is_signed)
 
-    def test(data: Any, low: Any, last: Any, table: Any, into: Any, has_sets: Any) -> None:
-        for i in range(ZONE_ROWS // 8 if has_sets else 0):
-            intersect(data + 8 * width * i, low, last, table, into + 32 * i)
-        for i in range(0 if has_sets else ZONE_ROWS // 64):
-            if words(into)[i]:
-                words(into)[i] &= members(data + 64 * width * i, low, last, table)
+    def test(selected: Any, data: Any, low: Any, last: Any, bitmap: Any) -> None:
+        for i in range(ZONE_ROWS // 64):
+            if selected[i]:
+                selected[i] &= members(data + 64 * width * i, low, last, bitmap)
 
     return inlined(test)
 
@@ -444,32 +440,24 @@ _keys_u8, _keys_i8, _keys_i16 = (_key_tester(x, is_signed=y) for x, y in ((1, Fa
 _keys_i24, _keys_i32 = _key_tester(3, is_signed=True), _key_tester(4, is_signed=True)
 
 
-@compiled(types.boolean(*[INT] * 8))
-def apply_keys(
-    layout: int, number: int, first: int, low: int, last: int, table: int, into: int, has_sets: int
-) -> bool:
-    """Test a column of a whole zone in its stored form; return False if that is not possible.
-
-    `table` is the bitmap of a test and `into` that of the rows, or else both are those of a sieve. A key may
-    be mistaken for one with the same low bits.
-    """
-    column = words(_column_of(layout, first >> ROW_BITS, number))
+@inlined
+def _test_stored_keys(selected: Any, column: Any, first: Any, test: Any) -> Any:
+    """Test a whole zone in its stored form, if possible. A key may pass for one with its low bits."""
     width, encoding = column[WIDTH], column[ENCODING]
     if encoding > UNSIGNED or width > 4 or column[SCALE] != 1 or _may_wrap(column):
         return False
-    if (first & _ROW_MASK) + ZONE_ROWS > words(segment_of(layout, first >> ROW_BITS))[CAPACITY]:
-        return False
-    data, low = column[DATA] + width * (first & _ROW_MASK), subtract(low, column[BASE])
+    data, low = column[DATA] + width * (first & _ROW_MASK), subtract(test[ops.LOW], column[BASE])
+    last, bitmap = test[ops.HIGH] - test[ops.LOW] + 1, test[ops.MEMBERS]
     if encoding == UNSIGNED:
-        _keys_u8(data, low, last, table, into, has_sets)
+        _keys_u8(selected, data, low, last, bitmap)
     elif width == 1:
-        _keys_i8(data, low, last, table, into, has_sets)
+        _keys_i8(selected, data, low, last, bitmap)
     elif width == 2:
-        _keys_i16(data, low, last, table, into, has_sets)
+        _keys_i16(selected, data, low, last, bitmap)
     elif width == 3:
-        _keys_i24(data, low, last, table, into, has_sets)
+        _keys_i24(selected, data, low, last, bitmap)
     else:
-        _keys_i32(data, low, last, table, into, has_sets)
+        _keys_i32(selected, data, low, last, bitmap)
     return True
 
 
@@ -520,8 +508,8 @@ def list_members(
             continue
         described = _column_of(layout, first >> ROW_BITS, test[ops.COLUMN])
         low, last, members = test[ops.LOW], test[ops.HIGH] - test[ops.LOW] + 1, words(test[ops.MEMBERS])
-        is_dense = 4 * n_left > n_rows and not is_listed
-        if is_dense and apply_keys(layout, test[ops.COLUMN], first, low, last, test[ops.MEMBERS], marked, 0):
+        is_dense = 4 * n_left > n_rows and n_rows == ZONE_ROWS and not is_listed
+        if is_dense and _test_stored_keys(selected, words(described), first, test):
             n_left = _count_selected(selected, n_words)
         else:
             if not is_listed:

@@ -5,8 +5,8 @@ their stored columns, and runs the instructions on each *tile* of the rows that 
 budget is spent or an instruction needs Python, and can resume anywhere, because its state is in a *frame*.
 
 A *register* has an int64 for each row that is left of the tile, and register `PLACES` starts with their
-places. Arithmetic wraps around. A truth value is a *mask*, with all bits set or none. A *slot* is an index
-into the arguments of an execution.
+places. Arithmetic wraps around. A truth value is a *mask*, with all bits set or none; a team has a bit for
+each member. A *slot* is an index into the arguments of an execution.
 """
 
 from __future__ import annotations
@@ -28,13 +28,6 @@ N_SEGMENTS, SEGMENT_WORDS, LAYOUT_WORDS = range(3)
 # `MEMBERS` is 0, or the address of a bitmap of the wanted keys from `LOW` on, with a spare bit at the end.
 # The instructions must reject the other keys too, so the kernel uses it only while its counts show a gain.
 COLUMN, LOW, HIGH, ZONES, MEMBERS, N_TESTED, N_PASSED, TEST_WORDS = range(8)
-
-# A *sieve* selects rows for a team of scans, each of which has one bit. Its first word is its number of
-# columns. Each column has an int32 array with the scans that accept each key from `FIRST_KEY` on; the element
-# `N_LISTED` stands for all other keys. A scan must also reject those rows itself, so a sieve may be ignored.
-SIEVE_COLUMN, FIRST_KEY, N_LISTED, SETS, SIEVE_WORDS = range(5)
-
-TEAM_MAX = 32
 
 # An instruction, which its input registers follow.
 OPERATION, LENGTH, TARGET, X, Y, Z, INPUTS = range(7)
@@ -76,42 +69,50 @@ FIND = 16
 """The number of the group with the inputs as its keys, or -1, in the frame at the address in slot x."""
 TAKE = 17
 """Register a at the positions b, which are the result of a `KEEP` or `EXPAND`."""
+STEPS = 18
+"""A step function of a. Slot x has the address of its values, and the next that of the first key of each step
+but the first; the fourth has their number. If the second is 0, there is a value for each key from the third
+slot to the fourth instead, and the outer two extend to all other keys.
+"""
 
 # The following have effects.
-KEEP = 18
+KEEP = 19
 """Drops the rows on which a is 0. The result has the former position of each other row."""
-EXPAND = 19
-"""Repeats each row for the numbers from a up to b, which it writes to its fourth input; like `KEEP`."""
-NUMBER = 20
+EXPAND = 20
+"""Repeats each row for the numbers from a up to b, which it writes to its fourth input; like `KEEP`.
+
+If y is set, the numbers are those of the bits of a instead.
+"""
+NUMBER = 21
 """The number of the group with the inputs as its keys. It adds new groups, and counts the rows."""
-ADD, LEAST = 21, 22
+ADD, LEAST = 22, 23
 """Merge b into word x of group a."""
-ADD_FLOAT = 23
+ADD_FLOAT = 24
 """Adds the digits of float b to the words from x on; suspends the scan if they lie outside `FLOAT_LIMBS`."""
-LIST = 24
+LIST = 25
 """Appends group a and value b to region x, where the optional mask c is set.
 
 If slot y is positive, all values are below it, and they may set bits in region ``x + 1`` instead.
 """
-BEST = 25
+BEST = 26
 """The mask of the rows whose key a can be among the least, of which slot x has the number.
 
 With the optional input b, each group has its own least keys. Region `HEAP` has a heap of them for each group,
 whose first word is the greatest. It keeps all rows if the number exceeds `HEAP_ROWS_MAX`.
 If y is `LOW` or `HIGH`, it tightens that bound of the last test, whose column is the key or its complement.
 """
-COLLECT = 26
+COLLECT = 27
 """Appends the inputs as a row to region `ROWS`. If y is set, the scan ends once it has the rows in slot x."""
-CALL = 27
+CALL = 28
 """Suspends the scan, so that Python can read and write the inputs."""
-SEARCH = 28
+SEARCH = 29
 """Like `EXPAND`, but the instructions up to the next `MATCH` are run on the pairs until none is left.
 
 The scan then continues x words further on, with the original rows. The fifth input is the mask of those with
 a match. If y is set, such a row gets no further pairs.
 """
-MATCH = 29
-"""Sets the mask b of a `SEARCH` at the positions a, and drops all rows."""
+MATCH = 30
+"""Adds the bits c to the mask b of a `SEARCH` at the positions a, and drops all rows."""
 
 UNFILLED, NULL_ENTRY, ENTRY_OFFSET = range(3)
 """A memo's entry is one of the first two, or its value. One that is not negative has the offset added."""
@@ -123,8 +124,8 @@ FLOAT_LIMBS = range(31, 39)
 """The limbs of `expressions.aggregate` that hold the floats from 2**-83 to 2**108."""
 
 KEYS_MAX = 64
-DEPTH_MAX = 32
-"""The nested loops of a scan. Each joined relation adds at most one."""
+DEPTH_MAX = 34
+"""The nested loops of a scan: one for each joined relation, a search, and the members of a team."""
 
 HEAP_ROWS_MAX = 1 << 16
 
@@ -136,9 +137,8 @@ SEGMENT, ZONE, N_PENDING, N_TAKEN, DEPTH, IS_REPEATED = range(19, 25)
 N_KEYS, GROUP_WORDS, N_GROUPS, N_NUMBERED, IS_UNIFORM, MAP_SIZE, IS_HASHED = range(25, 32)
 N_REGIONS, WANTED_REGION, WANTED_WORDS, N_VISITED = range(32, 36)
 
-# A forward scan ends before the zone `END`, given as ``segment << ROW_BITS | zone``. Without a sieve, `SIEVE`
-# is 0. `SIEVE_BIT` is the number of its bit.
-END, SIEVE, SIEVE_BIT, KEYS = range(36, 40)
+# A forward scan ends before the zone `END`, given as ``segment << ROW_BITS | zone``.
+END, KEYS = range(36, 38)
 
 # For each key: the least and the greatest so far, and the interval that a map without hashing covers.
 LEAST_KEY, GREATEST_KEY, BOX_LOW, BOX_SIZE, KEY_WORDS = range(5)

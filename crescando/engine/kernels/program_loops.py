@@ -141,53 +141,6 @@ def member_bits(width: int, *, is_signed: bool) -> Any:
     return intrinsic(declare)
 
 
-def intersection(width: int, *, is_signed: bool) -> Any:
-    """Return ``intersect(address, low, last, table, sets)``: AND eight int32 with a table at `_offsets`."""
-
-    def declare(context: Any, address: Any, low: Any, last: Any, table: Any, sets: Any) -> Any:
-        def generate(target: Any, builder: Any, signature: Any, arguments: Any) -> None:
-            address, low, last, table, sets = arguments
-            found = _gathered(builder, table, _offsets(builder, address, width, is_signed, low, last))
-            place = builder.inttoptr(sets, _HALVES.as_pointer())
-            builder.store(builder.and_(builder.load(place, align=4), found), place, align=4)
-
-        return types.void(*[INT] * 5), generate
-
-    return intrinsic(declare)
-
-
-@_intrinsic
-def have_bit(context: Any, address: Any, bit: Any) -> Any:
-    """Return a bit for each of 64 bytes, set if it has one of the bits of `bit`."""
-
-    def generate(target: Any, builder: Any, signature: Any, arguments: Any) -> Any:
-        vector, found = ir.VectorType(ir.IntType(8), 32), _WORD(0)
-        wanted = _repeated(builder, arguments[1], vector)
-        for first in range(0, 64, vector.count):
-            sets = _stored(builder, builder.add(arguments[0], _WORD(first)), 1, vector.count)
-            found = _with_bits(
-                builder, found, builder.icmp_unsigned("!=", builder.and_(sets, wanted), vector(None)), first
-            )
-        return found
-
-    return INT(INT, INT), generate
-
-
-@_intrinsic
-def split_bytes(context: Any, address: Any, into: Any, step: Any) -> Any:
-    """Store byte n of each of 32 int32 consecutively, n steps after `into`."""
-
-    def generate(target: Any, builder: Any, signature: Any, arguments: Any) -> None:
-        (address, into, step), vector = arguments, ir.VectorType(ir.IntType(8), 32)
-        data = _stored(builder, address, 1, 128)
-        for number in range(4):
-            own = builder.shuffle_vector(data, data, ir.VectorType(_INDEX, 32)(list(range(number, 128, 4))))
-            place = builder.add(into, builder.mul(step, _WORD(number)))
-            builder.store(own, builder.inttoptr(place, vector.as_pointer()), align=1)
-
-    return types.void(INT, INT, INT), generate
-
-
 @_intrinsic
 def high_product(context: Any, a: Any, b: Any) -> Any:
     """Return the upper half of an unsigned product."""

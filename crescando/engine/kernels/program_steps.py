@@ -130,6 +130,11 @@ def _member(frame: Frame, code: Instruction, a: I64) -> I64:
     return mask_of(listed.searchsorted(a, "left") < listed.searchsorted(a, "right"))
 
 
+def _steps(frame: Frame, code: Instruction, a: I64) -> I64:
+    values, starts, low, high = frame.slots[code.x : code.x + 4]
+    return gather(values, view(starts, high).searchsorted(a, "right") if starts else a.clip(low, high) - low)
+
+
 def _guard(frame: Frame, code: Instruction, a: I64, mask: I64 | None = None) -> I64:
     # The number of a NULL is arbitrary, so it becomes the lower bound.
     guarded = a if mask is None else np.where(mask, a, code.x)
@@ -206,9 +211,24 @@ def _next_pairs(frame: Frame, code: Instruction, cursors: I64, counts: I64) -> I
     return positions
 
 
+def _next_bits(frame: Frame, code: Instruction, cursors: I64) -> I64:
+    """Take bits of each row until a tile is full, and return the positions of the pairs."""
+    n_pairs_max, rows = frame.words[ops.TILE_ROWS], cursors.nonzero()[0]
+    rows = rows[: np.bitwise_count(cursors[rows].view(np.uint64)).cumsum().searchsorted(n_pairs_max) + 1]
+    bits = np.unpackbits(cursors[rows].view(np.uint8), bitorder="little").nonzero()[0][:n_pairs_max]
+    positions = rows[bits >> 6]
+    frame.register(code.inputs[3], len(bits))[:] = bits & 63
+    np.subtract.at(cursors, positions, 1 << (bits & 63))
+    if not cursors.any():
+        frame.words[ops.DEPTH] -= 1
+    return positions
+
+
 def _expand(frame: Frame, code: Instruction, *_: I64) -> I64:
     # `NEXT_ROW` need not advance, because a row whose range is exhausted gets no pairs.
     cursors, ends = _enter_loop(frame, code)
+    if code.y:
+        return _next_bits(frame, code, cursors)
     positions = _next_pairs(frame, code, cursors, ends - cursors)
     if np.array_equal(cursors, ends):
         frame.words[ops.DEPTH] -= 1
@@ -223,7 +243,7 @@ def _search(frame: Frame, code: Instruction, *_: I64) -> I64:
         has_match[:], loop[ops.NEXT_ROW] = 0, 1 if code.y else words[ops.TILE_ROWS]
     counts = np.minimum(ends - cursors, loop[ops.NEXT_ROW])
     loop[ops.NEXT_ROW] = min(2 * loop[ops.NEXT_ROW], words[ops.TILE_ROWS])
-    positions = _next_pairs(frame, code, cursors, counts & ~has_match if code.y else counts)
+    positions = _next_pairs(frame, code, cursors, counts * (has_match == 0) if code.y else counts)
     if len(positions):
         return positions
     words[ops.DEPTH] -= 1
@@ -231,8 +251,8 @@ def _search(frame: Frame, code: Instruction, *_: I64) -> I64:
     return np.arange(len(cursors))
 
 
-def _match(frame: Frame, code: Instruction, positions: I64, _: I64) -> I64:
-    frame.register(code.inputs[1], frame.words[ops.TILE_ROWS])[positions] = -1
+def _match(frame: Frame, code: Instruction, positions: I64, _: I64, bits: I64) -> I64:
+    np.bitwise_or.at(frame.register(code.inputs[1], frame.words[ops.TILE_ROWS]), positions, bits)
     return positions[:0]
 
 
@@ -253,6 +273,7 @@ ROW_STEPS: dict[int, Step] = {
     ops.FLOAT_KEY: lambda frame, code, a: float_keys(a.view(np.float64)),
     ops.GUARD: _guard,
     ops.KEPT: _kept,
+    ops.STEPS: _steps,
     ops.TAKE: _take,
     ops.KEEP: lambda frame, code, a: np.flatnonzero(a != 0),
     ops.EXPAND: _expand,

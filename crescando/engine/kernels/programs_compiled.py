@@ -13,6 +13,7 @@ from crescando.engine.kernels.addresses import (
     address_of,
     copy_bytes,
     count_bits,
+    lowest_bit,
     multiply,
     shift_right,
     subtract,
@@ -22,7 +23,6 @@ from crescando.engine.kernels.comparing import NAN_KEY
 from crescando.engine.kernels.jit import compiled, inlined
 from crescando.engine.kernels.program_columns_compiled import (
     WITH_LOCK,
-    apply_keys,
     has_tombstones,
     is_live,
     list_members,
@@ -53,7 +53,6 @@ from crescando.engine.kernels.program_loops import (
     fill,
     halves,
     has_room,
-    have_bit,
     high_product,
     input_of,
     is_up_to,
@@ -65,7 +64,6 @@ from crescando.engine.kernels.program_loops import (
     scale_and_add,
     scale_both,
     shift,
-    split_bytes,
     within,
     within_64,
     words,
@@ -79,14 +77,6 @@ per row.
 
 _LISTED_MAX = 8
 """`MEMBER` compares up to this many constants one by one."""
-
-# The memory that the scans of one call share: the sieve and the zone that were last evaluated, the places and
-# the keys of that zone, and the scans that accept each of its rows, as int32 and as four arrays of bytes.
-_LAST_SIEVE, _LAST_ZONE, _PLACES = range(3)
-_KEYS = _PLACES + ZONE_ROWS + ops.PADDING
-_SETS = _KEYS + ZONE_ROWS + ops.PADDING
-_BYTES = _SETS + ZONE_ROWS // 2
-_SHARED_WORDS = _BYTES + ZONE_ROWS // 2
 
 
 @inlined
@@ -127,6 +117,21 @@ def _member(n: Any, out: Any, values: Any, listed: Any, n_listed: Any) -> None:
             first += size >> 1 if listed[first + (size >> 1)] <= values[i] else 0
             size -= size >> 1
         out[i] = -np.int64(listed[first] == values[i])
+
+
+@inlined
+def _steps(n: Any, out: Any, keys: Any, arguments: Any) -> None:
+    values, starts, low, high = words(arguments[0]), words(arguments[1]), arguments[2], arguments[3]
+    if not arguments[1]:
+        for i in range(n):
+            out[i] = values[min(max(keys[i], low), high) - low]
+        return
+    for i in range(n):
+        first, size = 0, high
+        while size > 1:
+            first += size >> 1 if starts[first + (size >> 1)] <= keys[i] else 0
+            size -= size >> 1
+        out[i] = values[first + (starts[first] <= keys[i])]
 
 
 @inlined
@@ -237,6 +242,8 @@ def _compute(at: int, instruction: int, n: int) -> None:
             magnitude = a[i] & (1 << 63) - 1
             key = a[i] ^ a[i] >> 63 & NAN_KEY + 1 if magnitude else 0
             out[i] = NAN_KEY if magnitude > 0x7FF << 52 else key
+    elif operation == ops.STEPS:
+        _steps(n, out, a, words(slots + 8 * x))
     elif operation == ops.KEPT:
         _kept(n, out, a, words(slots + 8 * x), arguments[y])
     else:
@@ -266,7 +273,26 @@ def _expand(at: int, instruction: int, n: int) -> int:
     ends, cursors = words(input_of(frame, code, 1)), words(input_of(frame, code, 2))
     positions, numbers = words(register(frame, code[ops.TARGET])), words(input_of(frame, code, 3))
     row, n_pairs = saved[ops.NEXT_ROW], 0
-    while row < saved[ops.SAVED_ROWS] and n_pairs < frame[ops.TILE_ROWS]:
+    n_rows, n_pairs_max = saved[ops.SAVED_ROWS], frame[ops.TILE_ROWS]
+    while code[Y] and row < n_rows and n_pairs < n_pairs_max:
+        bits = cursors[row]
+        if n_pairs + count_bits(bits) > n_pairs_max:  # The row continues in the next tile.
+            while n_pairs < n_pairs_max:
+                positions[n_pairs], numbers[n_pairs] = row, lowest_bit(bits)
+                bits, n_pairs = bits & subtract(bits, 1), n_pairs + 1
+            cursors[row] = bits
+            break
+        end = n_pairs + count_bits(bits)
+        # Writing four pairs whether they exist or not avoids a mispredicted branch per bit.
+        while True:
+            for i in range(n_pairs, n_pairs + 4):
+                positions[i], numbers[i] = row, lowest_bit(bits)
+                bits &= subtract(bits, 1)
+            n_pairs += 4
+            if not bits:
+                break
+        cursors[row], row, n_pairs = 0, row + 1, end
+    while not code[Y] and row < n_rows and n_pairs < n_pairs_max:
         n_taken = min(ends[row] - cursors[row], frame[ops.TILE_ROWS] - n_pairs)
         for i in range(n_taken):
             positions[n_pairs + i], numbers[n_pairs + i] = row, cursors[row] + i
@@ -358,8 +384,9 @@ def _run_tile(at: int) -> None:
         elif operation == ops.SEARCH:
             n = _search(at, instruction, n)
         elif operation == ops.MATCH:
+            positions, has_match = words(input_of(frame, code, 0)), words(input_of(frame, code, 1))
             for i in range(n):
-                words(input_of(frame, code, 1))[words(input_of(frame, code, 0))[i]] = -1
+                has_match[positions[i]] |= words(input_of(frame, code, 2))[i]
             n = 0
         else:
             frame[STATUS] = ops.SUSPENDED
@@ -405,29 +432,8 @@ def _seek(at: int) -> None:
     frame[ops.SEGMENT] = -1
 
 
-@compiled(types.void(*[INT] * 5))
-def _sift(shared: int, sieve: int, layout: int, first: int, n_rows: int) -> None:
-    """Find the scans of a team that accept each row from the place `first` on, unless that is known."""
-    if words(shared)[_LAST_SIEVE] == sieve and words(shared)[_LAST_ZONE] == first:
-        return
-    words(shared)[_LAST_SIEVE], words(shared)[_LAST_ZONE] = sieve, first
-    keys, sets = words(shared + 8 * _KEYS), halves(shared + 8 * _SETS)
-    fill(shared + 8 * _SETS, ZONE_ROWS // 2, 0, 0, 0, 0, 0, -1)
-    for each in range(words(sieve)[0]):
-        column = words(sieve + 8 + 8 * ops.SIEVE_WORDS * each)
-        table, low, last = column[ops.SETS], column[ops.FIRST_KEY], column[ops.N_LISTED]
-        if apply_keys(layout, column[ops.SIEVE_COLUMN], first, low, last, table, shared + 8 * _SETS, 1):
-            continue
-        count_from(shared + 8 * _PLACES, n_rows, 0, 0, 0, 0, 0, first)
-        load(shared + 8 * _KEYS, n_rows, layout, column[ops.SIEVE_COLUMN], shared + 8 * _PLACES, 1)
-        for i in range(n_rows):
-            sets[i] &= halves(table)[clamped(subtract(keys[i], low), last)]
-    for i in range(0, ZONE_ROWS, 32):
-        split_bytes(shared + 8 * _SETS + 4 * i, shared + 8 * _BYTES + i, ZONE_ROWS)
-
-
 @compiled(types.void(INT, INT))
-def _select_zone(at: int, shared: int) -> None:
+def _select_zone(at: int, scratch: int) -> None:
     """Append the places of the current zone that pass the tests to the pending ones."""
     frame = words(at)
     layout, segment, zone = words(frame[ops.ARGUMENTS])[ops.SOURCE_SLOT], frame[ops.SEGMENT], frame[ops.ZONE]
@@ -442,21 +448,9 @@ def _select_zone(at: int, shared: int) -> None:
         n += n_rows
     else:
         n_steps = select(layout, tests, frame[ops.N_TESTS], segment, zone, n_rows, marked)
-        if frame[ops.SIEVE]:
-            _sift(shared, frame[ops.SIEVE], layout, first, n_rows)
-            sets, bit = (
-                shared + 8 * _BYTES + ZONE_ROWS * (frame[ops.SIEVE_BIT] >> 3),
-                frame[ops.SIEVE_BIT] & 7,
-            )
-            for i in range(n_rows + 63 >> 6):
-                words(marked)[i] &= have_bit(sets + 64 * i, 1 << bit)
-            n_steps += 2
-        else:
-            for each in range(frame[ops.N_TESTS]):
-                n_steps += _MEMBER_STEPS * (words(tests + 8 * ops.TEST_WORDS * each)[ops.MEMBERS] != 0)
-        n += list_members(
-            pending + 8 * n, layout, tests, frame[ops.N_TESTS], first, n_rows, marked, shared + 8 * _KEYS
-        )
+        for each in range(frame[ops.N_TESTS]):
+            n_steps += _MEMBER_STEPS * (words(tests + 8 * ops.TEST_WORDS * each)[ops.MEMBERS] != 0)
+        n += list_members(pending + 8 * n, layout, tests, frame[ops.N_TESTS], first, n_rows, marked, scratch)
     frame[ops.N_PENDING], frame[ops.N_TAKEN] = n, 0
     frame[WORK] += _STEP_WORK * (n_steps + 1)
     frame[ops.N_VISITED] += 1
@@ -468,7 +462,7 @@ def _can_run(frame: Any) -> Any:
 
 
 @compiled(types.void(INT, INT))
-def _step(at: int, shared: int) -> None:
+def _step(at: int, scratch: int) -> None:
     """Visit at most one zone, and run the tiles that are due."""
     frame, has_selected = words(at), False
     while _can_run(frame):
@@ -486,7 +480,7 @@ def _step(at: int, shared: int) -> None:
         elif has_selected:
             return
         else:
-            _select_zone(at, shared)
+            _select_zone(at, scratch)
             _seek(at)
             has_selected = True
 
@@ -538,24 +532,19 @@ def _position(frame: Any) -> Any:
 
 @compiled(types.void(INT[::1], INT))
 def advance(frames: I64, budget: int) -> None:
-    """Run scans until each has ended, needs Python or has used the budget. They visit each zone together.
-
-    The scans with a sieve must stay together, so all stop if one of those cannot continue.
-    """
+    """Run scans until each has ended, needs Python or has used the budget. They visit each zone together."""
     for at in frames:
         words(at)[ops.WORK_MAX] = words(at)[WORK] + budget
-    shared = np.empty(_SHARED_WORDS, np.int64)
+    scratch = np.empty(ZONE_ROWS + ops.PADDING, np.int64)
     while True:
-        shared[_LAST_SIEVE] = 0  # This use also keeps the array alive.
+        scratch[0] = 0  # This use keeps the array alive.
         least, is_any_left = (1 << 63) - 1, False
         for at in frames:
             frame = words(at)
             if _can_run(frame):
                 least, is_any_left = min(least, _position(frame)), True
-            elif frame[ops.SIEVE] and frame[STATUS] != ops.DONE and not frame[ops.IS_CANCELLED]:
-                return
         if not is_any_left:
             return
         for at in frames:
             if _position(words(at)) == least:
-                _step(at, address_of(shared))
+                _step(at, address_of(scratch))

@@ -17,10 +17,10 @@ from crescando.engine.base import Cancelled, Lane, Results
 from crescando.engine.parallel import Workers
 from crescando.engine.scan.generations import CycleRun, ReadIds, Runner
 from crescando.engine.scan.match.sampling import SampledTable, TableSample
+from crescando.engine.scan.programs import teams
 from crescando.engine.scan.programs.batches import advance
 from crescando.engine.scan.programs.execution import Execution
 from crescando.engine.scan.programs.states import Lease, TableState
-from crescando.engine.scan.programs.teams import Team
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.statement.operations import by_shape
 from crescando.engine.statement.relations import NO_JOINS
@@ -45,6 +45,7 @@ class _Read:
     execution: Execution
     lease: Lease | None
     """Outlasts the execution, since a cycle may need the state."""
+    is_cancelled: bool = False
 
 
 class ProgramBatch:
@@ -57,11 +58,11 @@ class ProgramBatch:
 
     def __init__(self, workers: Workers, run: Runner, on_release: Callable[[ProgramBatch], object]) -> None:
         self._workers, self._run, self._on_release = workers, run, on_release
-        self._reads: list[_Read] = []
+        self._jobs: dict[Execution, list[_Read]] = {}
+        """The executions that have not ended, each with its read or the members of its team."""
         self._unanswered: dict[tuple[ProcessId, int], _Read] = {}
         self._cancelled: frozenset[tuple[ProcessId, int]] = frozenset()
         self._cycles: deque[tuple[list[_Read], Iterator[bool]]] = deque()
-        self._teams: list[Team] = []
         self._builder = ResultBuilder(())
         self._should_pause: Callable[[], bool] = bool
         self._position = self.working_bytes = 0
@@ -81,23 +82,40 @@ class ProgramBatch:
         read = self._unanswered[operation.sender, operation.number] = _Read(
             operation, execution, execution.lease
         )
-        self._reads.append(read)
+        self._jobs[execution] = [read]
         self._position = max(self._position, operation.position)
 
     def start(self) -> None:
         """Accept no further reads, and form the teams."""
-        self.is_started, self._builder = True, ResultBuilder(each.operation.sender for each in self._reads)
-        alike: dict[Hashable, list[Execution]] = {}
-        for read in self._reads:
-            request = read.execution.binding.request
-            alike.setdefault((read.execution.prepared, request.scope, *request.states.values()), []).append(
-                read.execution
-            )
-        for members in alike.values():
-            if members[1:] and members[0].prepared.is_join:
-                self._teams.append(Team([each.binding.parameters for each in members]))
-                for each in members:
-                    each.join(self._teams[-1])
+        self.is_started = True
+        self._builder = ResultBuilder(sender for sender, _ in self._unanswered)
+        alike: dict[Hashable, list[_Read]] = {}
+        for read in self._unanswered.values() if len(self._unanswered) >= teams.MEMBERS_MIN else ():
+            prepared, request = read.execution.prepared, read.execution.binding.request
+            if prepared.sharing is not None:
+                name = (
+                    prepared,
+                    request.scope,
+                    prepared.sharing.name(request.parameters),
+                    *request.states.values(),
+                )
+                alike.setdefault(name, []).append(read)
+        for reads in alike.values():
+            n_teams = -(-len(reads) // teams.MEMBERS_MAX)
+            for number in range(n_teams):
+                self._form_team(reads[number::n_teams])
+
+    def _form_team(self, reads: list[_Read]) -> None:
+        """Let one execution answer some reads, unless the last such team did more work than they would."""
+        members = [each.execution for each in reads]
+        prepared = members[0].prepared
+        if len(reads) < teams.MEMBERS_MIN or 0 < prepared.work * len(reads) < prepared.team_work:
+            return
+        if prepared.sharing is not None:
+            differing = prepared.sharing.differing([each.binding.parameters for each in members])
+            self._jobs[members[0].for_team(members, differing)] = reads
+            for each in members:
+                del self._jobs[each]
 
     def run(self, cancelled: Cancelled | None, executed: int) -> list[Results]:
         """Execute all reads in this thread, without deferring them."""
@@ -114,7 +132,7 @@ class ProgramBatch:
         """Continue until a read is answered; see `engine.base.DeferredScan.resume`."""
         self._should_pause, n_unanswered = should_pause, len(self._unanswered)
         while self._unanswered:
-            if self._reads:
+            if self._jobs:
                 self._advance()
             if self._cycles:
                 self._continue_cycle()
@@ -123,32 +141,32 @@ class ProgramBatch:
         return self._builder.take(self._position)
 
     def _advance(self) -> None:
-        executions, n_threads = [each.execution for each in self._reads], self._workers.width
+        executions, n_threads = list(self._jobs), self._workers.width
         self.working_bytes, held = sum(map(_N_BYTES, executions)), set[Execution]()
         if self.working_bytes > SHARED_BYTES_MAX:
             scanning = [each for each in executions if each.scans]
             held.update(sorted(scanning, key=_N_BYTES, reverse=True)[n_threads:])
-            for team in self._teams:
-                team.is_disbanded = True
         budget = ROUND_WORK * n_threads // (len(executions) - len(held))
         advance(executions, min(max(budget, READ_WORK_MIN), READ_WORK_MAX), self._workers, held)
         self._report_ended()
 
     def _report_ended(self) -> None:
         declined: dict[TableState, list[_Read]] = {}
-        ended, self._reads = self._reads, [each for each in self._reads if not each.execution.is_done]
-        for read in ended if len(self._reads) < len(ended) else ():
-            operation, execution = read.operation, read.execution
-            if not execution.is_done or (operation.sender, operation.number) not in self._unanswered:
-                continue
-            if execution.pages is not None:
-                for page in execution.pages:
-                    self._builder.add(operation.sender, page)
-                self._forget(read)
-            elif execution.prepared.is_join:
-                self._fail(read, execution.failure or SCAN_FAULT)
-            else:
-                declined.setdefault(execution.binding.states[operation.shape.table], []).append(read)
+        for execution in [each for each in self._jobs if each.is_done]:
+            reads = self._jobs.pop(execution)
+            for number, read in enumerate(reads):
+                if read.is_cancelled:
+                    continue
+                if execution.results is not None:
+                    for page in execution.results[number]:
+                        self._builder.add(read.operation.sender, page)
+                    self._forget(read)
+                elif execution is not read.execution:  # Only the members that fail alone may fail.
+                    self._jobs[read.execution] = [read]
+                elif execution.prepared.is_join:
+                    self._fail(read, execution.failure or SCAN_FAULT)
+                else:
+                    declined.setdefault(execution.binding.states[read.operation.shape.table], []).append(read)
         for state, reads in declined.items():
             operations = sorted((each.operation for each in reads), key=attrgetter("position"))
             source = SampledTable(state.table, TableSample(state.table))
@@ -181,14 +199,14 @@ class ProgramBatch:
         """After `resume` has raised, fail the reads that may be at fault."""
         if self._is_in_cycle:
             self._is_in_cycle, at_fault = False, self._cycles.popleft()[0]
-        elif any(each.execution.failure == SCAN_FAULT for each in self._reads):
+        elif any(each.failure == SCAN_FAULT for each in self._jobs):
             at_fault = []
         else:
-            at_fault = self._reads
+            at_fault = [read for reads in self._jobs.values() for read in reads]
+            self._jobs = {}
         for read in at_fault:
-            if (read.operation.sender, read.operation.number) in self._unanswered:
+            if not read.is_cancelled:
                 self._fail(read, SCAN_FAULT)
-            read.execution.cancel()
         self._report_ended()
         return self._builder.take(self._position)
 
@@ -197,7 +215,10 @@ class ProgramBatch:
         for name in [each for each in self._unanswered.copy() if each in reads]:
             self._cancelled |= {name}
             if (read := self._unanswered.pop(name, None)) is not None:
-                read.execution.cancel()
+                read.is_cancelled = True
+        for execution, members in self._jobs.copy().items():
+            if all(each.is_cancelled for each in members):
+                execution.cancel()
 
     def abort(self) -> None:
         """End without answering the remaining reads; it may be called during `resume`."""
@@ -205,8 +226,8 @@ class ProgramBatch:
 
     def release(self) -> None:
         """Free the states; see `engine.base.DeferredScan.release`."""
-        for each in self._reads:
-            each.execution.end()
-        self._reads, self._teams, self._should_pause, self.is_started = [], [], bool, True
+        for each in self._jobs:
+            each.end()
+        self._jobs, self._should_pause, self.is_started = {}, bool, True
         self._cycles.clear()
         self._on_release(self)

@@ -163,29 +163,30 @@ class Assembler:
         if mask != TRUE:
             self._begin_level(self.emit(ops.KEEP, mask))
 
-    def expand(self, first: Linear, end: Linear) -> Linear:
-        """Repeat each row for the numbers of its range, and return those."""
+    def expand(self, first: Linear, end: Linear | None) -> Linear:
+        """Repeat each row for the numbers of its range, or else for those of its bits; return the numbers."""
         numbers = self.scratch()
-        self._begin_level(self.emit(ops.EXPAND, first, end, self.scratch(), numbers))
+        self._begin_level(self.emit(ops.EXPAND, first, end or first, self.scratch(), numbers, y=end is None))
         self._nodes[numbers.node].level += 1
         self.has_expanded = True
         return numbers
 
-    def search(
-        self, first: Linear, end: Linear, test: Callable[[Linear], None], *, stops_early: bool
-    ) -> Linear:
+    def search(self, first: Linear, end: Linear, test: Callable[[Linear], Linear]) -> Linear:
         """Return the mask of the rows for which `test` keeps one of the numbers of their range.
 
-        The nodes that `test` adds are void afterwards.
+        `test` returns the bits that a match sets. The nodes that it adds are void afterwards.
         """
         numbers, has_match = self.scratch(), self.scratch()
-        positions = self.emit(ops.SEARCH, first, end, self.scratch(), numbers, has_match, y=stops_early)
+        positions = self.emit(ops.SEARCH, first, end, self.scratch(), numbers, has_match)
         outer = dict(self._known), self._positions.copy(), self.has_expanded
         self._begin_level(positions)
         self._nodes[numbers.node].level += 1
         self.has_expanded = True
-        test(numbers)
-        self._loops[positions.node] = self._add(ops.MATCH, (self._register(positions), has_match.node))
+        bits = self._register(sets := test(numbers))
+        self._loops[positions.node] = self._add(ops.MATCH, (self._register(positions), has_match.node, bits))
+        # Whether a read fails must not depend on the order of the pairs, and each member needs its own match.
+        may_fail = any(each.operation == ops.CALL for each in self._nodes[positions.node :])
+        self._nodes[positions.node].immediates = 0, sets == TRUE and not may_fail, 0
         self._known, self._positions, self.has_expanded = outer
         return has_match
 

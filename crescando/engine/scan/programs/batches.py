@@ -45,10 +45,6 @@ def advance(
                         left = max(left, limit - execution.work)
             if not is_any_left:
                 return
-            if scans[
-                1:
-            ]:  # The scans of one sieve must be neighbours, since a thread keeps only its last zone.
-                scans.sort(key=_sieve_of)
             if n_threads > 1 and scans:
                 _run_in_parallel(scans, left, workers)
             elif scans:
@@ -59,10 +55,6 @@ def advance(
                     work, scan.frame[ops.WORK] = scan.frame.item(ops.WORK), 0
                     scan.work += work
                     execution.work += work
-
-
-def _sieve_of(scan: Scan) -> int:
-    return scan.frame.item(ops.SIEVE)
 
 
 def _run_in_parallel(scans: list[Scan], budget: int, workers: Workers) -> None:

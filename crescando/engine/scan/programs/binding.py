@@ -26,6 +26,8 @@ from crescando.types import FULL_RING, Scope
 
 _COSTLY = {*string_cost.GROWING, *string_cost.SEARCHING}
 
+_NONE: frozenset[int] = frozenset()
+
 WHOLE_SCOPE: Scope = (FULL_RING,)
 
 
@@ -57,13 +59,18 @@ class _Rows(NamedTuple):
 
 
 class Binding:
-    """One attempt to answer a request, with what its scans have produced so far."""
+    """One attempt to answer a request, with what its scans have produced so far.
+
+    The binding of a team has that of each member in `members`, and the parameters of the first.
+    """
 
     __slots__ = (
         "_constants",
+        "differing",
         "facts",
         "held",
         "is_join",
+        "members",
         "n_bytes",
         "parameters",
         "products",
@@ -79,6 +86,9 @@ class Binding:
         """By the part of the program that has produced each."""
         self.held: list[NDArray[Any]] = []
         self.n_bytes = 0
+        self.members: Sequence[Binding] = ()
+        self.differing: frozenset[int] = _NONE
+        """The parameters in which the members differ."""
         self._constants: Constants | None = None
 
     @property

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import pairwise
 from typing import NamedTuple
 
 import numpy as np
@@ -15,19 +16,19 @@ from crescando.engine.expressions.aggregate import Accumulator, count_states
 from crescando.engine.expressions.values import Value, new_dictionary
 from crescando.engine.join_plan import columns_in, indexes_in, terms_below
 from crescando.engine.kernels import program_format as ops
-from crescando.engine.scan.programs import teams
-from crescando.engine.scan.programs.assembler import PLACES, TILE_ROWS
+from crescando.engine.scan.programs.assembler import PLACES, TILE_ROWS, TRUE, wrapped
 from crescando.engine.scan.programs.binding import WHOLE_SCOPE, Binding, Slots
 from crescando.engine.scan.programs.facts import DeclinedError
 from crescando.engine.scan.programs.filters import Filter, all_keys
 from crescando.engine.scan.programs.joins import InPlace, Pause, Scanned
 from crescando.engine.scan.programs.operands import Translator
 from crescando.engine.scan.programs.pages import Page, group_pages, row_pages
-from crescando.engine.scan.programs.parts import HeldGroups, HeldRows, Part, StoredTable
-from crescando.engine.scan.programs.program import Preparation, Producer, Program, Stage
+from crescando.engine.scan.programs.parts import HeldGroups, HeldRows, Part, StoredTable, array_slots
+from crescando.engine.scan.programs.program import Preparation, Program, produce
 from crescando.engine.scan.programs.routes import Methods, Route, stored_column
 from crescando.engine.scan.programs.rows import OutputRows
-from crescando.engine.scan.programs.scans import Scan
+from crescando.engine.scan.programs.scans import Code, Scan
+from crescando.engine.scan.programs.teams import variants_of
 from crescando.engine.scan.programs.totals import Totals
 from crescando.engine.statement.relations import Grouped, Join, Relation, split_id
 from crescando.engine.statement.shape import ColumnRef, Shape, Term
@@ -58,7 +59,6 @@ class _Input:
     relation: Relation
     source: StoredTable | HeldGroups | HeldRows
     tests: list[Slots] = field(default_factory=list)
-    key_sets: list[teams.KeySet] = field(default_factory=list)
 
     def keep(self, conjuncts: Iterable[Term | None]) -> None:
         self.translator.keep([each for each in conjuncts if each is not None])
@@ -80,12 +80,15 @@ class Compiler:
         self._pinned: set[int] = set()
         self._preparations: list[Preparation] = []
         self._n_bytes = 0
+        self._differing = frozenset(sample.facts.differing if sample.members else ())
 
     def compile(self) -> Program:
         """Return the program."""
         root, output = self._outline.root, self._outline.output
         rows = self._scan(root, None)
-        finish: Callable[[Scan], list[Page]]
+        if self._sample.members and rows.translator.sets == TRUE:
+            rows.translator.keep_sets(TRUE)
+        finish: Callable[[Scan], list[list[Page]]]
         if output.is_grouped:
             totals = Totals(rows.translator, output.group_by, output.aggregates)
             rows.translator.assembler.output.when_full[ops.GROUPS] = _check_groups
@@ -104,6 +107,7 @@ class Compiler:
             route=self._route,
             not_null={table: each.not_null for table, each in self._tables.items()},
             pinned={each: self._sample.parameters[each] for each in sorted(self._pinned)},
+            differing=self._differing if self._sample.members else None,
             is_for_numpy=kernels.compiled("programs") is None,
         )
         program.pin(self._sample.parameters)
@@ -113,13 +117,16 @@ class Compiler:
         """Begin the scan that produces the rows of a relation."""
         if isinstance(relation.source, Grouped):
             rows = self._open(relation, self._group(relation.source, restriction))
+            if isinstance(held := rows.source, HeldGroups) and held.sets_key is not None:
+                sets = array_slots(lambda binding: binding.products[held.sets_key])
+                rows.translator.keep_sets(rows.translator.assembler.emit(ops.ELEMENT, PLACES, x=sets, y=1))
             rows.keep([relation.where])
         else:
             own = self._filters[relation.number]
             rows = self._open(relation, self._tables[own.key])
             if restriction is not None:
                 self._look_up(*restriction, rows, is_required=True)
-            rows.keep(own.residual)
+            rows.keep([*filter(rows.translator.differs, own.tested), *own.residual])
         self._join_all(rows, relation)
         return rows
 
@@ -127,11 +134,12 @@ class Compiler:
         rows = _Input(self._translator(), relation, source)
         rows.translator.parts[relation.number] = rows.translator.parts[-1] = Part(source, lambda: PLACES)
         if isinstance(source, StoredTable):
-            rows.tests += self._filters[relation.number].slots, *self._filters[relation.number].list_tests
+            own = self._filters[relation.number]
+            rows.tests += own.slots, *(() if self._sample.members else own.list_tests)
         return rows
 
     def _translator(self) -> Translator:
-        return Translator(self._sample, self._sample.facts, self._pinned)
+        return Translator(self._sample, self._sample.facts, self._pinned, self._differing)
 
     def _join_all(self, rows: _Input, relation: Relation) -> None:
         """Add the joins and the conditions of a relation. The joins that drop the most rows come first."""
@@ -160,7 +168,7 @@ class Compiler:
         restriction = self._pause(rows, join) if join.relation.number in self._route.restricted else None
         inner = self._scan(join.relation, restriction)
         scanned = Scanned(join, inner.translator)
-        self._add_producer(inner, scanned.finish, None if restriction else join.keys)
+        self._add_producer(inner, scanned.finish)
         return scanned
 
     def _pause(self, rows: _Input, join: Join) -> _Restriction:
@@ -170,8 +178,8 @@ class Compiler:
         assert column is not None
         reverse = Join("semi", rows.relation, (column,), (join.probes[index],), None)
         pause = Pause(reverse, rows.translator)
-        self._add_producer(rows, pause.finish, None)
-        rows.translator, rows.source, rows.tests, rows.key_sets = self._translator(), pause.source, [], []
+        self._add_producer(rows, pause.finish)
+        rows.translator, rows.source, rows.tests = self._translator(), pause.source, []
         pause.resume(rows.translator)
         return _Restriction(reverse, pause.keys)
 
@@ -180,7 +188,7 @@ class Compiler:
         scanned.emit(rows.translator, join)
         if not (is_required and isinstance(rows.source, StoredTable)):
             return
-        own, state = self._filters[rows.relation.number], self._sample.states[rows.source.id]
+        own = self._filters[rows.relation.number]
         for index, (term, key) in enumerate(zip(join.probes, scanned.keys, strict=True)):
             if not (isinstance(term, ColumnRef) and key.scale == term.type.scale):
                 continue
@@ -188,24 +196,23 @@ class Compiler:
             if number == rows.relation.number:
                 keys = partial(scanned.found, index, rows.translator.column(term))
                 rows.tests.append(own.key_test(column, keys))
-                if state.n_rows >= teams.SIFTED_ROWS_MIN:
-                    rows.key_sets.append(teams.KeySet(rows.source.indexes[column], keys))
 
     def _group(self, grouped: Grouped, restriction: _Restriction | None) -> HeldGroups:
         rows, held = self._scan(grouped.relation, restriction), HeldGroups()
-        totals = Totals(rows.translator, grouped.keys, grouped.aggregates)
-        terms = [*grouped.keys, *(each.term for each in grouped.aggregates)]
-        self._add_producer(rows, partial(_hold, totals, held), None if restriction else terms)
+        translator, parameters = rows.translator, indexes_in(terms_below(grouped.relation))
+        if translator.sets != TRUE:  # One member stands for all that agree with it.
+            held.sets_key = object()
+            translator.keep_sets(
+                translator.assembler.emit(ops.ARGUMENT, x=Slots(1, partial(_firsts, parameters)))
+            )
+        totals = Totals(translator, grouped.keys, grouped.aggregates)
+        self._add_producer(rows, partial(_hold, totals, held, parameters))
         return held
 
-    def _add_producer(
-        self, rows: _Input, finish: Callable[[Scan], None], outputs: Iterable[Term | None] | None
-    ) -> None:
-        """End a scan. Without its `outputs`, it depends on other relations, and is never shared."""
-        parameters = None if outputs is None else indexes_in([*outputs, *terms_below(rows.relation)])
-        self._preparations.append(Producer(self._assemble(rows), finish, parameters).prepare)
+    def _add_producer(self, rows: _Input, finish: Callable[[Scan], None]) -> None:
+        self._preparations.append(partial(produce, self._assemble(rows), finish))
 
-    def _assemble(self, rows: _Input, limit: int | None = None) -> Stage:
+    def _assemble(self, rows: _Input, limit: int | None = None) -> Code:
         outline, source = self._outline, rows.source
         is_root, is_driving = rows.relation is outline.root, rows.relation is outline.root.driving
         is_divisible = outline.is_divisible
@@ -232,7 +239,7 @@ class Compiler:
             Slots(ops.FIXED_SLOTS, head), rows.tests, rows.relation.table
         )
         self._n_bytes += code.n_bytes
-        return Stage(code, rows.key_sets)
+        return code
 
 
 def _relations_needed(join: Join) -> set[int]:
@@ -240,8 +247,17 @@ def _relations_needed(join: Join) -> set[int]:
     return used - {each.number for each in join.relation.walk()}
 
 
-def _hold(totals: Totals, held: HeldGroups, scan: Scan) -> None:
-    n_groups, values, found = totals.finish(scan, are_final=True)
+def _firsts(parameters: Sequence[int], binding: Binding) -> tuple[int]:
+    """Return the set of the first member of each variant."""
+    return (wrapped(sum([each & -each for _, each in variants_of(binding, parameters)])),)
+
+
+def _hold(totals: Totals, held: HeldGroups, parameters: Sequence[int], scan: Scan) -> None:
+    n_groups, values, found, offsets = totals.finish(scan, are_final=True)
+    if offsets is not None:
+        sets = dict(variants_of(scan.binding, parameters))
+        own = np.array([sets.get(each, 0) for each in scan.binding.members], np.int64)
+        scan.binding.products[held.sets_key] = np.append(own.repeat(np.diff(offsets)), 0)
     values += [x.result(n_groups) if isinstance(x, Accumulator) else Value(DataType.INT64, x) for x in found]
     scan.binding.charge(8 * n_groups * len(values))
     if not n_groups:  # An outer join reads the first row where it finds none.
@@ -260,13 +276,24 @@ def _check_groups(scan: Scan) -> bool:
     return False
 
 
-def _group_pages(totals: Totals, scan: Scan) -> list[Page]:
-    request = scan.binding.request
+def _group_pages(totals: Totals, scan: Scan) -> list[list[Page]]:
+    binding = scan.binding
     _check_groups(scan)
-    n_groups, keys, found = totals.finish(scan, are_final=request.scope == WHOLE_SCOPE)
+    n_groups, keys, found, offsets = totals.finish(scan, are_final=binding.request.scope == WHOLE_SCOPE)
     states = [each.states() if isinstance(each, Accumulator) else count_states(each) for each in found]
-    return group_pages(request, n_groups, keys, states)
+    if offsets is None:
+        return [group_pages(binding.request, n_groups, keys, states)]
+    return [
+        group_pages(
+            member.request,
+            end - first,
+            [each.slice(first, end) for each in keys],
+            [each.of_groups(first, end).compacted() for each in states],
+        )
+        for member, (first, end) in zip(binding.members, pairwise(offsets.tolist()), strict=True)
+    ]
 
 
-def _row_pages(projected: OutputRows, names: tuple[str, ...], scan: Scan) -> list[Page]:
-    return row_pages(scan.binding.request, names, *projected.finish(scan))
+def _row_pages(projected: OutputRows, names: tuple[str, ...], scan: Scan) -> list[list[Page]]:
+    reads = zip(scan.binding.members or (scan.binding,), projected.finish(scan), strict=True)
+    return [row_pages(binding.request, names, *rows) for binding, rows in reads]

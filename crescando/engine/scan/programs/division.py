@@ -27,7 +27,7 @@ _MAP_WORDS = ops.N_GROUPS, ops.MAP_SIZE, ops.IS_HASHED, *range(ops.KEYS, ops.STA
 def divide(scan: Scan, n_threads: int) -> list[Scan]:
     """Add and return parts of a scan, if the zones that it has visited show that enough work is left."""
     frame, is_whole = scan.frame, not (scan.parts or scan.is_part)
-    if not (is_whole and scan.code.output.is_divisible and frame[ops.N_VISITED]) or frame[ops.SIEVE]:
+    if not (is_whole and scan.code.output.is_divisible and frame[ops.N_VISITED]):
         return []
     zones = kernels.selected(remaining)(scan.address)
     work = (scan.work + frame.item(ops.WORK)) * len(zones) // frame.item(ops.N_VISITED)

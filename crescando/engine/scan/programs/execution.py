@@ -1,6 +1,8 @@
-"""One read, from the choice of its program to its result. It can proceed in any thread."""
+"""One read or a team, from the choice of its program to its result. It can proceed in any thread."""
 
 from __future__ import annotations
+
+from collections.abc import Sequence
 
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs.binding import Binding, Request, Resources
@@ -9,7 +11,6 @@ from crescando.engine.scan.programs.pages import Page
 from crescando.engine.scan.programs.prepared import Prepared
 from crescando.engine.scan.programs.scans import Scan, Steps
 from crescando.engine.scan.programs.states import Lease
-from crescando.engine.scan.programs.teams import Team
 from crescando.engine.statement.row_errors import SCAN_FAULT
 from crescando.errors import CrescandoError
 
@@ -25,8 +26,9 @@ class Execution:
 
     Attributes
     ----------
-    pages : list or None
-        The result, once it `is_done`. None means that it was cancelled or declined.
+    results : list or None
+        The pages of its read, or of each member of its team, once it `is_done`. None means that it was
+        cancelled or declined.
     failure : str or None
         Why it was declined.
     scans : sequence of Scan
@@ -49,10 +51,9 @@ class Execution:
         "is_done",
         "is_prepared",
         "lease",
-        "pages",
         "prepared",
+        "results",
         "scans",
-        "team",
         "work",
     )
 
@@ -61,24 +62,24 @@ class Execution:
         prepared: Prepared,
         request: Request,
         resources: Resources,
-        lease: Lease,
+        lease: Lease | None,
         counters: dict[str, int],
     ) -> None:
         self.prepared, self.is_prepared = prepared, bool(prepared.programs)
         self.binding = Binding(request, resources, prepared.facts, is_join=prepared.is_join)
         self.is_done, self.work, self._counters, self._is_cancelled = False, 0, counters, False
-        self.pages: list[Page] | None = None
+        self.results: list[list[Page]] | None = None
         self.failure: str | None = None
-        self.team: Team | None = None
-        self.lease: Lease | None = lease
+        self.lease = lease
         self.scans: list[Scan] = []
         self._scan: Scan | None = None
-        self._steps: Steps[list[Page]] | None = None
+        self._steps: Steps[list[list[Page]]] | None = None
 
-    def join(self, team: Team) -> None:
-        """Become a member of a team, before proceeding for the first time."""
-        self.team = team
-        team.n_members += 1
+    def for_team(self, members: Sequence[Execution], differing: frozenset[int]) -> Execution:
+        """Return an execution for this one and others, all of which keep their states open meanwhile."""
+        team = Execution(self.prepared, self.binding.request, self.binding.resources, None, self._counters)
+        team.binding.members, team.binding.differing = [each.binding for each in members], differing
+        return team
 
     def cancel(self) -> None:
         """Make it end without a result, within one tile if it is running."""
@@ -94,9 +95,13 @@ class Execution:
         try:
             self._step()
         except StopIteration as stop:
-            self.pages, self.prepared.work = stop.value, self.work
-            self._counters["program_reads"] += 1
-            self._counters["operations"] += 1
+            self.results = stop.value
+            if self.binding.members:
+                self.prepared.team_work = self.work
+            else:
+                self.prepared.work = self.work
+            self._counters["program_reads"] += len(stop.value)
+            self._counters["operations"] += len(stop.value)
             self.end()
         except (DeclinedError, CrescandoError, MemoryError) as error:
             self.failure = str(error) or "the storage process is out of memory"
@@ -120,7 +125,7 @@ class Execution:
             for each in scan, *scan.parts:
                 self._counters["rows_scanned"] += each.frame.item(ops.N_VISITED) * ops.ZONE_ROWS
         if self._steps is None:
-            self._steps = _steps(self.prepared, self.binding, self.team)
+            self._steps = _steps(self.prepared, self.binding)
         self._scan, self.scans = None, []
         self._scan = next(self._steps) if error is None else self._steps.throw(error)
         if self._scan is not None:
@@ -131,20 +136,21 @@ class Execution:
         """Free its memory and its states. None of its scans may be running."""
         if self._steps is not None:
             self._steps.close()
-        if self.team is not None:
-            self.team.n_members -= 1
-        self._scan, self.scans, self._steps, self.team = None, [], None, None
+        self._scan, self.scans, self._steps = None, [], None
         self.lease, self.is_done = None, True
 
 
-def _steps(prepared: Prepared, binding: Binding, team: Team | None) -> Steps[list[Page]]:
+def _steps(prepared: Prepared, binding: Binding) -> Steps[list[list[Page]]]:
     for _ in range(_ATTEMPTS_MAX):
         try:
-            return (yield from prepared.program(binding, team).run(binding, team))
+            return (yield from prepared.program(binding).run(binding))
         except OutdatedError:
             prepared.programs = []
         except UnsupportedError:
-            prepared.is_supported = False
+            if binding.members:
+                prepared.sharing = None
+            else:
+                prepared.is_supported = False
             raise
         finally:
             binding.products, binding.held, binding.n_bytes = {}, [], 0  # The products refer to the binding.

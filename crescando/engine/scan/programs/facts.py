@@ -35,6 +35,8 @@ class Facts:
     ----------
     varying : set of int
         The parameters that are not folded into instructions, because executions differ in them.
+    differing : set of int
+        The parameters in which the members of a team have differed.
     bounds, scales : dict
         The range of a number, and the scale of a wide decimal.
     nullable : set of Term
@@ -51,6 +53,7 @@ class Facts:
     """
 
     varying: set[int] = field(default_factory=set)
+    differing: set[int] = field(default_factory=set)
     bounds: dict[Term, tuple[int, int]] = field(default_factory=dict)
     scales: dict[Term, int] = field(default_factory=dict)
     nullable: set[Term] = field(default_factory=set)

@@ -18,6 +18,7 @@ from crescando.engine.plan import ComputedPath, ShapePlan
 from crescando.engine.scan.match import monotonic
 from crescando.engine.scan.programs.binding import Binding, Slots
 from crescando.engine.scan.programs.intervals import Interval, Strings, interval_of, listed_keys
+from crescando.engine.scan.programs.teams import variants_of
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.engine.storage.table import ScanTable
 from crescando.schema import DataType
@@ -50,14 +51,21 @@ class Filter:
         self.key, self._columns = key, sorted(table.types)
         self._tests: list[Slots] = []
         self.residual: list[Term] = []
+        self.tested: list[Term] = []
+        """The conjuncts that the tests replace."""
+        self.parameters = [each.index for each in plan.parameters] if plan else []
         self.list_tests: list[Slots] = []
         """Further tests, which `slots` does not include."""
         for path in plan.comparisons if plan else ():
             kind = table.types[path.column]
+            terms = [
+                Apply(op, (ColumnRef(path.column, kind), each), DataType.BOOL)
+                for op, each in path.comparisons
+            ]
             if kind.is_float or any(each.type.is_float for _, each in path.comparisons):
-                column = ColumnRef(path.column, kind)
-                self.residual += [Apply(op, (column, each), DataType.BOOL) for op, each in path.comparisons]
+                self.residual += terms
             else:
+                self.tested += terms
                 strings = self._strings(path.column, kind)
                 interval = interval_of(path.comparisons, kind.scale, strings, allows_null=True)
                 self._tests.append(self.test(path.column, interval))
@@ -127,9 +135,20 @@ class Filter:
         return (KEY_MIN, KEY_MAX) if found is None else (found[0].item(0), found[1].item(0))
 
     def _words(self, binding: Binding) -> list[int]:
-        if self not in binding.products:
+        if binding.members and self not in binding.products:
+            binding.products[self] = self._of_team(binding)
+        elif self not in binding.products:
             binding.products[self] = [word for each in self._tests for word in each.bind(binding)]
         words: list[int] = binding.products[self]
+        return words
+
+    def _of_team(self, binding: Binding) -> list[int]:
+        """Return the least tests that pass every row which a member of a team accepts."""
+        own = [self._words(member) for member, _ in variants_of(binding, self.parameters)]
+        words = own[0].copy()
+        for low in range(ops.LOW, len(words), ops.TEST_WORDS):
+            intervals = [each[low : low + 2] for each in own if each[low] <= each[low + 1]] or [[1, 0]]
+            words[low : low + 2] = min(x for x, _ in intervals), max(x for _, x in intervals)
         return words
 
     def estimate(self, binding: Binding) -> tuple[int, int]:

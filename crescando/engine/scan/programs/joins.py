@@ -7,12 +7,15 @@ be scanned first, and then looked up among the groups of that scan.
 from __future__ import annotations
 
 from functools import partial
+from typing import NamedTuple
 
 import numpy as np
 
+from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64, KEY_MAX
 from crescando.engine.expressions.distinct import stable_order
 from crescando.engine.kernels import program_format as ops
+from crescando.engine.kernels.merging import ALL_ROWS, OR, merge_at
 from crescando.engine.scan.joins.entries import HashedEntries
 from crescando.engine.scan.joins.kept import KEY_FACTOR, KeptIndex
 from crescando.engine.scan.programs.assembler import FALSE, PLACES, TRUE, Assembler, Linear
@@ -32,6 +35,9 @@ _LOOKED_UP_MAX = 1 << 10
 """More string keys are translated through their whole dictionary, which is kept."""
 
 
+_NO_WORDS: I64 = np.zeros(0, np.int64)
+
+
 def _is_found(assembler: Assembler, numbers: Linear) -> Linear:
     return assembler.within(numbers, 0, KEY_MAX)
 
@@ -43,7 +49,7 @@ class InPlace:
         self._join, self._table, self._columns, self._facts = join, table, columns, facts
         self._trusts_index = False
 
-    def prepare(self, binding: Binding, team: object) -> Steps[None]:
+    def prepare(self, binding: Binding) -> Steps[None]:
         """Bring the index up to date. The result stays with the state, for the reads that follow."""
         state, indexes = binding.states[self._table.id], binding.resources.indexes
         if self._columns not in state.indexes:
@@ -97,10 +103,19 @@ def _described(index: KeptIndex, positions: I64) -> tuple[KeptIndex, tuple[int, 
     return index, (*words, positions.ctypes.data, len(positions) - 1), positions
 
 
+class _Found(NamedTuple):
+    """The product of a `Scanned`: its rows, and for each group its range of those and its set of members."""
+
+    scan: Scan
+    rows: I64 = _NO_WORDS
+    ranges: I64 = _NO_WORDS
+    sets: I64 = _NO_WORDS
+
+
 class Scanned:
     """A join whose relation is scanned first, to number its keys and collect the places of its parts."""
 
-    def __init__(self, join: Join, inner: Translator) -> None:
+    def __init__(self, join: Join, inner: Translator, *, ignores_sets: bool = False) -> None:
         assembler, output, self._number = inner.assembler, inner.assembler.output, join.relation.number
         self.keys = list(map(inner.coded, join.keys))
         words = [each.numbers for each in self.keys]
@@ -114,17 +129,34 @@ class Scanned:
         groups = assembler.emit(ops.NUMBER, *words)
         needs_rows = join.adds_columns or join.condition is not None
         self._parts = {x: part for x, part in inner.parts.items() if x >= 0 and needs_rows}
-        self._has_duplicates = needs_rows and self._number in inner.facts.duplicated
-        if needs_rows:
-            assembler.collect([groups, *(each.places for each in self._parts.values())])
+        self._has_sets = inner.sets != TRUE and not ignores_sets
+        self._pads_groups = self._has_sets and join.kind == "left"
+        """Whether each group ends with a row without a partner, for the members that accept no other."""
+        self._has_duplicates = self._pads_groups or (needs_rows and self._number in inner.facts.duplicated)
+        self._needs_rows, self._width = needs_rows, 1 + len(self._parts) + self._has_sets
+        differs = self._has_sets or inner.differs(join.condition)
+        if differs and (join.kind == "not in" or (join.kind == "left" and join.condition is not None)):
+            raise UnsupportedError
+        if needs_rows or self._has_sets:
+            assembler.collect(
+                [groups, *(each.places for each in self._parts.values()), *[inner.sets] * self._has_sets]
+            )
             output.rows_have_groups = True
 
     def finish(self, scan: Scan) -> None:
         """Order the collected rows by their groups. A last row and a last range stand for no partner."""
-        binding, n_groups, width = scan.binding, int(scan.frame[ops.N_GROUPS]), len(self._parts) + 1
-        rows, ranges = scan.region(ops.ROWS).reshape(-1, width), None
+        binding, n_groups = scan.binding, int(scan.frame[ops.N_GROUPS])
+        rows, ranges, sets = scan.region(ops.ROWS).reshape(-1, self._width), _NO_WORDS, _NO_WORDS
+        if self._has_sets:
+            sets = np.zeros(n_groups + 1, np.int64)
+            kernels.selected(merge_at)(sets, rows[:, 0].copy(), rows[:, -1].copy(), ALL_ROWS, OR)
+            rows = rows if self._needs_rows else rows[:0]
+        if self._pads_groups:
+            padding = np.full((n_groups, self._width), -1)
+            padding[:, 0], padding[:, -1] = np.arange(n_groups), ~sets[:-1]
+            rows = np.concatenate((rows, padding))
         if self._has_duplicates:
-            counts = scan.region(ops.GROUPS).reshape(-1, len(self.keys) + 1)[:, -1]
+            counts = scan.region(ops.GROUPS).reshape(-1, len(self.keys) + 1)[:, -1] + self._pads_groups
             ends = np.append(counts, 1).cumsum()
             ranges = np.stack((np.append(0, ends[:-1]), ends), axis=1)
             if (rows[1:, 0] < rows[:-1, 0]).any():
@@ -132,11 +164,13 @@ class Scanned:
         elif len(rows) > n_groups:
             binding.facts.duplicated.add(self._number)
             raise OutdatedError
-        binding.products[self] = scan, np.concatenate((rows, np.full((1, width), -1))), ranges
+        binding.products[self] = _Found(
+            scan, np.concatenate((rows, np.full((1, self._width), -1))), ranges, sets
+        )
 
     def found(self, index: int, probe: Operand, binding: Binding) -> I64:
         """Return the values of a key, as the numbers of a stored column that probes it."""
-        scan: Scan = binding.products[self][0]
+        scan: Scan = binding.products[self].scan
         keys, key = scan.region(ops.GROUPS)[index :: len(self.keys) + 1], self.keys[index]
         if probe.strings is None or key.strings is None or probe.origin == key.origin:
             return keys
@@ -154,11 +188,19 @@ class Scanned:
             self._keep_absent(assembler, probes)
             return
         found = assembler.either(self._find(assembler, *probes.numbers), ~probes.can_match)
-        if condition is not None and (kind in ("left", "anti") or (kind == "semi" and self._has_duplicates)):
-            found = assembler.either(found, ~self._has_partner(translator, found, condition))
+        accepted, differs = _is_found(assembler, found), self._has_sets or translator.differs(condition)
+        is_searched = condition is not None and (
+            kind in ("left", "anti") or (kind == "semi" and self._has_duplicates)
+        )
+        if condition is not None and is_searched:
+            accepted = self._has_partner(translator, found, condition)
+        elif self._has_sets:
+            accepted = assembler.emit(ops.ELEMENT, found, x=array_slots(lambda x: x.products[self].sets), y=1)
         if kind != "left":
-            assembler.keep(~_is_found(assembler, found) if kind == "anti" else _is_found(assembler, found))
-        if kind == "anti" or (kind == "semi" and self._has_duplicates):
+            (translator.keep_sets if differs else assembler.keep)(~accepted if kind == "anti" else accepted)
+        elif is_searched:
+            found = assembler.either(found, ~accepted)
+        if kind == "anti" or (kind == "semi" and (is_searched or condition is None)):
             return
         rows = assembler.expand(*self._range(assembler, found)) if self._has_duplicates else found
         if kind == "left" and condition is not None and self._has_duplicates:
@@ -167,12 +209,12 @@ class Scanned:
             end = assembler.add(rows, is_found.times(-1))
             holds = translator.search(rows, end, condition, partial(self._add_parts, translator, False))
             assembler.keep(assembler.either(holds, ~is_found))
-        self._add_parts(translator, kind == "left", rows)
+        self._add_parts(translator, kind == "left", rows, has_sets=self._has_duplicates)
         translator.keep([] if kind == "left" or condition is None else [condition])
 
     def _find(self, assembler: Assembler, *keys: Linear) -> Linear:
         return assembler.emit(
-            ops.FIND, *keys, x=Slots(1, lambda binding: (binding.products[self][0].address,))
+            ops.FIND, *keys, x=Slots(1, lambda binding: (binding.products[self].scan.address,))
         )
 
     def _keep_absent(self, assembler: Assembler, probes: Probes) -> None:
@@ -180,7 +222,7 @@ class Scanned:
         has_null = _is_found(assembler, self._find(assembler, FALSE, FALSE))
         is_present = _is_found(assembler, self._find(assembler, probes.numbers[0], TRUE))
         may_be_present = assembler.either(has_null, assembler.both(is_present, probes.can_match))
-        is_empty = Slots(1, lambda binding: (-(binding.products[self][0].frame.item(ops.N_GROUPS) == 0),))
+        is_empty = Slots(1, lambda binding: (-(binding.products[self].scan.frame.item(ops.N_GROUPS) == 0),))
         is_absent = assembler.both(~may_be_present, probes.valid)
         assembler.keep(assembler.either(is_absent, assembler.emit(ops.ARGUMENT, x=is_empty)))
 
@@ -188,7 +230,7 @@ class Scanned:
         """Return the first and the end of the rows of some groups."""
         if not self._has_duplicates:
             return found, found.plus(1)
-        ranges = array_slots(lambda binding: binding.products[self][2], 2)
+        ranges = array_slots(lambda binding: binding.products[self].ranges, 2)
         first, end = (assembler.emit(ops.ELEMENT, found, x=ranges, y=2, z=word) for word in (0, 1))
         return first, end
 
@@ -198,9 +240,13 @@ class Scanned:
         end = assembler.choose(_is_found(assembler, found), end, first)
         return translator.search(first, end, condition, partial(self._add_parts, translator, False))
 
-    def _add_parts(self, translator: Translator, is_outer: bool, rows: Linear) -> None:
-        width = len(self._parts) + 1
-        places = array_slots(lambda binding: binding.products[self][1], width)
+    def _add_parts(
+        self, translator: Translator, is_outer: bool, rows: Linear, *, has_sets: bool = True
+    ) -> None:
+        width = self._width
+        places = array_slots(lambda binding: binding.products[self].rows, width)
+        if self._has_sets and has_sets:
+            translator.keep_sets(translator.assembler.emit(ops.ELEMENT, rows, x=places, y=width, z=width - 1))
         for word, (number, part) in enumerate(self._parts.items(), 1):
             locate = partial(translator.assembler.emit, ops.ELEMENT, rows, x=places, y=width, z=word)
             translator.parts[number] = Part(part.source, locate, is_outer=part.is_outer or is_outer)
@@ -215,19 +261,25 @@ class Pause:
     def __init__(self, reverse: Join, translator: Translator) -> None:
         self.source = HeldRows()
         self._parts = {number: part for number, part in translator.parts.items() if number >= 0}
-        translator.assembler.collect([each.places for each in self._parts.values()])
-        self.keys = Scanned(reverse, translator)
+        self._has_sets = translator.sets != TRUE
+        self._width = len(self._parts) + self._has_sets
+        translator.assembler.collect(
+            [*(each.places for each in self._parts.values()), *[translator.sets] * self._has_sets]
+        )
+        self.keys = Scanned(reverse, translator, ignores_sets=True)
 
     def finish(self, scan: Scan) -> None:
         """Keep the rows and the keys."""
         rows, products = scan.region(ops.ROWS), scan.binding.products
-        products[self.source], products[self.source.n_rows_key] = rows, len(rows) // len(self._parts)
-        products[self.keys] = (scan,)
+        products[self.source], products[self.source.n_rows_key] = rows, len(rows) // self._width
+        products[self.keys] = _Found(scan)
 
     def resume(self, translator: Translator) -> None:
         """Add the parts to a scan of `source`."""
-        source, width = self.source, len(self._parts)
+        source, width = self.source, self._width
         places = array_slots(lambda binding: binding.products[source], width)
+        if self._has_sets:
+            translator.sets = translator.assembler.emit(ops.ELEMENT, PLACES, x=places, y=width, z=width - 1)
         for word, (number, part) in enumerate(self._parts.items()):
             locate = partial(translator.assembler.emit, ops.ELEMENT, PLACES, x=places, y=width, z=word)
             translator.parts[number] = Part(part.source, locate, is_outer=part.is_outer)

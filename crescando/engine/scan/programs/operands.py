@@ -6,21 +6,19 @@ Instructions are used only where they cannot fail on any row within the guarded 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import partial, reduce
+from functools import partial
 from math import gcd
-from typing import NamedTuple
 
 from crescando.engine.columns.scaled import UNITS_MAX
 from crescando.engine.columns.sort_keys import KEY_MAX, KEY_MIN
 from crescando.engine.expressions.unpacked import unpacked
 from crescando.engine.expressions.values import Value
-from crescando.engine.fallible import fallible_parts
 from crescando.engine.join_plan import indexes_in
 from crescando.engine.join_rules import all_of
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.plan import n_nodes
-from crescando.engine.scan.programs import arithmetic
-from crescando.engine.scan.programs.assembler import FALSE, TRUE, Assembler, Linear, constant
+from crescando.engine.scan.programs import arithmetic, teams
+from crescando.engine.scan.programs.assembler import FALSE, TRUE, Assembler, Linear, constant, wrapped
 from crescando.engine.scan.programs.binding import Binding, Slots
 from crescando.engine.scan.programs.calls import Call, single_units
 from crescando.engine.scan.programs.facts import Facts, OutdatedError, with_room
@@ -29,6 +27,7 @@ from crescando.engine.scan.programs.intervals import Strings, are_comparable, in
 from crescando.engine.scan.programs.lookups import Digit, Lookup, can_be_memoized
 from crescando.engine.scan.programs.parts import Form, Operand, Part, plain_operand
 from crescando.engine.scan.programs.scans import Scan
+from crescando.engine.scan.programs.teams import Truth
 from crescando.engine.statement.relations import split_id
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.engine.validate import columns_of
@@ -49,23 +48,19 @@ _GUESSED_BOUNDS = 0, (1 << 16) - 1
 
 _GRAINED_MAX = 1 << 61
 
-
-class Truth(NamedTuple):
-    """The masks of the rows on which a predicate is true, and on which it is false."""
-
-    true: Linear
-    false: Linear
+_ALL_MEMBERS = Slots(1, lambda binding: (wrapped((1 << len(binding.members)) - 1),))
 
 
 class Translator:
     """Translates the expressions of one scan.
 
     `sample` is the execution that has caused the compilation. The parameters whose values become part of the
-    code are added to `pinned`.
+    code are added to `pinned`. The members of a team may differ in the parameters `differing`, and `sets`
+    then has those that accept each row.
     """
 
-    def __init__(self, sample: Binding, facts: Facts, pinned: set[int]) -> None:
-        self.assembler, self.facts = Assembler(), facts
+    def __init__(self, sample: Binding, facts: Facts, pinned: set[int], differing: frozenset[int]) -> None:
+        self.assembler, self.facts, self.differing, self.sets = Assembler(), facts, differing, TRUE
         self.parts: dict[int, Part] = {}
         """By the number of the relation. -1 is the scanned table under its own column ids."""
         self._sample, self._pinned = sample, pinned
@@ -115,16 +110,16 @@ class Translator:
         """
         for each in self.parts.values():
             _ = each.places  # They must not first be computed within the loop.
-        outer = self.parts.copy(), self._memoized.copy(), self._called.copy(), self._bounded.copy()
+        outer = self.parts.copy(), self._memoized.copy(), self._called.copy(), self._bounded.copy(), self.sets
 
-        def test(numbers: Linear) -> None:
+        def test(numbers: Linear) -> Linear:
+            self.sets = TRUE
             pair(numbers)
             self.keep([condition])
+            return self.sets
 
-        # Whether a read fails must not depend on the order of the pairs.
-        stops_early = not any(fallible_parts(condition))
-        has_match = self.assembler.search(first, end, test, stops_early=stops_early)
-        self.parts, self._memoized, self._called, self._bounded = outer
+        has_match = self.assembler.search(first, end, test)
+        self.parts, self._memoized, self._called, self._bounded, self.sets = outer
         return has_match
 
     def summand(self, term: Term) -> Operand:
@@ -135,14 +130,76 @@ class Translator:
 
     def keep(self, conjuncts: Iterable[Term]) -> None:
         """Drop the rows on which a conjunct is not true. Those that need the evaluator come last."""
-        left = []
+        left, own = list[Term](), list[Term]()
         for term in _flattened(conjuncts):
-            if n_nodes(term) <= NODES_MAX and (truth := self._truth(term)):
+            if self.differs(term):
+                own.append(term)
+            elif n_nodes(term) <= NODES_MAX and (truth := self._truth(term)):
                 self.assembler.keep(truth.true)
             else:
                 left.append(term)
         if (rest := all_of(left)) is not None:
             self.assembler.keep(self._truth_of(self._call(rest, None)).true)
+        if own:
+            self.keep_sets(self._members_accepting("and", own).true)
+
+    def differs(self, term: Term | None) -> bool:
+        """Return whether an expression is not the same for all members of a team."""
+        return bool(self.differing) and not self.differing.isdisjoint(indexes_in([term]))
+
+    def keep_sets(self, sets: Linear) -> None:
+        """Remove the other members from the set of each row, and drop the rows that are left without any."""
+        if self.sets == TRUE:
+            self.sets = self.assembler.emit(ops.ARGUMENT, x=_ALL_MEMBERS)
+        self.sets = self.assembler.both(self.sets, sets)
+        self.assembler.keep(self.sets)
+
+    def _members_accepting(self, op: str, terms: Sequence[Term]) -> Truth:
+        """Translate AND, OR or NOT of predicates in which the members of a team may differ."""
+        found, by_operand = list[Truth](), dict[Term, list[tuple[str, Term]]]()
+        for term in terms:
+            if not self.differs(term):
+                truth = self._truth(term) if n_nodes(term) <= NODES_MAX else None
+                found.append(truth or self._truth_of(self._call(term, None)))
+            elif isinstance(term, Apply) and term.op in ("and", "or", "not"):
+                found.append(self._members_accepting(term.op, term.args))
+            elif (comparison := self._comparison(term)) is None:
+                columns = {each.column: self.column(each) for each in _references(term)}
+                found.append(teams.evaluated(self.assembler, term, columns))
+            elif op == "and" and comparison[1] not in ("in", "<>"):  # A range needs only one lookup.
+                by_operand.setdefault(comparison[0], []).append(comparison[1:])
+            else:
+                found.append(self._members_comparing(comparison[0], [comparison[1:]]))
+        found += [self._members_comparing(*each) for each in by_operand.items()]
+        return teams.combined(self.assembler, op, found)
+
+    def _comparison(self, term: Term) -> tuple[Term, str, Term] | None:
+        """Recognize a comparison of a common number or stored string with each member's constant."""
+        if not (isinstance(term, Apply) and term.op in (*_FLIPPED, "in")):
+            return None
+        op, (left, right) = term.op, term.args
+        if op in _FLIPPED and not columns_of(left):
+            op, left, right = _FLIPPED[op], right, left
+        if columns_of(right) or self.differs(left) or not columns_of(left):
+            return None
+        if (
+            right in self.facts.failing
+            or right in self.facts.nullable
+            or not are_comparable(left.type, right.type)
+        ):
+            return None
+        operand = self.column(left) if isinstance(left, ColumnRef) else self.number(left)
+        return (left, op, right) if operand is not None and _has_keys(operand, op, right) else None
+
+    def _members_comparing(self, term: Term, comparisons: list[tuple[str, Term]]) -> Truth:
+        left = self.column(term) if isinstance(term, ColumnRef) else self.number(term)
+        assert left is not None
+        is_negated = comparisons[0][0] == "<>"
+        keys = self.assembler.emit(ops.FLOAT_KEY, left.numbers) if left.form is Form.FLOAT else left.numbers
+        holds = teams.compared(
+            self.assembler, keys, left, [("=", comparisons[0][1])] if is_negated else comparisons
+        )
+        return self._where_valid(~holds if is_negated else holds, left.valid)
 
     def number(self, term: Term) -> Operand | None:
         """Return an expression as units, if that needs no call."""
@@ -307,18 +364,12 @@ class Translator:
         return Operand(truth.true.times(-1), self.assembler.either(*truth), DataType.BOOL, 0, 1)
 
     def _junction(self, term: Apply) -> Truth | None:
-        trues, falses = [], []
+        found = []
         for each in term.args:
-            if (found := self._truth(each)) is None:
+            if (truth := self._truth(each)) is None:
                 return None
-            trues.append(found.true)
-            falses.append(found.false)
-        both, either = self.assembler.both, self.assembler.either
-        if term.op == "and":
-            return Truth(reduce(both, trues), reduce(either, falses))
-        if term.op == "or":
-            return Truth(reduce(either, trues), reduce(both, falses))
-        return Truth(falses[0], trues[0])
+            found.append(truth)
+        return teams.combined(self.assembler, term.op, found)
 
     def _test(self, term: Apply, *, is_plain: bool) -> Truth | None:
         """Translate a comparison, IN or IS NULL; if it `is_plain`, only one of columns and constants."""
@@ -354,13 +405,11 @@ class Translator:
         assembler, keys, strings = self.assembler, left.numbers, left.strings
         if not are_comparable(left.type, right.type) or right in self.facts.failing:
             return None, FALSE
-        if left.type.is_textual and (strings is None or op not in ("=", "in")):
+        if not _has_keys(left, op, right):
             return None, FALSE
         is_known = self._is_known(right)
         valid, allows_null = assembler.both(left.valid, is_known), is_known != TRUE
         if op == "in":
-            if left.type.is_float or (left.type.scale != right.type.scale and strings is None):
-                return None, FALSE
             assert isinstance(right, Parameter)
             members = Slots(2, partial(_members, right, strings, allows_null=allows_null))
             holds = assembler.emit(ops.MEMBER, keys, x=members)
@@ -415,6 +464,13 @@ class Translator:
     def _column_bounds(self, term: ColumnRef) -> tuple[int, int]:
         operand = self.bounded(term, self.column(term))
         return operand.low, operand.high
+
+
+def _has_keys(left: Operand, op: str, right: Term) -> bool:
+    """Return whether a comparison with a constant holds for some intervals of an operand's numbers."""
+    if left.type.is_textual:
+        return left.strings is not None and op in ("=", "<>", "in")
+    return op != "in" or not (left.type.is_float or left.type.scale != right.type.scale)
 
 
 def _argument(term: Term, binding: Binding, *, allows_null: bool) -> tuple[int]:

@@ -148,6 +148,8 @@ class HeldGroups:
     def __init__(self) -> None:
         self.n_rows_key = object()
         """The product that has the number of rows without the padding."""
+        self.sets_key: object | None = None
+        """The product that has the set of members of each row, if those differ."""
 
     def column(self, assembler: Assembler, column: int, kind: DataType, places: Linear) -> Operand:
         """Return a column at some rows."""

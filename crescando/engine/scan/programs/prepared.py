@@ -13,7 +13,7 @@ from crescando.engine.scan.programs.facts import Facts
 from crescando.engine.scan.programs.filters import Filter
 from crescando.engine.scan.programs.program import Program
 from crescando.engine.scan.programs.routes import Methods, Route, Router
-from crescando.engine.scan.programs.teams import Team
+from crescando.engine.scan.programs.teams import Sharing
 from crescando.engine.statement.relations import Relation, Stored
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.validate import scalar_checker
@@ -38,8 +38,10 @@ class Prepared:
         By the key of each state, the string columns that it needs.
     is_supported : bool
         Whether it can have programs.
-    work : int
-        That of its latest execution.
+    sharing : Sharing or None
+        None if it cannot have teams.
+    work, team_work : int
+        That of its latest execution for one read, and for a team.
     """
 
     def __init__(self, plan: ShapePlan | JoinPlan, tables: Mapping[int, ScanTable]) -> None:
@@ -60,14 +62,15 @@ class Prepared:
         self.strings = {x: used[max(x, ~x)] & tables[x].dictionaries.keys() for x in keys.values()}
         filters = {number: Filter(key, tables[key], plans.get(number)) for number, key in keys.items()}
         self._outline = Outline(root, output, filters, Methods(root, never_in_place), is_divisible)
-        self.facts, self.work = Facts(), 0
+        self.facts, self.work, self.team_work = Facts(), 0, 0
+        self.sharing = Sharing(plan) if isinstance(plan, JoinPlan) else None
         self.programs: list[Program] = []
 
-    def program(self, binding: Binding, team: Team | None) -> Program:
+    def program(self, binding: Binding) -> Program:
         """Return the program for an execution."""
         route, outline = _NO_JOINS, self._outline
         if len(outline.filters) > 1:
-            route = Router(outline.methods, outline.filters, binding, team).route(outline.root)
+            route = Router(outline.methods, outline.filters, binding).route(outline.root)
         known = self.programs
         for program in known:
             if program.accepts(binding, route):
@@ -77,6 +80,7 @@ class Prepared:
                 self.facts.varying |= {
                     x for x, value in program.pinned.items() if binding.parameters[x] != value
                 }
+        self.facts.differing |= binding.differing
         program = Compiler(outline, binding, route).compile()
         self.programs = [program, *known[: PROGRAMS_MAX - 1]]
         return program

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
 from operator import itemgetter
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 
@@ -15,44 +15,20 @@ from crescando.engine.scan.programs.division import merged
 from crescando.engine.scan.programs.pages import Page
 from crescando.engine.scan.programs.routes import Route
 from crescando.engine.scan.programs.scans import Code, Scan, Steps
-from crescando.engine.scan.programs.teams import KeySet, Team
 
-Preparation = Callable[[Binding, Team | None], Steps[None]]
+Preparation = Callable[[Binding], Steps[None]]
 """Adds to the products of an execution."""
 
 
-class Stage(NamedTuple):
-    """A scan. The members of a team can get a sieve for it, if it has `key_sets`."""
-
-    code: Code
-    key_sets: Sequence[KeySet]
-
-    def run(self, binding: Binding, team: Team | None) -> Steps[Scan]:
-        """Return the finished scan."""
-        scan = Scan(self.code, binding)
-        if team is not None and self.key_sets:
-            yield from team.gather(scan, self.key_sets)
-        yield scan
-        return (yield from merged(scan)) if scan.parts else scan
+def finished(code: Code, binding: Binding) -> Steps[Scan]:
+    """Run a scan to its end."""
+    yield (scan := Scan(code, binding))
+    return (yield from merged(scan)) if scan.parts else scan
 
 
-class Producer(NamedTuple):
-    """A scan that precedes the last. Its products depend only on some `parameters`; None stands for all."""
-
-    stage: Stage
-    finish: Callable[[Scan], None]
-    parameters: Sequence[int] | None
-
-    def prepare(self, binding: Binding, team: Team | None) -> Steps[None]:
-        """Add its products; see `Preparation`."""
-        steps = self._produce(binding, team)
-        if team is None or self.parameters is None:
-            return steps
-        values = msgspec.msgpack.encode([binding.parameters[each] for each in self.parameters])
-        return team.shared((self.stage.code, values), binding, steps)
-
-    def _produce(self, binding: Binding, team: Team | None) -> Steps[None]:
-        self.finish((yield from self.stage.run(binding, team)))
+def produce(code: Code, finish: Callable[[Scan], None], binding: Binding) -> Steps[None]:
+    """Run a scan that precedes the last, and let `finish` add its products."""
+    finish((yield from finished(code, binding)))
 
 
 @dataclass(slots=True)
@@ -60,12 +36,14 @@ class Program:
     """The code of a shape, for the executions that it `accepts`."""
 
     preparations: list[Preparation]
-    last: Stage
-    finish: Callable[[Scan], list[Page]]
+    last: Code
+    finish: Callable[[Scan], list[list[Page]]]
     n_bytes: int
     route: Route
     not_null: dict[int, set[int]]
     pinned: dict[int, Any]
+    differing: frozenset[int] | None
+    """The parameters in which the members of its team may differ; None if it is for one read."""
     is_for_numpy: bool
     """Whether its tiles have the size that suits the NumPy kernel."""
     _pick: Callable[[tuple[Any, ...]], Any] | None = None
@@ -79,6 +57,12 @@ class Program:
 
     def accepts(self, binding: Binding, route: Route) -> bool:
         """Return whether the assumptions hold that the code does not check itself."""
+        if (
+            binding.members
+            if self.differing is None
+            else not (binding.members and binding.differing <= self.differing)
+        ):
+            return False
         for table, columns in self.not_null.items():
             if columns & binding.states[table].nullable:
                 return False
@@ -88,8 +72,8 @@ class Program:
             return False
         return route.in_place == self.route.in_place and route.restricted == self.route.restricted
 
-    def run(self, binding: Binding, team: Team | None) -> Steps[list[Page]]:
-        """Return the result of an execution."""
+    def run(self, binding: Binding) -> Steps[list[list[Page]]]:
+        """Return the pages of an execution's read, or those of each member of its team."""
         for prepare in self.preparations:
-            yield from prepare(binding, team)
-        return self.finish((yield from self.last.run(binding, team)))
+            yield from prepare(binding)
+        return self.finish((yield from finished(self.last, binding)))

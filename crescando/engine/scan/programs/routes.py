@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
-from crescando.engine.join_plan import indexes_in, terms_below
 from crescando.engine.scan.programs.binding import Binding
 from crescando.engine.scan.programs.filters import Filter
-from crescando.engine.scan.programs.teams import Team
+from crescando.engine.scan.programs.teams import variants_of
 from crescando.engine.statement.relations import Grouped, Join, Relation, split_id
 from crescando.engine.statement.shape import ColumnRef
 
@@ -52,17 +51,13 @@ class Methods:
         By relation, the columns that must be unique for a join in place, if it can be one.
     restricting : dict
         By relation, the index of a key by which its scan can be restricted.
-    parameters : dict
-        By relation, those on which its rows depend.
     """
 
     def __init__(self, root: Relation, never_in_place: Collection[int]) -> None:
         self.key_columns: dict[int, tuple[int, ...]] = {}
         self.restricting: dict[int, int] = {}
-        self.parameters: dict[int, tuple[int, ...]] = {}
         for join in (join for relation in root.walk() for join in relation.joins):
             number = join.relation.number
-            self.parameters[number] = indexes_in([*join.keys, *terms_below(join.relation)])
             if number not in never_in_place and (columns := _key_columns(join)):
                 self.key_columns[number] = columns
             for index, (probe, key) in enumerate(zip(join.probes, join.keys, strict=True)):
@@ -99,21 +94,29 @@ def stored_column(relation: Relation, term: object) -> ColumnRef | None:
 class Router:
     """Chooses the route of one execution."""
 
-    def __init__(
-        self, methods: Methods, filters: Mapping[int, Filter], binding: Binding, team: Team | None
-    ) -> None:
-        self._methods, self._team, self._unindexed = methods, team, binding.facts.unindexed
+    def __init__(self, methods: Methods, filters: Mapping[int, Filter], binding: Binding) -> None:
+        self._methods, self._unindexed = methods, binding.facts.unindexed
         self._sizes: dict[int, tuple[int, int, float]] = {}
         """By table: its rows, those in the zones that its tests select, and those that pass its filter."""
         self._shares: dict[int, float] = {}
+        self._n_variants: dict[int, int] = {}
+        """By table, how often a team may have to evaluate its filter."""
         self._in_place: set[int] = set()
         self._restricted: set[int] = set()
         known = binding.facts.shares
         for number, each in filters.items():
+            first = binding.members[0] if binding.members else binding
             if number not in known:
-                known[number] = each.residual_share(binding)
-            n_selected, n_passing = each.estimate(binding)
-            self._sizes[number] = binding.states[each.key].n_rows, n_selected, n_passing * known[number]
+                known[number] = each.residual_share(first)
+            n_rows, (n_selected, n_tested) = binding.states[each.key].n_rows, each.estimate(binding)
+            n_passing = n_tested * known[number]
+            if binding.members and n_rows:
+                n_variants = len(variants_of(binding, each.parameters))
+                rejected = 1 - min(each.estimate(first)[1] * known[number] / n_rows, 1.0)
+                n_passing = min(n_tested, n_rows * (1 - rejected**n_variants))
+                if each.residual and n_variants > 1:
+                    self._n_variants[number] = n_variants
+            self._sizes[number] = n_rows, n_selected, n_passing
 
     def route(self, root: Relation) -> Route:
         """Return the route."""
@@ -156,7 +159,8 @@ class Router:
             n_stored, n_selected, n_passing = self._sizes[inner.driving.number]
             is_filtered = inner.where is not None or inner.joins or inner.conditions
             scanning = SCAN_COST + _TESTED * n_selected + _NUMBERED * n_passing + _FOUND * n_rows
-            is_cheaper = not is_filtered or _IN_PLACE * n_rows < scanning
+            evaluating = self._n_variants.get(number, 0) * (n_rows - n_selected)
+            is_cheaper = not is_filtered or _IN_PLACE * n_rows + evaluating < scanning
             if (
                 is_cheaper
                 and n_stored
@@ -168,11 +172,7 @@ class Router:
             else:
                 if n_passing >= RESTRICTED_ROWS_MIN and number in self._methods.restricting:
                     restricting = SCAN_COST + _NUMBERED * n_rows + _FOUND * n_passing
-                    # The members of a team share a scan only if it is not restricted.
-                    n_sharing = (
-                        1 if self._team is None else self._team.n_sharing(self._methods.parameters[number])
-                    )
-                    if restricting * n_sharing < _NUMBERED * n_passing * (1 - share * n_sharing):
+                    if restricting < _NUMBERED * n_passing * (1 - share):
                         self._restricted.add(number)
                 self._scan(inner, share if number in self._restricted else 1.0)
             kept = min(self._shares[number], 1.0)

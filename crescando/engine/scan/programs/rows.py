@@ -5,15 +5,16 @@ from __future__ import annotations
 import numpy as np
 
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
+from crescando.engine.expressions.distinct import stable_order
 from crescando.engine.expressions.values import Value, from_column, sort_keys, to_column
 from crescando.engine.kernels import program_format as ops
-from crescando.engine.scan.programs.assembler import PLACES, Linear, constant
+from crescando.engine.scan.programs.assembler import PLACES, TRUE, Linear, constant
 from crescando.engine.scan.programs.binding import Binding, Slots
-from crescando.engine.scan.programs.facts import DeclinedError
+from crescando.engine.scan.programs.facts import DeclinedError, UnsupportedError
 from crescando.engine.scan.programs.operands import Translator
 from crescando.engine.scan.programs.parts import Form, Operand
 from crescando.engine.scan.programs.scans import Scan
-from crescando.engine.scan.programs.totals import number_groups, order_key
+from crescando.engine.scan.programs.totals import GroupKeys, order_key
 from crescando.engine.statement.relations import FirstRows, split_id
 from crescando.engine.statement.shape import ColumnRef, Shape, Sort, Term
 from crescando.engine.validate import columns_of
@@ -48,12 +49,18 @@ class OutputRows:
         computed: dict[Term, Operand] = {x: translator.operand(x) for x in terms if type(x) is not ColumnRef}
         inputs: list[Linear] = []
         limit = None if self._limit is None else Slots(1, self._bind_limit)
+        self._has_members = translator.sets != TRUE
         takes_any = limit is not None and not shape.order and (is_join or not any(map(columns_of, terms)))
-        if limit is not None and not takes_any:
-            self._keep_best(translator, shape, limit)
-        elif wanted is not None and limit is None:
+        if takes_any and self._has_members:
+            raise UnsupportedError
+        if wanted is not None and limit is None:
             inputs += _keep_first_of_partitions(translator, wanted)
+        groups = [GroupKeys(translator, []).number()] if self._has_members and not inputs else []
+        if limit is not None and not takes_any:
+            self._keep_best(translator, shape, limit, groups)
         self._has_partitions = bool(inputs)
+        inputs += groups
+        assembler.output.rows_have_groups = bool(inputs)
         self._columns: list[tuple[Operand, int]] = []
         """Each with its word. The next has its validity if it can be NULL."""
         for term in terms:
@@ -69,25 +76,27 @@ class OutputRows:
         assert self._limit is not None
         return (binding.parameters[self._limit],)
 
-    def _keep_best(self, translator: Translator, shape: Shape, limit: Slots) -> None:
+    def _keep_best(self, translator: Translator, shape: Shape, limit: Slots, groups: list[Linear]) -> None:
         assembler, first = translator.assembler, self._order[0]
         term = shape.projections[first.output].term
         operand, bound = translator.operand(term), 0
         if operand.form not in (Form.UNITS, Form.FLOAT):
             return
-        if _is_scanned_column(translator, term, operand) and not operand.is_nullable:
+        if _is_scanned_column(translator, term, operand) and not (operand.is_nullable or groups):
             assert isinstance(term, ColumnRef)
             self.tightened, bound = split_id(term.column)[1], ops.LOW if first.is_descending else ops.HIGH
             assembler.output.is_backward = first.is_descending
         keys = assembler.choose(operand.valid, order_key(translator, operand), constant(KEY_MIN))
-        assembler.keep(assembler.emit(ops.BEST, ~keys if first.is_descending else keys, x=limit, y=bound))
+        assembler.keep(
+            assembler.emit(ops.BEST, ~keys if first.is_descending else keys, *groups, x=limit, y=bound)
+        )
 
     def _make_room(self, scan: Scan) -> bool:
         """Drop the rows that can no longer be in the result; return whether most have gone."""
         n_rows = len(scan.region(ops.ROWS)) // self._width
         if n_rows < ROWS_MAX:
             return False
-        kept = self._wanted_rows(scan).reshape(-1)
+        kept = np.concatenate(self._wanted_rows(scan)).reshape(-1)
         if 2 * len(kept) > n_rows * self._width:
             if not scan.binding.is_join:
                 raise DeclinedError("its result is large")
@@ -98,20 +107,26 @@ class OutputRows:
         scan.count_evaluated(n_rows)
         return True
 
-    def finish(self, scan: Scan) -> tuple[int, list[Value]]:
-        """Return the number of rows, and the columns."""
-        words = self._wanted_rows(scan).T
-        return words.shape[1], [self._value(scan, words, index) for index in range(len(self._columns))]
+    def finish(self, scan: Scan) -> list[tuple[int, list[Value]]]:
+        """Return the number of rows and the columns, for the read or for each member of its team."""
+        indexes = range(len(self._columns))
+        return [
+            (len(rows), [self._value(scan, rows.T, x) for x in indexes]) for rows in self._wanted_rows(scan)
+        ]
 
-    def _wanted_rows(self, scan: Scan) -> I64:
-        rows = scan.region(ops.ROWS).reshape(-1, self._width)
-        if self._limit is not None:
-            return rows[self._first_rows(scan, rows.T, scan.binding.parameters[self._limit])]
+    def _wanted_rows(self, scan: Scan) -> list[I64]:
+        rows, n_groups = scan.region(ops.ROWS).reshape(-1, self._width), scan.frame[ops.N_GROUPS]
         if self._has_partitions and len(heaps := scan.region(ops.HEAP)):
-            bounds = heaps.reshape(scan.frame[ops.N_GROUPS], -1)[:, 0]
-            kept: I64 = rows[rows[:, 1] <= bounds[rows[:, 0]]]
-            return kept
-        return rows
+            rows = rows[rows[:, 1] <= heaps.reshape(n_groups, -1)[:, 0][rows[:, 0]]]
+        parts = [rows]
+        if self._has_members:
+            n_members, groups = len(scan.binding.members), scan.region(ops.GROUPS)
+            members = groups.reshape(-1, scan.frame[ops.GROUP_WORDS])[:, -2][rows[:, 0]]
+            order = stable_order(members, n_members)
+            parts = np.split(rows[order], members[order].searchsorted(np.arange(1, n_members)))
+        if self._limit is None:
+            return parts
+        return [each[self._first_rows(scan, each.T, scan.binding.parameters[self._limit])] for each in parts]
 
     def _value(self, scan: Scan, words: I64, index: int) -> Value:
         operand, word = self._columns[index]
@@ -159,7 +174,7 @@ def _is_scanned_column(translator: Translator, term: Term, operand: Operand) -> 
 def _keep_first_of_partitions(translator: Translator, wanted: FirstRows) -> list[Linear]:
     """Keep the rows that are among the first of their partition so far; return their groups and keys."""
     assembler, order = translator.assembler, translator.operand(wanted.order)
-    if order.form not in (Form.UNITS, Form.FLOAT) or 2 * len(wanted.partition) > ops.KEYS_MAX:
+    if order.form not in (Form.UNITS, Form.FLOAT) or 2 * len(wanted.partition) >= ops.KEYS_MAX:
         return []
     if wanted.count in translator.facts.failing:
         return []
@@ -175,6 +190,6 @@ def _keep_first_of_partitions(translator: Translator, wanted: FirstRows) -> list
         n_wanted = max(binding.scalar(wanted.count) or 1, 1)
         return (n_wanted if n_wanted <= PARTITION_ROWS_MAX else ops.HEAP_ROWS_MAX + 1,)
 
-    groups, _ = number_groups(translator, wanted.partition)
+    groups = GroupKeys(translator, wanted.partition).number()
     assembler.keep(assembler.emit(ops.BEST, keys, groups, x=Slots(1, count)))
     return [groups, keys]

@@ -1,120 +1,163 @@
-"""Share the work of the executions of one shape that begin together, after CJOIN (Candea et al., 2009).
+"""Let one execution answer a *team* of joins of one shape, after CJOIN (Candea et al., 2009) and MQJoin.
 
-A scan that depends only on parameters in which members agree runs once for them. A long scan waits for the
-other members, and they get a *sieve*: for each joined column, one table from its keys to the members that
-have a partner. The kernel then decodes and looks up the column once, and each member reads only its own rows.
+The members may differ in the parameters of predicates. Each row then carries the *set* of the members that
+accept it, one bit each, and a join intersects the sets. A row is *spread* into one for each of its members
+only when it is aggregated or returned. Every table is thus scanned and looked up once for all members.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Hashable, Iterable, Sequence
+from functools import partial, reduce
 from typing import Any, NamedTuple
 
+import msgspec
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64
+from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
+from crescando.engine.join_plan import JoinPlan, indexes_in
 from crescando.engine.kernels import program_format as ops
-from crescando.engine.scan.programs.binding import Binding
-from crescando.engine.scan.programs.scans import Code, Scan, Steps
+from crescando.engine.scan.programs.assembler import Assembler, Linear, wrapped
+from crescando.engine.scan.programs.binding import Binding, Slots, check_errors
+from crescando.engine.scan.programs.intervals import Strings, interval_of, listed_keys
+from crescando.engine.scan.programs.parts import Operand
+from crescando.engine.scan.programs.scans import Scan
+from crescando.engine.statement.relations import Grouped
+from crescando.engine.statement.shape import Parameter, Term
+from crescando.engine.validate import terms_of
 
-SIFTED_MIN = 3
-"""A sieve costs about as much as the first lookups of this many scans."""
+MEMBERS_MIN, MEMBERS_MAX = 4, 64
+"""Fewer reads are faster one by one, and a set has no more bits."""
 
-SIFTED_ROWS_MIN = 1 << 17
-"""A smaller table is scanned without waiting for a sieve."""
-
-_SPAN_MAX = 1 << 23
-
-_SHARE_MAX = 0.6
-"""A column is left out if the members accept more of its keys on average."""
-
-
-class KeySet(NamedTuple):
-    """A scan needs only the rows whose column has one of some keys, which may repeat."""
-
-    column: int
-    keys: Callable[[Binding], I64]
+_TABULATED_MAX = 1 << 16
+"""The steps of a comparison are listed by key if they span no more keys, and are otherwise searched."""
 
 
-class Team:
-    """Executions on the same states, with their parameters. Only one thread at a time may let any proceed."""
+class Sharing:
+    """Which parameters the members of a team may differ in: those that occur only in predicates."""
 
-    def __init__(self, parameters: Sequence[tuple[Any, ...]]) -> None:
-        self._parameters, self._n_sharing = parameters, dict[tuple[int, ...], float]()
-        self.n_members = self._n_waiting = 0
-        self.is_disbanded = False
-        """If set, no member waits for another any longer."""
-        self._products: dict[Hashable, dict[Hashable, Any] | None] = {}
-        """What each shared scan has produced; None while it runs."""
-        self._gathered: dict[Code, list[Scan]] = {}
+    def __init__(self, plan: JoinPlan) -> None:
+        others: list[Term | None] = [*terms_of(plan.output.shape), plan.shape.limit]
+        for each in plan.relations:
+            others += each.first_rows.terms() if each.first_rows else ()
+            if isinstance(each.source, Grouped):
+                others += *each.source.keys, *(total.term for total in each.source.aggregates)
+            for join in each.joins:
+                others += *join.probes, *join.keys
+        self._common = sorted(set(indexes_in(others)))
+        self._free = sorted({each.index for each in plan.parameters}.difference(self._common))
 
-    def n_sharing(self, indexes: tuple[int, ...]) -> float:
-        """Return the average number of members that agree in some parameters."""
-        if indexes not in self._n_sharing:
-            variants = {tuple([each[index] for index in indexes]) for each in self._parameters}
-            self._n_sharing[indexes] = len(self._parameters) / len(variants)
-        return self._n_sharing[indexes]
+    def name(self, parameters: tuple[Any, ...]) -> Hashable:
+        """Return what all members of a team have in common."""
+        return msgspec.msgpack.encode([parameters[each] for each in self._common])
 
-    def shared(self, name: Hashable, binding: Binding, steps: Steps[None]) -> Steps[None]:
-        """Run some steps, unless another member runs those of the same name; then adopt its products."""
-        while self._products.get(name, ()) is None:
-            if self.is_disbanded:
-                yield from steps
-                return
-            yield from self._wait()
-        if (products := self._products.get(name)) is not None:
-            binding.products |= products
-            return
-        self._products[name], before = None, set(binding.products)
-        try:
-            yield from steps
-        except BaseException:
-            del self._products[name]
-            raise
-        self._products[name] = {key: each for key, each in binding.products.items() if key not in before}
-
-    def gather(self, scan: Scan, key_sets: Sequence[KeySet]) -> Steps[None]:
-        """Wait until no other member can arrive with the same code, and give the scans a sieve."""
-        scans = self._gathered.setdefault(scan.code, [])
-        scans.append(scan)
-        try:
-            while self._gathered.get(scan.code) is scans:
-                if self._n_waiting + 1 < self.n_members and not self.is_disbanded:
-                    yield from self._wait()
-                    continue
-                del self._gathered[scan.code]
-                n_sieves = -(-len(scans) // ops.TEAM_MAX)
-                for number in range(n_sieves if len(scans) >= SIFTED_MIN else 0):
-                    _sift(
-                        scans[len(scans) * number // n_sieves : len(scans) * (number + 1) // n_sieves],
-                        key_sets,
-                    )
-        finally:
-            scans.remove(scan)
-
-    def _wait(self) -> Steps[None]:
-        self._n_waiting += 1
-        try:
-            yield None
-        finally:
-            self._n_waiting -= 1
+    def differing(self, members: Sequence[tuple[Any, ...]]) -> frozenset[int]:
+        """Return the parameters in which some members differ."""
+        return frozenset([each for each in self._free if len(variants(members, [each])) > 1])
 
 
-def _sift(scans: Sequence[Scan], key_sets: Sequence[KeySet]) -> None:
-    """Give some scans a sieve, unless it would keep most rows."""
-    words, tables = [0], []
-    for column, keys_of in key_sets:
-        keys = [keys_of(each.binding) for each in scans]
-        ends = [int(end) for each in keys if len(each) for end in (each.min(), each.max())] or [0]
-        low, span = min(ends), max(ends) - min(ends) + 1
-        if span > _SPAN_MAX or sum(map(len, keys)) > _SHARE_MAX * span * len(scans):
-            continue
-        tables.append(np.zeros(span + 1, np.uint32))
-        for bit, own in enumerate(keys):
-            tables[-1][own - low] |= np.uint32(1 << bit)
-        words += column, low, span, tables[-1].ctypes.data
-    if tables:
-        sieve = np.array([len(tables), *words[1:]], np.int64)
-        for bit, scan in enumerate(scans):
-            scan.binding.held += sieve, *tables
-            scan.frame[ops.SIEVE], scan.frame[ops.SIEVE_BIT] = sieve.ctypes.data, bit
+def variants(members: Sequence[tuple[Any, ...]], indexes: Iterable[int]) -> dict[int, int]:
+    """Return the sets of the members that agree in some parameters, by the number of their first member."""
+    firsts, sets, own = dict[bytes, int](), dict[int, int](), list(indexes)
+    for number, parameters in enumerate(members):
+        # The encoding distinguishes the two zeros of a float.
+        first = firsts.setdefault(msgspec.msgpack.encode([parameters[each] for each in own]), number)
+        sets[first] = sets.get(first, 0) | 1 << number
+    return sets
+
+
+def variants_of(binding: Binding, indexes: Iterable[int]) -> list[tuple[Binding, int]]:
+    """Like `variants`, with the binding of each first member and its set as an int64."""
+    found = variants([each.parameters for each in binding.members], indexes)
+    return [(binding.members[first], wrapped(members)) for first, members in found.items()]
+
+
+class Truth(NamedTuple):
+    """The masks, or the sets of members, for which a predicate is true and for which it is false."""
+
+    true: Linear
+    false: Linear
+
+
+def combined(assembler: Assembler, op: str, arguments: Sequence[Truth]) -> Truth:
+    """Return AND, OR or NOT of some predicates."""
+    trues, falses = [each.true for each in arguments], [each.false for each in arguments]
+    if op == "and":
+        return Truth(reduce(assembler.both, trues), reduce(assembler.either, falses))
+    if op == "or":
+        return Truth(reduce(assembler.either, trues), reduce(assembler.both, falses))
+    return Truth(falses[0], trues[0])
+
+
+def compared(
+    assembler: Assembler, keys: Linear, left: Operand, comparisons: Sequence[tuple[str, Term]]
+) -> Linear:
+    """Return the members whose constants a number satisfies: one list, or comparisons with constants."""
+    indexes, (op, first) = indexes_in([each for _, each in comparisons]), comparisons[0]
+    if op == "in":
+        assert isinstance(first, Parameter)
+        intervals = partial(_listed, first, left.strings)
+    else:
+        interval = interval_of(comparisons, left.scale, left.strings, allows_null=False)
+        intervals = partial(_single, interval)
+
+    def bind(binding: Binding) -> tuple[int, int, int, int]:
+        toggles: dict[int, int] = {}
+        for member, members in variants_of(binding, indexes):
+            for low, high in intervals(member):
+                if low <= high:
+                    toggles[low] = toggles.get(low, 0) ^ members
+                    toggles[high + 1] = toggles.get(high + 1, 0) ^ members
+        return _steps(binding, toggles)
+
+    return assembler.emit(ops.STEPS, keys, x=Slots(4, bind))
+
+
+def _single(interval: Any, member: Binding) -> list[tuple[int, int]]:
+    low, high = interval(member)
+    return [(int(low), int(high))]
+
+
+def _listed(parameter: Parameter, strings: Strings | None, member: Binding) -> list[tuple[int, int]]:
+    return [(each, each) for each in set(listed_keys(member, parameter, strings, allows_null=False).tolist())]
+
+
+def _steps(binding: Binding, toggles: dict[int, int]) -> tuple[int, int, int, int]:
+    """Return the slots of `STEPS`, given the members that begin or cease to accept the keys from each on."""
+    toggles.pop(int(KEY_MAX) + 1, None)
+    before, starts = toggles.pop(int(KEY_MIN), 0), sorted(toggles)
+    sets: I64 = np.bitwise_xor.accumulate(np.array([before, *map(toggles.get, starts)], np.int64))
+    if starts and starts[-1] - starts[0] > _TABULATED_MAX:
+        return binding.address(sets), binding.address(np.array(starts, np.int64)), 0, len(starts)
+    low = starts[0] - 1 if starts else 0
+    table = sets.repeat(np.diff([low, *starts, starts[-1] + 1])) if starts else sets
+    return binding.address(table), 0, low, low + len(table) - 1
+
+
+def evaluated(assembler: Assembler, term: Term, columns: dict[int, Operand]) -> Truth:
+    """Return any predicate, which the evaluator computes once for each variant of its parameters."""
+    indexes, true, false = indexes_in([term]), assembler.scratch(), assembler.scratch()
+
+    def run(scan: Scan) -> None:
+        binding, (_, trues, falses, *inputs) = scan.binding, scan.registers()
+        values = {
+            column: operand.value(binding, numbers, mask != 0 if operand.is_nullable else None)
+            for (column, operand), numbers, mask in zip(
+                columns.items(), inputs[::2], inputs[1::2], strict=True
+            )
+        }
+        if term not in binding.products:
+            binding.products[term] = variants_of(binding, indexes)
+        trues[:] = falses[:] = 0
+        for member, members in binding.products[term]:
+            check_errors(value := member.evaluate(term, values, len(trues)))
+            trues |= (value.data & value.known()) * members
+            if value.valid is not None:
+                falses |= ~value.valid * members
+            scan.count_evaluated(len(trues) // 4)
+        falses[:] = ~(falses | trues)
+        scan.skip()
+
+    inputs = [register for each in columns.values() for register in (each.numbers, each.valid)]
+    assembler.emit(ops.CALL, true, false, *inputs, handler=run)
+    return Truth(true, false)

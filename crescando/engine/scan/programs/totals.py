@@ -19,6 +19,7 @@ from crescando.engine.columns import limbs
 from crescando.engine.columns.scaled import UNITS_MAX
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, Mask, key_floats
 from crescando.engine.expressions.aggregate import Accumulator, accumulator_of
+from crescando.engine.expressions.distinct import stable_order
 from crescando.engine.expressions.values import Value
 from crescando.engine.expressions.wide_sums import POINT
 from crescando.engine.kernels import program_format as ops
@@ -57,6 +58,12 @@ class Groups(NamedTuple):
     words: I64
     n_groups: int
     are_final: bool
+    positions: I64 | None
+    """The position of each of the scan's groups, if they have been reordered."""
+
+    def moved(self, numbers: I64) -> I64:
+        """Return the positions of some groups of the scan."""
+        return numbers.copy() if self.positions is None else self.positions[numbers]
 
 
 Total = I64 | Accumulator
@@ -76,58 +83,120 @@ def _value_of_keys(operand: Operand, binding: Binding, keys: I64, valid: Mask | 
     )
 
 
-def number_groups(translator: Translator, keys: Sequence[Term]) -> tuple[Linear, list[tuple[Operand, int]]]:
-    """Return the group of each row, and each key with its word.
+class GroupKeys:
+    """The words by which the rows of a scan are grouped. A team has the number of the member as the last.
 
-    If a key can be NULL, that is -1 among numbered values, and otherwise the next word has its validity.
+    `placed` has each key with its word. If it can be NULL, that is -1 among numbered values, and otherwise
+    the next word has its validity.
     """
-    assembler, inputs, placed = translator.assembler, list[Linear](), list[tuple[Operand, int]]()
-    for term in keys:
-        operand = translator.group_key(term)
-        placed.append((operand, len(inputs)))
-        if operand.form in _NUMBERED:
-            inputs.append(assembler.either(operand.numbers, ~operand.valid))
-        else:
-            inputs.append(assembler.both(order_key(translator, operand), operand.valid))
-            inputs += [operand.valid] * operand.is_nullable
-    if len(inputs) > ops.KEYS_MAX:
-        raise UnsupportedError
-    assembler.output.n_keys, assembler.output.initial_group = len(inputs), [0] * (len(inputs) + 1)
-    return assembler.emit(ops.NUMBER, *inputs), placed
+
+    def __init__(self, translator: Translator, keys: Sequence[Term]) -> None:
+        self._translator, self._inputs = translator, list[Linear]()
+        self.placed: list[tuple[Operand, int]] = []
+        assembler = translator.assembler
+        for term in keys:
+            operand = translator.group_key(term)
+            self.placed.append((operand, len(self._inputs)))
+            if operand.form in _NUMBERED:
+                self._inputs.append(assembler.either(operand.numbers, ~operand.valid))
+            else:
+                self._inputs.append(assembler.both(order_key(translator, operand), operand.valid))
+                self._inputs += [operand.valid] * operand.is_nullable
+        self.has_members = translator.sets != TRUE
+        self.n_words = len(self._inputs) + self.has_members
+        if self.n_words > ops.KEYS_MAX:
+            raise UnsupportedError
+        assembler.output.n_keys, assembler.output.initial_group = self.n_words, [0] * (self.n_words + 1)
+
+    def number(self) -> Linear:
+        """Return the group of each row, after spreading the rows of a team."""
+        assembler = self._translator.assembler
+        if self.has_members:
+            self._inputs.append(assembler.expand(self._translator.sets, None))
+        return assembler.emit(ops.NUMBER, *self._inputs)
+
+
+class Found(NamedTuple):
+    """The groups of a scan. Those of a team are in the order of their members, which begin at `offsets`."""
+
+    n_groups: int
+    keys: list[Value]
+    totals: list[Total]
+    offsets: I64 | None
 
 
 class Totals:
     """The instructions that group the rows of a scan, and the functions that read their results."""
 
     def __init__(self, translator: Translator, keys: Sequence[Term], aggregates: Sequence[Aggregate]) -> None:
-        groups, self._keys = number_groups(translator, keys)
-        assembler, emitter = translator.assembler, _Emitter(translator, groups)
+        group_keys = GroupKeys(translator, keys)
+        self._keys, self._member_word = (
+            group_keys.placed,
+            group_keys.n_words - 1 if group_keys.has_members else None,
+        )
+        emitter = _Emitter(translator)
+        # The arguments of a team are computed before its rows are spread. Otherwise few registers are needed.
+        if not group_keys.has_members:
+            emitter.begin(group_keys.number())
         self._totals = list(map(emitter.aggregate, aggregates))
-        self._initial = np.array(assembler.output.initial_group, np.int64)[:, None]
+        if group_keys.has_members:
+            emitter.begin(group_keys.number())
+        self._initial = np.array(translator.assembler.output.initial_group, np.int64)[:, None]
 
-    def finish(self, scan: Scan, *, are_final: bool) -> tuple[int, list[Value], list[Total]]:
-        """Return the number of groups, their keys and their totals."""
-        words = scan.region(ops.GROUPS).reshape(-1, len(self._initial)).T.copy()
+    def finish(self, scan: Scan, *, are_final: bool) -> Found:
+        """Return the groups."""
+        words, positions, offsets = scan.region(ops.GROUPS).reshape(-1, len(self._initial)).T, None, None
         if scan.frame[ops.N_NUMBERED] > ROWS_MAX:
             raise DeclinedError(_TOO_MANY_ROWS)
-        if not (words.size or self._keys):
-            words = self._initial.copy()
-        groups, keys = Groups(scan, words, words.shape[1], are_final), list[Value]()
+        if self._member_word is not None:
+            words, positions, offsets = self._by_member(words, self._member_word, len(scan.binding.members))
+        else:
+            words = words.copy() if words.size or self._keys else self._initial.copy()
+        groups, keys = Groups(scan, words, words.shape[1], are_final, positions), list[Value]()
         for operand, word in self._keys:
             valid = None
             if operand.is_nullable:
                 valid = words[word] >= 0 if operand.form in _NUMBERED else words[word + 1] != 0
             keys += (_value_of_keys(operand, scan.binding, words[word], valid),)
-        return groups.n_groups, keys, [each(groups) for each in self._totals]
+        return Found(groups.n_groups, keys, [each(groups) for each in self._totals], offsets)
+
+    def _by_member(self, words: I64, word: int, n_members: int) -> tuple[I64, I64, I64]:
+        """Order the groups; also return their new positions, and the first of each member."""
+        members = words[word].copy()
+        if not self._keys:  # A member without rows has a group too.
+            padded = self._initial.repeat(n_members, axis=1)
+            padded[:, members] = words
+            return padded, members, np.arange(n_members + 1)
+        order, positions = stable_order(members, n_members), np.empty_like(members)
+        positions[order] = np.arange(len(order))
+        return (
+            words.T.take(order, axis=0).T.copy(),
+            positions,
+            members[order].searchsorted(np.arange(n_members + 1)),
+        )
 
 
 class _Emitter:
     """Emits the aggregates. Each method returns the function that computes the total."""
 
-    def __init__(self, translator: Translator, group: Linear) -> None:
-        self._translator, self._assembler, self._group = translator, translator.assembler, group
+    def __init__(self, translator: Translator) -> None:
+        self._translator, self._assembler = translator, translator.assembler
+        self._group: Linear | None = None
+        self._waiting: list[Callable[[Linear], object]] = []
         self._output = translator.assembler.output
         self._words: dict[tuple[int, Linear], int] = {(ops.ADD, constant(1)): self._output.n_keys}
+
+    def begin(self, group: Linear) -> None:
+        """Set the group of each row, and emit the instructions that have waited for it."""
+        self._group = group
+        for emit in self._waiting:
+            emit(group)
+
+    def _merge(self, emit: Callable[[Linear], object]) -> None:
+        if self._group is None:
+            self._waiting.append(emit)
+        else:
+            emit(self._group)
 
     def aggregate(self, aggregate: Aggregate) -> Callable[[Groups], Total]:
         translator, function, term = self._translator, aggregate.function, aggregate.term
@@ -149,7 +218,9 @@ class _Emitter:
         if (operation, numbers) not in self._words:
             word = self._words[operation, numbers] = len(self._output.initial_group)
             self._output.initial_group += initial
-            self._assembler.emit(operation, self._group, numbers, x=word, handler=handler)
+            self._merge(
+                lambda group: self._assembler.emit(operation, group, numbers, x=word, handler=handler)
+            )
         return self._words[operation, numbers]
 
     def _added(self, numbers: Linear, valid: Linear) -> int:
@@ -234,7 +305,7 @@ class _Emitter:
         region, self._output.n_regions = self._output.n_regions, self._output.n_regions + 2
         slots = Slots(1, lambda _: (n_values,))
         masks = [] if valid == TRUE else [valid]
-        self._assembler.emit(ops.LIST, self._group, numbers, *masks, x=region, y=slots)
+        self._merge(lambda group: self._assembler.emit(ops.LIST, group, numbers, *masks, x=region, y=slots))
         return region
 
     def _distinct_count(
@@ -253,10 +324,14 @@ class _Emitter:
                     accumulator_of(aggregate),
                 )
                 values = _value_of_keys(operand, groups.scan.binding, numbers + low, None)
-                accumulator.add(owners.copy(), groups.n_groups, values)
+                accumulator.add(groups.moved(owners), groups.n_groups, values)
                 return accumulator
             counts: I64 = kernels.selected(count_distinct)(groups.scan.address, region)
-            return counts if len(counts) else np.zeros(groups.n_groups, np.int64)
+            if len(counts) and groups.positions is None:
+                return counts
+            placed = np.zeros(groups.n_groups, np.int64)
+            placed[groups.moved(np.arange(len(counts)))] = counts
+            return placed
 
         return total
 
@@ -264,7 +339,7 @@ class _Emitter:
 def _accumulated(aggregate: Aggregate, operand: Operand, region: int, groups: Groups) -> Total:
     owners, numbers = groups.scan.region(region).reshape(-1, 2).T.copy()
     accumulator = accumulator_of(aggregate)
-    accumulator.add(owners, groups.n_groups, operand.value(groups.scan.binding, numbers, None))
+    accumulator.add(groups.moved(owners), groups.n_groups, operand.value(groups.scan.binding, numbers, None))
     if groups.are_final:
         with suppress(ReadFailedError):  # The client reports an overflow.
             return accumulator.completed(groups.n_groups)
