@@ -137,13 +137,9 @@ def _sequential(column: Any, row: Any, exception: Any) -> Any:
     return halves(column[BASES])[row >> 6] + count_bits(words(column[DATA])[row >> 6] << (63 - (row & 63)))
 
 
-@compiled(INT(INT, INT))
-def _value(described: int, row: int) -> Any:
-    """Return one row of a column in any encoding."""
-    column = words(described)
+@inlined
+def _fixed_width(column: Any, row: Any) -> Any:
     encoding, width = column[ENCODING], column[WIDTH]
-    if encoding == SEQUENTIAL:
-        return _sequential(column, row, _first_exception(column, row))
     at = column[DATA] + width * row
     if width == 1:
         number = load_u8(at) if encoding == UNSIGNED else load_i8(at)
@@ -159,6 +155,15 @@ def _value(described: int, row: int) -> Any:
         return float_bits(number / -column[SCALE])
     spare = column[SPARE_BITS]
     return add(column[BASE], multiply(column[SCALE], number)) << spare >> spare
+
+
+@compiled(INT(INT, INT))
+def _value(described: int, row: int) -> Any:
+    """Return one row of a column in any encoding."""
+    column = words(described)
+    if column[ENCODING] == SEQUENTIAL:
+        return _sequential(column, row, _first_exception(column, row))
+    return _fixed_width(column, row)
 
 
 @inlined
@@ -249,17 +254,24 @@ def load(into: int, n: int, layout: int, column: int, at: int, is_source: int) -
         is_run = is_source and last - first == n - 1
         _load_in_segment(into, n, _column_of(layout, first >> ROW_BITS, column), at, is_run)
         return
+    n_changes = 0
+    for i in range(1, n):
+        n_changes += places[i] >> ROW_BITS != places[i - 1] >> ROW_BITS
+    if STEP * n_changes > n:  # Looking for runs would mispredict a branch for each row.
+        first_column, step = _column_of(layout, 0, column), 8 * words(layout)[ops.SEGMENT_WORDS]
+        for i in range(n):
+            described, row = first_column + step * (places[i] >> ROW_BITS), places[i] & _ROW_MASK
+            is_sequential = words(described)[ENCODING] == SEQUENTIAL
+            out[i] = _value(described, row) if is_sequential else _fixed_width(words(described), row)
+        return
     start = 0
     while start < n:
         segment, stop = places[start] >> ROW_BITS, start + 1
         while stop < n and places[stop] >> ROW_BITS == segment:
             stop += 1
-        described = _column_of(layout, segment, column)
-        if stop - start >= STEP:
-            _load_in_segment(into + 8 * start, stop - start, described, at + 8 * start, 0)
-        else:
-            for i in range(start, stop):
-                out[i] = _value(described, places[i] & _ROW_MASK)
+        _load_in_segment(
+            into + 8 * start, stop - start, _column_of(layout, segment, column), at + 8 * start, 0
+        )
         start = stop
 
 

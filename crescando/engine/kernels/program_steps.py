@@ -216,7 +216,7 @@ def _next_bits(frame: Frame, code: Instruction, cursors: I64) -> I64:
     n_pairs_max, rows = frame.words[ops.TILE_ROWS], cursors.nonzero()[0]
     rows = rows[: np.bitwise_count(cursors[rows].view(np.uint64)).cumsum().searchsorted(n_pairs_max) + 1]
     bits = np.unpackbits(cursors[rows].view(np.uint8), bitorder="little").nonzero()[0][:n_pairs_max]
-    positions = rows[bits >> 6]
+    positions: I64 = rows[bits >> 6]
     frame.register(code.inputs[3], len(bits))[:] = bits & 63
     np.subtract.at(cursors, positions, 1 << (bits & 63))
     if not cursors.any():

@@ -221,6 +221,9 @@ def _compute(at: int, instruction: int, n: int) -> None:
         if arguments[x + 2] == 4:
             for i in range(n):
                 out[i] = halves(address)[clamped(a[i], last) * y + z]
+        elif y == 1:
+            for i in range(n):
+                out[i] = words(address)[clamped(a[i], last)]
         else:
             for i in range(n):
                 out[i] = words(address)[clamped(a[i], last) * y + z]

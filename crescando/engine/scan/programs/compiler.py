@@ -34,6 +34,8 @@ from crescando.engine.statement.relations import Grouped, Join, Relation, split_
 from crescando.engine.statement.shape import ColumnRef, Shape, Term
 from crescando.schema import DataType
 
+_DROPPED_SHARE = 0.4
+
 _MAP_SIZE = 1 << 14
 """Up to this many groups are addressed by their keys, however few rows there are."""
 
@@ -148,6 +150,11 @@ class Compiler:
             join = next(each for each in pending if _relations_needed(each) <= rows.translator.parts.keys())
             pending.remove(join)
             inner = join.relation
+            is_direct = all(
+                type(x) is ColumnRef and split_id(x.column)[0] == relation.number for x in join.probes
+            )
+            if not is_direct or inner.number in self._route.in_place | self._route.restricted:
+                rows.translator.drop_rejected()
             if inner.number in self._route.in_place:
                 columns = self._outline.methods.key_columns[inner.number]
                 step = InPlace(join, self._tables[inner.table], columns, self._sample.facts)
@@ -158,9 +165,16 @@ class Compiler:
                 rows.keep([join.condition])
             else:
                 is_required = join.needs_match and relation is rows.relation
-                self._look_up(join, self._scanned(rows, join), rows, is_required=is_required)
+                scanned = self._scanned(rows, join)
+                # Dropping rows costs more than a few further lookups for a team, unless most are gone.
+                if not scanned.only_intersects(join):
+                    rows.translator.drop_rejected()
+                self._look_up(join, scanned, rows, is_required=is_required)
+                if self._route.shares[inner.number] < _DROPPED_SHARE:
+                    rows.translator.drop_rejected()
             for each in () if join.adds_columns else inner.walk():
                 rows.translator.parts.pop(each.number, None)
+        rows.translator.drop_rejected()
         rows.keep(relation.conditions)
 
     def _scanned(self, rows: _Input, join: Join) -> Scanned:

@@ -20,6 +20,9 @@ from crescando.engine.scan.programs.scans import Code, Output, Scan, Steps
 PART_WORK_MIN = 600_000
 """The least work that is worth another thread."""
 
+_WORK_PER_GROUP_MIN = 64
+"""With less, merging the groups would take most of the time that more threads save."""
+
 _MAP_WORDS = ops.N_GROUPS, ops.MAP_SIZE, ops.IS_HASHED, *range(ops.KEYS, ops.STACK)
 """The words of a frame that describe its groups."""
 
@@ -29,8 +32,10 @@ def divide(scan: Scan, n_threads: int) -> list[Scan]:
     frame, is_whole = scan.frame, not (scan.parts or scan.is_part)
     if not (is_whole and scan.code.output.is_divisible and frame[ops.N_VISITED]):
         return []
+    if (done := scan.work + frame.item(ops.WORK)) < _WORK_PER_GROUP_MIN * frame.item(ops.N_GROUPS):
+        return []
     zones = kernels.selected(remaining)(scan.address)
-    work = (scan.work + frame.item(ops.WORK)) * len(zones) // frame.item(ops.N_VISITED)
+    work = done * len(zones) // frame.item(ops.N_VISITED)
     n_parts = min(n_threads, len(zones), work // PART_WORK_MIN)
     last = scan
     for number in range(1, n_parts):

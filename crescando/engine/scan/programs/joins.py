@@ -180,6 +180,11 @@ class Scanned:
             codes = translation(key, probe, binding)[keys]
         return codes[codes >= 0]
 
+    def only_intersects(self, join: Join) -> bool:
+        """Return whether `emit` leaves the rows without a member to `Translator.drop_rejected`."""
+        is_plain = join.condition is None and not self._has_duplicates
+        return self._has_sets and join.needs_match and is_plain
+
     def emit(self, translator: Translator, join: Join) -> None:
         """Add the relation to a scan, with the join's condition."""
         assembler, kind, condition = translator.assembler, join.kind, join.condition
@@ -196,7 +201,9 @@ class Scanned:
             accepted = self._has_partner(translator, found, condition)
         elif self._has_sets:
             accepted = assembler.emit(ops.ELEMENT, found, x=array_slots(lambda x: x.products[self].sets), y=1)
-        if kind != "left":
+        if self.only_intersects(join):
+            translator.intersect(accepted)
+        elif kind != "left":
             (translator.keep_sets if differs else assembler.keep)(~accepted if kind == "anti" else accepted)
         elif is_searched:
             found = assembler.either(found, ~accepted)

@@ -64,6 +64,7 @@ class Translator:
         self.parts: dict[int, Part] = {}
         """By the number of the relation. -1 is the scanned table under its own column ids."""
         self._sample, self._pinned = sample, pinned
+        self._has_rejected = False
         self._memoized: dict[tuple[Term, bool, bool], Operand | None] = {}
         self._called: dict[tuple[Term, int | None], Operand] = {}
         self._bounded: dict[tuple[Linear, Linear], tuple[Linear, int, int]] = {}
@@ -149,14 +150,27 @@ class Translator:
 
     def keep_sets(self, sets: Linear) -> None:
         """Remove the other members from the set of each row, and drop the rows that are left without any."""
-        if self.sets == TRUE:
-            self.sets = self.assembler.emit(ops.ARGUMENT, x=_ALL_MEMBERS)
-        self.sets = self.assembler.both(self.sets, sets)
-        self.assembler.keep(self.sets)
+        self.intersect(
+            self.assembler.both(sets, self.assembler.emit(ops.ARGUMENT, x=_ALL_MEMBERS))
+            if self.sets == TRUE
+            else sets
+        )
+        self.drop_rejected()
+
+    def intersect(self, members: Linear) -> None:
+        """Like `keep_sets`, but the caller must `drop_rejected` before it reads any joined column."""
+        self.sets, self._has_rejected = self.assembler.both(self.sets, members), True
+
+    def drop_rejected(self) -> None:
+        """Drop the rows whose sets `intersect` has emptied."""
+        if self._has_rejected:
+            self.assembler.keep(self.sets)
+            self._has_rejected = False
 
     def _members_accepting(self, op: str, terms: Sequence[Term]) -> Truth:
         """Translate AND, OR or NOT of predicates in which the members of a team may differ."""
         found, by_operand = list[Truth](), dict[Term, list[tuple[str, Term]]]()
+        others: list[Term] = []
         for term in terms:
             if not self.differs(term):
                 truth = self._truth(term) if n_nodes(term) <= NODES_MAX else None
@@ -164,13 +178,19 @@ class Translator:
             elif isinstance(term, Apply) and term.op in ("and", "or", "not"):
                 found.append(self._members_accepting(term.op, term.args))
             elif (comparison := self._comparison(term)) is None:
-                columns = {each.column: self.column(each) for each in _references(term)}
-                found.append(teams.evaluated(self.assembler, term, columns))
+                others.append(term)
             elif op == "and" and comparison[1] not in ("in", "<>"):  # A range needs only one lookup.
                 by_operand.setdefault(comparison[0], []).append(comparison[1:])
             else:
                 found.append(self._members_comparing(comparison[0], [comparison[1:]]))
         found += [self._members_comparing(*each) for each in by_operand.items()]
+        by_columns: dict[frozenset[int], list[Term]] = {}
+        for term in others:
+            by_columns.setdefault(frozenset(columns_of(term)), []).append(term)
+        for own in by_columns.values():
+            term = Apply(op, tuple(own), DataType.BOOL) if own[1:] else own[0]
+            columns = {each.column: self.column(each) for each in _references(term)}
+            found.append(teams.evaluated(self.assembler, term, columns, self._sample))
         return teams.combined(self.assembler, op, found)
 
     def _comparison(self, term: Term) -> tuple[Term, str, Term] | None:

@@ -21,6 +21,9 @@ _CALL_WORK, _CALLED_ROW_WORK = 50_000, 20
 
 _OBJECT_BYTES = 2 << 10
 
+_QUICK_GROWTH_MAX = 1 << 20
+"""Up to this many words, a region grows fourfold, which saves suspensions and copies."""
+
 Handler = Callable[["Scan"], None]
 """Deals with a scan that an instruction has suspended."""
 
@@ -169,7 +172,7 @@ class Scan:
         if when_full is not None and when_full(self):
             return
         used, room = self.region(number), len(self.region(number, with_room=True))
-        n_words = max(n_words, 2 * room)
+        n_words = max(n_words, 2 * room, min(4 * room, _QUICK_GROWTH_MAX))
         self.binding.charge(8 * (n_words - room))
         grown = np.empty(n_words, np.int64)
         grown[: len(used)] = used

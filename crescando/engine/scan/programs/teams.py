@@ -15,12 +15,13 @@ import msgspec
 import numpy as np
 
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
+from crescando.engine.expressions.values import Value
 from crescando.engine.join_plan import JoinPlan, indexes_in
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs.assembler import Assembler, Linear, wrapped
 from crescando.engine.scan.programs.binding import Binding, Slots, check_errors
 from crescando.engine.scan.programs.intervals import Strings, interval_of, listed_keys
-from crescando.engine.scan.programs.parts import Operand
+from crescando.engine.scan.programs.parts import Operand, array_slots
 from crescando.engine.scan.programs.scans import Scan
 from crescando.engine.statement.relations import Grouped
 from crescando.engine.statement.shape import Parameter, Term
@@ -134,9 +135,13 @@ def _steps(binding: Binding, toggles: dict[int, int]) -> tuple[int, int, int, in
     return binding.address(table), 0, low, low + len(table) - 1
 
 
-def evaluated(assembler: Assembler, term: Term, columns: dict[int, Operand]) -> Truth:
+def evaluated(assembler: Assembler, term: Term, columns: dict[int, Operand], sample: Binding) -> Truth:
     """Return any predicate, which the evaluator computes once for each variant of its parameters."""
-    indexes, true, false = indexes_in([term]), assembler.scratch(), assembler.scratch()
+    if len(columns) == 1:
+        ((column, operand),) = columns.items()
+        if operand.origin and operand.strings and len(operand.strings(sample)) <= _TABULATED_MAX:
+            return _tabulated(assembler, term, column, operand)
+    true, false = assembler.scratch(), assembler.scratch()
 
     def run(scan: Scan) -> None:
         binding, (_, trues, falses, *inputs) = scan.binding, scan.registers()
@@ -146,18 +151,36 @@ def evaluated(assembler: Assembler, term: Term, columns: dict[int, Operand]) -> 
                 columns.items(), inputs[::2], inputs[1::2], strict=True
             )
         }
-        if term not in binding.products:
-            binding.products[term] = variants_of(binding, indexes)
-        trues[:] = falses[:] = 0
-        for member, members in binding.products[term]:
-            check_errors(value := member.evaluate(term, values, len(trues)))
-            trues |= (value.data & value.known()) * members
-            if value.valid is not None:
-                falses |= ~value.valid * members
-            scan.count_evaluated(len(trues) // 4)
-        falses[:] = ~(falses | trues)
+        trues[:], falses[:] = _accepting(binding, term, values, len(trues))
+        scan.count_evaluated(len(trues) * len(binding.products[term]) // 4)
         scan.skip()
 
     inputs = [register for each in columns.values() for register in (each.numbers, each.valid)]
     assembler.emit(ops.CALL, true, false, *inputs, handler=run)
     return Truth(true, false)
+
+
+def _tabulated(assembler: Assembler, term: Term, column: int, strings: Operand) -> Truth:
+    """Return a predicate of a stored string, which is evaluated on its dictionary and on NULL."""
+
+    def table(binding: Binding) -> I64:
+        assert strings.strings is not None
+        codes = np.append(np.arange(len(strings.strings(binding))), -1)
+        value = strings.value(binding, codes, codes >= 0)
+        return np.stack(_accepting(binding, term, {column: value}, len(codes)), axis=1)
+
+    slots, codes = array_slots(table, 2), assembler.either(strings.numbers, ~strings.valid)
+    return Truth(*(assembler.emit(ops.ELEMENT, codes, x=slots, y=2, z=word) for word in (0, 1)))
+
+
+def _accepting(binding: Binding, term: Term, columns: dict[int, Value], n_rows: int) -> tuple[I64, I64]:
+    """Return for each row the members for which a predicate is true, and those for which it is false."""
+    if term not in binding.products:
+        binding.products[term] = variants_of(binding, indexes_in([term]))
+    trues, unknowns = np.zeros(n_rows, np.int64), np.zeros(n_rows, np.int64)
+    for member, members in binding.products[term]:
+        check_errors(value := member.evaluate(term, columns, n_rows))
+        trues |= (value.data & value.known()) * members
+        if value.valid is not None:
+            unknowns |= ~value.valid * members
+    return trues, ~(trues | unknowns)
