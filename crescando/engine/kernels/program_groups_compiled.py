@@ -36,6 +36,9 @@ from crescando.engine.kernels.register_loops import prefetch_address
 
 _MIXER = -0x61C8_8646_80B5_83EB
 
+_CACHED_BYTES = 1 << 18
+"""Larger groups are prefetched."""
+
 _MAP_SIZE_MAX, _SLOTS_PER_ROW = 1 << 25, 16
 
 _BITMAP_WORDS_MIN, _BITMAP_WORDS_MAX, _BITMAP_WORDS_PER_ROW = 1 << 11, 1 << 23, 8
@@ -148,6 +151,9 @@ def _hash_keys(frame: Any, code: Any, n: Any, into: Any, owner: Any) -> None:
     for i in range(n):
         out[i] = shift_right(out[i], n_spare_bits)
         prefetch_address(entries + 4 * out[i])
+    groups, step = region_of(owner, GROUPS)[ADDRESS], 8 * words(owner)[ops.GROUP_WORDS]
+    for i in range(n if step * words(owner)[ops.N_GROUPS] > _CACHED_BYTES else 0):
+        prefetch_address(groups + step * (halves(entries)[out[i]] - 1))
 
 
 @inlined

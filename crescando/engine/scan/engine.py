@@ -49,6 +49,7 @@ from crescando.engine.scan.match.sampling import TableSample
 from crescando.engine.scan.pins import ScanPin, ScanVersion
 from crescando.engine.scan.program_reads import ProgramBatch
 from crescando.engine.scan.programs.binding import Resources
+from crescando.engine.scan.programs.buffers import Buffers
 from crescando.engine.scan.programs.cache import Programs, Read
 from crescando.engine.scan.programs.execution import Execution
 from crescando.engine.scan.programs.memos import Memos
@@ -88,6 +89,9 @@ _PLANS_MAX = 4_096
 
 READ_BYTES_MAX = 4 << 30
 """The memory that one program can hold in rows and groups, unless the process has a lower limit."""
+
+_BUFFERS_SHARE = 8
+"""The unused buffers of programs can have that memory divided by this."""
 
 BATCH_READS_MAX = 256
 """A batch of programs that waits accepts further reads until it has this many."""
@@ -160,7 +164,7 @@ class ScanEngine(OldEngineMethods):
         self._samples: dict[int, TableSample] = {}
         """By table. Dropped when rows, columns or strings are removed, since it may retain a dictionary."""
         self._generations = Generations(self._tables, long_rows)
-        resources = Resources(self._evaluator, self._joins.indexes, Memos(), READ_BYTES_MAX)
+        resources = Resources(self._evaluator, self._joins.indexes, Memos(), Buffers(), READ_BYTES_MAX)
         self._programs = Programs(self._tables, resources, self._counters)
 
     def set_ranges(self, ranges: Sequence[KeyRange]) -> None:
@@ -505,6 +509,7 @@ class ScanEngine(OldEngineMethods):
         resources = self._programs.resources
         bytes_max = min(resources.bytes_max, n_bytes or resources.bytes_max)
         self._programs.resources = resources._replace(bytes_max=bytes_max)
+        resources.buffers.bytes_max = min(resources.buffers.bytes_max, bytes_max // _BUFFERS_SHARE)
 
     def _execute_logged(
         self,

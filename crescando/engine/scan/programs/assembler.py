@@ -19,7 +19,7 @@ from crescando.engine.scan.programs.binding import Slots
 from crescando.engine.scan.programs.facts import UnsupportedError
 from crescando.engine.scan.programs.scans import Code, Handler, Output
 
-TILE_ROWS, CALLING_TILE_ROWS = 1 << 10, 1 << 13
+TILE_ROWS, CALLING_TILE_ROWS = 1 << 10, 1 << 14
 """The registers of the first fit the cache. The second amortizes a call of Python or of NumPy."""
 
 NODES_MAX = 50_000
@@ -279,7 +279,7 @@ class Assembler:
         return Code(template, n_words, [*slots, *tests], handlers, self.output)
 
     def _header(self, tile_rows: int, table: int) -> list[int]:
-        output = self.output
+        output, tile_rows = self.output, self.output.tile_rows or tile_rows
         header = [0] * (ops.REGIONS + ops.REGION_WORDS * output.n_regions)
         header[ops.TILE_ROWS], header[ops.TABLE_ID] = tile_rows, table
         header[ops.IS_BACKWARD], header[ops.N_REGIONS] = output.is_backward, output.n_regions

@@ -16,6 +16,7 @@ from crescando.engine.expressions.string_work import chunks
 from crescando.engine.expressions.values import Value
 from crescando.engine.plan import calls_in
 from crescando.engine.scan.joins.kept import KeptIndexes
+from crescando.engine.scan.programs.buffers import Buffers
 from crescando.engine.scan.programs.facts import DeclinedError, Facts, OutdatedError
 from crescando.engine.scan.programs.memos import Memos
 from crescando.engine.scan.programs.states import TableStates
@@ -37,6 +38,7 @@ class Resources(NamedTuple):
     evaluator: Evaluator
     indexes: KeptIndexes
     memos: Memos
+    buffers: Buffers
     bytes_max: int
 
 

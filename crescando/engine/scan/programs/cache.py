@@ -40,9 +40,13 @@ class Programs:
 
     @property
     def n_bytes(self) -> int:
-        """The approximate memory of the programs and the memos. Any thread may read this."""
+        """The approximate memory of the programs, memos and buffers. Any thread may read this."""
         programs = [program for each in self._by_plan.copy().values() for program in each.programs]
-        return self.resources.memos.n_bytes + sum([each.n_bytes for each in programs])
+        return (
+            self.resources.memos.n_bytes
+            + self.resources.buffers.n_bytes
+            + sum([each.n_bytes for each in programs])
+        )
 
     def prepared(self, plan: ShapePlan | JoinPlan, copies: TableStates | None = None) -> Prepared:
         """Return what the executions of a plan share. `copies` has the states of those that a join needs."""
@@ -97,6 +101,7 @@ class Programs:
         """Drop everything that depends on the schemas, or that only saves time."""
         self.states.before_change()
         self._by_plan.clear()
+        self.resources.buffers.clear()
         self._by_shape, self.resources.memos.known = {}, {}
 
     def _prepare(self, shape: Shape, plan: Callable[[Shape], ShapePlan | JoinPlan | None]) -> Prepared | None:

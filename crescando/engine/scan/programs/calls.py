@@ -39,10 +39,16 @@ def single_units(value: Value, scale: int) -> tuple[I64, I64] | None:
 
 
 class Call:
-    """An expression on some columns. With a `scale`, it is a summand, and wide decimals become units."""
+    """An expression on some columns. With a `scale`, it is a summand, and wide decimals become units.
 
-    def __init__(self, term: Term, columns: Mapping[int, Operand], scale: int | None, facts: Facts) -> None:
-        self._term, self._columns, self._scale, self._facts = term, columns, scale, facts
+    `on_columns` is `term` with the parts replaced that `columns` already has.
+    """
+
+    def __init__(
+        self, term: Term, on_columns: Term, columns: Mapping[int, Operand], scale: int | None, facts: Facts
+    ) -> None:
+        self._term, self._on_columns, self._columns = term, on_columns, columns
+        self._scale, self._facts = scale, facts
 
     def emit(self, assembler: Assembler) -> Operand:
         """Return the result of each row."""
@@ -70,7 +76,7 @@ class Call:
             self._columns.items(), inputs[::2], inputs[1::2], strict=True
         ):
             columns[column] = operand.value(binding, own, mask != 0 if operand.is_nullable else None)
-        value = binding.evaluate(self._term, columns, len(numbers))
+        value = binding.evaluate(self._on_columns, columns, len(numbers))
         check_errors(value)
         if self._scale is not None:
             numbers[:], scales[:] = self._summands(value, self._scale)

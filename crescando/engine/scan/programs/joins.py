@@ -164,9 +164,10 @@ class Scanned:
         elif len(rows) > n_groups:
             binding.facts.duplicated.add(self._number)
             raise OutdatedError
-        binding.products[self] = _Found(
-            scan, np.concatenate((rows, np.full((1, self._width), -1))), ranges, sets
-        )
+        padded = binding.resources.buffers.take(rows.size + self._width)[: rows.size + self._width]
+        padded[: rows.size], padded[rows.size :] = rows.reshape(-1), -1
+        scan.set_region(ops.ROWS, _NO_WORDS, 0)
+        binding.products[self] = _Found(scan, padded, ranges, sets)
 
     def found(self, index: int, probe: Operand, binding: Binding) -> I64:
         """Return the values of a key, as the numbers of a stored column that probes it."""

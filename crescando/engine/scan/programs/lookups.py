@@ -34,8 +34,8 @@ from crescando.schema import DataType
 ENTRIES_MAX, STRING_ENTRIES_MAX = 1 << 18, 1 << 22
 """The size of a memo, and of one whose only digit is a string."""
 
-_AHEAD_MAX, _INTERPRETED_AHEAD_MAX = 1 << 15, 1 << 10
-"""Each miss also fills entries that nobody has asked for, twice as many as the one before."""
+_AHEAD_MAX, _INTERPRETED_AHEAD_MAX = 1 << 16, 1 << 10
+"""Each miss also fills entries that nobody has asked for, four times as many as the one before."""
 
 
 class Digit(NamedTuple):
@@ -67,8 +67,9 @@ class Digit(NamedTuple):
     def value(self, binding: Binding, digits: I64, *, is_last: bool) -> Value:
         """Return the first or the last value that each of some digits stands for."""
         operand = self.operand
-        numbers = (digits + self.first) * self.grain + (self.grain - 1) * is_last
-        numbers = np.minimum(np.maximum(numbers, operand.low), operand.high)
+        numbers = digits + self.first
+        if self.grain > 1:
+            numbers = (numbers * self.grain + (self.grain - 1) * is_last).clip(operand.low, operand.high)
         return operand.value(binding, numbers, digits > 0 if operand.is_nullable else None)
 
 
@@ -159,26 +160,34 @@ class Lookup:
             if not self._is_nullable and (found == ops.NULL_ENTRY).any():
                 self._facts.nullable.add(self._term)
                 raise OutdatedError
-            missing = np.unique(indices[found == ops.UNFILLED])
+            missing = indices[found == ops.UNFILLED]
             if len(missing):
-                wanted = np.concatenate((missing, self._ahead(scan.binding, memo)))
+                missing.sort()
+                missing = missing[np.append(True, missing[1:] != missing[:-1])]
+                wanted = np.concatenate((missing, self._ahead(scan.binding, memo, missing)))
                 self._store(scan.binding, memo, wanted, len(missing))
                 scan.count_evaluated(len(wanted))
         finally:
             del memo.writer[None]
 
-    def _ahead(self, binding: Binding, memo: Memo) -> I64:
+    def _ahead(self, binding: Binding, memo: Memo, missing: I64) -> I64:
         """Return further entries to fill, so that a scan which needs many is suspended only a few times."""
-        first = memo.cursor
-        memo.cursor, memo.n_ahead = first + memo.n_ahead, min(2 * memo.n_ahead, self._ahead_max)
-        indices: I64 = (memo.entries[first : memo.cursor] == ops.UNFILLED).nonzero()[0] + first
+        memo.n_ahead = min(max(4 * memo.n_ahead, 8 * len(missing)), self._ahead_max)
+        # Codes and times mostly ascend with the rows, so the scan will next miss the following entries.
+        is_run = missing[-1] - missing[0] < 4 * len(missing)
+        first = int(missing[-1]) + 1 if is_run else memo.cursor
+        if not is_run:
+            memo.cursor = first + memo.n_ahead
+        indices: I64 = (memo.entries[first : first + memo.n_ahead] == ops.UNFILLED).nonzero()[0] + first
         exists = np.ones(len(indices), np.bool_)
         for digit, numbers in zip(self._digits, self._split(indices), strict=True):
             exists &= digit.exists(binding, numbers)
         return indices[exists]
 
     def _split(self, indices: I64) -> Sequence[I64]:
-        return np.unravel_index(indices, [each.size for each in self._digits])
+        return (
+            np.unravel_index(indices, [each.size for each in self._digits]) if self._digits[1:] else [indices]
+        )
 
     def _evaluate(self, binding: Binding, indices: I64, *, is_last: bool) -> Value:
         pairs = zip(self._digits, self._split(indices), strict=True)
@@ -206,8 +215,12 @@ class Lookup:
         if fails[:n_needed].any():
             self._facts.failing.add(self._term)
             raise OutdatedError
-        entries = np.where(is_known, numbers + ops.ENTRY_OFFSET * (numbers >= 0), ops.NULL_ENTRY)
-        memo.entries[indices[~fails]] = entries[~fails]
+        entries = numbers + ops.ENTRY_OFFSET * (numbers >= 0)
+        if value.valid is not None:
+            entries[~is_known] = ops.NULL_ENTRY
+        if fails.any():
+            indices, entries = indices[~fails], entries[~fails]
+        memo.entries[indices] = entries
         if self._has_codes:
             binding.resources.memos.trim()
 

@@ -20,8 +20,7 @@ BYTES_MAX, MEMOS_MAX = 64 << 20, 1_024
 
 _NUMBER_BYTES = 100
 
-_AHEAD_MIN = 1 << 8
-"""The entries that the first miss fills in advance."""
+_AHEAD_MIN = 1 << 6
 
 
 class Memo:

@@ -8,7 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from math import gcd
+from typing import Any
 
+from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.engine.columns.scaled import UNITS_MAX
 from crescando.engine.columns.sort_keys import KEY_MAX, KEY_MIN
 from crescando.engine.expressions.unpacked import unpacked
@@ -48,6 +50,8 @@ _GUESSED_BOUNDS = 0, (1 << 16) - 1
 
 _GRAINED_MAX = 1 << 61
 
+_FIRST_TEST = -(1 << 20)
+
 _ALL_MEMBERS = Slots(1, lambda binding: (wrapped((1 << len(binding.members)) - 1),))
 
 
@@ -73,6 +77,15 @@ class Translator:
         """Return a column in its stored form."""
         number, column = split_id(term.column)
         return self.parts[number].column(self.assembler, column, term.type)
+
+    def columns(self, terms: Iterable[Term]) -> dict[int, Operand]:
+        """Return the columns of some expressions by their ids."""
+        return {each.column: self.column(each) for term in terms for each in _references(term)}
+
+    def pinned(self, parameter: Parameter) -> Any:
+        """Return the value of a parameter, which all executions of the program must then have."""
+        self._pinned.add(parameter.index)
+        return self._sample.parameters[parameter.index]
 
     def operand(self, term: Term) -> Operand:
         """Return any expression. Unless it is a column, equal numbers stand for identical values."""
@@ -125,7 +138,13 @@ class Translator:
 
     def summand(self, term: Term) -> Operand:
         """Return an exact number as units."""
-        found = self.number(term) if n_nodes(term) <= NODES_MAX else None
+        found = None
+        if n_nodes(term) <= NODES_MAX:
+            is_choice = (
+                isinstance(term, Apply) and term.op in ("case", "coalesce") and term.type is VARDECIMAL
+            )
+            found = self._choice(term, allows_scales=True) if isinstance(term, Apply) and is_choice else None
+            found = found or self.number(term)
         scale = self.facts.scales.get(term, term.type.scale) if term.type.is_wide_decimal else None
         return found or self._call(term, scale)
 
@@ -189,8 +208,7 @@ class Translator:
             by_columns.setdefault(frozenset(columns_of(term)), []).append(term)
         for own in by_columns.values():
             term = Apply(op, tuple(own), DataType.BOOL) if own[1:] else own[0]
-            columns = {each.column: self.column(each) for each in _references(term)}
-            found.append(teams.evaluated(self.assembler, term, columns, self._sample))
+            found.append(teams.evaluated(self.assembler, term, self.columns([term]), self._sample))
         return teams.combined(self.assembler, op, found)
 
     def _comparison(self, term: Term) -> tuple[Term, str, Term] | None:
@@ -247,9 +265,24 @@ class Translator:
 
     def _call(self, term: Term, scale: int | None) -> Operand:
         if (term, scale) not in self._called:
-            columns = {each.column: self.column(each) for each in _references(term)}
-            self._called[term, scale] = Call(term, columns, scale, self.facts).emit(self.assembler)
+            columns: dict[int, Operand] = {}
+            rest = self._without_tests(term, columns) if n_nodes(term) <= NODES_MAX else term
+            columns |= {x.column: self.column(x) for x in _references(rest) if x.column not in columns}
+            self._called[term, scale] = Call(term, rest, columns, scale, self.facts).emit(self.assembler)
         return self._called[term, scale]
+
+    def _without_tests(self, term: Term, columns: dict[int, Operand]) -> Term:
+        """Replace the arguments of AND and OR that need no call by new `columns`, which have negative ids."""
+        if not (isinstance(term, Apply) and term.op in ("and", "or")):
+            return term
+        arguments: list[Term] = []
+        for each in term.args:
+            if isinstance(each, Apply) and (test := self._boolean(self._truth(each))):
+                arguments.append(ColumnRef(number := _FIRST_TEST - len(columns), DataType.BOOL))
+                columns[number] = test
+            else:
+                arguments.append(self._without_tests(each, columns))
+        return Apply(term.op, tuple(arguments), term.type)
 
     def _computed(self, term: Term) -> Operand | None:
         """Return a constant, a test or a sum that needs only instructions and the memos of its arguments."""
@@ -340,23 +373,30 @@ class Translator:
             return arithmetic.sum_of(assembler, a, b if op == "+" else arithmetic.negated(b))
         return arithmetic.quotient_of(assembler, a, b, is_remainder=op == "%")
 
-    def _choice(self, term: Apply) -> Operand | None:
-        """Translate CASE or COALESCE."""
+    def _choice(self, term: Apply, *, allows_scales: bool = False) -> Operand | None:
+        """Translate CASE or COALESCE. Only the branches of a summand may have different scales."""
         args, assembler = term.args, self.assembler
         operands = self._numbers([*args[1::2], args[-1]] if term.op == "case" else args) or []
         branches = [fitted for each in operands if (fitted := arithmetic.fitted(each, term.type))]
         scales = {each.scale for each in branches if each.valid != FALSE}
-        if len(scales) != 1 or len(branches) < len(operands):
+        if not scales or (len(scales) > 1 and not allows_scales) or len(branches) < len(operands):
             return None
-        numbers, valid = branches[-1].numbers, branches[-1].valid
+        own_scales = [constant(each.scale) for each in branches]
+        branches = [x if x.valid == FALSE else arithmetic.rescaled(x, max(scales)) for x in branches]
+        if max([each.magnitude for each in branches]) > UNITS_MAX:
+            return None
+        numbers, valid, scale = branches[-1].numbers, branches[-1].valid, own_scales[-1]
         for index, branch in reversed(list(enumerate(branches[:-1]))):
             truth = self._truth(args[2 * index]) if term.op == "case" else Truth(branch.valid, ~branch.valid)
             if truth is None:
                 return None
             numbers = assembler.choose(truth.true, branch.numbers, numbers)
             valid = assembler.choose(truth.true, branch.valid, valid)
+            scale = assembler.choose(truth.true, own_scales[index], scale)
         low, high = min(each.low for each in branches), max(each.high for each in branches)
-        return Operand(numbers, valid, term.type, low, high, scales.pop())
+        return Operand(
+            numbers, valid, term.type, low, high, max(scales), scales=scale if len(scales) > 1 else None
+        )
 
     def _truth(self, term: Term) -> Truth | None:
         if isinstance(term, ColumnRef):

@@ -21,6 +21,9 @@ _CALL_WORK, _CALLED_ROW_WORK = 50_000, 20
 
 _OBJECT_BYTES = 2 << 10
 
+_FRAME_WORDS_MAX = 1 << 17
+"""Most pages of a smaller frame are never touched."""
+
 _QUICK_GROWTH_MAX = 1 << 20
 """Up to this many words, a region grows fourfold, which saves suspensions and copies."""
 
@@ -38,6 +41,8 @@ class Output:
         Whether parts of the scan may run in different threads; see `division`.
     rows_have_groups : bool
         Whether each collected row begins with the number of its group.
+    tile_rows : int
+        The size of a tile, unless it is the default.
     when_full : dict
         By region, a function that is called before it grows. It returns True if it has made room instead.
     """
@@ -46,6 +51,7 @@ class Output:
     initial_group: list[int] = field(default_factory=list)
     n_regions: int = ops.LISTS
     row_words: int = 0
+    tile_rows: int = 0
     is_backward: bool = False
     is_divisible: bool = True
     rows_have_groups: bool = False
@@ -107,7 +113,10 @@ class Scan:
         self.is_part = False
         self.error: Exception | None = None
         self._grown: dict[int, I64] = {}
-        self.frame = np.empty(code.n_words, np.int64)
+        is_large = code.n_words > _FRAME_WORDS_MAX
+        self.frame = (
+            binding.resources.buffers.take(code.n_words) if is_large else np.empty(code.n_words, np.int64)
+        )
         self.address: int = kernels.selected(start)(self.frame, code.template, arguments)
 
     def add_part(self) -> Scan:
@@ -174,7 +183,7 @@ class Scan:
         used, room = self.region(number), len(self.region(number, with_room=True))
         n_words = max(n_words, 2 * room, min(4 * room, _QUICK_GROWTH_MAX))
         self.binding.charge(8 * (n_words - room))
-        grown = np.empty(n_words, np.int64)
+        grown = self.binding.resources.buffers.take(n_words)
         grown[: len(used)] = used
         self.set_region(number, grown, len(used), self.extent(number))
 

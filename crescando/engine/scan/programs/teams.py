@@ -15,16 +15,19 @@ import msgspec
 import numpy as np
 
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
+from crescando.engine.expressions.constants import Constants
+from crescando.engine.expressions.patterns import STRING_BYTES_MAX
 from crescando.engine.expressions.values import Value
 from crescando.engine.join_plan import JoinPlan, indexes_in
 from crescando.engine.kernels import program_format as ops
+from crescando.engine.scan.match import pattern_tests
 from crescando.engine.scan.programs.assembler import Assembler, Linear, wrapped
 from crescando.engine.scan.programs.binding import Binding, Slots, check_errors
 from crescando.engine.scan.programs.intervals import Strings, interval_of, listed_keys
 from crescando.engine.scan.programs.parts import Operand, array_slots
 from crescando.engine.scan.programs.scans import Scan
 from crescando.engine.statement.relations import Grouped
-from crescando.engine.statement.shape import Parameter, Term
+from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.engine.validate import terms_of
 
 MEMBERS_MIN, MEMBERS_MAX = 4, 64
@@ -177,6 +180,8 @@ def _accepting(binding: Binding, term: Term, columns: dict[int, Value], n_rows: 
     """Return for each row the members for which a predicate is true, and those for which it is false."""
     if term not in binding.products:
         binding.products[term] = variants_of(binding, indexes_in([term]))
+    if (matched := _matching(binding, term, columns)) is not None:
+        return matched
     trues, unknowns = np.zeros(n_rows, np.int64), np.zeros(n_rows, np.int64)
     for member, members in binding.products[term]:
         check_errors(value := member.evaluate(term, columns, n_rows))
@@ -184,3 +189,26 @@ def _accepting(binding: Binding, term: Term, columns: dict[int, Value], n_rows: 
         if value.valid is not None:
             unknowns |= ~value.valid * members
     return trues, ~(trues | unknowns)
+
+
+def _matching(binding: Binding, term: Term, columns: dict[int, Value]) -> tuple[I64, I64] | None:
+    """Like `_accepting`, if one pass of automata can match a column with the patterns of all members."""
+    if not (
+        isinstance(term, Apply) and term.op in pattern_tests.OPERATORS and type(term.args[0]) is ColumnRef
+    ):
+        return None
+    strings, own = columns[term.args[0].column], binding.products[term]
+    if (term, Constants) not in binding.products:
+        constants = Constants([[member.parameters for member, _ in own]])
+        test = pattern_tests.recognized(term, constants, binding.resources.evaluator)
+        binding.products[term, Constants] = (
+            None if test is None or test.n_calls else test.automata(0, len(own))
+        )
+    automata, dictionary = binding.products[term, Constants], strings.get_dictionary()
+    if automata is None or not 0 < dictionary.longest <= STRING_BYTES_MAX:
+        return None
+    finals, trues = automata.run(dictionary, strings.data), np.zeros(len(strings.data), np.int64)
+    for number, (_, members) in enumerate(own):
+        trues[automata.matches(finals, number).nonzero()[0]] |= members
+    known = -strings.known().astype(np.int64)
+    return trues & known, ~trues & known

@@ -26,13 +26,14 @@ from crescando.engine.kernels import program_format as ops
 from crescando.engine.kernels.program_groups import count_distinct
 from crescando.engine.scan.programs.assembler import TRUE, Linear, constant, wrapped
 from crescando.engine.scan.programs.binding import Binding, Slots
+from crescando.engine.scan.programs.distinct_sums import DistinctSums
 from crescando.engine.scan.programs.division import listed_pairs
 from crescando.engine.scan.programs.facts import DeclinedError, Facts, OutdatedError, UnsupportedError
 from crescando.engine.scan.programs.operands import Translator
 from crescando.engine.scan.programs.parts import Form, Operand
 from crescando.engine.scan.programs.scans import Handler, Scan
-from crescando.engine.statement.functions import SUMS
-from crescando.engine.statement.shape import Aggregate, ColumnRef, Term
+from crescando.engine.statement.functions import DISTINCT_SUMS, SUMS
+from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, Term
 from crescando.errors import ReadFailedError
 
 ROWS_MAX = 1 << 30
@@ -134,7 +135,7 @@ class Totals:
             group_keys.placed,
             group_keys.n_words - 1 if group_keys.has_members else None,
         )
-        emitter = _Emitter(translator)
+        emitter = _Emitter(translator, aggregates)
         # The arguments of a team are computed before its rows are spread. Otherwise few registers are needed.
         if not group_keys.has_members:
             emitter.begin(group_keys.number())
@@ -179,12 +180,18 @@ class Totals:
 class _Emitter:
     """Emits the aggregates. Each method returns the function that computes the total."""
 
-    def __init__(self, translator: Translator) -> None:
+    def __init__(self, translator: Translator, aggregates: Sequence[Aggregate]) -> None:
         self._translator, self._assembler = translator, translator.assembler
         self._group: Linear | None = None
         self._waiting: list[Callable[[Linear], object]] = []
         self._output = translator.assembler.output
         self._words: dict[tuple[int, Linear], int] = {(ops.ADD, constant(1)): self._output.n_keys}
+        self._hashed = [
+            x for x in dict.fromkeys(aggregates) if x.function in DISTINCT_SUMS and type(x.term) is Apply
+        ]
+        self._distinct_sums = DistinctSums(translator, self._hashed)
+        if self._hashed:
+            self._waiting.append(self._distinct_sums.emit)
 
     def begin(self, group: Linear) -> None:
         """Set the group of each row, and emit the instructions that have waited for it."""
@@ -205,6 +212,8 @@ class _Emitter:
             return lambda groups: groups.words[word]
         if function == "count_distinct":
             return self._distinct_count(aggregate, term, translator.key(term))
+        if aggregate in self._hashed:
+            return partial(_distinct_sum, self._distinct_sums, aggregate)
         if function in SUMS and term not in translator.facts.irregular:
             return self._float_sum(aggregate, term) if term.type.is_float else self._sum(aggregate, term)
         operand = translator.operand(term)
@@ -337,9 +346,20 @@ class _Emitter:
 
 
 def _accumulated(aggregate: Aggregate, operand: Operand, region: int, groups: Groups) -> Total:
-    owners, numbers = groups.scan.region(region).reshape(-1, 2).T.copy()
+    owners, numbers = groups.scan.region(region).reshape(-1, 2).T
     accumulator = accumulator_of(aggregate)
     accumulator.add(groups.moved(owners), groups.n_groups, operand.value(groups.scan.binding, numbers, None))
+    return _completed(accumulator, groups)
+
+
+def _distinct_sum(sums: DistinctSums, aggregate: Aggregate, groups: Groups) -> Total:
+    accumulator = sums.accumulator(aggregate, groups.scan.binding)
+    if groups.positions is not None:
+        accumulator.renumber(groups.positions, merges=False)
+    return _completed(accumulator, groups)
+
+
+def _completed(accumulator: Accumulator, groups: Groups) -> Accumulator:
     if groups.are_final:
         with suppress(ReadFailedError):  # The client reports an overflow.
             return accumulator.completed(groups.n_groups)
