@@ -29,7 +29,7 @@ from crescando.protocol.requests import (
     ResultPage,
     SinglePageRead,
 )
-from crescando.runtime.scan_threads import run_within
+from crescando.runtime.scan_threads import lower_priority, run_within
 from crescando.types import FULL_RING, Position
 
 INLINE_WORK = 1_000_000
@@ -205,6 +205,7 @@ class Readers:
 
     def _work(self) -> None:
         unfinished: list[Scan] = []
+        lower_priority()
         while (taken := self._next_slice(unfinished)) is not None:
             try:
                 unfinished = self._run_slice(*taken)

@@ -485,20 +485,33 @@ class Executor:
                 and kept.planned_for is planned_for
                 and kept.cache is dispatcher.statements
             ):
-                may_scan = kept.plan.may_scan and dispatcher.party is not None and dispatcher.has_replica
-                if may_scan and (begun := _begin_directly(kept.plan, dispatcher, values)) is not None:
-                    direct, scan = begun
-                    if not scan._is_done:
-                        resume = partial(CLOCK.get().run, self._resume, direct, text, params, planned_for)
-                        return DirectHandle(dispatcher, scan, resume)
-                    if scan._value is not None:
-                        return self._resume(direct, text, params, planned_for, scan._value)
+                if (
+                    started := self._start_directly(kept.plan, values, text, params, planned_for)
+                ) is not None:
+                    return started
                 try:
                     if (started := kept.plan.run_or_submit(dispatcher, values)) is not None:
                         return started
                 except StatementError:
                     pass  # It had no effect. `submit` checks the catalog, and quotes the user's constants.
-        return self.submit(text, params, planned_for)
+                return self.submit(text, params, planned_for)
+        return self.submit(text, params, planned_for, may_skip_log=True)
+
+    def _start_directly(
+        self, plan: SqlPlan, values: Any, text: Source, params: Params, planned_for: PlannedFor | None
+    ) -> Any:
+        """Return the result or the handle of a query that skips the log, or None if it cannot."""
+        dispatcher = self.dispatcher
+        if not (plan.may_scan and dispatcher.party is not None and dispatcher.has_replica):
+            return None
+        if (begun := _begin_directly(plan, dispatcher, values)) is None:
+            return None
+        direct, scan = begun
+        if not scan._is_done:
+            return DirectHandle(
+                dispatcher, scan, partial(CLOCK.get().run, self._resume, direct, text, params, planned_for)
+            )
+        return None if scan._value is None else self._resume(direct, text, params, planned_for, scan._value)
 
     def _resume(
         self,
@@ -527,11 +540,18 @@ class Executor:
         return self._defer(self._dispatcher, self._workers.waiters, self._reading, finish, planned_for)
 
     def submit(
-        self, text: Source, params: Params, planned_for: PlannedFor | None = None, or_enqueue: bool = True
+        self,
+        text: Source,
+        params: Params,
+        planned_for: PlannedFor | None = None,
+        or_enqueue: bool = True,
+        *,
+        may_skip_log: bool = False,
     ) -> Any:
         """Start a statement and return its handle; see `Session.sql_nowait`.
 
-        Without `or_enqueue`, return None instead of queuing it for the worker.
+        Without `or_enqueue`, return None instead of queuing it for the worker. A query that `may_skip_log`
+        can also return its result.
         """
         dispatcher = self.dispatcher
         if type(params) is not tuple:
@@ -547,6 +567,11 @@ class Executor:
                 plan = found if isinstance(found, SqlPlan) else self._plan(found, catalog, is_exact)
                 if type(text) is Bound:
                     _keep_plan(text, plan, catalog, planned_for, dispatcher)
+                if (
+                    may_skip_log
+                    and (started := self._start_directly(plan, params, text, params, planned_for)) is not None
+                ):
+                    return started
                 if plan.is_immediate and not dispatcher.atomic_statements:
                     return plan.submit(dispatcher, params)
                 if plan.is_immediate and (handle := plan.submit_atomic(dispatcher, params)) is not None:

@@ -8,10 +8,13 @@ never closed still has to execute its pending operations.
 from __future__ import annotations
 
 import itertools
+import os
+import sys
 import threading
 import time
 import weakref
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from queue import SimpleQueue
 from typing import Any, Generic, TypeVar
 
@@ -37,6 +40,20 @@ def run_within(n_threads: int, work: Callable[[], T]) -> T:
         del _local.n_threads
 
 
+NICENESS = 10
+"""That of the threads for long scans, relative to their process."""
+
+
+def lower_priority() -> None:
+    """Let the process's other threads preempt this one, so that they do not wait behind a long scan.
+
+    Only Linux has a priority for each thread.
+    """
+    if sys.platform == "linux":
+        with suppress(OSError):
+            os.nice(NICENESS)
+
+
 Done = Callable[[Any, Exception | None], None]
 """Called in the scan thread with the result or the exception."""
 
@@ -47,8 +64,10 @@ class ScanThreads:
     It owns another pool for work that must not delay its own, which starts on first use.
     """
 
-    def __init__(self, n: int, name: str = "crescando-scan", *, n_background: int = 1) -> None:
-        self.n_background = n_background
+    def __init__(
+        self, n: int, name: str = "crescando-scan", *, n_background: int = 1, is_urgent: bool = True
+    ) -> None:
+        self.n_background, self._is_urgent = n_background, is_urgent
         self._work: SimpleQueue[tuple[Callable[[], Any], Done] | None] = SimpleQueue()
         self._is_closed = False
         self._threads = [
@@ -63,7 +82,7 @@ class ScanThreads:
         """The `n_background` threads for long work."""
         if self._background is None:
             n_threads = 0 if self._is_closed else self.n_background
-            self._background = ScanThreads(n_threads, "crescando-scan-background")
+            self._background = ScanThreads(n_threads, "crescando-scan-background", is_urgent=False)
         return self._background
 
     def submit(self, work: Callable[[], Any], done: Done) -> None:
@@ -82,6 +101,8 @@ class ScanThreads:
             thread.join(max(0.0, end_s - time.monotonic()))
 
     def _run(self) -> None:
+        if not self._is_urgent:
+            lower_priority()
         while (item := self._work.get()) is not None:
             if self._is_closed:
                 continue

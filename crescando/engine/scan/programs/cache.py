@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from operator import attrgetter
 from typing import Any
 from weakref import ref
 
@@ -17,6 +18,8 @@ from crescando.engine.storage.table import ScanTable
 
 PREPARED_MAX = 1_024
 """The shapes that an engine keeps; the oldest is evicted."""
+
+_N_BYTES = attrgetter("n_bytes")
 
 Read = tuple[Shape, tuple[Any, ...]]
 
@@ -41,11 +44,10 @@ class Programs:
     @property
     def n_bytes(self) -> int:
         """The approximate memory of the programs, memos and buffers. Any thread may read this."""
-        programs = [program for each in self._by_plan.copy().values() for program in each.programs]
         return (
             self.resources.memos.n_bytes
             + self.resources.buffers.n_bytes
-            + sum([each.n_bytes for each in programs])
+            + sum(map(_N_BYTES, self._by_plan.copy().values()))
         )
 
     def prepared(self, plan: ShapePlan | JoinPlan, copies: TableStates | None = None) -> Prepared:

@@ -6,6 +6,7 @@ A memo depends on no row, so all shapes and states share it, and a write leaves 
 from __future__ import annotations
 
 from collections.abc import Hashable
+from operator import attrgetter
 
 import numpy as np
 
@@ -37,17 +38,14 @@ class Memo:
         self.numbers: I64 = np.zeros(1, np.int64)
         """If the entries number other values, those by their numbers."""
         self._numbered: dict[int, int] = {}
-
-    @property
-    def n_bytes(self) -> int:
-        """Its memory."""
-        return self.entries.nbytes + self.strings.n_bytes + _NUMBER_BYTES * len(self._numbered)
+        self.n_bytes = self.entries.nbytes
 
     def codes(self, value: Value) -> I64:
         """Add strings to `strings`, and return their codes."""
         codes = recode(value, self._dictionary).data.astype(np.int64)
         if len(self._dictionary) > len(self.strings):
             self.strings = DictionaryView(self._dictionary)
+            self.n_bytes = self.entries.nbytes + self.strings.n_bytes
         return codes
 
     def numbered(self, numbers: I64) -> I64:
@@ -56,6 +54,7 @@ class Memo:
         known = self._numbered
         positions = np.array([known.setdefault(each, len(known)) for each in distinct.tolist()], np.int64)
         self.numbers = np.fromiter(known, np.int64, len(known))
+        self.n_bytes = self.entries.nbytes + _NUMBER_BYTES * len(known)
         found: I64 = positions[inverse]
         return found
 
@@ -69,7 +68,7 @@ class Memos:
     @property
     def n_bytes(self) -> int:
         """Their memory."""
-        return sum([each.n_bytes for each in self.known.copy().values()])
+        return sum(map(attrgetter("n_bytes"), self.known.copy().values()))
 
     def trim(self) -> None:
         """Evict the oldest memos that exceed the limits."""

@@ -65,6 +65,7 @@ class Prepared:
         self.facts, self.work, self.team_work = Facts(), 0, 0
         self.sharing = Sharing(plan) if isinstance(plan, JoinPlan) else None
         self.programs: list[Program] = []
+        self.n_bytes = 0
 
     def program(self, binding: Binding) -> Program:
         """Return the program for an execution."""
@@ -83,6 +84,7 @@ class Prepared:
         self.facts.differing |= binding.differing
         program = Compiler(outline, binding, route).compile()
         self.programs = [program, *known[: PROGRAMS_MAX - 1]]
+        self.n_bytes = sum([each.n_bytes for each in self.programs])
         return program
 
 

@@ -18,6 +18,7 @@ from crescando.engine.scan.programs.totals import GroupKeys, order_key
 from crescando.engine.statement.relations import FirstRows, split_id
 from crescando.engine.statement.shape import ColumnRef, Shape, Sort, Term
 from crescando.engine.validate import columns_of
+from crescando.schema import DataType
 
 ROWS_MAX = 1 << 16
 """From this many rows on, those beyond a limit are dropped during the scan. If that is not enough, a read of
@@ -26,6 +27,8 @@ one table is declined, since a cycle copies many rows faster.
 
 PARTITION_ROWS_MAX = 128
 """If more rows of each partition are wanted, all are returned."""
+
+_ORDERED = Form.UNITS, Form.FLOAT
 
 _RANKED_ROWS_MIN = 1 << 10
 """Fewer strings are ranked among themselves, which is cheaper than ranking their dictionary."""
@@ -68,7 +71,9 @@ class OutputRows:
             self._columns.append((operand, len(inputs)))
             inputs += (operand.numbers, operand.valid)[: 1 + operand.is_nullable]
         assembler.collect(inputs, limit if takes_any else None)
-        assembler.output.is_divisible &= not (takes_any or self._has_partitions) and self.tightened is None
+        assembler.output.is_divisible &= (
+            not (takes_any or self._has_partitions or assembler.output.is_backward) and self.tightened is None
+        )
         assembler.output.when_full[ops.ROWS] = self._make_room
         self._width = len(inputs)
 
@@ -77,19 +82,34 @@ class OutputRows:
         return (binding.parameters[self._limit],)
 
     def _keep_best(self, translator: Translator, shape: Shape, limit: Slots, groups: list[Linear]) -> None:
-        assembler, first = translator.assembler, self._order[0]
-        term = shape.projections[first.output].term
-        operand, bound = translator.operand(term), 0
-        if operand.form not in (Form.UNITS, Form.FLOAT):
+        assembler, sorts = translator.assembler, list[tuple[Term, Operand, bool]]()
+        for each in self._order:
+            term = shape.projections[each.output].term
+            operand = translator.operand(term)
+            if not (operand.numbers.is_constant and operand.valid.is_constant):
+                sorts.append((term, operand, each.is_descending))
+            if len(sorts) == 2:
+                break
+        if not sorts or sorts[0][1].form not in _ORDERED:
             return
-        if _is_scanned_column(translator, term, operand) and not (operand.is_nullable or groups):
+        (term, operand, is_descending), bound = sorts[0], 0
+        keys = _ascending(translator, operand, is_descending)
+        if (
+            term.type is DataType.BOOL
+            and not operand.is_nullable
+            and sorts[1:]
+            and sorts[1][1].form in _ORDERED
+        ):
+            # Such a column usually places the NULLs of the next, whose high bits can then break its ties.
+            term, operand, is_descending = sorts[1]
+            rest = assembler.divide(_ascending(translator, operand, is_descending).plus(-KEY_MIN), 4)
+            keys = assembler.add(keys.times(1 << 62), rest)
+        elif _is_scanned_column(translator, term, operand) and not (operand.is_nullable or groups):
             assert isinstance(term, ColumnRef)
-            self.tightened, bound = split_id(term.column)[1], ops.LOW if first.is_descending else ops.HIGH
-            assembler.output.is_backward = first.is_descending
-        keys = assembler.choose(operand.valid, order_key(translator, operand), constant(KEY_MIN))
-        assembler.keep(
-            assembler.emit(ops.BEST, ~keys if first.is_descending else keys, *groups, x=limit, y=bound)
-        )
+            self.tightened, bound = split_id(term.column)[1], ops.LOW if is_descending else ops.HIGH
+        # Later rows tend to have greater keys.
+        assembler.output.is_backward = is_descending and _is_scanned_column(translator, term, operand)
+        assembler.keep(assembler.emit(ops.BEST, keys, *groups, x=limit, y=bound))
 
     def _make_room(self, scan: Scan) -> bool:
         """Drop the rows that can no longer be in the result; return whether most have gone."""
@@ -154,6 +174,12 @@ class OutputRows:
         return rows[:limit]
 
 
+def _ascending(translator: Translator, operand: Operand, is_descending: bool) -> Linear:
+    """Return keys that ascend in the order of a sort column, whose NULL is less than any value."""
+    keys = translator.assembler.choose(operand.valid, order_key(translator, operand), constant(KEY_MIN))
+    return ~keys if is_descending else keys
+
+
 def _candidates(keys: list[I64], limit: int) -> I64:
     """Return the rows that can be among the first by some keys, without sorting."""
     found, tied = list[I64](), np.arange(len(keys[0]))
@@ -174,7 +200,7 @@ def _is_scanned_column(translator: Translator, term: Term, operand: Operand) -> 
 def _keep_first_of_partitions(translator: Translator, wanted: FirstRows) -> list[Linear]:
     """Keep the rows that are among the first of their partition so far; return their groups and keys."""
     assembler, order = translator.assembler, translator.operand(wanted.order)
-    if order.form not in (Form.UNITS, Form.FLOAT) or 2 * len(wanted.partition) >= ops.KEYS_MAX:
+    if order.form not in _ORDERED or 2 * len(wanted.partition) >= ops.KEYS_MAX:
         return []
     if wanted.count in translator.facts.failing:
         return []
