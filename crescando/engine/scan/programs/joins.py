@@ -179,7 +179,7 @@ class Scanned:
             codes = probe.strings(binding).find_array(key.strings(binding).take(keys.copy()))
         else:
             codes = translation(key, probe, binding)[keys]
-        return codes[codes >= 0]
+        return codes[codes >= 0].astype(np.int64)
 
     def only_intersects(self, join: Join) -> bool:
         """Return whether `emit` leaves the rows without a member to `Translator.drop_rejected`."""
