@@ -295,6 +295,8 @@ class Translator:
             return None
         if kind is DataType.BOOL:
             return self._boolean(self._truth(term))
+        if (kind.is_timestamp or kind is DataType.DATE) and term.op in ("case", "coalesce"):
+            return self._choice(term)
         return arithmetic.fitted(self._arithmetic(term), kind) if kind.is_numeric else None
 
     def _constant(self, term: Term) -> Value | None:
@@ -376,8 +378,12 @@ class Translator:
     def _choice(self, term: Apply, *, allows_scales: bool = False) -> Operand | None:
         """Translate CASE or COALESCE. Only the branches of a summand may have different scales."""
         args, assembler = term.args, self.assembler
-        operands = self._numbers([*args[1::2], args[-1]] if term.op == "case" else args) or []
-        branches = [fitted for each in operands if (fitted := arithmetic.fitted(each, term.type))]
+        results = [*args[1::2], args[-1]] if term.op == "case" else args
+        operands = self._numbers(results) or []
+        if term.type.is_numeric:
+            branches = [fitted for each in operands if (fitted := arithmetic.fitted(each, term.type))]
+        else:
+            branches = [each for each in operands if each.type is term.type or each.valid == FALSE]
         scales = {each.scale for each in branches if each.valid != FALSE}
         if not scales or (len(scales) > 1 and not allows_scales) or len(branches) < len(operands):
             return None
