@@ -33,6 +33,9 @@ INLINE_S = 0.02
 CYCLES_MAX = 3
 """Scans wait for at most this many cycles in a row, since a busy process might never become idle."""
 
+SKIPPED_SEARCHES, _SHAPES_MAX = 16, 1_024
+"""A search by key that finds too many rows is wasted, so the next reads of its shape skip it."""
+
 
 class SoleReplica:
     """Any thread may call `read` and `scan`; the other methods belong to the store's loop."""
@@ -47,6 +50,7 @@ class SoleReplica:
         """Held to use the engine while the replica is open."""
         self._engine: ScanEngine | None = None
         self._position = 0
+        self._n_skipped: dict[int, int] = {}
         self._cycle_s = 0.0
         self._config: object = None
         self._is_sole = self._has_failed = False
@@ -80,12 +84,25 @@ class SoleReplica:
         scan.position = Position(self._position + 1)
         shape, parameters = scan.reads[0]
         is_plain = type(shape) is Shape and not scan.reads[1:]
-        if is_plain and (rows := engine.read_keys(shape, parameters)) is not None:
+        if is_plain and (rows := self._search(engine, shape, parameters)) is not None:
             scan.fulfil([outcome_of(shape, rows, scan.position)])
         elif (executions := engine.begin_reads(scan.reads)) is not None:
             scan.executions = executions
         else:
             scan.fulfil(None)
+
+    def _search(
+        self, engine: ScanEngine, shape: Shape, parameters: tuple[Any, ...]
+    ) -> list[tuple[Any, ...]] | None:
+        """Return `ScanEngine.read_keys`, unless that has recently failed for the shape."""
+        if n_skipped := self._n_skipped.get(id(shape)):
+            self._n_skipped[id(shape)] = n_skipped - 1
+            return None
+        if (rows := engine.read_keys(shape, parameters)) is None:
+            if len(self._n_skipped) >= _SHAPES_MAX:
+                self._n_skipped = {}
+            self._n_skipped[id(shape)] = SKIPPED_SEARCHES
+        return rows
 
     def runs_inline(self, work: Execution, engine: Engine) -> bool:
         """Return whether a cycle should run in the loop, flush included. No other process waits for that."""

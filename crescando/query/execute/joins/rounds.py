@@ -32,6 +32,9 @@ from crescando.types import FULL_RING
 CHOICE_S = 5.0
 """How long a session relies on the sizes of tables, and on a refusal that showed that rows are elsewhere."""
 
+RENEWAL_S = 0.5
+"""How long the other reads that skip the log rely on expired sizes, while one counts the rows again."""
+
 ATTEMPTS = 4
 """Batches with copies after which a join runs in DuckDB. Each may reach other replicas."""
 
@@ -44,7 +47,7 @@ class Statistics:
     def __init__(self) -> None:
         self.copies = Copies()
         self._sizes: dict[int, tuple[int, float]] = {}
-        self._refusal = "", 0.0
+        self._refusal, self._renewing_s = ("", 0.0), 0.0
 
     @staticmethod
     def of(session: Dispatcher) -> Statistics:
@@ -56,8 +59,8 @@ class Statistics:
     def sizes(self, reader: Reader, schemas: Iterable[TableSchema]) -> Steps[dict[int, int]]:
         """Return the recent row counts of tables, by id."""
         now_s = time.monotonic()
-        known = {table: entry for table, entry in self._sizes.copy().items() if now_s < entry[1]}
-        unknown = [each for each in schemas if each.id not in known]
+        known = {table: entry for table, entry in self._sizes.copy().items() if now_s < entry[1] + CHOICE_S}
+        unknown = [each for each in schemas if each.id not in known or now_s >= known[each.id][1]]
         shapes = [Shape(Kind.READ, each.id, each.version, aggregates=_COUNT) for each in unknown]
         sent = yield from reader.read(
             [Request(x, (), (FULL_RING,), schema=y) for x, y in zip(shapes, unknown, strict=True)]
@@ -69,10 +72,13 @@ class Statistics:
         return {table: size for table, (size, _) in known.items()}
 
     def known_sizes(self, tables: Iterable[int]) -> dict[int, int] | None:
-        """Like `sizes`, but return None instead of reading."""
+        """Like `sizes`, but return None instead of reading. One caller at a time renews expired sizes."""
         now_s, known, sizes = time.monotonic(), self._sizes, {}
         for table in tables:
-            if table not in known or now_s >= known[table][1]:
+            if table not in known:
+                return None
+            if now_s >= max(known[table][1], self._renewing_s):
+                self._renewing_s = now_s + RENEWAL_S
                 return None
             sizes[table] = known[table][0]
         return sizes
