@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import product
+from typing import Any
 
 from crescando.composition.durable import LocalStore
 from crescando.durability.directory import DataDirectory
@@ -83,7 +84,7 @@ class _ObservedJournal:
 class DurableCluster(LoadingCluster):
     """A `LoadingCluster` in which every storage process has a disk."""
 
-    def __init__(self, seed: int, *, engine: Callable[[], Engine], **options) -> None:
+    def __init__(self, seed: int, *, engine: Callable[[], Engine], **options: Any) -> None:
         self.disk_rng = rng = random.Random(f"{seed}/disks")
         self.shown = -1
         """The last position that a read without the log has shown."""
