@@ -70,14 +70,12 @@ PATHS = {
     "joins in place": (_RUN, lambda program, *_: bool(program.route.in_place)),
     "scanned joins": (_RUN, _has_scanned_join),
     "restricted joins": (_RUN, lambda program, *_: bool(program.route.restricted)),
-    "scans that a team shares": (
-        f"{_PROGRAMS}.teams.Team.shared",
-        lambda team, name, *_: name in team._products,
+    "teams that answer their members": (
+        f"{_PROGRAMS}.execution.Execution.end",
+        lambda execution: not execution.is_done and len(execution.results or ()) > 1,
     ),
-    "scans behind a sieve": (
-        f"{_PROGRAMS}.execution.Execution._step",
-        lambda execution: any(each.frame[ops.SIEVE] for each in execution.scans),
-    ),
+    "teams that compare with several constants": (f"{_PROGRAMS}.teams._steps", None),
+    "teams that evaluate a predicate": (f"{_PROGRAMS}.teams._accepting", None),
     "divided scans": (f"{_PROGRAMS}.program.merged", None),
     "compilations after a first NULL": (f"{_PROGRAMS}.prepared.Prepared.program", _has_first_null),
     "compilations after a guard in the code": (f"{_PROGRAMS}.facts.OutdatedError.__init__", None),

@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 import crescando
 from crescando import warming
+from crescando.engine.scan.programs.teams import MEMBERS_MIN
 from crescando.files import load_file
 from crescando.spec import ClusterSpec
 from tests.engine.compiled import using
@@ -24,7 +25,7 @@ from tests.query.composed.comparison import Outcome, attempt, canonical_rows
 from tests.query.composed.expressions import render
 from tests.query.composed.large import engine, tables
 from tests.query.composed.large.changes import Changes
-from tests.query.composed.large.queries import BALANCES, FAILING, LargeQueries, crowd, probes
+from tests.query.composed.large.queries import BALANCES, FAILING, LargeQueries, crowd, probes, teams
 from tests.query.composed.vocabulary import USER_TYPES, ZONES
 
 READERS = 8
@@ -175,7 +176,7 @@ class History(ExitStack):
         """Return the queries of a round. Most shapes recur in every round, with new constants."""
         reads = []
         for shape in self._shapes + [self._rng.random() for _ in range(SHAPES - len(self._shapes))]:
-            for _ in range(self._rng.choice([1, 1, 3])):
+            for _ in range(self._rng.choice([1, 1, MEMBERS_MIN])):
                 query = LargeQueries(Random(shape), self._values).statement()
                 sql, _, _ = render(query.sql, Random(shape), "postgres", has_parameters=False)
                 reads.append(Read(sql, query.is_sorted))
@@ -233,9 +234,11 @@ class History(ExitStack):
             # These need the old rows, while the others bring bounds and lookups up to date.
             old = [Observation(each, 0, 0, _read(snapshot.sql, each)) for each in reads[::5]]
         crowded = asyncio.run(self._observe_together([*map(Read, crowd(self._values))]))
+        teamed = asyncio.run(self._observe_together([*map(Read, teams(self._values))]))
         # Without a writer, no cycle closes the short way.
         alone = [self._observe(each) for each in reads[self._rng.randrange(2) :: 2]]
-        return [*(each.result() for each in futures), *together.result(), *old, *crowded, *alone], outcomes
+        concurrent = [each.result() for each in futures]
+        return [*concurrent, *together.result(), *old, *crowded, *teamed, *alone], outcomes
 
     def _session(self):
         session = self._store.subsession()

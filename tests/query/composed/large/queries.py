@@ -1,6 +1,7 @@
 """Composes queries whose joins follow references, so that their cost stays linear in the rows."""
 
 from crescando.engine.scan.executors import CROWD_OF_SHAPE
+from crescando.engine.scan.programs.teams import MEMBERS_MIN
 from tests.query.composed import vocabulary as words
 from tests.query.composed.expressions import Term, listed, of_kind
 from tests.query.composed.large.tables import REFERENCES, TABLES
@@ -19,6 +20,34 @@ FAILING = [
     "SELECT sum(100 / (i.k - o.k)) FROM items i JOIN orders o ON o.ord = i.ord",
 ]
 """These divide by zero in some rows, so their programs decline."""
+
+_ORDERS = "orders o JOIN accounts a ON a.account = o.account"
+_TEAM_FORMS = [
+    f"SELECT a.region, count(*), sum(o.amount) FROM {_ORDERS} "
+    "WHERE a.k = {k} AND o.amount > {amount} GROUP BY a.region",
+    f"SELECT count(DISTINCT o.account), min(o.ts), max(a.d) FROM {_ORDERS} "
+    "WHERE a.region IN ({regions}) AND o.tz BETWEEN {low} AND {high}",
+    f"SELECT o.k, count(*), sum(a.k) FROM {_ORDERS} "
+    "WHERE NOT (a.k = {k} OR o.amount < {amount}) GROUP BY o.k",
+    f"SELECT o.ord, o.s, a.region FROM {_ORDERS} "
+    "WHERE a.k <> {k} AND o.tz < {high} ORDER BY o.ord DESC LIMIT 7",
+    "SELECT p.k, count(*), sum(i.amount) FROM items i JOIN orders o ON o.ord = i.ord "
+    "JOIN products p ON p.product = i.product "
+    "WHERE p.s LIKE {pattern} AND o.tz >= {low} AND i.k + o.k > {k} GROUP BY p.k",
+    "SELECT count(*), count(a.account), sum(a.k) FROM orders o "
+    "LEFT JOIN accounts a ON a.account = o.account AND a.k = {k} WHERE o.tz < {high}",
+    "SELECT count(*), sum(e.k) FROM orders o JOIN events e ON e.ord = o.ord "
+    "WHERE o.amount > {amount} AND e.s NOT LIKE {pattern}",
+    "SELECT o.k, count(*) FROM orders o WHERE o.tz > {low} "
+    "AND EXISTS (SELECT 1 FROM items i WHERE i.ord = o.ord AND i.k = {k}) GROUP BY o.k",
+    "SELECT count(*), sum(o.amount) FROM orders o WHERE o.amount < {amount} "
+    "AND NOT EXISTS (SELECT 1 FROM items i WHERE i.ord = o.ord AND i.d < {day})",
+    "SELECT count(*), sum(g.n) FROM orders o "
+    "JOIN (SELECT ord, sum(k) AS n FROM items WHERE d >= {day} GROUP BY ord) g ON g.ord = o.ord "
+    "WHERE o.k <> {k}",
+]
+_TEAMS = 6
+"""The forms in each round."""
 
 _BUCKETS = {
     "timestamptz": [
@@ -63,13 +92,23 @@ def probes(values):
         f"ON g.ord = o.ord WHERE o.tz BETWEEN {values.at('orders', 'tz', middle - 0.01)} "
         f"AND {values.at('orders', 'tz', middle + 0.01)} AND o.ord NOT BETWEEN {low} AND {high}"
     )
-    # Joins of one shape form a team. Some agree in the constant of the joined table.
-    for number in range(6):
-        least = values.at("orders", "amount", values.rng.random() / 2)
-        yield (
-            "SELECT a.region, count(*), sum(o.amount) FROM orders o JOIN accounts a ON a.account = o.account "
-            f"WHERE a.k = {number % 3} AND o.amount > {least} GROUP BY a.region"
-        )
+
+
+def teams(values):
+    """Yield joins of a few shapes, each with enough variants of its constants to form a team."""
+    rng = values.rng
+    for form in rng.sample(_TEAM_FORMS, _TEAMS):
+        for _ in range(rng.randint(MEMBERS_MIN, 2 * MEMBERS_MIN)):
+            middle, radius = values.position(), rng.choice([values.radius, 0.05, 0.3])
+            yield form.format(
+                k=rng.randrange(4),
+                amount=values.at("orders", "amount", rng.random() / 2),
+                low=values.at("orders", "tz", middle - radius),
+                high=values.at("orders", "tz", middle + radius),
+                day=values.at("items", "d", middle),
+                regions=", ".join(values.at("accounts", "region", rng.random()) for _ in range(3)),
+                pattern=rng.choice(["'a%'", "'%b%'", "'_'", "'%c'", "'%'"]),
+            )
 
 
 def crowd(values):
