@@ -17,7 +17,6 @@ from crescando.engine.kernels import (
     packing,
     posting,
     probing,
-    query_sets,
     ranking,
     reducing,
     string_offsets,
@@ -415,10 +414,8 @@ def test_a_broad_interval_comes_in_pieces(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 @pytest.mark.parametrize("n", [1, 70, 3_000])
-def test_sets_are_transposed_and_merged_alike(n):
+def test_values_are_merged_alike(n):
     rng = np.random.default_rng(n)
-    sets = rng.integers(0, 1 << 64, n, np.uint64) >> rng.integers(0, 64, n).astype(np.uint64)
-    _same(query_sets.transpose, np.resize(sets, (min(n, 64), 33)))
     keys, parents, slots = rng.integers(-50, 50, (3, n)) * np.array([[10**15], [1], [1]])
     slots = np.abs(slots)
     for operator in (merging.ADD, merging.MINIMUM, merging.OR):

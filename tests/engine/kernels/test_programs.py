@@ -15,6 +15,7 @@ from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs import assembler, compiler
 from tests.engine.compiled import compiled_module, using
 from tests.engine.scan.programs import test_against_cycles as large
+from tests.engine.scan.programs.harness import Recorded, routed
 from tests.scale import scaled
 from tests.sql import joins as small
 
@@ -45,6 +46,13 @@ QUERIES = (
     "SELECT count(*), sum(s.units * t.good + 3) FROM sales s JOIN tags t ON t.good = s.good",
 )
 
+# The steps of the first are listed by key, and those of the second are searched.
+TEAMS = (
+    "SELECT g.line, sum(s.units) FROM sales s JOIN goods g ON g.id = s.good WHERE g.id < {}0 GROUP BY 1",
+    "SELECT count(*) FROM sales s JOIN tags t ON t.good = s.good WHERE s.id IN ({0}, {0}00, {0}0000)",
+    "SELECT s.id FROM sales s JOIN goods g ON g.id = s.good WHERE s.id < {} OR g.id = 7 AND s.id < 900",
+)
+
 
 @pytest.fixture(scope="module")
 def store():
@@ -67,14 +75,18 @@ def alternating(random, *versions):
     return advance if versions[0] is programs.advance else lambda *given: random.choice(versions)(*given)
 
 
-def outcome(store, query, choose, is_ordered=True):
-    """Run a query with the kernels that `choose` returns, given their NumPy and their compiled version."""
+def chosen(choose):
+    """Return a patch that uses the kernels that `choose` returns, given their NumPy and compiled versions."""
     pairs = [
         (getattr(module, name), getattr(compiled_module(module), name))
         for module, names in KERNELS.items()
         for name in names
     ]
-    with patch.dict(kernels._compiled, {pair[0]: choose(*pair) for pair in pairs}):
+    return patch.dict(kernels._compiled, {pair[0]: choose(*pair) for pair in pairs})
+
+
+def outcome(store, query, choose, is_ordered=True):
+    with chosen(choose):
         return small.outcome(lambda: store.sql(query), is_ordered)
 
 
@@ -106,6 +118,17 @@ def compare_large(store, seeds):
         compare(store, query, random)
 
 
+def compare_teams(store, n_members):
+    for query in TEAMS:
+        recorded = Recorded(store, [query.format(1 + each % 40) for each in range(n_members)])
+        with routed("scanned"):
+            expected, sizes = recorded.in_teams()
+            assert sizes == [n_members], query
+            for choose in lambda numpy, _: numpy, partial(alternating, Random(query)):
+                with chosen(choose):
+                    assert recorded.in_teams() == (expected, sizes), query
+
+
 def test_both_kernels_give_the_same_rows(store, monkeypatch):
     executed = set()
     for operation, step in list(programs._STEPS.items()):
@@ -119,6 +142,8 @@ def test_both_kernels_give_the_same_rows(store, monkeypatch):
 
     compare_small(store, range(scaled(20, 2_000)))
     compare_large(store, range(scaled(6, 500)))
+    compare_teams(store, 5)
+    compare_teams(store, 64)  # The last member has the sign bit.
 
     assert executed == set(range(ops.MATCH + 1))
 

@@ -12,6 +12,7 @@ from crescando.engine.parallel import SERIAL, SerialWorkers
 from crescando.engine.scan import ScanEngine
 from crescando.engine.scan.program_reads import ProgramBatch
 from crescando.engine.scan.programs import batches, division
+from crescando.engine.scan.programs.execution import Execution
 from crescando.engine.scan.programs.routes import Router
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.statement.operations import singles
@@ -55,6 +56,14 @@ def dividing():
         patch.object(batches, "_TRIAL_WORK", 1),
     ):
         yield
+
+
+@contextmanager
+def formed_teams():
+    """Yield a list that receives the execution of each team."""
+    formed, for_team = [], Execution.for_team
+    with patch.object(Execution, "for_team", lambda *x: formed.append(for_team(*x)) or formed[-1]):
+        yield formed
 
 
 class BackwardWorkers(SerialWorkers):
@@ -110,6 +119,13 @@ class Recorded:
 
     def answers(self, reads=None, workers=SERIAL, cancelled=None):
         return answers_of(self.batch(reads, workers).run(cancelled, 0))
+
+    def in_teams(self, **options):
+        """Return the answers, and the size of each team that has a result."""
+        self.engine._programs.forget()  # The work of earlier executions may prevent a team.
+        with formed_teams() as formed:
+            answers = self.answers(**options)
+        return answers, [len(each.results) for each in formed if each.results is not None]
 
     def alone(self):
         return {each.number: self.answers([each])[each.number] for each in self.reads}

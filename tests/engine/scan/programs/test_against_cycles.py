@@ -176,7 +176,7 @@ def store():
 def play(run, run_reference, monkeypatch, seeds):
     """Return the share of the queries that a program has answered. Both functions return an `outcome`."""
     answered, end, n_answered = [], Execution.end, 0
-    monkeypatch.setattr(Execution, "end", lambda self: answered.append(self.pages) or end(self))
+    monkeypatch.setattr(Execution, "end", lambda self: answered.append(self.results) or end(self))
     for seed in seeds:
         random = Random(seed)
         template = shape(random)

@@ -60,10 +60,10 @@ def play(seed, counts):
         while running := [each for *_, each in begun if not each.is_done]:
             advance(running, world.random.choice((1, 1_000, 10**6)))
         for operation, effect, execution in begun:
-            counts["declined" if execution.pages is None else "answered"] += 1
+            counts["declined" if execution.results is None else "answered"] += 1
             try:
-                if execution.pages is not None:
-                    check_read(operation, effect, answer_of(execution.pages))
+                if execution.results is not None:
+                    check_read(operation, effect, answer_of(*execution.results))
             except AssertionError as error:
                 error.add_note(f"seed {seed}: {operation}")
                 raise

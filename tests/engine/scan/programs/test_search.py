@@ -42,7 +42,7 @@ def test_a_search_stops_at_the_first_match(store, negation):
         exists = f"EXISTS (SELECT 1 FROM t WHERE t.id % 2 = d.id % 2 AND {condition})"
         recorded = Recorded(store, [f"SELECT count(*) FROM d WHERE {negation} {exists}"])
         batch = recorded.batch()
-        execution = batch._reads[0].execution
+        (execution,) = batch._jobs
         batch.run(None, 0)
         return execution.work
 

@@ -1,4 +1,4 @@
-"""Joins in one batch: shared scans, the sieve, their order, and the isolation of failures."""
+"""Joins in one batch: teams, the order of delivery, and the isolation of failures."""
 
 from collections import Counter
 from itertools import count
@@ -9,14 +9,20 @@ import pyarrow as pa
 import pytest
 
 import crescando
-from crescando.engine.kernels import program_format as ops
 from crescando.engine.parallel import SERIAL
 from crescando.engine.scan import program_reads
 from crescando.engine.scan.programs import batches, teams
 from crescando.engine.scan.programs.joins import Scanned
-from crescando.engine.scan.programs.scans import Scan
 from tests.engine.compiled import using
-from tests.engine.scan.programs.harness import BackwardWorkers, Recorded, dividing, routed, spy
+from tests.engine.scan.programs.harness import (
+    METHODS,
+    BackwardWorkers,
+    Recorded,
+    dividing,
+    formed_teams,
+    routed,
+    spy,
+)
 
 QUERIES = [
     "SELECT a.v, sum(f.id) FROM f JOIN a ON a.id = x WHERE a.v < {0} GROUP BY 1",
@@ -26,6 +32,19 @@ QUERIES = [
     "SELECT sum(z) FROM f WHERE y IN (SELECT v FROM a WHERE id < {0}0) AND z % 3 = 1",
     "SELECT sum(id) FROM f WHERE z < {1} AND NOT EXISTS (SELECT 1 FROM b WHERE b.id = y AND v > {0})",
 ]
+STAR = "FROM f JOIN a ON a.id = x JOIN b ON b.id = y"
+SHAPES = {
+    "two dimensions": f"SELECT a.v, b.s, sum(z) {STAR} WHERE a.v < {{0}} AND b.s = 's{{1}}' GROUP BY 1, 2",
+    "disjunction": f"SELECT count(*), min(z) {STAR} WHERE NOT (a.v < {{0}} OR b.v = {{1}} OR z > {{1}})",
+    "lists": f"SELECT sum(z) {STAR} WHERE a.v NOT IN ({{0}}, 19) AND b.s IN ('s{{1}}', 's{{0}}x')",
+    "patterns": f"SELECT count(DISTINCT x) {STAR} WHERE a.s LIKE '%{{0}}' AND b.s NOT LIKE 's{{1}}%'",
+    "evaluated": f"SELECT sum(DISTINCT z * a.v) {STAR} WHERE (a.v + z) % 9 = {{0}} AND b.v < {{1}}",
+    "wide steps": f"SELECT count(*) {STAR} WHERE a.wide BETWEEN {{0}}000000 AND {{1}}000000",
+    "duplicates": "SELECT b.v, count(*) FROM f JOIN b ON b.v = z WHERE b.id < {1}0 AND x < {0} GROUP BY 1",
+    "best rows": f"SELECT f.id, z {STAR} WHERE a.v = {{0}} AND b.v < {{1}} ORDER BY z DESC, f.id LIMIT 5",
+    "grouped subquery": "SELECT a.id, c FROM a JOIN (SELECT x, count(*) c FROM f WHERE z < {0} GROUP BY 1) g"
+    " ON x = a.id WHERE v < {1}",
+}
 
 
 @pytest.fixture(scope="module")
@@ -37,7 +56,9 @@ def store():
 
     n = 70_001
     tables = {"f": {"id": np.arange(n), "x": numbers(n, 330), "y": numbers(n, 90), "z": numbers(n, 20)}}
-    tables |= {name: {"id": np.arange(n) + 3, "v": numbers(n, 20)} for name, n in (("a", 300), ("b", 80))}
+    for name, n in ("a", 300), ("b", 80):
+        tables[name] = {"id": np.arange(n) + 3, "v": numbers(n, 20), "wide": numbers(n, 15_000_000)}
+        tables[name]["s"] = [None if each is None else f"s{each}" for each in numbers(n, 15).to_pylist()]
     with using("numba"), crescando.open(timeout_s=120) as opened:
         for name, columns in tables.items():
             opened.create_table(name, like=pa.table(columns), primary_key="id").insert(
@@ -49,7 +70,6 @@ def store():
 
 @pytest.fixture(autouse=True)
 def small_limits(monkeypatch):
-    monkeypatch.setattr(teams, "SIFTED_ROWS_MIN", 10_000)
     monkeypatch.setattr(program_reads, "READ_WORK_MAX", 30_000)
     with routed("scanned"):
         yield
@@ -59,51 +79,61 @@ def bags(answers):
     return {number: rows if isinstance(rows, str) else Counter(rows) for number, rows in answers.items()}
 
 
-def n_sifted(scans):
-    return sum(bool(call.args[0].frame[ops.SIEVE]) for call in scans.call_args_list)
-
-
-def statements(n):
+def statements(n, queries=QUERIES):
     rng = Random(n)
-    return [QUERIES[k % len(QUERIES)].format(rng.randrange(1, 9), rng.randrange(1, 15)) for k in range(n)]
+    return [queries[k % len(queries)].format(rng.randrange(1, 9), rng.randrange(1, 15)) for k in range(n)]
 
 
 @pytest.mark.parametrize(
     ("kernel_set", "n", "workers"),
-    [("numpy", 20, SERIAL), ("numba", 20, BackwardWorkers()), ("numba", 64, SERIAL)],
+    [("numpy", 30, SERIAL), ("numba", 30, BackwardWorkers()), ("numba", 64, SERIAL)],
 )
-def test_a_sieve_changes_no_result(store, kernel_set, n, workers):
+def test_teams_change_no_result(store, kernel_set, n, workers):
     recorded = Recorded(store, statements(n))
-    with using(kernel_set), dividing(), spy(Scan, "__init__") as scans:
-        assert bags(recorded.answers(workers=workers)) == bags(recorded.alone())
-    assert n_sifted(scans) >= 3
+    with using(kernel_set), dividing():
+        found, sizes = recorded.in_teams(workers=workers)
+        assert bags(found) == bags(recorded.alone())
+    assert len(sizes) == len(QUERIES)
 
 
-def test_a_large_team_gets_several_sieves(store):
-    n = ops.TEAM_MAX + 5
+@pytest.mark.parametrize("sql", SHAPES.values(), ids=SHAPES)
+def test_members_may_differ_in_the_constants_of_any_predicate(store, sql):
+    recorded = Recorded(store, statements(7, [sql]))
+    expected = bags(recorded.alone())
+    assert len({frozenset(each.items()) for each in expected.values()}) > 2
+    for method in METHODS:
+        with routed(method):
+            found, sizes = recorded.in_teams()
+        assert (bags(found), sizes) == (expected, [7]), method
+
+
+@pytest.mark.parametrize(("n", "expected"), [(3, []), (64, [64]), (69, [35, 34])])
+def test_the_size_of_a_team_is_bounded(store, n, expected):
     recorded = Recorded(store, [QUERIES[1].format(k % 20, k % 13) for k in range(n)])
-    with spy(Scan, "__init__") as scans:
-        assert recorded.answers() == recorded.alone()
-    assert n_sifted(scans) == n
+    assert recorded.in_teams() == (recorded.alone(), expected)
 
 
-def test_a_sieve_that_drops_keys_is_found(store, monkeypatch):
-    recorded, found = Recorded(store, statements(20)), Scanned.found
-    monkeypatch.setattr(Scanned, "found", lambda *x: found(*x)[1:])
-    recorded.engine._programs.forget()
-    assert bags(recorded.answers()) != bags(recorded.alone())
+def test_a_team_that_confuses_its_members_is_found(store, monkeypatch):
+    recorded, steps = Recorded(store, statements(7, QUERIES[:1])), teams._steps
+    monkeypatch.setattr(teams, "_steps", lambda x, sets: steps(x, {key: y >> 1 for key, y in sets.items()}))
+    assert bags(recorded.in_teams()[0]) != bags(recorded.alone())
 
 
-@pytest.mark.parametrize("is_short_of_memory", [False, True])
-def test_a_scan_runs_once_for_the_members_that_agree_on_its_constants(store, monkeypatch, is_short_of_memory):
-    recorded = Recorded(store, [QUERIES[1].format(k % 2, 5) for k in range(6)])
+def test_a_team_scans_each_table_once(store):
+    recorded = Recorded(store, [QUERIES[1].format(k % 2, k % 3) for k in range(6)])
     expected = recorded.alone()
-    if is_short_of_memory:
-        monkeypatch.setattr(program_reads, "SHARED_BYTES_MAX", -1)
-    recorded.engine._programs.forget()
     with spy(Scanned, "finish") as scans:
-        assert recorded.answers() == expected
-    assert scans.call_count >= 3 if is_short_of_memory else scans.call_count == 3
+        assert recorded.in_teams() == (expected, [6])
+    assert scans.call_count == 2
+
+
+def test_a_batch_that_is_short_of_memory_answers_all_reads(store, monkeypatch):
+    recorded = Recorded(store, statements(21))
+    expected = recorded.alone()
+    monkeypatch.setattr(program_reads, "SHARED_BYTES_MAX", -1)
+    found, sizes = recorded.in_teams()
+    assert bags(found) == bags(expected)
+    assert sizes
 
 
 def test_a_join_on_few_zones_is_delivered_first(store):
@@ -123,13 +153,28 @@ def test_a_join_on_few_zones_is_delivered_first(store):
 def test_failing_and_cancelled_members_leave_the_others_alone(store, monkeypatch, failing, n_rounds):
     monkeypatch.setattr(batches, "_ROUNDS_MAX", 1)
     recorded = Recorded(store, [*map(failing.format, (5, 5, 4, 4, 6, 7, 8)), *statements(6)])
+    recorded.engine._programs.forget()
     expected, rounds = recorded.alone(), count()
     victims = [(recorded.reads[0].sender, 0)]
-    found = recorded.answers(cancelled=lambda: victims if next(rounds) >= n_rounds else [])
+    with formed_teams() as formed:
+        found = recorded.answers(cancelled=lambda: victims if next(rounds) >= n_rounds else [])
 
+    assert [(len(each.binding.members), each.results) for each in formed] == [(7, None)]
     assert [number for number, rows in expected.items() if isinstance(rows, str)] == [2, 3]
     del expected[0]
     assert bags(found) == bags(expected)
+
+
+@pytest.mark.parametrize(("n_cancelled", "expected_sizes"), [(1, [5]), (4, [5]), (5, [])])
+def test_a_team_runs_until_its_last_member_is_cancelled(store, monkeypatch, n_cancelled, expected_sizes):
+    monkeypatch.setattr(batches, "_ROUNDS_MAX", 1)
+    recorded, rounds = Recorded(store, statements(5, QUERIES[:1])), count()
+    expected = {number: rows for number, rows in recorded.alone().items() if number >= n_cancelled}
+    victims = [(each.sender, each.number) for each in recorded.reads[:n_cancelled]]
+
+    found, sizes = recorded.in_teams(cancelled=lambda: victims if next(rounds) else [])
+
+    assert (bags(found), sizes) == (bags(expected), expected_sizes)
 
 
 @pytest.mark.parametrize(
