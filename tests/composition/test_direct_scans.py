@@ -245,7 +245,7 @@ def test_transactions_and_duckdb_sessions_keep_their_paths(store, observer):
 class Work:
     """An execution that needs `total` units."""
 
-    is_prepared, is_done, work, pages = True, False, 0, None
+    is_prepared, is_done, work, results = True, False, 0, None
 
     def __init__(self, total):
         self.total = total
